@@ -1,14 +1,18 @@
-//! Creates backdated tombstones. They carry a past stamp, so they delete nothing that was written since.
+//! Creates backdated tombstones, for a delete that must be written after the fact: by a join, or for a key that expired
+//! while its node was offline. Such a tombstone carries a past stamp, so it deletes nothing that was written since.
 
 use crate::protocol::model::cell::{CellWrite, Stamped};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::state::Replicated;
 
-/// Gives each cell a stamp just above the stamp that it is paired with, in the same epoch. The dots come from unused
-/// origins, because the stamps of this node's own origin must increase.
+/// Gives each cell a dot, and a stamp just above the stamp that it is paired with, in the same epoch.
+///
+/// The stamps of one origin must increase, so this node's own origin cannot write in the past. The dots therefore come
+/// from spare origins that no dot has used yet.
 pub(crate) fn backdate(state: &Replicated, mut cells: Vec<(Stamp, CellWrite)>) -> Vec<Stamped> {
     let (config, held) = (state.config(), state.context());
+    // Spare origins are derived from the bitwise NOT of the incarnation number, which no real incarnation reaches.
     let origins = (0..).map(|attempt| Origin::of(config.node, !config.incarnation ^ attempt));
     let mut unused = origins.filter(|origin| held.last(*origin, u64::MAX) == 0);
     let mut last: Option<Dot> = None;

@@ -5,6 +5,8 @@
 //! longest-absent member first. That member must then join a full copy (`join`) when it returns.
 //!
 //! Redis' `repl-backlog-size` and PostgreSQL's `max_slot_wal_keep_size` are the same idea.
+//!
+//! A `Slot` here is a key's position in the store's index.
 
 use std::time::Duration;
 
@@ -19,8 +21,8 @@ use crate::protocol::wire::member::MEMBERS_MAX;
 /// The default size, unless a tenth of the memory limit is less.
 const SIZE_DEFAULT: usize = 64 << 20;
 
-/// The estimated memory of an origin that waits for a fold. It appears in every vector, stability report and expiry
-/// claim.
+/// The estimated memory of an origin that waits for a fold. The origin appears in every vector, including those in the
+/// members' reports (`stability`) and expiry claims (`expiry`).
 const ORIGIN_BYTES: usize = 4 << 10;
 
 /// The maximum number of origins that wait for a fold, regardless of the backlog's size. Peers refuse a vector that
@@ -30,7 +32,7 @@ const WAITING_ORIGINS_MAX: usize = ORIGINS_MAX / 4;
 /// The most roster entries that wait for a fold, so that new members always find room.
 const WAITING_MEMBERS_MAX: usize = MEMBERS_MAX / 4;
 
-/// How long collection gets to take effect before the next member loses its backlog.
+/// After a member has lost its backlog, collection gets this long to free memory before the next member loses its own.
 const DROP_PAUSE: Duration = Duration::from_secs(5);
 
 /// How many cells are measured in one step. That takes a fraction of a millisecond, unless a single key has more cells.
@@ -41,20 +43,26 @@ const MEASURED_CELLS_MAX: usize = 2_048;
 pub(crate) struct Backlog {
     /// `--backlog-size`.
     size: Option<usize>,
-    /// The backlog of the node's other replicas.
+    /// The bytes that the node's other replicas keep for retired members.
     other_bytes: usize,
+    /// The bytes of expired keys, scanned in the order of (expiry time, slot).
     expired: IncrementalSum<(u64, Slot)>,
+    /// The bytes that a fold would free by merging the cells of several origins.
     foldable: IncrementalSum<Slot>,
-    /// How many members had a backlog at the last step, and when a member last lost its backlog.
+    /// How many members had a backlog at the last step.
     members: usize,
+    /// When a member last lost its backlog.
     last_dropped_at: Option<Time>,
 }
 
 /// A byte total that is recomputed continually by an incremental scan.
 #[derive(Debug, Default)]
 struct IncrementalSum<Position> {
+    /// Where the current scan continues.
     next: Position,
+    /// The total of the current scan so far.
     partial: usize,
+    /// The total of the last complete scan.
     last: usize,
 }
 
@@ -96,8 +104,8 @@ impl Backlog {
     /// Estimates how much memory this replica could free if all members were up.
     pub(crate) fn bytes(&self, state: &Replicated, roster: &Roster) -> usize {
         let store = state.store();
-        // Some origins survive a fold anyway: those of the listed members, including recent past ones, of the fold's
-        // marker and of the log.
+        // Do not count the origins that survive a fold anyway: one per listed member, including recent past members,
+        // and two more for the fold's marker and the log.
         let origins = state.vector().len().saturating_sub(roster.members().count() + 2);
         store.tombstone_bytes()
             + self.expired.bytes().max(store.expired_bytes_min(state.wall()))
@@ -105,7 +113,8 @@ impl Backlog {
             + ORIGIN_BYTES * origins
     }
 
-    /// Returns the members that lose their backlog now: all of them if the node `must_free_memory`.
+    /// Continues measuring the backlog, and returns the members that lose theirs now. That is the longest-absent member
+    /// if the backlog is full, and all members if the node `must_free_memory`.
     pub(crate) fn step(
         &mut self,
         state: &Replicated,
@@ -129,6 +138,7 @@ impl Backlog {
         members
     }
 
+    /// Advances both scans by one step. `writers` is the number of origins that would remain after a fold.
     fn measure(&mut self, state: &Replicated, writers: usize) {
         let (store, after) = (state.store(), |slot: Slot| Slot(slot.0.saturating_add(1)));
         self.expired.step(|from| {

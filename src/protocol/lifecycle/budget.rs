@@ -4,8 +4,11 @@
 //! shard: each replica contributes samples in proportion to its number of keys, and the best candidates overall are
 //! evicted.
 //!
-//! A deleted key leaves a tombstone until every member has confirmed it. Eviction therefore aims below the limit, and
-//! writes are refused only at twice the limit (`Replicated::is_full`).
+//! A deleted key leaves a tombstone until every member has confirmed it. Eviction therefore aims at a *target* below
+//! the `--max-memory` *limit* (`TARGET_PERCENT` of it), and writes are refused only at twice the limit
+//! (`Replicated::is_full`).
+//!
+//! A *pass* chooses and deletes one batch of keys, its *victims*.
 
 use std::ops::{Add, Sub};
 
@@ -17,10 +20,11 @@ pub(crate) use crate::protocol::store::last_use::LEASE_MILLISECONDS;
 /// How many keys are sampled for each victim.
 const SAMPLES: usize = 8;
 
-/// The fewest victims that a pass samples for: keys may be much smaller than their average.
+/// The fewest victims that a pass samples for, because the chosen keys may be much smaller than the average key.
 const VICTIMS_MIN: usize = 8;
 
-/// A pass frees this much more than the excess, at most 1/256 of the limit, so that not every write needs a pass.
+/// A pass frees this much more than the excess over the target, so that not every write needs a pass. The slack is at
+/// most the limit divided by `SLACK_DIVISOR`.
 const SLACK_BYTES_MAX: usize = 64 << 10;
 
 /// The memory of one replica, or the sum of several.
@@ -36,7 +40,7 @@ pub(crate) struct Usage {
     /// Memory that cannot be evicted now: orphans, and the keys of replicas that are moving, loading or without a
     /// quorum.
     pub(super) pinned_bytes: usize,
-    /// How many keys are being evicted, or can be when their replica is ready.
+    /// How many keys are being evicted, or can be evicted once their replica is ready.
     pub(super) deferred: usize,
     /// The number of replicated logs and the bytes of their tails, which have a separate share of the limit.
     pub(super) logs: usize,
@@ -64,14 +68,15 @@ impl Budget {
         self.usage.candidates > 0 && self.excess() > 0
     }
 
-    /// Whether eviction can bring the node below its limit.
+    /// Whether eviction can bring the node below its limit: some keys can be evicted, now or later, or the keys are
+    /// within the target already.
     pub(crate) fn can_evict(&self) -> bool {
         let Usage { live_bytes, pinned_bytes, candidates, deferred, .. } = self.usage;
         self.policy != EvictionPolicy::Never
             && (candidates + deferred > 0 || live_bytes + pinned_bytes <= self.target())
     }
 
-    /// Whether existing keys take more than this percentage of the limit.
+    /// Whether the keys, counted as in `counted_bytes`, take more than this percentage of the limit.
     pub(crate) fn exceeds(&self, percent: usize) -> bool {
         self.counted_bytes() > self.share(percent)
     }
@@ -91,9 +96,11 @@ impl Budget {
         let wanted = excess.div_ceil(average).clamp(VICTIMS_MIN, BATCH_KEYS_MAX);
         let samples = if self.policy.is_lru() { wanted * SAMPLES } else { wanted };
         let all = self.usage.candidates;
+        // One queue per replica, with its sampled keys in the order in which they should be evicted.
         let mut queues = Vec::new();
         for (at, replica) in replicas.iter().enumerate().filter(|(_, it)| it.usage.candidates > 0) {
-            // Rounded at random, so that a key of a small shard is as likely as any other.
+            // The replica's share of the samples is rounded at random, so that a key of a small shard is as likely to
+            // be sampled as any other.
             let count = (samples * replica.usage.candidates + rng.usize(..all)) / all;
             let count = (count < replica.usage.candidates).then_some(count);
             let mut queue = replica.eviction.ranked(replica.state, count, rng).peekable();
@@ -101,6 +108,7 @@ impl Budget {
         }
         let mut key_bytes = 0;
         for _ in 0..wanted {
+            // Merge the queues: take the key with the lowest rank among their heads.
             let heads = queues.iter_mut().filter_map(|(at, it)| Some((it.peek()?.0, *at, it)));
             let best = heads.min_by_key(|(rank, ..)| *rank);
             let Some((at, (_, key))) = best.and_then(|(_, at, it)| Some((at, it.next()?))) else {
@@ -117,6 +125,7 @@ impl Budget {
         victims
     }
 
+    /// Returns by how many bytes the keys exceed the target.
     fn excess(&self) -> usize {
         self.counted_bytes().saturating_sub(self.target())
     }

@@ -1,7 +1,9 @@
 //! One replica's part in eviction: its candidate keys, and the deletes in flight.
 //!
-//! The node's `budget` chooses among the candidates of all its replicas. An eviction is an ordinary replicated delete,
-//! so replicas never differ in which keys they have.
+//! The node's `budget` chooses the keys to evict, the *victims*, among the candidates of all its replicas. An eviction
+//! is an ordinary replicated delete, so replicas never differ in which keys they have.
+//!
+//! A *slot* here is a key's position in the store's index. A slot may be empty.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +20,7 @@ use crate::protocol::store::usage::Candidate;
 /// Keys are evicted while the live keys take more than this percentage of the limit.
 pub(super) const TARGET_PERCENT: usize = 90;
 
-/// How many slots are tried for each sample.
+/// How many random slots are tried for each sampled key.
 const TRIES_MAX: usize = 16;
 
 /// The most keys and key bytes of one delete: about a millisecond of work.
@@ -57,15 +59,18 @@ const NAMES: [(EvictionPolicy, &str); 6] = [
 #[derive(Debug, Default)]
 pub(crate) struct Eviction {
     policy: EvictionPolicy,
-    /// Chosen keys that have not changed since. They count as freed.
+    /// The victims whose delete is in flight, and that have not changed since they were chosen. They count as freed.
     pending: BTreeMap<Key, Victim>,
     next_retry: Option<Time>,
 }
 
 #[derive(Debug)]
 struct Victim {
+    /// The memory that deleting the key frees.
     bytes: usize,
+    /// The key's version when it was chosen.
     version: Version,
+    /// When its delete was last proposed.
     proposed: Time,
 }
 
@@ -129,6 +134,7 @@ impl Eviction {
         let (wall, pending) = (state.wall(), self.pending.len());
         let freed = self.pending.values().map(|victim| victim.bytes).sum();
         let live_bytes = store.live_bytes(wall).saturating_sub(freed);
+        // `keys_shown` counts the visible keys, and `keys_ending` those of them that have a TTL.
         let live_keys = store.keys_shown(wall);
         let candidates = if is_volatile { store.keys_ending(wall) } else { live_keys };
         if may_write() {
@@ -161,7 +167,7 @@ impl Eviction {
         self.next_retry.get_or_insert(now + RETRY_PAUSE);
     }
 
-    /// Forgets the victims that were deleted or written again.
+    /// Forgets the victims that were deleted or written again. `next_retry` is set whenever there are victims.
     #[inline]
     pub(crate) fn forget_changed(&mut self, state: &Replicated) {
         if self.next_retry.is_some() {
@@ -171,7 +177,8 @@ impl Eviction {
         }
     }
 
-    /// Returns the victims whose delete must be proposed again.
+    /// Returns a batch of the victims whose delete must be proposed again. Gives up all victims if eviction is no
+    /// longer possible or needed.
     pub(crate) fn overdue(&mut self, state: &Replicated, now: Time, may_write: bool) -> Vec<Key> {
         if self.policy == EvictionPolicy::Never || !may_write || !state.uses_memory(TARGET_PERCENT)
         {
@@ -191,9 +198,9 @@ impl Eviction {
         keys
     }
 
-    /// Returns a sample of `count` candidates, or all of them, with their ranks in ascending order. Ranks are
-    /// comparable across the replicas of a node. `volatile-ttl` needs no sample, because the store already orders keys
-    /// by expiry.
+    /// Returns a sample of `count` candidates, or all of them for `None`, each with its rank. The lowest rank comes
+    /// first and is evicted first. Ranks are comparable across the replicas of a node. `volatile-ttl` needs no sample,
+    /// because the store already orders keys by expiry.
     pub(super) fn ranked<'a>(
         &'a self,
         state: &'a Replicated,
@@ -213,6 +220,7 @@ impl Eviction {
         found.extend(self.in_order(state).take(missing));
         let rank = |it: Candidate| {
             if self.policy.is_lru() {
+                // The longest-idle key ranks lowest, and the random lower half breaks ties.
                 (u64::from(u32::MAX - it.idle) << 32 | u64::from(rng.u32(..)), it.key)
             } else {
                 (rng.u64(..), it.key)
@@ -235,6 +243,7 @@ impl Eviction {
         slots.filter_map(move |slot| self.candidate(state, slot))
     }
 
+    /// Returns the key in `slot`, if the policy may evict it and it is not a victim already.
     fn candidate(&self, state: &Replicated, slot: usize) -> Option<Candidate> {
         state.store().candidate(slot, state.wall()).filter(|it| {
             (it.deadline.is_some() || !self.policy.is_volatile())

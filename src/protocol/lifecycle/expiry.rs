@@ -1,19 +1,23 @@
 //! Decides when an expired key may be purged. Every member purges locally, without a message per key.
 //!
 //! A key past its expiry time is invisible, by the clock of the node that serves the request. Its cells remain, because
-//! a write in flight may remove or extend the TTL. The first write to an expired key begins with an *end marker*,
-//! also called an end marker. The marker supersedes the expired cells at other nodes, but not concurrent writes that
-//! also recreate the key (`store::end_markers`).
+//! a write in flight may remove or extend the TTL. To *purge* the key is to drop those cells.
+//!
+//! The first write to an expired key begins with an *end marker*, a cell that records the expiry. The marker supersedes
+//! the expired cells at other nodes, but not concurrent writes that also recreate the key (`store::ends`).
 //!
 //! So the cells may be purged only when no write can arrive whose writer still saw the key as live. And a node may omit
-//! the marker only when every member can distinguish its write from a write to the expired key.
+//! the marker only when every member can distinguish that node's write from a write to the expired key.
 //!
 //! # Claims
 //! Each member publishes an expiry *claim*, a set of watermarks, in one cell under a reserved key. It renews the claim
-//! periodically while expired keys exist, never once per key. A claim has three parts:
+//! periodically while expired keys exist, never once per key.
 //!
-//! 1. `clock_floor` and `held`: the member evaluates client requests at this time or later, and admits no node that lacks
-//!    these dots. They are the dots that all members hold (`stability`), and become part of its horizon.
+//! A claim has three parts:
+//!
+//! 1. `clock_floor` and `held`: the member evaluates client requests at `clock_floor` or later, and admits no node that
+//!    lacks the dots in `held`. Those are the dots that all members hold, the *stable* dots (`stability`). They become
+//!    part of the member's horizon.
 //! 2. `purgeable`: keys that expire by this time, and whose cells have these dots, will only be written by nodes that
 //!    know of the expiry.
 //! 3. `agreed`: all members have declared these keys purgeable.
@@ -26,9 +30,9 @@
 //!
 //! A write to a purgeable key first drops the key's remaining cells (`Expiry::clear`), so it does not matter whether
 //! the writer had purged them. A member that has declared a key agreed therefore writes a blank marker, which
-//! supersedes nothing. Once all members have declared it agreed, its cells are purged (`Shard::expire`), a bounded
-//! number per wake-up. The journal records the purged keys, so that older records do not bring them back. Peers are not
-//! notified.
+//! supersedes nothing. Once all members have declared the key agreed, its cells are purged (`Shard::expire`) in
+//! *slices*, a bounded number per wake-up. The journal records the purged keys, so that older records do not bring them
+//! back. Peers are not notified.
 //!
 //! Part 3 is needed because a node that has purged a key no longer knows its expiry time, and cannot attach it to new
 //! writes. Another node's marker would supersede those writes. So no node purges a key while any member may still write
@@ -40,8 +44,8 @@
 //! (`store`).
 //!
 //! # After a join
-//! A node adopts its peer's claim, unless its own is further ahead. The peer does not advance its claim while it sends
-//! a full copy.
+//! A node adopts the claim of the peer whose full copy it has joined, unless its own claim is further ahead. The peer
+//! does not advance its claim while it sends the copy.
 //!
 //! # Strong mode
 //! All writes come from the log, which evaluates TTLs by its own clock. A strong epoch starts that clock above all
@@ -50,10 +54,10 @@
 //! same dots at every voter (`Execution::prepare_new_key`).
 //!
 //! # Limitations
-//! - Values are not dropped while a member is away. Until it is back or past the `backlog`, it may have removed a TTL,
-//!   and the values are then needed.
-//! - A node that has joined may write a marker for a key that others have just purged. That marker supersedes their
-//!   later writes with lower stamps.
+//! - Values are not dropped while a member is away, until it is back or past the `backlog`. The member may have removed
+//!   a TTL, and the values are then needed.
+//! - A node that has just joined a full copy may write a marker for a key that others have just purged. That marker
+//!   supersedes their later writes with lower stamps.
 //!
 //! Sources: the same as for `stability`, and Redis for the semantics of TTLs.
 
@@ -111,7 +115,8 @@ const EVENT_DELAY: Duration = Duration::from_millis(50);
 /// The pause between two slices of purging, in which the node serves clients and peers.
 const SLICE_PAUSE: Duration = Duration::from_millis(2);
 
-/// A shard's state for purging expired keys.
+/// A shard's state for purging expired keys. The store's TTL index is ordered by (expiry time, `Slot`), where a `Slot`
+/// is a key's position in the store.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
     /// When to check next, and the earliest expiry time when that check was scheduled.
@@ -121,12 +126,15 @@ pub(crate) struct Expiry {
     was_urgent: bool,
     /// The expiry time up to which a member that is short of memory wants keys purged.
     urgent_until: WallTime,
-    /// This node's claim, its stamp, and when it was published.
+    /// This node's claim.
     own: ExpiryClaim,
+    /// The stamp of that claim's cell, or `None` if this node has never published a claim.
     stamp: Option<Stamp>,
+    /// When this process last published a claim.
     published_at: Option<Time>,
     /// Each member's latest claim that all members hold.
     known: BTreeMap<NodeId, (Stamp, ExpiryClaim)>,
+    /// The purge in progress, which continues at the next wake-up.
     slice: Option<PurgeCursor>,
     /// The first (expiry time, slot) in the TTL index for which no expiry event has been emitted.
     event_cursor: (u64, Slot),
@@ -135,6 +143,7 @@ pub(crate) struct Expiry {
 /// The cursor of an incremental purge.
 #[derive(Debug)]
 struct PurgeCursor {
+    /// The keys that may be purged.
     agreed: Purgeable,
     /// The first (expiry time, slot) that has not been examined.
     from: (u64, Slot),
@@ -143,8 +152,9 @@ struct PurgeCursor {
 impl Expiry {
     /// Restores the expiry state from the store when a shard starts.
     ///
-    /// A directory that was restored from a backup has only other members' claims. The node adopts one, as after a
-    /// join, because those members already write keys without the marker that would remove the expired cells here.
+    /// A directory that was restored from a backup has only other members' claims. The node then adopts the furthest of
+    /// those claims, as after a join. That is needed because those members already write keys without the end marker
+    /// that would remove the expired cells here.
     pub(crate) fn recover(state: &Replicated) -> Self {
         let claims = state.store().claims();
         if let Some((_, stamp, _, own)) = claims.iter().find(|it| it.0 == state.config().node) {
@@ -158,14 +168,15 @@ impl Expiry {
         Self { own, ..Self::default() }
     }
 
-    /// Handles a wall clock that was set back to `wall`.
+    /// Handles a wall clock that was set back to `wall`: moves back the times that lie ahead of it, and checks at once.
     pub(crate) fn rewind(&mut self, now: Time, wall: WallTime) {
         self.urgent_until = self.urgent_until.min(wall);
         self.event_cursor = self.event_cursor.min((wall.0.saturating_add(1), Slot(0)));
         self.next = self.next.map(|_| now);
     }
 
-    /// Passes the agreed part of this node's claim to the store again, unless the node is resyncing.
+    /// After a start or a join, tells the store again which keys this node has declared agreed. Does nothing during a
+    /// resync.
     pub(crate) fn restore_agreed(&self, state: &mut Replicated) {
         if state.may(Duty::Upkeep) {
             state.store_mut().set_agreed_purgeable(self.own.agreed.clone());
@@ -210,8 +221,8 @@ impl Expiry {
         Some(left.clamp(EVENT_DELAY, CHECK_INTERVAL_MAX))
     }
 
-    /// Returns the time at which to evaluate a client request made at `wall`. It is never before this node's claim,
-    /// unless the clock has been set back since.
+    /// Returns the time at which to evaluate a client request made at `wall`. The result is never before the time that
+    /// the claims have promised, unless the clock has been set back below that time.
     pub(crate) fn evaluation_time(&self, state: &Replicated, wall: WallTime) -> WallTime {
         let promised = self.own.clock_floor.max(state.store().expiry_watermark());
         wall.max(promised.min(state.wall()))
@@ -239,6 +250,7 @@ impl Expiry {
         if let Some(claim) =
             content.value().and_then(ExpiryClaim::decode).filter(|claim| claim.urgent)
         {
+            // Limit the effect of a member whose clock is far ahead.
             let plausible = WallTime(state.wall().0.saturating_add(GRACE.as_millis() as u64));
             self.urgent_until = self.urgent_until.max(claim.clock_floor.min(plausible));
         }
@@ -285,10 +297,11 @@ impl Expiry {
         self.next = next.min();
     }
 
-    /// Returns every member's claim. Returns `None` unless each member has published one in its current incarnation,
-    /// and this node has the writes that the member held then.
+    /// Returns every member's latest claim among the `stable` dots, which all members hold. This node then also has the
+    /// writes that the member held when it published the claim. Returns `None` unless each member has such a claim from
+    /// its current incarnation.
     ///
-    /// Until a member's newest claim is stable, its previous one is used. Otherwise each new claim would hold up all
+    /// Until a member's newest claim is stable, its previous claim is used. Otherwise each new claim would hold up all
     /// others until every member had it.
     pub(crate) fn claims(
         &mut self,
@@ -301,6 +314,7 @@ impl Expiry {
             if stable.contains(dot) {
                 known.insert(node, (stamp, claim));
             } else if known.get(&node).is_some_and(|(_, before)| !claim.covers(before)) {
+                // The member has lowered its claim, so the previous claim no longer holds.
                 known.remove(&node);
             }
         }
@@ -343,6 +357,7 @@ impl Expiry {
         log: &LogView,
     ) -> Option<Purgeable> {
         let claims = claims?;
+        // Declare nothing while the log's time is about to be set back, or a member's claim is from another epoch.
         if log.rewinds || claims.iter().any(|(_, stamp, _)| stamp.epoch != state.epoch()) {
             return None;
         }
@@ -381,9 +396,11 @@ impl Expiry {
             return None;
         }
         if self.claim_is_ahead(state) {
+            // The clocks were set back, so the claim must be lowered instead (`retraction`).
             let claim = self.retract(state, gossip, claims, output);
             return (claim != self.own || self.claim_is_stale(state)).then_some(claim);
         }
+        // Advance the claim's three parts in turn.
         let mut claim = self.own.clone();
         claim.clock_floor = claim.clock_floor.max(bucket_floor(self.grace_cutoff(state)));
         claim.urgent = state.uses_memory(URGENT_PERCENT);
@@ -397,7 +414,8 @@ impl Expiry {
         (useful || self.claim_is_stale(state)).then_some(claim)
     }
 
-    /// Whether `claim` takes the earliest expired key to another stage (held, purgeable, agreed) than the published claim.
+    /// Whether `claim` takes the earliest expired key to another stage (held, purgeable, agreed) than the published
+    /// claim. A published claim from an earlier incarnation or epoch reaches no stage.
     fn advances_purge(&self, state: &Replicated, claim: &ExpiryClaim) -> bool {
         let is_current = self.stamp.is_some_and(|stamp| {
             (stamp.origin, stamp.epoch) == (state.config().origin, state.epoch())
@@ -416,7 +434,7 @@ impl Expiry {
     }
 
     /// Adopts the claim that `donor` had when it began the copy that this node has just joined. Returns the claim to
-    /// publish.
+    /// publish, if any. `is_relied_on` says whether other members may rely on this node's current claim.
     pub(crate) fn adopt_claim(
         &mut self,
         state: &Replicated,
@@ -429,7 +447,7 @@ impl Expiry {
             Some(*node) == donor && state.vector().covers_across_folds(&claim.held)
         });
         let taken = of_donor.next().map(|(.., claim)| claim).unwrap_or_default();
-        // Other members may rely on this node's claim.
+        // A claim that other members rely on must not go back.
         if is_relied_on && taken.purgeable.until <= self.own.purgeable.until {
             return None;
         }
@@ -461,7 +479,8 @@ impl Expiry {
             let Some(key) = state.store().key_at(slot) else { continue };
             let Some(stamp) = state.store().purgeable(&key, &agreed) else { continue };
             let dots = state.store().dots_at(&key);
-            // A peer that is being sent part of the key must get all of it, and purges it by itself.
+            // A peer that is being sent part of the key must get all of it. So skip the key until that delta is sent;
+            // the peer purges it by itself.
             if gossip.has_unsent(&dots) {
                 continue;
             }
@@ -507,6 +526,7 @@ impl Expiry {
         self.purge(state, vec![(key.clone(), stamp)], output);
     }
 
+    /// Journals the purge, and drops each key's cells up to its stamp.
     pub(crate) fn purge(
         &mut self,
         state: &mut Replicated,
@@ -522,8 +542,10 @@ impl Expiry {
         }
     }
 
-    /// Runs the part of an expiry step that needs no other component. Returns `None` if the step is complete. Otherwise
-    /// the caller must check the members' claims, and the value says whether there are expired keys.
+    /// Begins an expiry step, if one is due: emits expiry events, and continues a purge in progress.
+    ///
+    /// Returns `None` if the step is complete. Otherwise the caller must go on with `advance`, and the value says
+    /// whether there are expired keys.
     pub(crate) fn begin_step(
         &mut self,
         state: &mut Replicated,
@@ -548,7 +570,8 @@ impl Expiry {
         self.awaits_reports(state).then(|| self.has_expired_keys(state))
     }
 
-    /// Whether expired keys, or a claim that must be renewed, are waiting for the members' stability reports.
+    /// Whether expired keys, or a claim that must be renewed, are waiting for the members to report their vectors
+    /// (`stability`).
     pub(crate) fn awaits_reports(&self, state: &Replicated) -> bool {
         self.has_expired_keys(state) || self.claim_is_stale(state) || self.claim_is_ahead(state)
     }
@@ -596,18 +619,18 @@ pub(crate) struct ClusterView<'a> {
 /// What expiry needs to know of the replicated log.
 #[derive(Debug, Default)]
 pub(crate) struct LogView {
-    /// The other active voters, in strong mode.
+    /// The other active voters. `None` in eventual mode.
     pub(crate) other_voters: Option<Vec<NodeId>>,
     /// The log's time, if this node follows the log.
     pub(crate) wall: Option<WallTime>,
     /// Whether that time is about to be set back.
     pub(crate) rewinds: bool,
-    /// Whether this node has promised not to write.
+    /// Whether this node has promised not to write, for a mode switch.
     pub(crate) is_fenced: bool,
 }
 
-/// Returns a time that every future log entry treats as past. A node without the log's time `wall` derives it from the
-/// voters' claims.
+/// Returns a time that every future log entry treats as past. That is the log's time `wall`, rounded down to a bucket
+/// of the TTL index. A node that does not follow the log takes the latest purgeable time of the `voters` instead.
 fn log_time_bound(claims: &MemberClaims, wall: Option<WallTime>, voters: &[NodeId]) -> WallTime {
     let voters = claims.iter().filter(|(node, ..)| voters.contains(node));
     wall.map_or_else(
@@ -616,13 +639,14 @@ fn log_time_bound(claims: &MemberClaims, wall: Option<WallTime>, voters: &[NodeI
     )
 }
 
-/// Raises the horizon for a claim. Returns the claim as it is written and its cell, or `None` if it is too large.
+/// Prepares the publication of a claim, and raises the horizon to its `held` dots. Returns the claim as it will be
+/// written and its cell, or `None` if the claim is too large.
 pub(crate) fn claim_cell(
     state: &mut Replicated,
     claim: ExpiryClaim,
     output: &mut Output,
 ) -> Option<(ExpiryClaim, CellWrite)> {
-    // Some dots of a claim from an earlier incarnation may have been lost.
+    // A claim from an earlier incarnation may list dots that were lost with that incarnation, so leave those out.
     let claim = ExpiryClaim { held: claim.held.intersection(state.vector()), ..claim };
     let value = claim.encode();
     if value.len() > CLAIM_BYTES_MAX {

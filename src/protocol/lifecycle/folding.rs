@@ -1,7 +1,8 @@
 //! Folding: drops finished origins and past members, so that state stays proportional to live data and live members.
 //!
-//! A fold replaces the finished origins in the version vectors by one *marker* dot, and their *counts* (each origin's
-//! share of a counter) by one sum. Its *floor* is a Lamport counter that all later writes exceed. A write is *stable*
+//! Every start of a node adds an origin to all version vectors. An origin is *finished* once no member writes under it.
+//! A fold replaces the finished origins in the vectors by one *marker* dot, and their *counts* (each origin's share of
+//! a counter) by one sum. The fold's *floor* is a Lamport counter that all later writes exceed. A write is *stable*
 //! once every member holds it (`stability`).
 //!
 //! # The invariant
@@ -12,15 +13,17 @@
 //! # Steps
 //! The active member with the lowest id leads, once no absent member has a `backlog`. Each step waits until the
 //! previous one is stable.
-//! 1. The leader picks the origins that no member writes under. Once all members hold their dots, any removal from a
-//!    set has seen all their adds.
-//! 2. It writes an announcement, whose counter is the floor. Once all members hold that, they write above the floor.
-//! 3. It writes the fold record, which lists the dots that it holds as the *cut*.
+//! 1. The leader picks the finished origins. Once all members hold their dots, any later removal from a set has seen
+//!    all adds by those origins, so the adds can be merged.
+//! 2. It writes an announcement, whose Lamport counter is the floor. Once all members hold that, they write above the
+//!    floor.
+//! 3. It writes the fold record, which lists the dropped dots and the *cut*: the dots that it holds of all other
+//!    origins.
 //! 4. It applies the fold and sends every peer a handshake. A member applies the fold when a handshake shows the
 //!    marker.
 //!
-//! A member that has missed a fold, or holds writes that the record does not account for, must `join`. A crash of the leader
-//! before step 4 leaves only a cell that the next fold removes.
+//! A member that has missed a fold, or holds writes that the record does not account for, must `join` a full copy. A
+//! crash of the leader before step 4 leaves only a cell that the next fold removes.
 //!
 //! Source: the pruning of removed nodes in Apache Pekko's Distributed Data.
 
@@ -42,12 +45,12 @@ use crate::protocol::store::claim::CLAIMS_KEY;
 /// How often a server checks for origins to fold.
 pub(crate) const FOLD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How many times per interval the leader polls for stability reports during a fold, and how many times it checks while
-/// the fold is paused.
+/// How many times per interval the leader polls for stability reports during a fold.
 const POLLS: u32 = 40;
+/// How many times per interval the leader checks whether it can resume a paused fold.
 const PAUSED_POLLS: u32 = 10;
 
-/// A node without other members folds after this many starts.
+/// A node without other members does its first fold after this many starts.
 const ALONE_ORIGINS_MIN: usize = 8;
 
 /// The smaller side of a split folds after this many starts. By then the other side is assumed to be gone.
@@ -63,11 +66,11 @@ const PRUNE_PAUSE: Duration = Duration::from_millis(4);
 /// One replica's part in folding.
 #[derive(Debug, Default)]
 pub(crate) struct Folding {
-    /// `None` if this replica never leads.
+    /// The time between two checks for origins to fold. `None` if this replica never leads.
     interval: Option<Duration>,
     next_check: Option<Time>,
     attempt: Option<Attempt>,
-    /// When the next keys are pruned, and the first of their slots.
+    /// When the next batch of keys is pruned (see `prune`), and the store slot at which it begins.
     pruning: Option<(Time, usize)>,
 }
 
@@ -83,10 +86,13 @@ struct Attempt {
     stage: Stage,
 }
 
+/// The last step that the leader has taken.
 #[derive(Debug)]
 enum Stage {
     Picked,
+    /// Holds the announcement's stamp.
     Announced(Stamp),
+    /// Holds the new marker.
     Recorded(Dot),
 }
 
@@ -100,10 +106,12 @@ pub(crate) enum Step {
 /// The members and the origin that a fold must keep for the replicated log.
 pub(crate) struct LogDependencies {
     pub(crate) voters: BTreeSet<NodeId>,
+    /// The origin under which the log writes.
     pub(crate) log: Option<Origin>,
 }
 
 impl Folding {
+    /// Schedules the first check. Without an `interval`, this replica only follows other members' folds.
     pub(crate) fn start(&mut self, now: Time, interval: Option<Duration>) {
         (self.interval, self.next_check) = (interval, interval.map(|it| now + it));
         self.restart_pruning(now);
@@ -152,6 +160,8 @@ impl Folding {
                 (_, true) => ALONE_ORIGINS_MIN,
                 _ => 1,
             };
+            // The last fold must be repeated if its record is long, or if it merged no cells because of strong mode and
+            // the cluster is in eventual mode again.
             let is_provisional = state.fold().is_some_and(|last| {
                 last.parameters.dropped.len() > RECORD_ORIGINS_MAX
                     || !last.merges_cells() && !state.epoch().is_strong()
@@ -181,7 +191,8 @@ impl Folding {
         let Some(attempt) = self.attempt.as_mut().filter(|it| stable.covers(&it.awaited)) else {
             return Step::Wait;
         };
-        // More dots of a finished origin may have arrived, or a member may have been retired or have returned.
+        // Start over if the picked origins have changed: more of their dots may have arrived, or a member may have been
+        // retired or have returned.
         let finished = finished(state, roster, needed);
         if !attempt.dropped.iter().all(|(origin, held)| finished.origin(origin) == Some(held)) {
             self.attempt = None;
@@ -208,7 +219,8 @@ impl Folding {
         }
     }
 
-    /// Records that the cell of [`Step::Write`] was written with `stamp`.
+    /// Records that the cell of [`Step::Write`] was written with `stamp`. The next step waits until all members hold
+    /// it.
     pub(crate) fn record_written(&mut self, state: &Replicated, stamp: Stamp) {
         let Some(attempt) = &mut self.attempt else { return };
         attempt.awaited.clone_from(state.vector());
@@ -217,11 +229,13 @@ impl Folding {
         }
     }
 
+    /// Makes `prune` start again at the first key, as is needed after a start, a fold or a join.
     pub(crate) fn restart_pruning(&mut self, now: Time) {
         self.pruning = Some(self.pruning.map_or((now, 0), |(at, _)| (at, 0)));
     }
 
-    /// Removes dropped origins from the causal context of the next batch of keys.
+    /// Prunes the next batch of keys, if one is due: removes the dropped origins from the dots that their cells list as
+    /// seen.
     pub(crate) fn prune(&mut self, state: &mut Replicated, now: Time) {
         let Some((_, from)) = self.pruning.take_if(|(at, _)| *at <= now) else { return };
         let Some(fold) = state.fold().cloned() else { return };
@@ -235,8 +249,8 @@ impl Folding {
 pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
     let (held, terms) = (state.vector(), &fold.parameters);
     let is_same = |(origin, dots)| held.origin(origin) == Some(dots);
-    // A write below the floor may supersede some of the counts to be merged, and a reapplied orphan may itself be such
-    // a count.
+    // A cell that the record does not account for can change the sums: a write below the floor may supersede some of
+    // the counts to be merged, and a reapplied orphan may itself be such a count.
     let interferes = |(stamp, cell): (Stamp, CellWrite)| {
         let owner = role::owner(&cell.key, &cell.field).filter(|_| cell.content.value().is_some());
         !cell.key.is_reserved()
@@ -272,6 +286,8 @@ fn terms(
     let previous = state.vector().marker();
     let mut cut = state.vector().without(&dropped);
     previous.into_iter().for_each(|it| cut.forget(it.origin));
+    // The roster is stored under the key `RESERVED_PREFIX`. Both keys have one cell per member, with its id as the
+    // field.
     let cells =
         [RESERVED_PREFIX, CLAIMS_KEY].into_iter().flat_map(|key| state.store().cells_of(key));
     let is_retained = |field: &Field| {
@@ -285,6 +301,7 @@ fn terms(
     FoldParameters { marker, previous, number, epoch: state.epoch(), cut, dropped, kept, level }
 }
 
+/// Builds a cell of `FOLD_KEY`: the announcement or a fold record.
 fn cell(state: &Replicated, field: &[u8], value: Vec<u8>) -> CellWrite {
     let field = Field::new(field);
     let (key, seen) = state.store().prepare(FOLD_KEY, &field, state.config().origin);

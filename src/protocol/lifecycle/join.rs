@@ -1,11 +1,18 @@
 //! Joins this replica's data with a peer's full copy, by causal context.
 //!
-//! A cell that the other side has seen and no longer holds was deleted there, and is removed. Every other cell keeps
-//! its dot and stamp, and merges as usual. The replica adopts the peer's fold. A [`Plan`] is applied in one step, so an
-//! interrupted join changes nothing, and a repeated join is idempotent.
+//! Gossip spreads a delete only while its tombstone exists. If one side has collected tombstones that the other never
+//! got, an ordinary merge would revive the deleted keys. So a join compares each cell with the other side's *causal
+//! context*, all the dots that it has seen:
 //!
-//! A submodule decides which cells cannot merge by their stamps and become orphans. A *count* is the cell with one
-//! origin's share of a counter.
+//! - A cell that the other side has seen and no longer holds was deleted there, and is removed.
+//! - Every other cell keeps its dot and stamp, and merges as usual. `disposition` lists the exceptions, which become
+//!   orphans.
+//!
+//! The replica also adopts the peer's fold. `FullCopy` gathers the peer's cells, and `plan` computes a [`Plan`]. The
+//! shard applies that in one step, so an interrupted join changes nothing, and a repeated join is idempotent.
+//!
+//! A *count* is the cell with one origin's share of a counter. A cell is *shared* if both sides hold the same version
+//! of it. A *reserved* key holds the cluster's own data, such as the roster.
 //!
 //! Sources: Almeida, Shoker and Baquero 2018, "Delta State Replicated Data Types"; Gonçalves et al. 2017, "DottedDB".
 
@@ -45,12 +52,12 @@ pub(crate) struct FullCopy {
     streamed: Streamed,
     /// The dots of the received cells that this replica holds too.
     shared: VersionVector,
-    /// The live counts among the shared cells. If a count is incremented here before the join, the peer must not appear
-    /// to have deleted it.
+    /// The live counts among the shared cells. An increment here before the join replaces the shared version. That
+    /// version is then needed to show that the peer still has the count, and has not deleted it.
     shared_counts: Vec<Stamped>,
     /// The received cells that this replica does not hold.
     cells: BTreeMap<Key, Vec<Stamped>>,
-    /// The sequence number and Lamport counter of each origin's latest cell.
+    /// The sequence number and Lamport counter of each origin's latest cell in the copy.
     latest: BTreeMap<Origin, (u64, Lamport)>,
 }
 
@@ -59,7 +66,8 @@ pub(crate) struct FullCopy {
 pub(crate) struct Trust<'a> {
     /// Whether the replica may lack cells that its vector lists. Its causal context then deletes nothing.
     pub(crate) is_damaged: bool,
-    /// Whether no other node ever had the cells that this replica has deleted and collected.
+    /// Whether the replica has only ever run alone, so that no other node had the cells that it has deleted and
+    /// collected.
     pub(crate) never_had_peer: bool,
     /// The ledger, if a mode switch has left this replica out. Its causal context then deletes nothing, because voters
     /// cannot join a copy.
@@ -76,10 +84,12 @@ pub(crate) struct Plan {
     pub(crate) orphans: Vec<Stamped>,
     /// The cells of client keys that are kept although the peer has not seen them.
     pub(crate) kept: VersionVector,
+    /// The replica's new version vector.
     pub(crate) vector: VersionVector,
+    /// The replica's new horizon.
     pub(crate) horizon: VersionVector,
-    /// Whether the new vector or horizon drops dots, so that merging the old and new ones in a replay would give too
-    /// much.
+    /// Whether the new vector or horizon lacks dots of the old one. A replay of the journal merges the old and the new,
+    /// which would bring those dots back, so the whole state must be journaled again.
     pub(crate) shrinks: bool,
 }
 
@@ -89,7 +99,7 @@ pub(crate) enum JoinBlocker {
     /// The copy lacks the record of its fold, or data that this replica depends on.
     Incomplete,
     /// This replica has cells of an origin that the peer's fold has dropped. Members below wire level 23 would reject
-    /// them.
+    /// those cells.
     Level,
 }
 
@@ -101,10 +111,11 @@ pub(crate) struct Peer<'a> {
     pub(crate) horizon: &'a VersionVector,
 }
 
-/// The inputs that all keys of one join share.
+/// The inputs that all keys of one join have in common.
 struct Join<'a> {
     state: &'a Replicated,
     trust: Trust<'a>,
+    /// The peer's causal context.
     theirs: Context<'a>,
     copy: &'a FullCopy,
     /// This replica's fold, if the peer has not applied it.
@@ -113,7 +124,8 @@ struct Join<'a> {
     has_no_peer: bool,
     /// Whether the peer has collected or folded deletes that this replica has not seen.
     has_unseen_deletes: bool,
-    /// The expired keys that the peer drops as soon as they are written.
+    /// The expired keys that the peer has declared purgeable. It drops their old cells as soon as they are written
+    /// again.
     purgeable: Purgeable,
 }
 
@@ -151,6 +163,7 @@ impl FullCopy {
                     && (self.streamed == Streamed::All || !state.store().has_cells(&cell.key))
             };
             if self.streamed != Streamed::Nothing && dots.clone().zip(&write.cells).all(is_new) {
+                // A write that is merged at once counts as shared from then on.
                 self.shared.insert_all(stamp.origin, write.seq, last.seq);
                 streamed.push(write);
                 continue;
@@ -184,6 +197,7 @@ impl FullCopy {
         )
     }
 
+    /// Returns the record of the fold with this marker, from the copy or else from the local store.
     fn fold(&self, state: &Replicated, marker: Dot) -> Option<Fold> {
         let decode = |(.., cell): &Stamped| match &cell.content {
             Content::Value(bytes) => Fold::decode(bytes),
@@ -210,6 +224,7 @@ fn has_seen_collected(ours: Context<'_>, horizon: &VersionVector, fold: Option<&
     let Some(Fold { parameters: terms, .. }) = fold else { return ours.covers(horizon) };
     let mut collected = horizon.clone();
     collected.forget(terms.marker.origin);
+    // This replica has seen the folded dots if it has applied the fold, or has the previous fold and the dropped dots.
     ours.covers(&collected)
         && (ours.has_applied(terms.marker)
             || terms.previous.is_none_or(|it| ours.has_applied(it)) && ours.covers(&terms.dropped))
@@ -233,6 +248,8 @@ pub(crate) fn plan(
     let theirs = Context { vector, fold: fold.as_ref() };
     let unshared_fold = state.fold().filter(|own| !theirs.has_applied(own.parameters.marker));
     let purgeable = copy.claim(state, node).unwrap_or_default().purgeable;
+    // Gather the keys on which the two sides differ, each with the cells that only the peer has. Those include the
+    // shared counts that have been replaced here since they arrived.
     let mut cells = std::mem::take(&mut copy.cells);
     for count in copy.shared_counts.drain(..).filter(|it| state.store().stamp(it.1).is_none()) {
         cells.entry(count.2.key.clone()).or_default().push(count);
@@ -278,7 +295,8 @@ impl Join<'_> {
         backdate(self.state, deleted.into_iter().map(tombstone).collect())
     }
 
-    /// Adds one key to the plan. Returns the peer's cells that need a new tombstone.
+    /// Adds one key to the plan. `cells` are the peer's cells of the key that are not known to be shared. Returns the
+    /// peer's cells that need a new tombstone.
     fn plan_key(&self, key: Key, cells: Vec<Stamped>, plan: &mut Plan) -> Vec<Stamped> {
         let (held, only_theirs): (Vec<_>, Vec<_>) =
             cells.into_iter().partition(|it| holds(self.state, it));
@@ -289,7 +307,8 @@ impl Join<'_> {
             self.state.store().cells_of(&key).into_iter().partition(is_shared);
         let sides = Sides::new(self, &key, shared, only_ours, only_theirs);
         let (dispositions, mut removed) = (sides.dispositions(), VersionVector::default());
-        // A key with orphans takes the peer's content.
+        // If a cell is an orphan or redundant, the key takes the peer's content, so this replica's deletes do not
+        // apply.
         let is_contested = dispositions.iter().any(|(_, disposition)| {
             !matches!(
                 disposition,
@@ -321,13 +340,15 @@ impl Join<'_> {
         deleted
     }
 
-    /// Plans the cells of a key that only the peer has. `deletes` says whether this replica's deletes apply to them.
-    /// Returns the dots of those that stay tombstones here.
+    /// Plans the cells of a key that only the peer has. `applies_deletes` says whether this replica's deletes apply to
+    /// them. Returns the dots of the cells that stay tombstones here.
     fn plan_their_cells(&self, sides: &Sides<'_>, deletes: bool, plan: &mut Plan) -> BTreeSet<Dot> {
         let mut emptied = BTreeSet::new();
         for (stamp, dot, cell) in &sides.only_theirs {
             let own = self.state.store().cell(*dot);
-            // An end marker that the peer has not seen may have cleared the cell's value here.
+            // An end marker, which records that the key has expired, may have cleared the cell's value here without the
+            // peer's knowledge. That leaves a tombstone with the same dot and stamp, and the peer's value must not come
+            // back.
             if deletes
                 && own.as_ref().is_some_and(|(own_stamp, it)| {
                     own_stamp == stamp && it.content == Content::Tombstone
@@ -341,13 +362,14 @@ impl Join<'_> {
                 || !self.state.context().contains(*dot)
                 || sides.may_be_folded(cell)
             {
+                // No delete here applies to the cell: it is still held, was never seen, or may only have been folded.
                 plan.to_merge.push((*stamp, *dot, cell.clone()));
             }
         }
         emptied
     }
 
-    /// Computes the new vector and horizon. `origins` are the origins of the peer's cells.
+    /// Computes the new vector and horizon. `their_origins` are the origins of the peer's cells.
     fn plan_context(
         &self,
         origins: BTreeSet<Origin>,
@@ -357,8 +379,9 @@ impl Join<'_> {
         let Self { state, trust, theirs, unshared_fold, .. } = self;
         let mut ours = self.own_dots(origins, plan);
         let mut new_horizon = state.horizon().clone();
-        // The new tombstones cover only this peer's cells. In eventual mode, keeping the horizon makes the other
-        // members join as well.
+        // A member that lacks this replica's horizon must join its data, and so applies its collected deletes. A
+        // left-out replica relies on that in eventual mode, because its new tombstones cover only this peer's cells.
+        // The horizon is dropped if those deletes are unreliable, concern no other node, or cannot spread by joins.
         let members_cannot_join = |it: &Ledger| {
             it.mode() == Mode::Strong || !it.merges_late_writes() || it.legacy_epoch().is_some()
         };
@@ -368,6 +391,7 @@ impl Join<'_> {
         {
             new_horizon = VersionVector::default();
         }
+        // The peer's fold replaces this replica's.
         if let Some(marker) = state.vector().marker() {
             ours.forget(marker.origin);
             new_horizon.forget(marker.origin);
@@ -381,6 +405,7 @@ impl Join<'_> {
         plan.shrinks = trust.is_damaged
             || unshared_fold.is_some()
             || !Context { vector: &new_horizon, ..*theirs }.covers(state.horizon());
+        // Below wire level 23, a vector must not list an origin that its fold has dropped.
         if let Some(fold) = theirs.fold.filter(|_| state.level().get() < LEVEL_23) {
             let late: Vec<_> =
                 ours.iter().map(|(origin, _)| origin).filter(|it| fold.drops(*it)).collect();
@@ -396,20 +421,23 @@ impl Join<'_> {
         Ok(())
     }
 
-    /// The dots that this replica contributes to the new vector. `origins` are the origins of the peer's cells.
+    /// Returns the dots that this replica contributes to the new vector. `their_origins` are the origins of the peer's
+    /// cells.
     fn own_dots(&self, origins: BTreeSet<Origin>, plan: &Plan) -> VersionVector {
         let Self { state, trust, unshared_fold, .. } = self;
         let store = state.store();
         let mut ours = state.vector().clone();
         if trust.is_damaged {
+            // The vector may list cells that were lost. Keep only the dots of the cells that stay, and of the current
+            // origin.
             ours = plan.kept.clone();
             ours.merge(&self.copy.shared);
             let own = state.last_dot();
             (1..=own.seq).for_each(|seq| _ = ours.insert(Dot { seq, ..own }));
             store.reserved_dots().into_iter().for_each(|dot| _ = ours.insert(dot));
         } else if let Some(fold) = unshared_fold {
-            // The fold record has only hashes of its origins, so origins without a cell on either side cannot be
-            // recovered.
+            // The peer lacks this replica's fold, so the dropped origins return to the vector. The fold record has only
+            // their hashes, so an origin without a cell on either side cannot be recovered.
             let own = store.folded_dots(&VersionVector::default());
             origins
                 .into_iter()
@@ -419,18 +447,21 @@ impl Join<'_> {
         ours
     }
 
-    /// Whether the peer has certainly seen no version of this local count. Returns false if in doubt.
+    /// Whether the peer has certainly seen no version of this local count. Returns false if in doubt. The count's
+    /// *owner* is the origin whose increments it holds.
     fn is_new_count(&self, (stamp, dot, cell): &Stamped) -> bool {
         let Some(owner) = role::owner(&cell.key, &cell.field).filter(|_| !self.has_no_peer) else {
             return false;
         };
-        // A handshake may have brought the peer later dots.
+        // Find the owner's last dot that the peer has seen. Ignore dots after this version, which a handshake may have
+        // brought the peer with a roster entry.
         let seen = self.theirs.last(owner, if dot.origin == owner { dot.seq } else { u64::MAX });
         if seen == 0 || dot.origin != owner {
             return seen == 0;
         }
-        // The count's first version came after the peer's last dot if its Lamport counter is higher. Each dot advances
-        // that counter by at least one.
+        // The count is new if it began at a higher Lamport counter than the dot `seen_seq` had. That counter may be
+        // unknown here. But each dot advances the counter by at least one, so any later dot of the owner gives an upper
+        // bound.
         let store = self.state.store();
         let lamport_bound_at_seen =
             |(seq, lamport): (u64, Lamport)| Some(lamport.0.saturating_sub(seq.checked_sub(seen)?));

@@ -1,4 +1,11 @@
-//! The lifecycle of members and of data: roster, tombstone collection, expiry, folding, returning members and start-up.
+//! The lifecycle of members and of data.
+//!
+//! - Members: `roster` lists them, and `startup` takes a new one to full membership.
+//! - Returning members: `backlog` keeps what they need for gossip. Past that, `rebuild` fetches a full copy, `join`
+//!   merges it, and `backdate` writes missed deletes again.
+//! - Freeing memory: `stability` collects tombstones, `expiry` purges expired keys, `folding` drops finished origins,
+//!   `budget` and `eviction` evict keys, and `sweep` deletes flushed keys.
+//! - Backups: `restore` merges one into a running shard.
 
 pub(crate) mod backdate;
 pub(crate) mod backlog;

@@ -1,11 +1,13 @@
 //! Fetches a peer's full copy for a `join`, and drives the resync of a replica that cannot continue without a copy.
 //!
-//! A replica that lacks a peer's horizon or fold requests a copy from that peer. It keeps serving and gossiping with
-//! other peers, and abandons the attempt if the link closes.
+//! A replica that lacks a peer's horizon or fold requests a copy from that peer, its *source*. It keeps serving and
+//! gossiping with other peers, and abandons the attempt if the link closes.
 //!
 //! A replica *resyncs* if its data must not be passed on: it is damaged, it missed a mode switch and cannot merge, or
 //! it has no data yet. It then sends no data until it has joined the copy of any peer. If no peer can supply a copy, it
 //! continues with its own data after [`LONELY_MAX`].
+//!
+//! `Distrust` is the reason for a resync, and `PATIENCE` is the timeout for a silent source.
 
 use std::time::Duration;
 
@@ -35,21 +37,23 @@ pub const LONELY_MAX: Duration = Duration::from_secs(30);
 /// How often a node that waits for an upgrade fetches the copy again.
 const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 
-/// The copy that this replica fetches, and its resync.
+/// A replica's state for fetching a full copy, with or without a resync.
 #[derive(Debug, Default)]
 pub(crate) struct Resync {
     /// The resync in progress. Other components learn of it through `Integrity`.
     need: Option<ResyncState>,
+    /// The copy that is arriving, and the round that brings it.
     copy: Option<(RoundId, FullCopy)>,
     /// When the source was chosen or last sent a chunk.
     source_last_seen: Time,
     /// The earliest time at which a copy may be requested.
     resumes_at: Time,
+    /// When the last resync, join and new incarnation began, for `RATE_LIMIT_PAUSE`.
     began_at: Option<Time>,
     join_requested_at: Option<Time>,
     renewed_at: Option<Time>,
-    /// The sync token that reports when the last join's orphans are durable. Until then no peer may learn that their
-    /// dots are seen: after a crash, the next join would treat them as deleted.
+    /// The sync token that reports when the last join's orphans are durable. Until then no peer may learn that this
+    /// node has seen their dots: after a crash, the next join would treat the orphans as deleted.
     unsynced: Option<u64>,
 }
 
@@ -71,7 +75,7 @@ pub(crate) struct ResyncState {
 }
 
 impl ResyncState {
-    /// Restores the state of a resync that a restart has interrupted.
+    /// Creates the state of a resync that is due at a start. The arguments are the fields of the same names.
     pub(crate) fn resumed(is_resumed: bool, is_partial: bool) -> Self {
         Self { is_resumed, is_partial, ..Self::default() }
     }
@@ -117,7 +121,8 @@ impl Resync {
         pass_rate_limit(&mut self.join_requested_at, now)
     }
 
-    /// Begins a resync, unless one is in progress or began very recently. Returns whether it did.
+    /// Begins a resync, unless one is in progress or began very recently. Returns whether it did. A replica that was
+    /// left out of a switch is not rate-limited.
     pub(crate) fn begin(&mut self, now: Time, why: Distrust, preferred: Option<NodeId>) -> bool {
         let begins = self.need.is_none()
             && (why == Distrust::LeftOut || pass_rate_limit(&mut self.began_at, now));
@@ -126,6 +131,7 @@ impl Resync {
                 Some(ResyncState { preferred, sourceless_since: now, ..ResyncState::default() });
         }
         if let Some(need) = &mut self.need {
+            // A replica whose cells differ from those of most voters is damaged.
             need.is_damaged |= why == Distrust::Differs;
         }
         begins
@@ -156,6 +162,7 @@ impl Resync {
         {
             return;
         }
+        // A peer can supply a copy if this node accepts its writes.
         let can_supply =
             |gossip: &Gossip, peer| gossip.peers().live(peer).is_some_and(|it| it.accepts_writes);
         if let Some(need) = &mut self.need {
@@ -164,6 +171,7 @@ impl Resync {
             if gossip.source().is_some_and(|source| is_silent || !can_supply(gossip, source)) {
                 gossip.set_source(None);
                 (need.preferred, need.sourceless_since) = (None, now);
+                // `Refilling` reports that the resync continues with another peer.
                 output.events.push(Event::Refilling);
             }
             // Wait for the preferred peer, because another peer may be as empty as this node.
@@ -209,6 +217,7 @@ impl Resync {
             let need = self.need.as_mut().filter(|_| streamed == Streamed::All);
             if let Some(need) = need.filter(|need| !need.is_partial) {
                 need.is_partial = true;
+                // Journal that the store is partial, so that a restart resumes the resync.
                 state.rewrite_journal(output);
             }
         }
@@ -220,7 +229,9 @@ impl Resync {
         self.copy.take().map(|(_, copy)| copy)
     }
 
-    /// Plans a join, or postpones it.
+    /// Plans a join with the copy of `peer`, or returns `None` and postpones the join if the copy is unusable. Without
+    /// a `peer`, plans to end the resync with the local data. `left_out` is the ledger, if a mode switch has left this
+    /// replica out.
     pub(crate) fn plan(
         &mut self,
         state: &mut Replicated,
@@ -243,7 +254,7 @@ impl Resync {
         };
         state.raise_level(peer.copy.level());
         // A left-out member needs a peer that holds the switch's base, because only the base shows which of its writes
-        // the cluster had. Other members must not go back to an earlier fold.
+        // the cluster had. Any other member needs a peer whose fold is not earlier than its own.
         let is_behind = match left_out {
             Some(ledger) => ledger
                 .opened
@@ -257,6 +268,7 @@ impl Resync {
         };
         let planned = match (is_behind, left_out) {
             (false, _) => plan(state, trust, Some(peer)),
+            // This replica is ahead of its source, so the resync ends with the local data.
             (true, None) if need.is_some() => Ok(Plan::unchanged(state)),
             (true, _) => Err(JoinBlocker::Incomplete),
         };
@@ -284,6 +296,7 @@ impl Resync {
         std::mem::replace(&mut self.resumes_at, now + pause) == Time::START
     }
 
+    /// Holds back handshakes until the journal is durable up to `token`.
     pub(crate) fn await_sync(&mut self, token: u64) {
         self.unsynced = Some(token);
     }
@@ -298,6 +311,7 @@ impl Resync {
         self.unsynced.take_if(|awaited| *awaited <= token).is_some()
     }
 
+    /// Ends the fetch and the resync, after a join.
     pub(crate) fn end(&mut self) {
         (self.need, self.copy, self.resumes_at) = (None, None, Time::START);
     }

@@ -81,7 +81,7 @@ pub enum RestoreRefused {
         /// The counter of this node.
         ours: u64,
     },
-    /// No longer returned: cells of any epoch are restored.
+    /// Never returned, because cells of any epoch are restored. It remains for compatibility.
     #[error(
         "{key} was written in a later epoch than this cluster has reached; restore into a new \
          data directory instead"
@@ -153,9 +153,10 @@ pub fn cells(records: &[u8]) -> Result<Vec<BackedUp>, RecordError> {
     Ok(cells)
 }
 
-/// The writes that a backup covers.
+/// The writes that a backup covers, gathered from its pieces.
 #[derive(Debug, Default)]
 pub(crate) struct Extent {
+    /// The version vector of the backed-up node.
     pub(crate) held: VersionVector,
     /// The latest epoch of a cell.
     pub(crate) epoch: Epoch,
@@ -165,6 +166,7 @@ impl Extent {
     /// Adds a piece of the backup and its [`cells`].
     pub(crate) fn add(&mut self, records: &[u8], cells: &[BackedUp]) {
         self.epoch = cells.iter().map(|it| it.0.stamp.epoch).fold(self.epoch, Epoch::max);
+        // The vector is in a piece without cells, so no other piece is decoded again.
         if cells.is_empty() {
             for record in record::read(records, &mut None) {
                 if let Ok(Record::Held(held)) = record {
@@ -190,7 +192,8 @@ pub(crate) fn missing(
 ) -> (Vec<CellWrite>, Vec<KeptCell>) {
     let is_known =
         |kept: &KeptCell| state.vector().contains(Dot { origin: kept.stamp.origin, seq: kept.seq });
-    // An unknown part of a counter's cell may already be counted here.
+    // A count, or a fold's sum of counts, may include increments that are already counted here. It does not say which,
+    // so it is skipped.
     let overlaps = |cell: &CellWrite| {
         state.may_have_counted(cell)
             || role::is_merged(cell) && state.store().reader().has_stored_value(&cell.key)
@@ -218,7 +221,8 @@ pub(crate) fn missing(
             missing.push(kept);
         }
     }
-    // The cells are sorted by stamp, so a whole-key cell comes first.
+    // A key that has expired here must be reset first, unless the backup's own write to the whole key does that. The
+    // cells are sorted by stamp, so such a write comes first.
     let has_whole_key_write = missing.iter().any(|kept| role::covers_older_cells(&kept.cell.field));
     let deadline = role::deadline_field();
     let backup_has_ttl = missing.iter().any(|kept| kept.cell.field == deadline);
@@ -229,6 +233,8 @@ pub(crate) fn missing(
         _ => Vec::new(),
     };
     if has_whole_key_write || !reset.is_empty() {
+        // The write to the whole key gets a new stamp, and would supersede counts that began earlier. So they begin
+        // anew.
         missing.iter_mut().for_each(|kept| role::restart_count(&mut kept.cell));
     }
     (reset, missing)
@@ -253,10 +259,12 @@ fn reset_cells(
     cells
 }
 
-/// Whether the `live` cells of a key in a backup may complete the key that exists here. They must have its type
-/// and no TTL that has passed, and come from this cluster or continue a restore that was interrupted after a write.
+/// Whether the `live` cells of a key in a backup may complete the key that exists here. They must have its type and no
+/// TTL that has passed. They must also come from this cluster, or continue an interrupted restore.
 fn is_same_key(state: &Replicated, wall: WallTime, live: &[&KeptCell]) -> bool {
     let key = &live[0].cell.key;
+    // A key that takes several writes was partly restored if it has at least the first write's cells here, and no cell
+    // that the backup lacks.
     let continues = || {
         let first_write = fitting(live.iter().copied());
         let theirs: BTreeMap<_, _> =
@@ -267,10 +275,12 @@ fn is_same_key(state: &Replicated, wall: WallTime, live: &[&KeptCell]) -> bool {
             && ours.len() >= first_write
             && ours.into_iter().filter_map(|it| state.store().cell(it)).all(is_theirs)
     };
+    // `comparable` changes the stamp of any origin that this cluster does not know.
     let is_ours = live.iter().all(|kept| state.comparable(kept.stamp) == kept.stamp);
     if !is_ours && !continues() {
         return false;
     }
+    // Find the type of the backup's key by merging its cells into a scratch store.
     let mut theirs = Store::new(0);
     for kept in live {
         theirs.merge(kept.stamp, kept.seq, kept.cell.clone());
@@ -293,8 +303,8 @@ fn fitting<'a>(cells: impl Iterator<Item = &'a KeptCell>) -> usize {
     cells.take(WRITE_CELLS_MAX).take_while(fits).count().max(1)
 }
 
-/// Removes and counts the cells that were held when their origin was folded. In strong mode, does the same for cells in
-/// the vector.
+/// Removes from `cells`, and counts as known, the cells that this cluster held when their origin was folded. In strong
+/// mode, does the same for the cells in the version vector.
 pub(crate) fn skip_known(
     state: &Replicated,
     cells: &mut VecDeque<BackedUp>,
@@ -302,7 +312,8 @@ pub(crate) fn skip_known(
 ) {
     cells.retain(|it| {
         let dot = Dot { origin: it.0.stamp.origin, seq: it.0.seq };
-        // The log knows its base and its own writes, but not the late writes that it has merged.
+        // In strong mode the log skips the cells of its base and its own writes, but not the late writes that it has
+        // merged. So the vector is checked here.
         let is_held =
             state.fold_holds(dot) || state.epoch().is_strong() && state.vector().contains(dot);
         let is_known = !it.is_deletion() && !it.0.cell.key.is_internal() && is_held;
@@ -343,6 +354,7 @@ mod tests {
         shard.writer().write(Time::START, [cell].into(), &mut Output::default()).unwrap();
     }
 
+    /// Returns a backup of the shard, in many small pieces.
     fn backup(shard: &Shard) -> Vec<Vec<u8>> {
         let mut append = Append::default();
         shard.export_head(&mut append);
@@ -464,6 +476,7 @@ mod tests {
             let mut old = shard(1);
             before.into_iter().for_each(|one| step(&mut old, one));
             let mut pieces = backup(&old).concat();
+            // A record is its length in 4 bytes, its kind, and its content.
             prop_assert!(cells(&[&pieces[..], &[0, 0, 0, 0, byte | 0xf0]].concat()).is_err());
             let at = at.index(pieces.len());
             pieces[at] = byte;

@@ -1,10 +1,13 @@
 //! The roster: the cluster's members, which are the only nodes whose writes are accepted.
 //!
 //! # Entries are cells
-//! The roster has one cell per member under a reserved key, so it spreads, merges and converges like any other data. A
-//! node *enrolls*, that is, writes its own entry, when it first connects to a peer and after it begins a new
-//! incarnation. Other members may overwrite the entry to retire it. An entry also carries the member's *declaration*:
-//! its settings and flags.
+//! The roster has one cell per member, its *entry*, under a reserved key. So it spreads, merges and converges like any
+//! other data. An entry names the member's current *incarnation*, which has a number and an origin. A member begins a
+//! new incarnation at every start, and after a retirement, a resync or a join.
+//!
+//! A node *enrolls*, that is, writes its own entry, when it first connects to a peer and after it begins a new
+//! incarnation. Other members may overwrite the entry to retire the node. An entry also carries the member's
+//! *declaration*: its settings and flags.
 //!
 //! Tombstone collection (`stability`) is safe because entries are ordinary writes: a node that holds everything that a
 //! member had written or seen also knows which nodes that member had admitted by then.
@@ -64,7 +67,9 @@ const FORMER_MAX: usize = 8;
 /// The present incarnation of another node, as far as it is known here.
 #[derive(Clone, Copy, Debug, Default)]
 struct Incarnation {
+    /// The incarnation number in the node's last handshake.
     incarnation: u64,
+    /// The origin in that handshake, or `None` before the first.
     origin: Option<Origin>,
     handshake_number: u32,
     /// All incarnations up to and including this number have ended.
@@ -76,11 +81,13 @@ struct Incarnation {
 pub(crate) struct Roster {
     members: BTreeMap<NodeId, (Stamp, Member)>,
     declarations: BTreeMap<NodeId, Declaration>,
+    /// The wire levels that each member's entry declares.
     levels: BTreeMap<NodeId, DeclaredLevels>,
     /// The highest level that any entry has declared in use.
     level_in_use: u8,
     incarnations: BTreeMap<NodeId, Incarnation>,
-    /// The members whose changed entries are not processed yet, and the first node that did not fit into the roster.
+    /// The members whose changed entries `next_action` has not processed yet. It also gets the first node that did not
+    /// fit into the roster.
     changed: BTreeSet<NodeId>,
     /// Whether there was no room for an entry.
     is_full: bool,
@@ -89,14 +96,16 @@ pub(crate) struct Roster {
     handshakes: u32,
     /// Whether this node was asked to leave, and so must not rejoin by itself.
     leaving: bool,
+    /// Whether this node counts towards majorities.
     rest: Rest,
-    /// See [`Declaration::fixes_voters`].
+    /// Whether the operator has set the number of voters at this node. This and the next two fields are part of this
+    /// node's declaration.
     fixes_voters: bool,
-    /// See [`Declaration::orphans`].
+    /// How many orphans this node has set aside.
     orphans: Option<NonZeroUsize>,
-    /// See [`Declaration::past_origins`].
+    /// This node's origins from before those in `Member::former` (see `writers`).
     past_origins: Vec<Origin>,
-    /// This node's earlier incarnations, the oldest first.
+    /// The numbers of this node's earlier incarnations, the oldest first.
     ended: Vec<u64>,
     /// The active members that give up their votes, as the placement table says.
     pub(crate) abstaining: BTreeSet<NodeId>,
@@ -170,7 +179,7 @@ impl Roster {
         members.map(|(node, member)| (node, member.origin))
     }
 
-    /// Whether `origin` is the present incarnation of a peer.
+    /// Whether `origin` is the present incarnation of a peer, according to the peer's last handshake.
     pub(crate) fn is_incarnation(&self, peer: NodeId, origin: Origin) -> bool {
         self.incarnations.get(&peer).is_some_and(|instance| instance.origin == Some(origin))
     }
@@ -192,6 +201,7 @@ impl Roster {
             return None;
         }
         let new = instance.origin != Some(origin);
+        // One incarnation number has only one origin, so ignore a handshake that claims another.
         if new && instance.origin.is_some() && handshake.incarnation == instance.incarnation {
             return None;
         }
@@ -206,6 +216,7 @@ impl Roster {
         self.incarnations.get(&peer).is_some_and(|instance| incarnation < instance.incarnation)
     }
 
+    /// Whether the roster shows that this incarnation of a peer was retired, has left or was replaced by a later one.
     pub(crate) fn has_ended(&self, peer: NodeId, incarnation: u64) -> bool {
         self.incarnations.get(&peer).is_some_and(|instance| incarnation <= instance.ended_up_to)
     }
@@ -290,7 +301,7 @@ impl Roster {
         self.declarations.get(&node)
     }
 
-    /// See [`Declaration::since`]. Longer-standing members sort first.
+    /// Returns when the member first joined the cluster. Longer-standing members sort first; `None` means before 0.5.0.
     pub(crate) fn since(&self, node: NodeId) -> Option<WallTime> {
         self.declaration(node)?.since
     }
@@ -342,7 +353,8 @@ impl Roster {
         self.away.remove(&peer);
     }
 
-    /// Starts timing a member's absence, unless it is already absent. Returns when the absence began.
+    /// Starts timing a member's absence, unless it is already absent. Returns when the absence began, or `None` if the
+    /// peer is no member.
     pub(crate) fn on_link_down(&mut self, peer: NodeId, now: Time) -> Option<Time> {
         self.members.contains_key(&peer).then(|| *self.away.entry(peer).or_insert(now))
     }
@@ -373,6 +385,7 @@ impl Roster {
         let Some((_, member)) = self.members.get(&state.config().node) else {
             return Vec::new();
         };
+        // Only releases before 0.4.0 use the fields other than `origin`.
         let no_dot = Dot { origin: Origin(0), seq: 0 };
         let last = Former { origin: member.origin, first: 1, last: 0, by: no_dot };
         let has_ended = member.origin != state.config().origin;
@@ -389,6 +402,7 @@ impl Roster {
             state: if self.leaving { State::Left } else { State::Active },
             origin: config.origin,
             incarnation: config.incarnation,
+            // A character takes up to 4 bytes.
             name: config.name.chars().take(NAME_BYTES_MAX / 4).collect(),
             former,
         }
@@ -407,8 +421,8 @@ impl Roster {
             };
             let (entry, origin, incarnation) = (member.state, member.origin, member.incarnation);
             if node != state.config().node {
-                // Only the member itself writes an active entry. So it is alive although unreachable from here, and its
-                // absence starts over.
+                // Only the member itself writes an active entry. So the member is alive although it is unreachable from
+                // here, and the timing of its absence starts over.
                 if entry == State::Active
                     && let Some(since) = self.away.get_mut(&node)
                 {
@@ -423,6 +437,7 @@ impl Roster {
                 }
                 continue;
             }
+            // The entry is this node's own. It may have retired this incarnation, or name a later or an earlier one.
             let is_own = origin == state.config().origin;
             match entry {
                 State::Active | State::Left if is_own => {}
@@ -431,6 +446,7 @@ impl Roster {
                     return Some(RosterAction::Renew { after: incarnation });
                 }
                 _ if !gossip.peers().is_empty() => return Some(RosterAction::Enroll),
+                // Without a peer, enrolling can wait until a link comes up.
                 _ => self.own = None,
             }
         }
@@ -466,7 +482,8 @@ impl Roster {
     }
 
     /// Returns a message naming two active members that might get different results from a script at this wire level,
-    /// if there are any.
+    /// if there are any. A member's *dialect* describes how its build runs scripts: from level 22 by a fingerprint of
+    /// the results, and before that by the platform.
     pub(crate) fn script_conflict(&self, level: u8) -> Option<String> {
         let dialect = |(node, _)| Some((node, self.declaration(node)?.dialect.as_ref()?));
         let mut dialects = self.actives().filter_map(dialect);
@@ -494,6 +511,7 @@ impl Roster {
         }
     }
 
+    /// Formats a member for a sentence, as in `member "bob"`.
     pub(crate) fn describe_member(&self, node: NodeId) -> String {
         let name = self.members.get(&node).map_or("", |(_, member)| &member.name);
         format!("member {name:?}")

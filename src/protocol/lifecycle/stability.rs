@@ -21,9 +21,11 @@
 //! # Writes after a collected delete
 //! Once a writer has collected a tombstone, its next write to the key cannot state that it saw the delete. A node that
 //! still has the tombstone would consider the two concurrent, and falsely report a lost update. So before a node
-//! collects tombstones, it reports to all linked peers that it holds them. There is no conflict if the writer sent that
-//! report before its write, or if the tombstone was stable here. The report can arrive after the write, if pushes are
-//! dropped or the write takes another route. The only effect is a conflict count that is one too high.
+//! collects tombstones, it reports to all linked peers that it holds them. A peer then counts no conflict if the writer
+//! sent that report before its write, or if the tombstone was stable at the peer (`had_collected`).
+//!
+//! The report can arrive after the write, if pushes are dropped or the write takes another route. The only effect is a
+//! conflict count that is one too high.
 //!
 //! Not implemented: relaying other members' rows. Every member queries every other, which takes n² reports per burst of
 //! deletes.
@@ -91,6 +93,7 @@ pub struct CollectionStatus {
 pub(crate) struct Collection {
     /// The time of the next collection step.
     next: Option<Time>,
+    /// The sweep in progress.
     slice: Option<SweepCursor>,
     /// Members that were retired for lack of memory and have not linked since. Each is retired only once.
     retired_for_memory: BTreeSet<NodeId>,
@@ -112,7 +115,9 @@ struct SweepCursor {
 /// A [`Message::Report`], with its sender's incarnation.
 pub(crate) struct Report {
     pub(crate) origin: Origin,
+    /// The sender's durable vector, unless the receiver knows it already.
     pub(crate) vector: Option<Digest>,
+    /// Requests the receiver's vector, unless it still has this hash.
     pub(crate) wants: Option<DigestHash>,
 }
 
@@ -133,7 +138,7 @@ impl Collection {
     }
 
     /// Whether a peer's vector `held` covers this node's horizon, and everything that the peer has reported under
-    /// `origin`.
+    /// `origin`. If not, the peer must join a full copy.
     pub(crate) fn is_covered_by(
         &self,
         state: &Replicated,
@@ -166,7 +171,8 @@ impl Collection {
         for (node, origin) in roster.actives().filter(|(node, _)| *node != state.config().node) {
             let has_all = self.row(state, node, origin).is_some_and(|row| row == state.vector());
             let down = gossip.peers().live(node).is_none();
-            // Expired keys wait for every member's expiry claim, which a live member publishes within seconds.
+            // Expired keys wait for every member's expiry claim. A live member publishes that within seconds, so only a
+            // member that is down blocks them.
             if (tombstones > 0 && !has_all) || (has_expired_keys && down) {
                 let since = roster.away_since(node);
                 let reason = if down { Reason::Down } else { Reason::Behind };
@@ -176,6 +182,7 @@ impl Collection {
         status
     }
 
+    /// Returns the vector that a member has reported, if it did so under `origin`.
     #[cfg_attr(not(test), expect(unused_variables, reason = "only tests break the rule"))]
     fn row(&self, state: &Replicated, node: NodeId, origin: Origin) -> Option<&VersionVector> {
         let row = self.rows.get(&node)?;
@@ -186,7 +193,7 @@ impl Collection {
     }
 
     /// Sends this node's report to a peer and requests the peer's, each only if it may have changed. Does nothing
-    /// unless tombstones, expired keys or the renewal of an expiry claim are waiting for reports.
+    /// unless this node has tombstones or `has_other_waiter`: expiry or a fold needs the reports too.
     pub(crate) fn exchange_reports(
         &mut self,
         state: &mut Replicated,
@@ -200,6 +207,7 @@ impl Collection {
         if !waits || !state.config().roster || !state.may(Duty::Upkeep) {
             return;
         }
+        // Only durable dots may be reported, so ask for a sync of the others.
         state.make_reportable(output);
         let Some(origin) = roster.active(peer) else { return };
         let known = self.row(state, peer, origin).map(DigestHash::of).unwrap_or_default();
@@ -207,8 +215,9 @@ impl Collection {
         self.report(state, gossip, peer, None, wants, output);
     }
 
-    /// Sends this node's vector to a peer, unless it was already sent or matches the hash `known_hash`. With `wants`, also
-    /// requests the peer's vector if its hash differs from that.
+    /// Sends this node's vector to a peer, unless the peer knows it. `known_hash` is the hash of the vector that the
+    /// peer says it knows; without it, the last vector sent counts. With `wants`, also requests the peer's vector,
+    /// unless that still has this hash.
     fn report(
         &mut self,
         state: &mut Replicated,
@@ -235,7 +244,7 @@ impl Collection {
         state.sender().send(peer, Lane::Push, Message::Report { vector, wants }, output);
     }
 
-    /// Handles a report from an active member.
+    /// Handles a report from an active member. Ignores a vector with another fold, which is not comparable.
     pub(crate) fn receive_report(
         &mut self,
         state: &mut Replicated,
@@ -303,6 +312,7 @@ impl Collection {
         let Some(SweepCursor { stable, from, mut has_reported }) = self.slice.take() else {
             return;
         };
+        // All dots of an origin that a fold has dropped are stable.
         let ranges = |origin| {
             if state.has_dropped(origin) {
                 &[(1, u64::MAX)][..]
@@ -312,9 +322,12 @@ impl Collection {
         };
         let ready: Vec<Dot> =
             state.store().tombstones_among(ranges, from).take(SLICE_MAX).collect();
+        // Only a full slice has a successor.
         let last = ready.get(SLICE_MAX - 1).copied();
         if !ready.is_empty() {
             if !std::mem::replace(&mut has_reported, true) {
+                // Report before collecting, so that peers do not mistake later writes for conflicts (see the module's
+                // documentation).
                 let peers: Vec<_> = gossip.peers().ids().collect();
                 peers
                     .into_iter()
@@ -338,11 +351,11 @@ impl Collection {
         }
     }
 
-    /// Whether the writer of the cell `by` had seen the tombstone `deletion`, which still exists here. The write itself
-    /// cannot say so if its writer had collected the tombstone.
+    /// Whether the writer of the cell with the dot `write` had seen the tombstone `deletion`, which still exists here.
+    /// The write itself cannot say so if its writer had collected the tombstone.
     pub(crate) fn had_collected(&self, state: &Replicated, by: Dot, deletion: Dot) -> bool {
-        // Every member had the tombstone before any write that arrives now. Unlike rows, the fold record and the
-        // horizon survive folds and restarts.
+        // If the fold or the horizon has the tombstone, every member had it before any write that arrives now. Unlike
+        // rows, those two survive folds and restarts.
         if state.fold_holds(deletion) || state.horizon().contains(deletion) {
             return true;
         }
@@ -353,8 +366,8 @@ impl Collection {
         })
     }
 
-    /// Returns the dots that every awaited member holds. Returns `None` if a report is missing, or lists dots that this
-    /// node lacks.
+    /// Returns the dots that all members hold, including retired members with a backlog. Returns `None` if a report is
+    /// missing, or lists dots that this node lacks.
     pub(crate) fn stable(&self, state: &Replicated, roster: &Roster) -> Option<VersionVector> {
         let mut stable = state.reportable().clone();
         #[cfg(test)]
@@ -392,6 +405,7 @@ mod tests {
     struct TwoNodes {
         now: Time,
         shards: [Shard; 2],
+        /// The undelivered messages, each with its receiver.
         wire: Vec<(usize, Envelope)>,
         conflicts: usize,
         /// Whether reports reach the second node.
@@ -406,6 +420,7 @@ mod tests {
             let wire = Vec::new();
             let mut nodes = Self { now: Time::START, shards, wire, conflicts: 0, reports };
             for at in [0, 1] {
+                // The nodes at the indexes 0 and 1 have the ids 1 and 2.
                 let peer = NodeId(2 - at as u128);
                 nodes.handle(at, Input::PeerUp(peer, Duration::from_millis(1)));
             }
@@ -494,6 +509,7 @@ mod tests {
         nodes.wire = vec![(1, nodes.shards[0].state().sender().envelope(report))];
         nodes.wire.extend(writes);
         nodes.deliver();
+        // The second node adds a conflict between the delete and each of the two writes.
         assert_eq!(nodes.conflicts, 3, "the second node sees it too, and one with the first write");
     }
 }

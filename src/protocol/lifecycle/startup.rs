@@ -1,8 +1,9 @@
 //! Tracks a node from its start to full membership: it connects, catches up, retires the member that it replaces, and
 //! becomes a voter.
 //!
-//! Start-up ends once the cluster can lose another node. It never begins again, so a healthy node does not turn unready
-//! because a peer is down.
+//! Start-up goes through the `Stage`s. It ends once the cluster can lose another node. It never begins again, so a
+//! healthy node does not turn unready because a peer is down. "Joined" here means that the node has caught up with the
+//! cluster, whether or not that took a full copy.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,8 +28,9 @@ const VOTE_TIME: Duration = Duration::from_secs(30);
 /// How the operator started a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Launch {
+    /// Where the node runs: its address and data directory.
     pub(crate) site: Site,
-    /// When the process started. `None` where seniority does not decide who votes.
+    /// When the process started. Long-standing members are preferred as voters; `None` where that does not apply.
     pub(crate) started: Option<WallTime>,
     /// The explicit `--consistency`.
     pub(crate) flag: Option<Mode>,
@@ -42,6 +44,7 @@ pub(crate) struct Launch {
     pub(crate) backlog_size: Option<usize>,
     /// Random bytes from the system, which seed the consensus library.
     pub(crate) entropy: [u8; 32],
+    /// How this build runs scripts, so that members can detect that their results might differ.
     pub(crate) dialect: Option<&'static Dialect>,
 }
 
@@ -62,13 +65,15 @@ pub(crate) enum Unready {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
+    /// The node has no peer.
     Alone {
         since: Time,
     },
+    /// The node has a peer, and is opening its links and catching up.
     Linking {
         since: Time,
     },
-    /// The node has the cluster's roster and data.
+    /// The node has the cluster's roster and data. It may still wait for its vote or for a mode switch.
     Joined {
         since: Time,
     },
@@ -92,17 +97,20 @@ pub(crate) struct Startup {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StartupView {
     pub(crate) has_peer: bool,
-    /// Whether a handshake has opened any link both ways, and whether the links to all members and peers are open.
+    /// Whether a handshake has opened any link both ways.
     pub(crate) has_open_link: bool,
+    /// Whether the links to all members and peers are open.
     pub(crate) has_all_links: bool,
     /// Whether the roster has several active members.
     pub(crate) has_members: bool,
     pub(crate) has_data: bool,
+    /// Whether the node has a data directory.
     pub(crate) is_durable: bool,
     pub(crate) is_catching_up: bool,
     /// Whether this node should be an up-to-date voter and is not.
     pub(crate) is_voting_pending: bool,
     pub(crate) is_strong: bool,
+    /// Whether start-up should wait for a mode switch.
     pub(crate) is_switch_due: bool,
     /// Whether the node waits for the initial voters of a strong cluster. It is ready meanwhile, but its start-up
     /// continues when they arrive.
@@ -140,7 +148,6 @@ impl Startup {
         self.stage == Stage::Ready
     }
 
-    /// Returns the members to retire.
     pub(crate) fn replaces(&self) -> &[NodeId] {
         &self.replaces
     }
@@ -160,15 +167,16 @@ impl Startup {
 
     /// Returns the reason why start-up has not finished, if any.
     ///
-    /// In strong mode only [`Self::advance`] ends start-up. Before that step the node may again fall behind as a voter,
-    /// for example when the primary changes, and readiness must never be revoked.
+    /// In strong mode, a node that has met all conditions still reports `NotVoting` until [`Self::advance`] ends its
+    /// start-up. Before that step it may again fall behind as a voter, for example when the primary changes, and
+    /// readiness must never be revoked.
     pub(crate) fn unready(&self, now: Time, view: &StartupView) -> Option<Unready> {
         let is_ending =
             matches!(self.stage, Stage::Joined { .. }) && view.is_strong && !view.awaits_strong;
         self.awaited(now, view).or(is_ending.then_some(Unready::NotVoting))
     }
 
-    /// Returns the condition that the next step waits for.
+    /// Returns the condition that the next step waits for, if any.
     pub(crate) fn awaited(&self, now: Time, view: &StartupView) -> Option<Unready> {
         match self.stage {
             Stage::Ready => None,
@@ -176,6 +184,7 @@ impl Startup {
                 let timeout = if !view.is_durable {
                     REDIAL_TIME
                 } else if !view.has_members && view.has_data {
+                    // The node has run alone before, so it expects no peer.
                     Duration::ZERO
                 } else {
                     LINK_TIME
@@ -193,7 +202,7 @@ impl Startup {
         }
     }
 
-    /// Takes the next step. Returns whether this node has just joined.
+    /// Takes the next step, given the linked `peers`. Returns whether this node has just reached `Stage::Joined`.
     pub(crate) fn advance(
         &mut self,
         now: Time,
@@ -212,7 +221,8 @@ impl Startup {
                 && (view.has_all_links || now.since(since) >= LINK_TIME)
         };
         self.stage = match self.stage {
-            // A new node that lost its sync source has only part of the data, so it keeps waiting for a member.
+            // Without a peer the node is alone again. But a new node that has seen other members and lost its sync
+            // source has only part of the data, so it keeps waiting for a member.
             Stage::Linking { .. } if !(view.has_peer || self.is_new && view.has_members) => {
                 Stage::Alone { since: now }
             }
@@ -253,6 +263,7 @@ mod tests {
     fn a_node_is_ready_after_linking_catching_up_and_voting() {
         let (mut startup, now) = (starting(true), Time::START);
         let mut view = StartupView { has_peer: true, is_strong: true, ..StartupView::default() };
+        // Returns whether the node has just joined, and why it is not ready.
         let mut step = |view: &StartupView| {
             (startup.advance(now, [NodeId(2)].into_iter(), view), startup.unready(now, view))
         };

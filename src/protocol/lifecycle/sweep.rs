@@ -1,5 +1,5 @@
-//! Deletes the keys that an asynchronous flush has hidden (`store::flushed`), by proposing them in small batches called
-//! *slices*.
+//! Deletes the keys that an asynchronous flush in strong mode has hidden (`store::flushed`). The primary proposes them
+//! to the log in small batches called *slices*.
 //!
 //! A slice is only a proposal: applying it deletes the keys that are still hidden then. A lost or repeated slice, or a
 //! new primary that starts over, therefore does no harm.
@@ -10,7 +10,7 @@ use crate::protocol::model::cell::Key;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::store::Store;
 
-/// The limits of a slice in cells, key bytes and scanned slots: about a millisecond of work.
+/// The limits of a slice in cells, key bytes and scanned store slots: about a millisecond of work.
 const SLICE_CELLS_MAX: usize = if cfg!(test) { 4 } else { 1_024 };
 const SLICE_BYTES_MAX: usize = 256 << 10;
 const SLICE_SLOTS_MAX: usize = 8_192;
@@ -24,8 +24,10 @@ const RETRY_TIME: Duration = Duration::from_secs(1);
 /// One replica's scan of the hidden keys.
 #[derive(Debug, Default)]
 pub(crate) struct Sweep {
+    /// The slot of the store at which the scan continues.
     cursor: usize,
-    /// When the last slice was proposed, and one of its keys.
+    /// When the last slice was proposed, and one of its keys, which shows when the slice has been applied. The key is
+    /// `None` for an empty slice.
     proposed: Option<(Time, Option<Key>)>,
     next_check: Option<Time>,
 }
@@ -35,8 +37,8 @@ impl Sweep {
         self.next_check
     }
 
-    /// Returns the slice to propose now, if any. An empty slice ends a flush. `wall` must not be later than the time at
-    /// which the slice is applied.
+    /// Returns the slice to propose now, if any. An empty slice ends the flush of a database that has no hidden keys
+    /// left. `wall` must not be later than the time at which the slice is applied.
     pub(crate) fn next(&mut self, store: &Store, now: Time, wall: WallTime) -> Option<Vec<Key>> {
         if self.next_check.is_some_and(|at| now < at) {
             return None;
@@ -57,6 +59,7 @@ impl Sweep {
         })
     }
 
+    /// Advances the cursor, and returns the hidden keys that it passes, up to the limits of a slice.
     fn gather(&mut self, store: &Store, wall: WallTime) -> Vec<Key> {
         if self.cursor >= store.slots() {
             self.cursor = 0;

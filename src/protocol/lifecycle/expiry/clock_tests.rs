@@ -27,8 +27,8 @@ fn run_ahead(cluster: &mut Cluster, seconds: u32) {
     }
 }
 
-/// Whatever the length of the jump, with or without a restart: TTLs run, absolute times hold again,
-/// replicas agree and expired keys are purged.
+/// All clocks jump ahead and return. Whatever the length of the jump, and with or without a restart, new TTLs and
+/// absolute expiry times work again, replicas agree, and expired keys are purged.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn ttls_keep_running_after_clocks_return() {
@@ -40,6 +40,7 @@ fn ttls_keep_running_after_clocks_return() {
             cluster.switch(Mode::Strong);
         }
         set_with_ttl(&mut cluster, 0, "expired", 2);
+        // This key expires only because the clocks are ahead. In strong mode it must not come back.
         set_with_ttl(&mut cluster, 0, "overtaken", 600);
         set_with_ttl(&mut cluster, 0, "long", 4_000);
         run_ahead(&mut cluster, rng.u32(2..30));
@@ -62,7 +63,8 @@ fn ttls_keep_running_after_clocks_return() {
         cluster.advance(10 * SECOND);
         assert!(!exists(&mut cluster, 0, "lease"), "seed {seed}");
         assert!(!is_strong || !exists(&mut cluster, 0, "overtaken"), "seed {seed}");
-        // Set an absolute expiry time on a key that a stale expiry claim would treat as expired.
+        // A claim from the time of the jump would treat this hash as purgeable, so that the second `HSET` would drop
+        // the first field.
         cluster.hset(0, "hash", "a");
         cluster.expire(0, "hash", 600);
         cluster.advance(PURGE_TIME);
@@ -79,7 +81,7 @@ fn ttls_keep_running_after_clocks_return() {
     }
 }
 
-/// An earlier strong epoch that ended with wrong clocks does not expire the keys of the next.
+/// A strong epoch that ended with wrong clocks does not expire the keys of the next strong epoch.
 #[test]
 fn a_wrong_time_does_not_outlast_its_epoch() {
     let mut cluster = Cluster::new(3);
@@ -110,7 +112,8 @@ fn a_rewind_corrects_deadlines_for_later_epochs() {
     assert!(!exists(&mut cluster, 1, "lease"));
 }
 
-/// Clocks that step back briefly and are corrected expire nothing early.
+/// Clocks that step back briefly and are corrected expire nothing early. Here the correct time is `HOUR_MILLIS` ahead,
+/// so that the clocks can step back.
 #[test]
 fn a_brief_step_back_expires_nothing() {
     let mut cluster = Cluster::new(3);

@@ -25,15 +25,20 @@ pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// Long enough for all expired keys to be purged.
 pub(super) const PURGE_TIME: Duration = Duration::from_secs(180);
 
+/// The nodes are numbered from 0, and each `Vec` has one element per node.
 pub(super) struct Cluster {
     pub(super) now: Time,
+    /// `None` while a node is stopped.
     pub(super) shards: Vec<Option<Shard>>,
+    /// Each node's journal, as pieces that become durable as a whole.
     pub(super) disks: Vec<Vec<Vec<u8>>>,
     /// How far each clock is ahead, in milliseconds.
     pub(super) ahead: Vec<u64>,
     /// Nodes whose timers do not fire.
     pub(super) asleep: BTreeSet<usize>,
+    /// The links that are cut, with the lower node first.
     pub(super) cut: BTreeSet<(usize, usize)>,
+    /// How often any node has reported different data under equal version vectors.
     pub(super) damage: usize,
     /// If set, injects faults: messages are dropped, duplicated and reordered, and disk syncs are delayed.
     rng: Option<fastrand::Rng>,
@@ -41,6 +46,7 @@ pub(super) struct Cluster {
     synced: Vec<(usize, Vec<u64>)>,
     /// The expiry events so far, as (node, key, time).
     pub(super) expiry_events: Vec<(usize, Key, Time)>,
+    /// The undelivered messages, as (sender, receiver, frame).
     in_flight: VecDeque<(usize, usize, Vec<u8>)>,
     replies: Vec<(Token, Reply)>,
     starts: u64,
@@ -63,6 +69,8 @@ impl Cluster {
         self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_size(Some(0)));
     }
 
+    /// Starts `nodes` linked nodes that have `injected_bug`, and lets them meet. `configure` changes each node's
+    /// settings.
     pub(super) fn with(
         nodes: usize,
         injected_bug: InjectedBug,
@@ -247,7 +255,8 @@ impl Cluster {
         self.deliver_some(usize::MAX);
     }
 
-    /// Delivers up to `count_max` messages.
+    /// Delivers up to `count_max` messages. With faults they are picked at random, and one in 20 is lost and one in 20
+    /// duplicated.
     pub(super) fn deliver_some(&mut self, count_max: usize) {
         for _ in 0..count_max {
             if self.in_flight.is_empty() {
@@ -288,6 +297,7 @@ impl Cluster {
 
     pub(super) fn execute<'a>(&mut self, at: usize, operation: impl Into<Operation<'a>>) -> Answer {
         let operation = operation.into();
+        // `dice` is the seed for the operation's random choices.
         let moment = Moment { wall: self.wall(at), dice: self.requests };
         let request = Request::Operate { operation: &operation, moment };
         match self.request(at, request) {
@@ -296,6 +306,7 @@ impl Cluster {
         }
     }
 
+    /// Sends a request to a node, and advances time until the reply comes, for at most 20 s.
     pub(super) fn request(&mut self, at: usize, request: Request<'_>) -> Reply {
         self.requests += 1;
         let token = Token(self.requests);
@@ -335,6 +346,7 @@ impl Cluster {
         self.execute(at, Operation::Text(Text::Get(key.into())))
     }
 
+    /// Makes a key expire in `seconds`, by the node's clock.
     pub(super) fn expire(&mut self, at: usize, key: &str, seconds: u64) {
         let end = i64::try_from(self.wall(at).0 + seconds * 1_000).unwrap();
         let only = Only::Always;
@@ -352,6 +364,7 @@ impl Cluster {
         self.execute(at, Operation::Hash(Hash::Names(key.into())))
     }
 
+    /// Switches the cluster's mode, and lets it settle.
     pub(super) fn switch(&mut self, to: Mode) {
         let order = SwitchOrder::to(to);
         let reply = self.request(0, Request::Switch(&order));

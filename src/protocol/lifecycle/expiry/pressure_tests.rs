@@ -31,6 +31,8 @@ fn fill(cluster: &mut Cluster, deletes: bool) {
     assert!(deletes, "expired keys never filled the memory");
 }
 
+/// While one of three members is down, the other two free deleted and expired keys and accept writes again. After the
+/// member has returned, all have the same data, including the member's own write.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_majority_frees_memory_and_the_absent_member_resyncs() {

@@ -18,7 +18,8 @@ const KEYS: [&str; 3] = ["k", "l", "m"];
 /// A step of a run.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A client sends a command to a node.
+    /// A client sends a command to a node. `kind`, `key` and `name` select the command (see `operation`), and `ttl` is
+    /// in seconds.
     Execute { node: usize, kind: u8, key: usize, name: usize, ttl: u64 },
     /// Time passes, in seconds.
     Advance(u64),
@@ -36,7 +37,7 @@ enum Step {
     Retire(usize, usize),
 }
 
-/// Generates a run. Without faults, every message is delivered before the next step.
+/// Generates a run. Without faults it has only commands and pauses.
 fn steps(nodes: usize, with_faults: bool) -> impl proptest::strategy::Strategy<Value = Vec<Step>> {
     let node = move || 0..nodes;
     let ttl = prop_oneof![1..8u64, 30..120u64];
@@ -68,6 +69,8 @@ fn steps(nodes: usize, with_faults: bool) -> impl proptest::strategy::Strategy<V
     proptest::collection::vec(step, 1..60)
 }
 
+/// Returns the command numbered `kind`, on the key with index `key`. `name` is the index of its value, field or
+/// element. Several numbers mean `EXPIRE`, so that many keys expire.
 fn operation(kind: u8, key: usize, name: usize, expires_at: u64) -> Operation<'static> {
     let key_name: Argument<'static> = KEYS[key].into();
     let name: Argument<'static> = ["x", "y", "z"][name].into();
@@ -97,6 +100,8 @@ fn answers(cluster: &mut Cluster, at: usize) -> Vec<Answer> {
     answers
 }
 
+/// Runs the steps, and returns the answers to each command and, after each pause, to all reads at each node. Without
+/// faults, every message is delivered before the next step.
 fn run(cluster: &mut Cluster, steps: &[Step], with_faults: bool) -> Vec<Vec<Answer>> {
     let mut replies = Vec::new();
     for step in steps {
@@ -117,6 +122,7 @@ fn run(cluster: &mut Cluster, steps: &[Step], with_faults: bool) -> Vec<Vec<Answ
             Step::DropMessages => cluster.drop_messages(),
             Step::Crash(node) => cluster.start(node),
             Step::Resync(node) => {
+                // `Rebuild` requests a resync.
                 cluster.handle(node, Input::Request(Token(0), Request::Rebuild));
             }
             Step::Retire(by, node) => {
@@ -131,6 +137,7 @@ fn run(cluster: &mut Cluster, steps: &[Step], with_faults: bool) -> Vec<Vec<Answ
     replies
 }
 
+/// Ends all faults, and runs long enough for the nodes to converge and purge.
 fn heal(cluster: &mut Cluster) {
     cluster.asleep.clear();
     cluster.stop_faults();
@@ -140,7 +147,8 @@ fn heal(cluster: &mut Cluster) {
     cluster.advance(PURGE_TIME + PURGE_TIME);
 }
 
-/// Returns a write that grows a counter, set, hash or list by one. `number` makes the element unique.
+/// Returns a write that adds one to a counter, set, hash or list, for a `kind` of 0 to 3. `number` makes the element
+/// unique.
 fn addition(kind: u8, number: &str) -> Operation<'_> {
     let (key, name) = (Argument::from("key"), Argument::from(number));
     match kind {
@@ -151,7 +159,7 @@ fn addition(kind: u8, number: &str) -> Operation<'_> {
     }
 }
 
-/// Returns the value of the counter, or the size of the set, hash or list.
+/// Returns the value of the counter, or the size of the set, hash or list. `kind` is as for `addition`.
 fn size(cluster: &mut Cluster, at: usize, kind: u8) -> Answer {
     let key = "key".into();
     let answer = cluster.execute(
@@ -181,6 +189,8 @@ proptest! {
     #[ignore = "needs the optimised build of tests/run"]
     fn concurrent_additions_after_expiry_all_survive(
         kind in 0..4u8,
+        // A period is (additions, seconds to wait after the expiry). An addition is (node, messages delivered after
+        // it).
         periods in proptest::collection::vec(
             (proptest::collection::vec((0..3usize, 0..12usize), 1..8), 1..120u32), 1..5),
     ) {
@@ -209,8 +219,8 @@ proptest! {
 proptest! {
     #![proptest_config(proptest::test_runner::Config::with_cases(200))]
 
-    /// Two runs that differ only in that one never purges give the same answers, and the other run ends without expired
-    /// keys. Nodes that write an expired key concurrently do not know of each other here, so each may recreate it.
+    /// The same steps run twice, once with purging and once without (`KeepsExpired`). Both runs give the same answers,
+    /// and the purging run ends without expired keys.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn purging_changes_no_answer(

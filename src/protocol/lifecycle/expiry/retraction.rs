@@ -1,4 +1,7 @@
-//! Retracts a member's expiry claim after the clocks were set back. The parent module explains claims.
+//! Retracts a member's expiry claim after the clocks were set back.
+//!
+//! A *claim* is a member's published set of expiry watermarks: its `clock_floor`, the keys that it considers
+//! `purgeable`, and the keys that it knows all members have `agreed` on. The parent module has the details.
 //!
 //! A claim that was published while all clocks were ahead has a time in the future. If it kept gaining dots, live keys
 //! would count as purgeable, and a write to such a key would drop its other fields and its TTL. The claim cannot simply
@@ -20,14 +23,16 @@ use crate::protocol::store::index::Slot;
 use crate::protocol::wire::boundary::Output;
 
 impl Expiry {
-    /// Whether this node's claim has a time that its clock has not reached.
+    /// Whether this node's claim has a time that its clock has not reached. Always false before the first clock
+    /// reading.
     pub(crate) fn claim_is_ahead(&self, state: &Replicated) -> bool {
         let (own, last_reading) = (&self.own, state.last_wall_reading());
         let claim_time = own.clock_floor.max(own.purgeable.until);
         WallTime(0) < last_reading && last_reading < claim_time && state.wall() < claim_time
     }
 
-    /// Takes the next step of the retraction, and returns the claim to publish.
+    /// Takes the next step of the retraction, and returns the claim to publish. That is the unchanged claim while this
+    /// node waits. `claims` has every member's claim, or is `None` if one is missing.
     pub(crate) fn retract(
         &mut self,
         state: &mut Replicated,
@@ -36,9 +41,11 @@ impl Expiry {
         output: &mut Output,
     ) -> ExpiryClaim {
         let (wall, mut own) = (state.wall(), self.own.clone());
+        // Step 1: lower `clock_floor`.
         if own.clock_floor > wall {
             return ExpiryClaim { clock_floor: bucket_floor(self.grace_cutoff(state)), ..own };
         }
+        // Step 2: wait for the other members to do so, and agree on the keys that all of them declare purgeable.
         let all = || claims.into_iter().flatten().map(|(.., claim)| claim);
         let Some(purgeable) = Purgeable::intersection(all().map(|claim| claim.purgeable.clone()))
         else {
@@ -51,6 +58,8 @@ impl Expiry {
             own.agreed.merge(&purgeable);
             return own;
         }
+        // Step 3: purge the agreed keys whose expiry time is in the future again, one slice per call. Then lower the
+        // rest.
         let from = (bucket_floor(wall).0.saturating_add(1), Slot(0));
         let is_agreed = |(_, slot)| {
             state.store().key_at(slot).is_some_and(|key| state.store().is_agreed_purgeable(&key))

@@ -1,4 +1,11 @@
-//! Scenario tests of key expiry and purging. The parent module explains claims and end markers.
+//! Scenario tests of key expiry and purging.
+//!
+//! To *purge* an expired key is to drop its cells. Each member publishes a *claim*, in which an expired key first
+//! becomes *purgeable* and then *agreed*. It is purged once all members have agreed. An *end marker* is the cell that
+//! supersedes a key's expired content when the key is written again. The parent module has the rules.
+//!
+//! A key with a TTL has two cells, its value and its expiry time. `Request::Rebuild` starts a resync, and `is_filling`
+//! says whether one is running.
 
 use std::collections::BTreeSet;
 
@@ -134,7 +141,7 @@ fn lost_member_that_blocks_only_expiry_is_retired() {
 }
 
 /// One node has purged a key and recreates it, while another still has the expired cells. Both return the same data
-/// afterwards.
+/// afterwards. If the first node purges without waiting for the claims (`PurgesEarly`), they differ.
 #[test]
 fn key_recreated_after_a_purge_is_equal_on_all_nodes() {
     for injected_bug in [InjectedBug::No, InjectedBug::PurgesEarly] {
@@ -176,7 +183,8 @@ fn key_recreated_after_a_purge_is_equal_on_all_nodes() {
     }
 }
 
-/// The snapshot has the recreated key, and the journal that is replayed over it begins before the purge.
+/// A key expires, is purged and is recreated. A snapshot has the recreated key, but the journal that is replayed over
+/// it begins before the purge. The old field must not come back.
 #[test]
 fn replay_does_not_restore_purged_cells() {
     let mut cluster = Cluster::new(1);
@@ -330,8 +338,7 @@ fn returning_members_expiry_marker_spares_newer_writes() {
     assert!(cluster.is_consistent());
 }
 
-/// A transaction recreates an expired key as single commands do, also when the key is agreed and needs no expiry
-/// marker.
+/// A transaction recreates an expired key as single commands do, also when the key is agreed and needs no end marker.
 #[test]
 fn batch_recreates_a_key_that_awaits_purging() {
     let mut cluster = Cluster::new(2);
@@ -381,6 +388,7 @@ fn voters_stay_equal_although_they_purge_at_different_times() {
     let kept: Vec<_> = (0..3).map(|at| cluster.cells(at)).collect();
     assert_eq!(kept, [0, 6, 6]);
     cluster.switch(Mode::Strong);
+    // `log_point` is a voter's epoch, applied slot and fingerprint.
     let assert_same_log_point = |cluster: &Cluster| {
         let points: BTreeSet<_> = (0..3)
             .map(|at| {
@@ -422,8 +430,8 @@ fn voters_stay_equal_although_they_purge_at_different_times() {
     assert!(cluster.is_consistent());
 }
 
-/// A clock that is far ahead makes no node purge early. A clock that is set back does not make a node evaluate writes
-/// at a time that has passed for all members.
+/// A clock that is far ahead makes no node purge early, so the key is visible again once that clock is corrected. With
+/// one clock ahead by less than the grace period, the key is still purged after it expires.
 #[test]
 fn wrong_clock_causes_no_early_purge() {
     let mut cluster = Cluster::new(2);
@@ -451,6 +459,7 @@ fn expiry_emits_one_timely_event() {
     let mut cluster = Cluster::new(2);
     cluster.set(0, "early", 10);
     cluster.advance(20 * SECOND);
+    // `tell_changes` enables the events.
     (0..2).for_each(|at| cluster.shards[at].as_mut().unwrap().tell_changes(true));
     cluster.ahead[1] = 5_000;
     let begin = cluster.now;
@@ -463,6 +472,7 @@ fn expiry_emits_one_timely_event() {
     cluster.deliver();
     cluster.execute(0, Operation::Keys(Keys::Persist("kept".into())));
     cluster.advance(PURGE_TIME);
+    // The keys expire 32 s after `begin`, and node 1's clock is 5 s ahead.
     for (node, after) in [(0, 32), (1, 27)] {
         let events = cluster.expiry_events.iter().filter(|(at, ..)| *at == node);
         let events: Vec<_> =
@@ -544,6 +554,7 @@ fn purging_frees_memory_for_new_writes() {
         }
         assert!(number > 100, "{number}");
         let time = cluster.wall(0);
+        // `keys_ending` counts the visible keys that have a TTL.
         assert_eq!(cluster.shard(0).store().keys_ending(time), number);
         cluster.advance(40 * SECOND);
         assert!(!cluster.set(0, "again", 30), "{mode:?}: they are still there");
@@ -573,7 +584,7 @@ fn claim_round_trips() {
     }
 }
 
-/// Version 0.1.0 stored three vectors and no flag.
+/// Version 0.1.0 stored three times of 8 bytes each and three vectors, but no `urgent` flag.
 #[test]
 fn released_claim_format_decodes() {
     let none = VersionVector::default();

@@ -1,7 +1,9 @@
 //! Decides what a join does with the cells of one key that only this replica holds.
 //!
 //! A *count* is the cell with one origin's share of a counter. A fold merges the counts of finished origins into a
-//! *sum*.
+//! *sum* (`role::is_merged`). A *write to the whole key* is a `SET`, a delete or an *end marker*, which records that
+//! the key has expired. Such a write supersedes the key's older cells (`role::covers_older_cells`). "Ours" means this
+//! replica's, and "theirs" the peer's.
 //!
 //! The following cells cannot merge by their stamps, and are set aside as orphans:
 //! - An increment of a count that the other side has merged into a sum, or deleted. The count does not say which part
@@ -39,20 +41,22 @@ pub(super) enum CellDisposition {
 pub(super) struct Sides<'a> {
     join: &'a Join<'a>,
     key: &'a Key,
+    /// The cells of which both sides hold the same version.
     shared: Vec<Stamped>,
     pub(super) only_ours: Vec<Stamped>,
     pub(super) only_theirs: Vec<Stamped>,
     /// Whether the peer has a cell that this replica has not seen.
     has_unseen_cells: bool,
-    /// The stamp of the latest part of a stream that this replica has not deleted.
+    /// If the key is a stream: the latest stamp among the peer's live cells of it, except those that were deleted here.
     stream: Option<Stamp>,
     /// The stamp of the latest sum that only the peer has.
     merged: Option<Stamp>,
-    /// The names of this replica's merged sums and set members, if it has a fold that the peer lacks.
+    /// The `fold_group` of each of this replica's sums and set members, if it has a fold that the peer lacks.
     folded: BTreeSet<Field>,
 }
 
-/// Returns a name that all adds of one set member share, as do all counts of a key. Other cells keep their field name.
+/// Returns a name that is equal for all cells that a fold may merge into one: the adds of one set member, or all counts
+/// of a key. Other cells keep their field name.
 fn group(cell: &CellWrite) -> Field {
     match role::role_of(&cell.key, &cell.field) {
         Role::Set | Role::Count => Field::new(role::set_prefix_of(&cell.field)),
@@ -68,6 +72,7 @@ fn is_stream(cell: &CellWrite) -> bool {
     cell.field.first() == Some(&role::STREAM)
 }
 
+/// Whether the cells of a key include an expiry time at or before `by`.
 fn has_expired<'c>(mut cells: impl Iterator<Item = &'c Stamped>, by: WallTime) -> bool {
     let has_passed = |value| role::deadline(value) <= by.0;
     cells.any(|(.., cell)| {
@@ -87,7 +92,8 @@ impl<'a> Sides<'a> {
         mut only_ours: Vec<Stamped>,
         mut only_theirs: Vec<Stamped>,
     ) -> Self {
-        // The peer purges a purgeable key when our writes to it arrive, so treat the key as purged there already.
+        // The peer purges a purgeable key when our writes to it arrive. So if we have a new write, treat the key as
+        // purged there already.
         let is_written =
             !key.is_reserved() && only_ours.iter().any(|it| !join.theirs.contains(it.1));
         if is_written && join.is_purgeable(shared.iter().chain(&only_theirs)) {
@@ -117,6 +123,7 @@ impl<'a> Sides<'a> {
         }
     }
 
+    /// Returns all of the peer's cells of the key.
     fn theirs(&self) -> impl Iterator<Item = &Stamped> {
         self.shared.iter().chain(&self.only_theirs)
     }
@@ -134,6 +141,8 @@ impl<'a> Sides<'a> {
         if self.key.is_reserved() {
             return all;
         }
+        // A collected delete gets a new tombstone if late writes can merge. A delete of a stream is set aside instead,
+        // because it could leave only a part of the stream.
         let merges = self.join.trust.left_out.is_some_and(Ledger::merges_late_writes);
         let for_collected_delete = if merges && self.stream.is_none() {
             CellDisposition::NeedsTombstone
@@ -161,6 +170,7 @@ impl<'a> Sides<'a> {
         all
     }
 
+    /// Decides on a cell that only this replica holds.
     fn disposition(&self, version: &Stamped) -> CellDisposition {
         let (Join { theirs, unshared_fold: foreign, trust, .. }, (stamp, dot, cell)) =
             (self.join, version);
@@ -170,7 +180,8 @@ impl<'a> Sides<'a> {
         if let Some(fold) =
             foreign.filter(|it| role::is_merged(cell) && it.is_known_to(theirs.vector, theirs.fold))
         {
-            // The peer has the parts of this sum, or some of them.
+            // The peer has seen parts of this sum. If it has seen all of them, its cells replace the sum. Otherwise the
+            // new part of the sum is unknown.
             let has_previous = fold.parameters.previous.is_none_or(|it| theirs.has_applied(it));
             return if has_previous && theirs.covers(&fold.parameters.dropped) {
                 CellDisposition::Redundant
@@ -202,7 +213,8 @@ impl<'a> Sides<'a> {
         let is_lone_expiry_marker = Role::of(&cell.field) == Role::EndMarker
             && !self.only_ours.iter().any(|(.., it)| is_live(it));
         if leaves_partial_value && is_lone_expiry_marker {
-            // A lone end marker only removes data that has expired here, so there is nothing to set aside.
+            // An end marker without a new value only removes data that has expired here, so there is nothing to set
+            // aside.
             return CellDisposition::Redundant;
         }
         if leaves_partial_value || trust.left_out.is_some_and(refuses) {
@@ -225,18 +237,20 @@ impl<'a> Sides<'a> {
             && parts.reduce(i64::wrapping_add) == Some(amount(sum))
     }
 
-    /// Whether the peer may have merged an earlier version of a count into a sum, or deleted it and collected the
-    /// tombstone.
+    /// Whether the peer may have merged an earlier version of our count into a sum, or deleted it and collected the
+    /// tombstone. It is then unknown which part of the count is new.
     fn has_unknown_part(&self, version: &Stamped) -> bool {
         let (stamp, dot, cell) = version;
         if let Some((.., theirs)) =
             self.theirs().find(|(.., it)| it.field == cell.field && is_live(it))
         {
+            // The peer still has a live version of the count, so the two merge as usual unless that version is a sum.
             return role::is_merged(theirs);
         }
         let owner = role::owner(&cell.key, &cell.field);
         let is_dropped = owner.zip(self.join.theirs.fold).is_some_and(|(it, fold)| fold.drops(it));
         let floor = role::floor(Role::Count, *stamp, &cell.content);
+        // If the peer still has a write that supersedes the count, the ordinary merge removes the count.
         let is_covered = self.theirs().any(|(their_stamp, _, it)| {
             role::covers_older_cells(&it.field) && *their_stamp > floor
         });
@@ -253,6 +267,7 @@ impl<'a> Sides<'a> {
         let is_expired = has_expired(self.theirs(), state.wall())
             && self.only_ours.iter().all(|it| self.join.theirs.contains(it.1));
         let applies = trust.left_out.is_some() && !trust.is_damaged && !is_expired;
+        // The cell was seen here and is gone, and nothing that is still stored here supersedes or contains it.
         let is_deleted = move |(stamp, dot, cell): &&Stamped| {
             applies
                 && is_live(cell)
@@ -275,6 +290,8 @@ impl<'a> Sides<'a> {
     /// it has collected.
     pub(super) fn has_deleted_part(&self, stamp: Stamp, dot: Dot, cell: &CellWrite) -> bool {
         let (state, first) = (self.join.state, role::floor(Role::Count, stamp, &cell.content));
+        // This replica has seen the count's first version if it holds that origin's dots without a gap up to the
+        // count's start.
         let has_seen_first = || {
             let seq = state.vector().origin(dot.origin)?.dense();
             Some(state.store().latest_up_to(Dot { seq, ..dot })? >= first)
@@ -290,11 +307,13 @@ impl<'a> Sides<'a> {
 }
 
 impl Join<'_> {
+    /// Whether the peer has declared the key with these cells purgeable.
     fn is_purgeable<'c>(&self, mut cells: impl Iterator<Item = &'c Stamped> + Clone) -> bool {
         has_expired(cells.clone(), self.purgeable.until)
             && cells.all(|(stamp, dot, _)| self.purgeable.dots.includes(*stamp, *dot))
     }
 
+    /// Whether the peer's fold has dropped the dot's origin.
     fn has_dropped(&self, dot: Dot) -> bool {
         self.theirs.fold.is_some_and(|fold| fold.drops(dot.origin))
     }
@@ -302,6 +321,7 @@ impl Join<'_> {
     /// Whether the last switch to strong mode completed without this cell, which the peer has not seen.
     fn has_missed(&self, ledger: &Ledger, (stamp, dot, cell): &Stamped) -> bool {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
+        // Without a peer, a cell that this replica's own fold holds does not count as missed.
         let is_folded = self.has_no_peer && self.state.fold_holds(*dot);
         !ledger.admits(floor, *dot) && !is_folded
     }

@@ -1,14 +1,14 @@
 //! Decides in the handshake whether this replica gossips with a peer, joins its data or refuses it.
 //!
-//! When a link comes up, each side sends its incarnation, its digest and the other's [`Clearance`]. No data is sent or
-//! accepted until the peer is *cleared*, which requires that
+//! When a link comes up, each side sends its incarnation, its digest and the other's [`Clearance`], which says whether
+//! it accepts the other's data. No data is sent or accepted until the peer is *cleared*, which requires that
 //! - its incarnation is current: it has not been retired, and no later one is known;
 //! - it holds everything up to this node's *horizon*, where tombstones were collected, or it requests a full copy;
 //! - its entry, with its current origin, is in the roster.
 //!
-//! So a node sends writes only to members. A node that requests a full copy sends no data on that link, and joins the
-//! copy with its own data (`join`). If neither node holds the other's horizon, each joins the other's data, and the
-//! node with the lower rank begins.
+//! So a node sends writes only to members. A node that requests a full copy (`Handshake::filling`) sends no data on
+//! that link, and joins the copy with its own data (`join`). If neither node holds the other's horizon, each joins the
+//! other's data, and the node with the lower `Roster::rank` begins.
 //!
 //! A message is accepted only under the sender's current origin. Messages of earlier incarnations are ignored.
 
@@ -87,7 +87,7 @@ impl Roster {
         self.own.is_none() && self.active(state.config().node) != Some(state.config().origin)
     }
 
-    /// Whether this node must rewrite its entry for a peer that does not know it. `theirs` is the peer's Lamport
+    /// Whether this node must rewrite its entry for a peer that does not know it. `peer_lamport` is the peer's Lamport
     /// counter.
     pub(crate) fn must_enroll(
         &self,
@@ -97,15 +97,15 @@ impl Roster {
         theirs: Lamport,
     ) -> bool {
         let own = self.own.and_then(|dot| state.store().stamp(dot));
-        // An entry with an earlier epoch or counter loses to entries that other members have written for this node
-        // since.
+        // An entry with an earlier epoch or counter than the peer's may lose to an entry that another member has
+        // written for this node since.
         let is_outdated = |stamp: Stamp| (stamp.epoch, stamp.lamport) < (state.epoch(), theirs);
-        // An entry with the same counter as the peer's may lose too.
+        // An entry with the same counter as the peer's may lose too, so it is rewritten a limited number of times.
         let is_tie = own.is_some_and(|it| (it.epoch, it.lamport) == (state.epoch(), theirs));
         let retries = is_tie && gossip.count_tie(peer);
-        // A leaving node is `Unknown` to every peer that has learned of its leaving. Rewriting its entry each time
-        // would leave gaps in its dots, because peers accept nothing else from it, and no peer could confirm that it
-        // holds all of this node's writes.
+        // A leaving node is `Unknown` to every peer that has learned of its leaving, and must not rewrite its entry for
+        // them. That would leave gaps in its dots, because peers accept nothing else from it. No peer could then
+        // confirm that it holds all of this node's writes.
         let leaves = self.leaving && own.is_some();
         !leaves && (own.is_none_or(is_outdated) || retries)
     }

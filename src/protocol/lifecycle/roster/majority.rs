@@ -1,9 +1,9 @@
-//! Which side of a partition may act for the cluster.
+//! Decides which side of a network partition may act for the cluster, for example to retire a member.
 //!
-//! A member that stops in order *rests*: it no longer counts towards majorities, so visitors cannot outnumber
-//! the members that stay. It keeps resting after a restart, until it is linked with a majority of those that
-//! count. Two sides therefore never both have a majority: a resting member is missing from one side's total
-//! only if it is missing from the other side's count as well.
+//! A member that shuts down cleanly *rests*: it no longer counts towards majorities, so that visiting nodes cannot
+//! outnumber the members that stay. It keeps resting after a restart, until it is linked with a majority of the members
+//! that count. Two sides therefore never both have a majority: a member that one side leaves out of the total does not
+//! add to the other side's count either.
 //!
 //! Source: Jajodia and Mutchler 1990, "Dynamic Voting Algorithms for Maintaining the Consistency of a
 //! Replicated Database".
@@ -20,6 +20,7 @@ use crate::protocol::state::Replicated;
 pub(super) enum Rest {
     #[default]
     Counts,
+    /// The node is shutting down, and rests.
     Stopping,
     /// The node was resting when it started, and has not reached a majority since.
     Returned,
@@ -51,13 +52,15 @@ impl Roster {
         })
     }
 
-    /// Starts resting, if the remaining members keep a majority. Returns whether this node's entry must be rewritten.
+    /// Starts resting at a shutdown, if this node is linked with a majority of the remaining members. Returns whether
+    /// its entry must be rewritten.
     pub(crate) fn begin_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
         let own = state.config().node;
         let has_successor = self.actives().any(|(node, _)| node != own && !self.rests(node));
         let begins = self.rest == Rest::Counts
             && has_successor
             && self.is_linked_to_majority(state, gossip, &[own]);
+        // A node that is still resting from its last run must not stop resting during the shutdown.
         if begins || self.rest == Rest::Returned {
             self.rest = Rest::Stopping;
         }

@@ -1,8 +1,8 @@
 //! Decides which past members the roster keeps after a fold.
 //!
-//! A retired member may be a laptop that returns with writes of its own. While its origin is in the vectors, its shares
-//! of counters are not merged into sums, so its later increments can be added exactly. The most recent past members are
-//! therefore kept.
+//! A *past* member is one that was retired or has left. A retired member may be a laptop that returns with writes of
+//! its own. While its origin is in the vectors, its shares of counters are not merged into sums, so its later
+//! increments can be added exactly. The most recent past members are therefore kept.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,7 +16,8 @@ use crate::protocol::state::Replicated;
 const PAST_MIN: usize = 8;
 
 impl Roster {
-    /// Returns the members whose entries a fold keeps.
+    /// Returns the members whose entries a fold keeps: the active ones, the `voters`, those whose entry fixes the
+    /// number of voters, and the past members that are most likely to return with writes.
     pub(crate) fn retained(&self, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let is_needed = |node: &NodeId| {
             self.active(*node).is_some()
@@ -47,8 +48,8 @@ impl Roster {
         self.declaration(node).and_then(|it| it.site?.directory).is_some()
     }
 
-    /// Returns the members with a data directory that were retired since the fold at `floor`. They may be the other
-    /// side of a split.
+    /// Returns the members with a data directory that were retired since the last fold, whose Lamport counter was
+    /// `floor`. Those members may be the other side of a split.
     pub(crate) fn recently_retired(&self, floor: u64) -> Vec<NodeId> {
         let is_recently_retired = |node: &NodeId| {
             self.member(*node).is_some_and(|it| it.state == State::Retired)
@@ -58,8 +59,9 @@ impl Roster {
         self.members.keys().copied().filter(is_recently_retired).collect()
     }
 
-    /// Whether the recently retired members would be the larger side of a split. If both sides folded, their counter
-    /// sums could not be added up when they reconnect.
+    /// Whether the recently retired members would be the larger side of a split. Between equal sides, the one with the
+    /// lowest id counts as larger. Only the larger side may fold: if both did, their counter sums could not be added up
+    /// when they reconnect.
     pub(crate) fn may_be_minority(&self, floor: u64) -> bool {
         let (recently_retired, actives): (_, Vec<_>) =
             (self.recently_retired(floor), self.actives().map(|(node, _)| node).collect());

@@ -1,8 +1,11 @@
-//! Which absent members a starting node replaces.
+//! Decides which absent members a starting node replaces, its *predecessors*.
 //!
-//! A node that restarts without its data directory has a new identity. Its old one would block tombstone
-//! collection and count towards every majority, so the new node retires it. Retiring a member by mistake
-//! loses nothing: it rejoins with the writes that only it had.
+//! A node that restarts without its data directory has a new identity. Its old identity would block tombstone
+//! collection and count towards every majority, so the new node retires it. Retiring a member by mistake loses nothing:
+//! the member rejoins with the writes that only it had.
+//!
+//! A node recognizes a predecessor by its name and its `Site`: its address and the path of its data directory. The port
+//! in a site is 0 if the system picks it.
 
 use super::Roster;
 use crate::protocol::gossip::Gossip;
@@ -11,10 +14,11 @@ use crate::protocol::state::Replicated;
 use crate::protocol::wire::declaration::Site;
 
 impl Roster {
-    /// Lists the unlinked members, in any state, that ran where this node runs.
+    /// Lists the unlinked members, in any state, that had this node's name and `site`.
     ///
-    /// A matching name or address alone is enough only if this node has a new identity. An attribute that a linked
-    /// member shares is ignored: cloned machines have one host name, and containers on several hosts have one address.
+    /// A matching name or address alone is enough only if this node has a new identity (`is_new`). An attribute that a
+    /// linked member shares is ignored, because it identifies no node: cloned machines have one host name, and
+    /// containers on several hosts have one address.
     pub(crate) fn predecessors(
         &self,
         state: &Replicated,
@@ -30,8 +34,8 @@ impl Roster {
             |node| has_port && site_of(node).is_some_and(|it| it.address == site.address);
         let same_site = |node| same_name(node) && site_of(node) == Some(site);
         let is_unique = |same: &dyn Fn(NodeId) -> bool| !gossip.peers().ids().any(same);
-        // In-memory nodes on ephemeral ports of one machine all have the same site, and no network partition can
-        // separate them.
+        // In-memory nodes on ephemeral ports of one machine all have the same site. It still counts for them, because
+        // no network partition can separate them.
         let by_site = is_unique(&same_site) || !has_port && site.directory.is_none();
         let by_name = is_new && is_unique(&same_name);
         let by_address = is_new && is_unique(&same_address);
@@ -45,14 +49,15 @@ impl Roster {
             .collect()
     }
 
-    /// Whether `node`, which the node at `site` replaces, may still have its data.
+    /// Whether `node`, which the node at `site` replaces, may still have its data. It has none if it kept nothing on
+    /// disk, or if its directory was at this very site.
     pub(crate) fn may_return(&self, node: NodeId, site: Site) -> bool {
         let theirs = self.declaration(node).and_then(|it| it.site);
         theirs.is_none_or(|it| it.directory.is_some() && it != site)
     }
 
-    /// Returns the active members among `nodes`. Returns `None` if there are some, but this node is not linked with a
-    /// majority of the other members.
+    /// Returns the members among `nodes` that must be retired now: the active ones. Returns `None` if there are some,
+    /// but their retirement must wait until this node is linked with a majority of the other members.
     pub(crate) fn replaceable(
         &self,
         state: &Replicated,

@@ -1,8 +1,8 @@
 //! Maps an origin to the member that wrote under it, also after restarts and folds.
 //!
-//! Every start takes a new origin. A member's roster entry lists its latest 8 in `former`, but only those under which
-//! it connected to a peer. So a node also keeps its incarnations in its journal, and declares their origins in its next
-//! entry. The mapping is used only to show member names to people.
+//! Every start takes a new origin. A member's roster entry lists its latest 8 origins in `Member::former`, but only
+//! those under which it connected to a peer. So a node also keeps its incarnation numbers in its journal, and declares
+//! their origins in its next entry as `past_origins`. The mapping is used only to show member names to people.
 
 use super::Roster;
 use crate::protocol::model::id::{NodeId, Origin};
@@ -44,6 +44,7 @@ impl Roster {
         prune(&mut self.ended, state, |it| Origin::of(state.config().node, it));
     }
 
+    /// Returns the numbers of this node's earlier incarnations, the oldest first.
     pub(crate) fn ended(&self) -> &[u64] {
         &self.ended
     }
@@ -53,13 +54,15 @@ impl Roster {
         self.ended.iter().for_each(|&incarnation| append.begin(Begin { incarnation }));
     }
 
-    /// Chooses the past origins that this node's next entry declares.
+    /// Chooses the past origins that this node's next entry declares: all its known origins except the current one and
+    /// those in `Member::former`. Entries have that list from wire level 26.
     pub(crate) fn update_past_origins(&mut self, state: &Replicated) {
         if state.level().get() < LEVEL_26 {
             return;
         }
         let (config, former) = (state.config(), self.former_origins(state));
         let mut past = Vec::new();
+        // An origin that appears twice keeps its later position.
         for origin in self.listed(config.node).chain(self.own_origins(config.node)) {
             past.retain(|it| *it != origin);
             past.push(origin);
@@ -105,6 +108,7 @@ mod tests {
     fn past_origins_are_bounded_and_those_without_data_go_first() {
         let mut shard = Shard::new(Config::new(NodeId(1), Origin::of(NodeId(1), 1), 1));
         let mut starts = 0;
+        // Writes `key`, if any, under the current origin, begins a new incarnation, and returns the old origin.
         let mut run_incarnation = |shard: &mut Shard, key: Option<usize>| {
             starts += 1;
             let (origin, output) = (shard.config().origin, &mut Output::default());

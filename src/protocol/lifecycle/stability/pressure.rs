@@ -1,9 +1,10 @@
 //! Frees deleted and expired keys sooner under memory pressure.
 //!
-//! Purging them needs every active member (`stability`, `expiry`). Near the memory limit, a majority retires an absent
-//! member after seconds instead of `retire_after`. The `backlog` then decides whether the keys are purged.
+//! Purging such keys needs every active member (`stability`, `expiry`). So near the memory limit, a majority retires an
+//! absent member after seconds instead of `retire_after`. The keys are then purged, unless they fit into the `backlog`
+//! for that member.
 //!
-//! A full cache evicts a key, and so creates a tombstone, for every write. It therefore collects tombstones without
+//! A node that evicts at its limit creates a tombstone for every write. It therefore collects tombstones without
 //! waiting for gossip rounds.
 
 use std::time::Duration;
@@ -27,7 +28,7 @@ const RESTART_TIME: Duration = Duration::from_secs(60);
 /// Below the limit, a retirement is worth its cost only if at least one in this many cells can be purged.
 const GARBAGE_RATIO: usize = 16;
 
-/// From this percentage of the memory limit, an evicting node requests all peers' reports and collects every
+/// From this percentage of the memory limit, an evicting node requests all peers' reports and collects tombstones every
 /// `URGENT_INTERVAL`.
 const URGENT_PERCENT: usize = 95;
 const URGENT_INTERVAL: Duration = Duration::from_millis(20);
@@ -75,8 +76,10 @@ impl Collection {
         if !state.uses_memory(RETIRE_PERCENT) {
             return None;
         }
+        // `keys_live` includes expired keys that are not purged yet, and `keys_shown` does not.
         let expired = state.store().keys_live() - state.store().keys_shown(state.wall());
         // An expired key has at least two cells: its value and its expiry time.
+        // Count the cells that a purge would free.
         let garbage = state.store().tombstones() + 2 * expired;
         if garbage * GARBAGE_RATIO >= state.store().cells() {
             Some(ABSENCE_MAX)
