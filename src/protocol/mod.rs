@@ -1,7 +1,8 @@
 //! The replication protocol as a deterministic state machine: see [`shard::Shard`]. `docs/tour.md` follows a write through it.
 //!
-//! Its parts, lowest first, are `model`, `store`, `command`, `order`, `wire`, `transfer`, `state`, `gossip`, `lifecycle`, `write`,
-//! `strong`, `shard`, `cluster` and `diagnosis`. A part imports only parts before it. The modules that programs use are re-exported here.
+//! Its parts, lowest first, are `model`, `membership` and `profile`, `store`, `command`, `order`, `wire`, `transfer`,
+//! `state`, `gossip`, `lifecycle`, `write`, `strong`, `shard`, `cluster` and `diagnosis`. A part imports only parts
+//! before it.
 
 #![deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -22,6 +23,8 @@ pub(crate) mod transfer;
 pub(crate) mod wire;
 mod write;
 
+// The public paths of the modules that programs use. `rebuild` is the resync, `stability` is tombstone collection, and
+// `why` explains a key's visible value.
 pub use command::{change, operation};
 pub use gossip::delta;
 pub(crate) use gossip::overlay;
