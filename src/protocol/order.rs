@@ -17,7 +17,7 @@ use super::model::replica_state::ServiceState;
 /// What a task does, as far as its path and its order depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Access {
-    /// Reads only the keys that it names, and both modes allow it.
+    /// Reads only the keys that it names, and is allowed in both consistency modes.
     Lookup,
     /// Any other read.
     Read,
@@ -25,20 +25,22 @@ pub(crate) enum Access {
     Set,
     /// Any other write.
     Write,
+    /// `WATCH`, which reads the versions of its keys.
     Watch,
+    /// `EXEC`, with the commands that were queued since `MULTI`.
     Transaction,
     /// Parks a blocked client.
     Wait,
 }
 
-/// The caller's access to the task's shard.
+/// Where the task's shard is, as seen from the caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Place {
-    /// A replica that answers by itself, as in eventual mode.
+    /// A replica on this node that answers by itself, as in eventual mode.
     Local,
-    /// A replica in strong mode, or one that holds requests.
+    /// A replica on this node that is in strong mode, or that holds requests.
     Logged,
-    /// Only the route to the task's shard.
+    /// Another replica, to which the caller has only the shard's route.
     Remote,
 }
 
@@ -51,9 +53,9 @@ pub(crate) enum Path {
     Set,
     /// At once, under the replica's lock.
     Execute,
-    /// Later: the replica queues it for the log, a voter, or a change of its keys.
+    /// Later: the replica queues the task for the log or a voter, or parks a blocked client until its keys change.
     Queue,
-    /// The shard's route takes it to a replica, which decides again.
+    /// The shard's route takes the task to a replica, which decides again.
     Route,
 }
 
@@ -76,6 +78,7 @@ pub(crate) fn path(access: Access, accepts_stale: bool, place: Place) -> Path {
 pub(crate) struct InFlightTasks {
     /// The first task, and the id of the lock acquisition in which it was submitted.
     first: Option<(Access, u64)>,
+    /// Whether one of the tasks is a `WATCH`.
     has_watch: bool,
     /// Whether a transaction has selected a database. The selection is undone if the transaction aborts.
     pub(crate) has_select: bool,
@@ -102,6 +105,7 @@ impl Access {
         if fits && !key.starts_with(RESERVED_PREFIX) { Self::Set } else { Self::Write }
     }
 
+    /// Classifies a task that has been built.
     #[inline]
     pub(crate) fn of(task: &Task<'_>) -> Self {
         match &task.step {
@@ -115,6 +119,7 @@ impl Access {
                 get: false,
             })) if task.context.database == Database::DEFAULT => Self::of_set(key, value),
             step if step.is_write() => Self::Write,
+            // These reads need more than their named keys, or are refused in eventual mode.
             step if step.needs_store() => Self::Read,
             step if step.refusal(task.context.decides_locally, String::new).is_some() => Self::Read,
             Step::Operation(Operation::Keys(Keys::Versions(_))) => Self::Watch,
@@ -140,10 +145,13 @@ impl InFlightTasks {
     #[inline]
     pub(crate) fn admit(self, access: Access, path: Path, lock_id: u64) -> Option<Self> {
         let may_join = self.first.is_none_or(|(first, first_lock_id)| match path {
+            // A task that is answered at once would overtake the tasks in flight.
             Path::Read | Path::Set | Path::Execute => false,
             Path::Queue if [first, access].contains(&Access::Transaction) => false,
+            // The log keeps the order only within one run, and a run that began with a read takes no writes.
             Path::Queue => first_lock_id == lock_id && (first.is_write() || !access.is_write()),
-            // Each shard gets its tasks as one run. `EXEC` needs the versions that `WATCH` reads.
+            // Each shard gets its tasks as one run, so they keep their order. But a task must know which database a
+            // transaction has selected, and `EXEC` needs the versions that `WATCH` reads.
             Path::Route => !(self.has_select || self.has_watch && access == Access::Transaction),
         });
         let has_watch = self.has_watch || access == Access::Watch;
@@ -159,7 +167,7 @@ impl InFlightTasks {
         self.first.is_none()
     }
 
-    /// Whether reads have to keep their place among writes.
+    /// Whether the run began with a write, so that later reads must keep their place among the writes.
     #[inline]
     pub(crate) fn is_writing(self) -> bool {
         self.first.is_some_and(|(first, _)| first.is_write())
