@@ -2,6 +2,8 @@
 //!
 //! [`Shard::submit`] follows the path that `protocol::order` names. In eventual mode it executes the task at once
 //! (`protocol::write`). Otherwise it hands the task to `strong`, which sends a write through the primary.
+//!
+//! A `Moment` is the wall time and the random seed (`dice`) with which a task executes.
 
 use std::collections::VecDeque;
 
@@ -34,7 +36,8 @@ impl Shard {
         self.replica_state().service == ServiceState::Local
     }
 
-    /// Submits a task. Returns its outcome, or `None` if that will appear under its token in [`Self::answered`].
+    /// Submits a task. Returns its outcome, or `None` if the outcome comes later. It then appears in
+    /// [`Self::answered`], under the submission's token.
     #[inline]
     pub(crate) fn submit(
         &mut self,
@@ -48,7 +51,8 @@ impl Shard {
             return Some(Outcome::failed(Refusal::NoQuorum));
         }
         self.check_time(now, moment.wall, output);
-        // Only the log knows whether another copy of a task with a ticket was applied.
+        // A task with a ticket always goes through the log, because only the log knows whether another copy was
+        // applied.
         let place = ticket.map_or(self.replica_state().service.into(), |_| Place::Logged);
         match (order::path(Access::of(task), accepts_stale, place), &task.step) {
             (Path::Read, _) => {
@@ -110,7 +114,9 @@ impl Shard {
             && task.step.is_write()
             && let Some(conflict) = self.roster.script_conflict(self.wire_level())
         {
-            // A task with a ticket may be a retry. Only the router knows whether another replica may have run it.
+            // Refuse the script, because members might compute different results. A task with a ticket may be a retry
+            // that another replica has run, which only the router knows. So the router is told only that this copy did
+            // not run.
             let failure =
                 ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketUnused);
             self.answered().push((token, Outcome::failed(failure)));
@@ -125,7 +131,8 @@ impl Shard {
         self.strong.answered()
     }
 
-    /// Adds the remedy to an out-of-memory error that an absent member causes.
+    /// If the outcome is an out-of-memory error, and deleted or expired keys are kept for an absent member, adds advice
+    /// on that member to the error.
     #[inline]
     fn with_advice(&self, outcome: Outcome) -> Outcome {
         if let Err(full @ (Failure::OutOfMemory | Failure::Refused(Refusal::OutOfMemory))) =
@@ -152,8 +159,8 @@ impl Shard {
         self.eviction.set_policy(budget.policy);
     }
 
-    /// Returns this replica's part of the node's memory usage. A replica that is moving in or out is not serving, and
-    /// evicts nothing.
+    /// Returns this replica's part of the node's memory usage. `is_serving` is false for a replica that is moving in or
+    /// out, which evicts nothing.
     #[inline]
     pub(crate) fn memory_usage(&mut self, is_serving: bool) -> Usage {
         self.eviction.forget_changed(&self.state);
@@ -194,7 +201,7 @@ impl Shard {
         }
     }
 
-    /// Deletes a slice of the keys that a flush has hidden. That is the primary's job.
+    /// At the primary, proposes to delete the next batch of the keys that an asynchronous flush has hidden.
     #[inline]
     pub(super) fn sweep(&mut self, now: Time, output: &mut Output) {
         if !self.state.store().is_flushing()
@@ -288,7 +295,7 @@ impl Shard {
         self.state.track_touched(tracks);
     }
 
-    /// The keys that cells were merged into since the last call, whether or not that had an event.
+    /// Returns the keys that cells were merged into since the last call, whether or not the merge emitted an event.
     #[inline]
     pub(crate) fn take_touched(&mut self) -> Vec<Key> {
         self.state.take_touched()

@@ -1,7 +1,7 @@
 //! Adapts the public API's requests on keys: each becomes a task, and its outcome a [`Reply`].
 //!
-//! Programs send these to [`Shard::handle`] or through `Node::enter`. The listeners, `Db` and the simulator submit
-//! tasks.
+//! Programs send such requests to [`Shard::handle`] or through `Node::enter`. The listeners, `Db` and the simulator
+//! submit tasks instead.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +20,15 @@ use crate::protocol::wire::outcome::{Outcome, Refusal, Token};
 /// several requests.
 const FIRST_TOKEN: u64 = 1 << 62;
 
+/// Converts a task's outcome to the kind of reply that its request expects.
 type ToReply = fn(Outcome) -> Reply;
 
 /// The requests that wait for the log, by their task's token, each with its caller's token.
 pub(super) type PendingRequests = BTreeMap<Token, (Token, ToReply)>;
 
 impl Shard {
-    /// Submits the task for a request on keys. Returns the reply, unless that comes later.
+    /// Submits the task for a request on keys. Returns the reply, unless that comes later or the request is not about
+    /// keys.
     pub(super) fn submit_request(
         &mut self,
         now: Time,
@@ -39,6 +41,8 @@ impl Shard {
             | Request::OperateInOrder { operation, moment } => {
                 (operation.clone(), Some(moment), Reply::from)
             }
+            // `Push` adds to a list only if the list exists at this replica (`present`), so it works only in eventual
+            // mode.
             Request::Push { .. } if !self.is_local() => {
                 return Some(Reply::Refused(Refusal::Later));
             }
@@ -66,11 +70,13 @@ impl Shard {
         if moment.is_none() && operation.keys().iter().any(|key| key.starts_with(RESERVED_PREFIX)) {
             return Some(Reply::Reserved);
         }
+        // `dice` is the random seed, which plain writes do not use.
         let moment = moment.unwrap_or(Moment { wall: self.state.wall(), dice: 0 });
         let in_order = matches!(request, Request::OperateInOrder { .. });
         let task_token =
             Token(self.pending.last_key_value().map_or(FIRST_TOKEN, |(last, _)| last.0 + 1));
         let mut task = Task::from(operation);
+        // Eventual mode refuses conditional writes such as `Push`, unless they may go by this replica's own view.
         task.context.decides_locally = matches!(request, Request::Push { .. });
         let outcome = self.submit(
             now,

@@ -1,7 +1,8 @@
-//! One client's wait for peers to hold a write, as in `WAIT`.
+//! Tracks one client's wait for peers to hold a write, as in `WAIT`.
 //!
-//! Peers confirm the write when it arrives. A query is repeated because it can be lost with its link, and because a
-//! peer below wire level 24 answers only once.
+//! The node queries each peer for the write's dot. A peer that lacks the write says so, and answers a second time when
+//! the write arrives. The query is repeated because it can be lost with its link, and because a peer below wire level
+//! 24 answers only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,6 +26,7 @@ const _: () = assert!(RETRY_DELAY_MAX.as_millis() < QUERY_LIFETIME.as_millis());
 pub(crate) struct Copies {
     token: Token,
     dot: Dot,
+    /// The peers that have confirmed the write.
     holders: BTreeSet<NodeId>,
     /// For each linked peer: when it was last queried, and the delay until the next query.
     queried: BTreeMap<NodeId, (Time, Duration)>,
@@ -44,6 +46,7 @@ impl Copies {
         }
     }
 
+    /// Returns how many peers hold the write.
     pub(crate) fn confirmed(&self) -> usize {
         self.holders.len()
     }
@@ -76,10 +79,12 @@ impl Copies {
         }
     }
 
+    /// Records a peer's answer. `covers` says whether the peer holds the write.
     pub(crate) fn on_reply(&mut self, reply: &Reply) {
         match *reply {
             Reply::Answer { peer, covers: true, .. } => self.holders.extend([peer]),
             Reply::Answer { peer, .. } if self.do_peers_confirm => {
+                // The peer will answer again by itself, so query it only rarely.
                 self.queried.entry(peer).and_modify(|(_, delay)| *delay = RETRY_DELAY_MAX);
             }
             _ => {}

@@ -1,5 +1,7 @@
-//! Selects the large values in a shard's message, which are cut out of its frame and sent separately by
-//! `protocol::transfer`.
+//! Selects the large values in a shard's message, which are split off from its frame.
+//!
+//! `protocol::transfer` sends each such *part* separately, and only once per receiver. The message's `Kind` and
+//! `Subject` tell it what the message is for, and which cells or requests it carries.
 
 use bytes::Bytes;
 
@@ -11,7 +13,8 @@ use crate::protocol::wire::codec::CHECKSUM_BYTES;
 use crate::protocol::wire::message::{Envelope, Message};
 use crate::protocol::wire::strong_message::StrongMessage;
 
-/// Marks the parts to cut out of `frame`, the encoding of `envelope`. Returns `None` if the frame is sent unchanged.
+/// Marks the parts to split off from `frame`, the encoding of `envelope`. Returns `None` if the frame is sent
+/// unchanged.
 pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<MessageSplitter<'a>> {
     if !MessageSplitter::may_have_entry_parts(frame.len()) {
         return None;

@@ -1,4 +1,6 @@
 //! Passes inputs to strong mode, and carries out the effects that it returns.
+//!
+//! `Strong` never sees the shard, so effects are its only way to send handshakes, begin resyncs and change the roster.
 
 use super::Shard;
 use crate::protocol::model::time::Time;
@@ -28,6 +30,8 @@ impl Shard {
             Effect::DiffersFrom(voter) => self.on_mismatch_with_voter(now, voter, output),
             Effect::Retire { node, may_return } => _ = self.retire(now, node, may_return, output),
             Effect::DeclareFlag => {
+                // Rewrite this node's roster entry if its declaration, which has the `--consistency` flag, is out of
+                // date.
                 let own = self.config().node;
                 let is_enrolled = self.roster.active(own) == Some(self.config().origin);
                 if is_enrolled && self.roster.declaration(own) != self.declaration().as_ref() {

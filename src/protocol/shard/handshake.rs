@@ -14,6 +14,17 @@
 //! | none of these holds | opens the link, and ordinary rounds merge both sides' writes |
 //!
 //! [`Shard::join`] carries out a join in one step; `lifecycle::join` decides which cells it keeps.
+//!
+//! A peer's `Clearance` says whether a node accepts that peer's data. The *source* is the peer whose full copy this
+//! replica fetches. Some released names need translating:
+//!
+//! - `Message::Greet` carries a handshake.
+//! - `Handshake::filling`: the sender wants a full copy from the receiver, and sends it no data meanwhile.
+//! - `Handshake::asks`: the sender wants a handshake in reply.
+//! - `Handshake::yours`: the receiver's highest incarnation number that the sender knows.
+//! - `Distrust` is the reason for a resync. `Amnesia` means that peers hold writes of this node that it has lost.
+//! - `Event::Rebuilding` and `Event::Rebuilt` report the start of a fetch and the end of a join. The counter `rebuilds`
+//!   counts joins.
 
 use super::Shard;
 use crate::protocol::lifecycle::folding::can_apply;
@@ -58,6 +69,7 @@ impl Shard {
         if self.state.fold().is_some()
             && self.gossip.peers().live(peer).is_some_and(|it| it.is_stale)
         {
+            // The peer has missed a fold. This special rank makes it adopt ours, whatever its roster says.
             handshake.rank.members = Rank::SUCCESSOR;
         }
         self.state.sender().send(peer, Lane::Push, Message::Greet(Box::new(handshake)), output);
@@ -76,6 +88,7 @@ impl Shard {
         }
     }
 
+    /// Handles a peer's handshake, as the table in the module's documentation describes.
     pub(crate) fn receive_handshake(
         &mut self,
         now: Time,
@@ -109,6 +122,7 @@ impl Shard {
 
         let Some(is_new_incarnation) = self.roster.record_handshake(peer, origin, &handshake)
         else {
+            // The handshake is outdated, or there is no room for the peer.
             self.state.counters_mut().messages_gated += 1;
             if self.roster.is_older(peer, handshake.incarnation) {
                 self.request_handshake(now, peer, output);
@@ -145,7 +159,8 @@ impl Shard {
         output: &mut Output,
     ) {
         self.gossip.close(&mut self.state, peer, output);
-        // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers.
+        // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers. So mark
+        // its link as stale, which the reply tells it.
         let is_stale = self.state.fold().is_some_and(|it| it.is_successor_of(&handshake.digest.0));
         if self.gossip.suspend(&mut self.state, peer, is_stale, output) || handshake.asks {
             self.handshake(now, peer, false, output);
@@ -184,6 +199,8 @@ impl Shard {
             self.begin_resync(now, Distrust::Amnesia, None, output);
             return;
         }
+        // Accept a peer that holds this node's horizon and what it has reported, or any peer while this node awaits its
+        // copy.
         let covered = self.gossip.awaits_full_copy(&self.state, peer)
             || self.collection.is_covered_by(&self.state, peer, origin, held);
         if !self.roster.has_ended(peer, handshake.incarnation)
@@ -210,7 +227,8 @@ impl Shard {
         }
     }
 
-    /// Deletes the keys that have expired offline, before the data of a peer with this context is merged.
+    /// Deletes the keys with late writes that have expired while this node was offline. That must happen before any
+    /// data of the peer is merged. `vector` and `fold` are the peer's.
     fn expire_late_keys(
         &mut self,
         vector: &VersionVector,
@@ -221,7 +239,8 @@ impl Shard {
         late::delete_expired(&mut self.writer(), &ledger, seen, output);
     }
 
-    /// Reconciles the two replicas' folds. Returns whether to continue processing the handshake.
+    /// Compares the two replicas' folds. If the peer's is later, applies it or requests a full copy. While the folds
+    /// differ, the link is suspended. Returns whether to continue processing the handshake.
     fn reconcile_folds(
         &mut self,
         now: Time,
@@ -234,7 +253,8 @@ impl Shard {
         if handshake.filling || self.gossip.awaits_full_copy(&self.state, peer) || theirs == ours {
             return true;
         }
-        // A fold from outside the fence would not be part of the switch's base.
+        // During a mode switch, take a fold only from a member that is fenced too. Any other would not be part of the
+        // switch's base.
         if theirs > ours && self.fence_admits(peer) {
             let opened = self.ledger().opened.as_ref().map(|it| it.epoch);
             let fold = self.state.store().fold_record(handshake.digest.0.marker());
@@ -281,6 +301,8 @@ impl Shard {
                 self.renew_origin(now, 0, output);
                 None
             }
+            // This node lacks the peer's horizon, and must join its copy. If the peer lacks ours too, the lower rank
+            // begins.
             Some(Clearance::Behind)
                 if !self.gossip.awaits_full_copy(&self.state, peer)
                     && (handshake.digest.0.covers(self.state.horizon())
@@ -293,7 +315,7 @@ impl Shard {
     }
 
     /// Completes a handshake: opens the link in the directions that both sides' clearances allow, and replies if
-    /// needed.
+    /// needed. Then starts to sync.
     fn open_link(
         &mut self,
         now: Time,
@@ -314,6 +336,7 @@ impl Shard {
             self.handshake(now, peer, false, output);
         }
         if self.state.integrity() == Integrity::Damaged && clearance == Clearance::Active {
+            // A damaged replica resyncs as soon as it meets a member.
             self.begin_resync(now, Distrust::Asked, None, output);
         } else if is_resyncing {
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
@@ -323,7 +346,7 @@ impl Shard {
     }
 
     /// Switches to a new origin and keeps all data. The old origin's messages that are still in flight are ignored from
-    /// now on. The new incarnation's number is greater than `after`.
+    /// now on. The new incarnation's number is greater than this node's current one, and than `after`.
     ///
     /// Returns `false`, and changes nothing, if it is too soon for another incarnation or this node is leaving the
     /// cluster.
@@ -339,7 +362,8 @@ impl Shard {
         true
     }
 
-    /// Begins to fetch a peer's copy for a join, unless another is being fetched. Returns whether it did.
+    /// Begins to fetch a peer's copy for a join, unless another is being fetched. A replica without data resyncs
+    /// instead. Returns whether either began.
     fn request_full_copy(
         &mut self,
         now: Time,
@@ -348,7 +372,7 @@ impl Shard {
         handshake: &Handshake,
         output: &mut Output,
     ) -> bool {
-        // A peer in an earlier epoch may have been left out of a mode switch.
+        // Take no copy from a peer in another epoch, which may have been left out of a mode switch.
         if self.gossip.source().is_some()
             || handshake.filling
             || epoch != self.state.epoch()
@@ -374,7 +398,7 @@ impl Shard {
         self.state.integrity().is_resyncing()
     }
 
-    /// Whether a live peer has reported that it is resyncing, and so needs a full copy.
+    /// Whether a live peer is resyncing: it has reported that it needs a full copy.
     pub fn fills_itself(&self, peer: NodeId) -> bool {
         self.view().is_peer_resyncing(peer)
     }
@@ -405,13 +429,15 @@ impl Shard {
         true
     }
 
-    /// Looks for a peer that can send a full copy. A resyncing node without a source does this instead of a round.
+    /// Looks for a peer that can send a full copy. A resyncing node without a source does this instead of a round. If
+    /// all peers have been resyncing too for long enough, it continues with its own data.
     pub(crate) fn seek_source(&mut self, now: Time, output: &mut Output) {
         if self.gossip.source().is_some() {
             return;
         }
         let peers: Vec<_> = self.gossip.peers().ids().collect();
-        // A node that was left out of a switch needs the switch's base, and any member may have it.
+        // A node that was left out of a switch needs the switch's base. Any member may have that, so the node gives up
+        // only when it is linked with all of them.
         let has_all_links =
             self.roster.actives().all(|(node, _)| self.gossip.is_linked(&self.state, node));
         let has_no_source = peers.iter().all(|peer| self.fills_itself(*peer))
@@ -442,6 +468,7 @@ impl Shard {
         self.gossip.close_all(&mut self.state, output);
         self.gossip.drop_exchanges();
         self.gossip.give_up_repair();
+        // Apply the plan atomically, both in the journal and for readers that do not take the shard's lock.
         output.append.begin_unit();
         let multi_key_guard = self.state.store().reader().begin_multi_cell_write();
         let removed_stamps = self.highest_live_stamps(&removed);
@@ -459,6 +486,8 @@ impl Shard {
         );
         drop(multi_key_guard);
         if !orphans.is_empty() && self.state.keeps_records() {
+            // Send no handshake until the orphans are durable. After a crash, the next join would treat them as
+            // deleted.
             self.resync.await_sync(self.state.request_sync_token(output));
             output.append.urgent = true;
         }
@@ -483,7 +512,8 @@ impl Shard {
         keys.iter().filter_map(highest).collect()
     }
 
-    /// Drops the reports from before a join, and renews this node's origin, roster entry and expiry claim as needed.
+    /// Drops the members' reports from before a join, and renews this node's origin, roster entry and expiry claim as
+    /// needed.
     fn restart_after_join(
         &mut self,
         now: Time,
@@ -491,6 +521,7 @@ impl Shard {
         was_resync: bool,
         output: &mut Output,
     ) {
+        // A resync was counted when it began.
         self.state.counters_mut().rebuilds += u64::from(!was_resync);
         self.roster.forget_past(&self.state, &self.gossip);
         self.collection.forget_reports(&self.roster);

@@ -1,4 +1,5 @@
-//! Accessors for the server, the simulator and a partitioned cluster's agents.
+//! Accessors and settings for the code that hosts a shard: the server, the simulator and a partitioned cluster's
+//! agents.
 
 use std::collections::BTreeSet;
 
@@ -51,8 +52,8 @@ impl Shard {
         &self.eviction
     }
 
-    /// Pushes the log's and the roster's writes even without `eager`, as a server does. The simulator leaves those to
-    /// rounds too, to show that no push is needed.
+    /// Pushes the log's and the roster's writes even if `Config::eager` is off, as a server does. The simulator leaves
+    /// those writes to rounds too, to show that no push is needed.
     pub(crate) fn always_push_upkeep(&mut self) {
         self.gossip.always_push_upkeep();
     }
@@ -72,11 +73,13 @@ impl Shard {
         self.gossip.lag_max(&self.state, peer)
     }
 
+    /// Makes writes spread as an experiment prescribes, for example along a graph.
     pub(crate) fn use_overlay(&mut self, overlay: Overlay) {
         self.gossip.use_overlay(overlay);
     }
 
-    /// Shares the node's transfers. The caller then sends [`Self::take_packets`] with each output.
+    /// Makes this shard send large values through the node's `transfers`. The caller must then send
+    /// [`Self::take_packets`] with each output.
     pub(crate) fn use_transfers(&mut self, transfers: &Transfers) {
         *self.state.transfers_mut() = ShardTransfers::new(transfers, self.config().shard);
     }
@@ -85,7 +88,8 @@ impl Shard {
         self.state.transfers_mut().take_packets()
     }
 
-    /// Notifies peers that their routed batches are still pending here, so that they do not time them out.
+    /// Notifies peers that their routed batches are still pending here, so that those do not time out. Each batch is
+    /// given by its sender and id.
     pub(crate) fn report_pending(
         &mut self,
         now: Time,
@@ -153,7 +157,8 @@ impl Shard {
         self.state.notify(notice);
     }
 
-    /// Enables conflict records. The caller then calls [`Self::take_losses`] with each output.
+    /// Enables records of the writes that lose a conflict. The caller must then call [`Self::take_losses`] with each
+    /// output.
     pub(crate) fn record_losses(&mut self) {
         self.state.store_mut().enable_loss_records();
     }
@@ -168,18 +173,18 @@ impl Shard {
         self.state.take_notices()
     }
 
-    /// Follows a wire level that was decided elsewhere.
+    /// Adopts a wire level that was decided outside this shard.
     pub(crate) fn raise_level(&mut self, level: u8) {
         self.state.raise_level(level);
     }
 
-    /// Takes the late writes that strong mode has just released for gossip to spread.
+    /// Takes the dots of the late writes that strong mode has just allowed gossip to spread.
     pub(crate) fn take_released(&mut self) -> Vec<Dot> {
         self.strong.take_released()
     }
 }
 
-/// For tests that damage a replica.
+/// For tests that inspect or damage a replica.
 #[cfg(test)]
 impl Shard {
     pub(crate) fn state_mut(&mut self) -> &mut Replicated {

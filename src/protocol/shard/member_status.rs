@@ -1,4 +1,8 @@
 //! Queries on a shard about the members, start-up and the completeness of this replica's data.
+//!
+//! `has_joined` means that start-up has linked this node with its cluster and caught up. `fills_itself` says whether a
+//! peer is resyncing, and `Handshake::filling` whether its sender is. `HardState::is_unsynced` records durably that a
+//! long catch-up is incomplete.
 
 use super::Shard;
 use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready};
@@ -46,7 +50,7 @@ impl Shard {
         mode::split_warning(self.view())
     }
 
-    /// Whether `is_in` holds for most of the members that count towards majorities.
+    /// Whether `is_in` holds for a majority of the members that count towards majorities.
     pub(crate) fn is_majority(&self, is_in: impl Fn(NodeId) -> bool) -> bool {
         self.roster.is_majority(&[], is_in)
     }
@@ -84,10 +88,13 @@ impl Shard {
         others.map(move |(node, _)| (node, self.roster.levels(node).max))
     }
 
-    /// Whether the roster is complete: this node has caught up with its cluster, or expects none.
+    /// Whether the roster is complete: this node has caught up with its cluster, is in a mode switch, or expects no
+    /// cluster.
     pub(crate) fn knows_all_members(&self, now: Time) -> bool {
+        // With `alone_after`, a node that finds no peer starts a cluster by itself.
         let expects_none = self.launched().is_some() && self.state.config().alone_after.is_some();
-        // A switch names all members, and its epoch keeps the level at which it begins.
+        // A switch names all members, so the roster is complete once it lists them. The wire level must be able to rise
+        // then, because the new epoch keeps the level at which it begins.
         let is_listed = |node: &NodeId| self.roster.active(*node).is_some();
         let is_switching = self.launched().is_some()
             && self.view().is_fenced()
@@ -97,11 +104,12 @@ impl Shard {
             && !self.roster.is_leaving()
     }
 
-    /// What this node's roster entry declares.
+    /// Returns what this node's roster entry should declare, or `None` before `launch`.
     pub(crate) fn declaration(&self) -> Option<Declaration> {
         let launch = self.launched()?;
         let (site, dialect) = (Some(launch.site), launch.dialect.cloned());
         let own = self.state.config().node;
+        // A new member dates its membership from the start of its process. A known member keeps its date.
         let since = self.roster.member(own).map_or(launch.started, |_| self.roster.since(own));
         Some(self.roster.declare(Declaration {
             since,
@@ -111,7 +119,8 @@ impl Shard {
         }))
     }
 
-    /// Whether this node has collected tombstones, has never had a peer, and shares no history with a peer's cluster.
+    /// Whether this node has collected tombstones, has never had a peer, and shares no history with the cluster of the
+    /// handshake's sender. Such a node must resync instead of imposing its horizon on that cluster.
     pub(crate) fn has_unrelated_history(&self, handshake: &Handshake) -> bool {
         !self.state.horizon().is_empty()
             && handshake.rank.members > 1
@@ -130,8 +139,8 @@ impl Shard {
         startup.unready(now, &self.startup_view())
     }
 
-    /// Returns why this copy is known to be partial, if it is. Writes that only a retired member had do not count as
-    /// missing.
+    /// Returns why this replica is known to lack much of the data, if it does. Writes that only a retired member had do
+    /// not count as missing.
     pub(crate) fn gap(&self) -> Option<Gap> {
         let has_members = self.roster.actives().count() > 1;
         if self.replica_state().is_behind() || !self.state.may(Duty::Export) {
@@ -146,12 +155,14 @@ impl Shard {
 
     /// Whether a member that has sent a handshake since this node's start is still far ahead.
     fn is_far_behind_a_member(&self) -> bool {
+        // Before this node has joined, its roster may be incomplete, so every peer counts.
         let is_awaited =
             |peer| !self.view().has_joined() || self.roster.actives().any(|(node, _)| node == peer);
         self.gossip.far_ahead(&self.state).any(is_awaited)
     }
 
-    /// Records when a long catch-up begins and ends. After a restart, only a peer can show that it has ended.
+    /// Records durably when a long catch-up begins and ends. After a restart only a peer can show that it has ended, so
+    /// nothing changes until a peer has sent its vector (`has_target`).
     pub(super) fn record_catch_up(&mut self, output: &mut Output) {
         if (self.gossip.is_far_behind() || self.hard_state().is_unsynced)
             && self.gossip.has_target()
@@ -199,6 +210,7 @@ impl Shard {
             || self.hard_state().has_late_writes
     }
 
+    /// Whether this replica can delete keys now: its data is current, and it serves writes.
     pub(crate) fn may_evict(&self) -> bool {
         self.replica_state().is_current() && self.service().is_serving() && self.reaches_voters()
     }
@@ -232,8 +244,8 @@ impl Shard {
             && !is_history_changing()
     }
 
-    /// Returns the latest member that this node replaces, whose `--consistency` flag it inherits, and all members to
-    /// retire.
+    /// Returns the members that this starting node replaces: first the latest of them, whose `--consistency` flag it
+    /// inherits, and then all that it must retire.
     pub(crate) fn predecessors(&self, startup: &Startup) -> (Option<NodeId>, Vec<NodeId>) {
         let mut nodes = self.roster.predecessors(
             &self.state,
@@ -245,7 +257,8 @@ impl Shard {
         let recency =
             |node: &NodeId| (self.roster.active(*node).is_some(), self.roster.stamp(*node));
         let latest = nodes.iter().copied().max_by_key(recency);
-        // A partitioned node that is down may return with data, whatever the control shard's mode is.
+        // In a partitioned cluster, a durable node that is down may return with data, so it keeps its place whatever
+        // the control shard's mode is.
         let keeps_absent =
             self.state.config().shard == ShardId::CONTROL && self.state.keeps_records();
         if nodes.is_empty()
@@ -254,8 +267,8 @@ impl Shard {
             && self.is_strong_mode()
             && voters::reaches_voter_majority(self.view())
         {
-            // Whatever its name, a newcomer takes the place of a voter that is down. In strong mode that
-            // voter accepts no writes on its own.
+            // Whatever its name, a newcomer takes the place of a voter that is down. That is safe in strong mode, where
+            // the absent voter cannot accept writes on its own.
             let mut members = self.roster.actives().map(|(node, _)| node);
             nodes.extend(members.find(|it| {
                 self.votes(*it) && !self.gossip.is_linked(&self.state, *it) && !startup.has_met(*it)

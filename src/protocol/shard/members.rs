@@ -1,4 +1,7 @@
-//! Membership: roster entries, the wire level and start-up.
+//! Maintains the shard's membership: writes roster entries, admits peers' messages, raises the wire level and drives
+//! start-up.
+//!
+//! A node *enrolls* by writing its own roster entry. The entry's *declaration* has the node's settings and flags.
 
 use super::Shard;
 use crate::protocol::lifecycle::roster::{RosterAction, entry_cell};
@@ -33,6 +36,7 @@ impl Shard {
     pub fn admits(&self, peer: NodeId, origin: Origin, message: &Message) -> bool {
         let live_link = match message {
             _ if !self.state.config().roster => return true,
+            // Handshakes (`Greet`) and messages other than gossip need no open link.
             Message::Greet(_)
             | Message::Strong(_)
             | Message::Ask { .. }
@@ -47,6 +51,7 @@ impl Shard {
         match message {
             Message::Push { .. } | Message::Report { .. } => link.accepts_writes && is_synced,
             Message::Delta { round, chunk, .. } => {
+                // A full copy is a delta against the empty vector.
                 let is_copy = || {
                     self.gossip.source() == Some(peer)
                         && chunk.against == DigestHash::of(&VersionVector::default())
@@ -64,7 +69,8 @@ impl Shard {
         self.roster.away_since(node)
     }
 
-    /// Writes a roster entry. For a retired member, `has_backlog` says whether the cluster keeps a backlog for it.
+    /// Writes a member's roster entry. For a retired member, `has_backlog` says whether the cluster keeps a backlog for
+    /// it.
     pub(crate) fn enroll(
         &mut self,
         now: Time,
@@ -127,8 +133,8 @@ impl Shard {
 
     /// Reacts to roster entries that have changed.
     pub(crate) fn settle_roster(&mut self, now: Time, output: &mut Output) {
-        // New origins are rate-limited. If one is refused now, this node must review its own entry again later, because
-        // no other node will.
+        // New origins are rate-limited. If one is refused now, this node must process its own entry again later,
+        // because no other node will.
         let mut refused = false;
         while let Some(consequence) = self.roster.next_action(&self.state, &self.gossip, now) {
             match consequence {
@@ -144,6 +150,7 @@ impl Shard {
         if refused {
             self.roster.review(self.state.config().node);
         }
+        // After a clean shutdown, this node counts towards majorities again once it is linked with one.
         if self.roster.end_rest(&self.state, &self.gossip) {
             self.enroll_self(now, output);
         }
@@ -154,6 +161,7 @@ impl Shard {
     pub(crate) fn announce_shutdown(&mut self, now: Time, output: &mut Output) {
         self.state.set_now(now);
         self.gossip.restore_held_pushes(output);
+        // Roster entries can say that a member rests from wire level 22.
         if self.wire_level() >= LEVEL_22
             && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
@@ -181,12 +189,12 @@ impl Shard {
 
     /// Adopts a wire level that another member has raised, or raises the level once all members support a higher one.
     pub(super) fn settle_level(&mut self, now: Time, output: &mut Output) {
-        // A data shard may move to any node, so its own members do not decide.
+        // A data shard of a partitioned cluster may move to any node, so its own members do not decide the level.
         if self.launched().is_some_and(|launch| launch.is_placed) {
             return;
         }
         let mut has_risen = self.state.raise_level(self.roster.level_in_use());
-        // A peer that is leaving the roster still has to hand over its vote.
+        // Count all linked peers too: one that is leaving the roster still has to hand over its vote.
         let linked = self.peers().map(|peer| self.roster.levels(peer).max);
         let others = self.member_levels().map(|(_, max)| max).chain(linked);
         if let Some(next) = self.state.level().next(others)
@@ -212,6 +220,7 @@ impl Shard {
         self.publish_state();
     }
 
+    /// Takes the next step of start-up, and retires the members that this node replaces.
     pub(crate) fn advance_startup(&mut self, now: Time, output: &mut Output) {
         let Some(startup) = self.startup.as_ref().filter(|_| self.is_starting()) else {
             return;
@@ -224,7 +233,7 @@ impl Shard {
             next.replace(replaces);
         }
         if self.startup.as_ref().and_then(|it| it.awaited(now, &view)) == Some(Unready::NotVoting) {
-            // Only a voter's handshake says that a change of the voter set is complete.
+            // Only a voter's handshake says that a change of the voter set is complete, so ask the voters for one.
             let voters: Vec<_> = self.peers().filter(|peer| self.votes(*peer)).collect();
             voters.into_iter().for_each(|voter| self.request_handshake(now, voter, output));
         }

@@ -8,6 +8,9 @@
 //! `compat` the public API's requests on keys. `replication` handles deltas and full copies, `handshake` new links, and
 //! `members` the roster. `upkeep` runs collection, expiry and folding, and `effects` serves strong mode.
 //!
+//! After an input the shard *settles*: each component reacts to what the input has changed. Without `Config::roster`, a
+//! shard has no member list and no handshakes, and gossips with any peer.
+//!
 //! Sources: Demers et al. 1987 for rounds; van Renesse et al. 2008, "Efficient Reconciliation and Flow Control for
 //! Anti-Entropy Protocols", for budgets; Lamport 1978 for stamps.
 
@@ -75,6 +78,7 @@ pub struct Shard {
     state: Replicated,
     gossip: Gossip,
     roster: Roster,
+    /// Tombstone collection.
     collection: Collection,
     backlog: Backlog,
     expiry: Expiry,
@@ -82,8 +86,11 @@ pub struct Shard {
     resync: Resync,
     strong: Strong,
     eviction: Eviction,
+    /// Deletes the keys that an asynchronous flush has hidden.
     sweep: Sweep,
+    /// The blocked clients.
     waiters: Waiters,
+    /// `None` until `launch` is called.
     startup: Option<Startup>,
     pending: compat::PendingRequests,
     /// Whether tasks have run since the last [`Shard::settle`].
@@ -91,7 +98,7 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Builds a shard from recovered state. `need` is a resync that must be resumed.
+    /// Builds a shard from recovered state. `due_resync` is a resync that must run or be resumed.
     pub(super) fn recovered(
         mut state: Replicated,
         need: Option<ResyncState>,
@@ -134,6 +141,7 @@ impl Shard {
         Self::recovered(state, None, strong)
     }
 
+    /// Returns the read-only view of the shard that strong mode's queries take.
     #[inline]
     fn view(&self) -> View<'_> {
         self.strong.view(&self.state, &self.gossip, &self.roster, self.startup.as_ref())
@@ -208,6 +216,7 @@ impl Shard {
         self.state.set_now(now);
         self.gossip.restore_held_pushes(output);
         if self.halted().is_some() {
+            // The log is unreadable, so the shard refuses all requests until the next start.
             if let Input::Request(token, _) = input {
                 output.reply.push((token, Reply::Refused(Refusal::NoQuorum)));
             }
@@ -257,10 +266,12 @@ impl Shard {
                 self.roster.leave();
                 self.enroll_self(now, output)
             }
+            // `Stay` takes back a `Leave`, which needs a new origin.
             Request::Stay if !self.roster.cancel_leave() => Reply::Nothing,
             Request::Stay if self.renew_origin(now, 0, output) => Reply::Begun,
-            // The node takes its new origin later, when a peer's handshake says that it had left.
+            // It is too soon for a new origin. The node takes one later, when a peer's handshake says that it had left.
             Request::Stay => self.enroll_self(now, output),
+            // An operator asks for a resync.
             Request::Rebuild => {
                 self.begin_resync(now, Distrust::Asked, None, output);
                 if self.state.integrity().is_resyncing() { Reply::Begun } else { Reply::Nothing }
@@ -285,6 +296,7 @@ impl Shard {
         self.state.record_arrivals(now);
         if self.state.config().roster {
             if self.state.take_amnesia() {
+                // A peer has shown writes of this node that it has lost.
                 self.begin_resync(now, Distrust::Amnesia, None, output);
             }
 
@@ -323,7 +335,7 @@ impl Shard {
         }
         self.gossip.questions.confirm_arrivals(&self.state, output);
         self.gossip.hold_back_pushes(now, output);
-        // Before any message leaves: once a member has confirmed a fence, no reader may answer locally.
+        // Publish before any message leaves: once a member has confirmed a fence, no reader may answer locally.
         self.publish_state();
         output.wake = self.next_wake();
     }
@@ -340,6 +352,7 @@ impl Shard {
         self.state.sender().envelope(message)
     }
 
+    /// Returns the earliest deadline of any component.
     pub(super) fn next_wake(&self) -> Option<Time> {
         if self.halted().is_some() {
             return self.strong.log().next_poll();
@@ -352,6 +365,7 @@ impl Shard {
             self.folding.deadline(),
             self.eviction.deadline(),
             self.sweep.deadline(),
+            // The store frees its garbage a little at a time, so come back soon.
             self.state.store().has_garbage().then(|| self.state.now() + Duration::from_millis(1)),
             self.waiters.deadline(),
             self.strong.deadline(),
@@ -359,7 +373,8 @@ impl Shard {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Reports that the link to a node that only routes requests to this replica went up or down.
+    /// Reports that a link went up or down. The `node` at its other end holds no replica of this shard, and only routes
+    /// requests to it.
     pub(crate) fn on_router_link(
         &mut self,
         now: Time,
@@ -404,9 +419,10 @@ impl Shard {
             return;
         }
         let (origin, epoch) = (envelope.origin, envelope.epoch);
+        // Handshakes (`Greet`) and strong mode's messages are how a node learns of a new epoch.
         let ignores_epoch = matches!(envelope.message, Message::Greet(_) | Message::Strong(_));
         if epoch != self.state.epoch() && !ignores_epoch {
-            // The epochs differ. A handshake updates the node that is behind.
+            // Drop the message. A handshake brings the node that is behind up to date.
             self.state.counters_mut().messages_refused += 1;
             if self.state.config().roster {
                 self.request_handshake(now, peer, output);
@@ -419,6 +435,7 @@ impl Shard {
         }
         if !self.admits(peer, origin, &envelope.message) {
             self.state.counters_mut().messages_gated += 1;
+            // Ask for a handshake that may open the link, unless the message is from another incarnation of the peer.
             if !self.roster.is_other_incarnation(peer, origin) && !self.is_open_to(peer) {
                 self.request_handshake(now, peer, output);
             }
@@ -454,6 +471,7 @@ impl Shard {
                 self.writer().receive_push(now, peer, writes, relay, has_log, output);
             }
             Message::Open { round, hash, fingerprint, digest, wish: mut interest } => {
+                // `take` means that the peer wants the cells that it lacks.
                 interest.take = interest.take
                     && digest.as_ref().is_none_or(|it| self.needs_delta(now, peer, it, output));
                 let peer_round = PeerRound { peer, round };
@@ -542,6 +560,7 @@ impl Shard {
         {
             Freshness::CatchingUp
         } else if is_resyncing {
+            // The replica needs a full copy, and no peer can supply one.
             Freshness::Stranded
         } else {
             Freshness::Current
@@ -609,7 +628,7 @@ impl Shard {
         self.state.clock()
     }
 
-    /// When batched pushes are due. [`Shard::finish`] then sends them.
+    /// Returns when the pushes that are held back for batching are due. [`Shard::finish`] then sends them.
     pub fn speaks_at(&self) -> Option<Time> {
         self.gossip.pushes_due_at()
     }

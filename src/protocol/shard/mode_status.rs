@@ -22,7 +22,7 @@ impl Shard {
         self.strong.service(self.view())
     }
 
-    /// Returns how this replica currently handles requests.
+    /// Returns how this replica currently handles requests. `Posture` is the public form of the service state.
     pub fn posture(&self) -> Posture {
         self.service().into()
     }
@@ -63,7 +63,7 @@ impl Shard {
         voters::unremovable_voters(self.view())
     }
 
-    /// Whether two members vote, or are about to: see `surplus_voter`.
+    /// Whether the cluster has exactly two active members, and both vote or are about to.
     pub fn has_two_voters(&self) -> bool {
         voters::has_two_voters(self.view())
     }
@@ -73,7 +73,7 @@ impl Shard {
         voters::has_vote(self.view())
     }
 
-    /// The other voters that are down, if stopping this one would lose the quorum.
+    /// Returns the other voters that are down, if stopping this voter would lose the quorum.
     pub fn voters_missed(&self) -> Vec<NodeId> {
         voters::absent_voters_needed(self.view())
     }
@@ -91,6 +91,7 @@ impl Shard {
         self.view().votes(node)
     }
 
+    /// Returns the voters of the next slot, and each later voter set that this voter knows of.
     #[cfg(feature = "cli")]
     pub(crate) fn deciding_voters(&self) -> Vec<Vec<NodeId>> {
         self.view().deciding_voters()
@@ -110,7 +111,8 @@ impl Shard {
         self.view().last_strong_epoch()
     }
 
-    /// The mode shown to users. A changed flag holds requests before it has switched the cluster.
+    /// Returns the mode to show to users. While a changed flag holds requests for a switch that has not happened, that
+    /// is still the mode that the log has decided.
     pub(crate) fn reported_mode(&self) -> Mode {
         if mode::is_flag_pending(self.view()) { self.ledger().mode() } else { self.mode() }
     }
@@ -135,7 +137,8 @@ impl Shard {
         self.hard_state().is_superseded()
     }
 
-    /// Whether this member's fence, if any, admits writes from `peer`.
+    /// Whether writes from `peer` may be merged. A member that is fenced for a mode switch takes writes only from the
+    /// members that are fenced with it.
     pub(crate) fn fence_admits(&self, peer: NodeId) -> bool {
         let hard_state = self.hard_state();
         hard_state.fenced <= self.state.epoch() || hard_state.fenced_with.contains(&peer)
@@ -156,11 +159,12 @@ impl Shard {
         self.strong.generations().knows_lost_votes(self.view())
     }
 
+    /// Whether this member was the only voter, and can no longer vote.
     pub(crate) fn has_lost_only_vote(&self) -> bool {
         self.view().has_lost_only_vote()
     }
 
-    /// Says what a switch requested by flag waits for, and what the operator can do.
+    /// Describes what a switch that the flag requests is waiting for, and what the operator can do.
     pub(crate) fn flag_waits_for(&self) -> Option<String> {
         self.strong.switch().flag_waits_for(self.view())
     }
@@ -229,6 +233,7 @@ impl Shard {
         self.hard_state().lineage.generation.epoch
     }
 
+    /// Returns what key expiry needs to know of the replicated log.
     pub(crate) fn log_view(&self, now: Time) -> LogView {
         let others = self
             .roster

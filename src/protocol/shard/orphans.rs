@@ -40,7 +40,8 @@ impl Shard {
         self.strong.orphans().export(from, bytes_max, append)
     }
 
-    /// Forgets the orphans if there are exactly `count`, so that none is dismissed unseen. Returns whether it did.
+    /// Discards the orphans if there are exactly `count`, so that none is dismissed that the operator has not seen.
+    /// Returns whether it did.
     pub fn dismiss_orphans(&mut self, count: usize, output: &mut Output) -> bool {
         let are_all = self.strong.orphans().count() == count;
         if are_all {

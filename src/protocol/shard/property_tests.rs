@@ -6,7 +6,7 @@
 //! 2. the dot of every stored cell is marked.
 //!
 //! When the faults stop, all nodes converge on the result of merging the marked writes in any order. To show that each
-//! rule of `delta` is needed, the tests break one at a time and expect the first invariant to fail.
+//! rule of `gossip::delta` is needed, the tests break one at a time and expect the first invariant to fail.
 
 use crate::protocol::wire::chunk::ExchangeId;
 use crate::protocol::wire::outcome::Written;
@@ -36,7 +36,7 @@ const NODES: usize = 3;
 /// One step of a run. A `usize` selects a node or a message in flight.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A node makes a batch of writes. Each cell is (key, field, whether it is deleted).
+    /// A node makes a batch of writes. Each cell is (key, field, whether it is deleted), and field 0 is the whole key.
     Write(usize, Vec<Vec<(u8, u8, bool)>>),
     Deliver(usize),
     Duplicate(usize),
@@ -46,7 +46,7 @@ enum Step {
     Restart(usize),
 }
 
-/// A rule that is broken on purpose.
+/// A rule of the delta exchange that is broken on purpose.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Fault {
     None,
@@ -62,14 +62,17 @@ enum Fault {
     MixesExchanges,
 }
 
+/// The shards, the network between them, and the checker's record of all writes.
 struct World {
     now: Time,
     fault: Fault,
     shards: Vec<Shard>,
     restarts: u64,
+    /// The undelivered messages, as (sender, receiver, frame).
     in_flight: Vec<(NodeId, NodeId, Vec<u8>)>,
     /// Every cell ever written.
     written: BTreeMap<Dot, (Stamp, (Key, Field), Content)>,
+    /// When each shard wants to be woken.
     wakes: Vec<Option<Time>>,
 }
 
@@ -156,12 +159,14 @@ impl World {
         let reply = shard.writer().write(self.now, cells.clone().into(), output);
         output.wake = shard.next_wake();
         let Ok(Some(Written { stamp, dot, .. })) = reply else { panic!("{reply:?}") };
+        // The reply has the last cell's dot, and the cells have consecutive dots.
         for (back, cell) in (0..).zip(cells.into_iter().rev()) {
             let dot = Dot { seq: dot.seq - back, ..dot };
             self.written.insert(dot, (stamp, (cell.key, cell.field), cell.content));
         }
     }
 
+    /// Delivers a frame. The broken rules that concern a receiver are simulated here.
     fn deliver(&mut self, from: NodeId, to: NodeId, frame: &[u8]) {
         let at = to.0 as usize - 1;
         let envelope = codec::decode(frame).expect("frames are whole");
@@ -184,6 +189,7 @@ impl World {
                 if [Fault::AcceptsUnrequestedDeltas, Fault::MixesExchanges]
                     .contains(&self.fault) =>
             {
+                // Make the receiver believe that it has requested this delta.
                 self.shards[at].gossip.exchanges_mut().record_sent_digest(
                     from,
                     *round,
@@ -362,7 +368,7 @@ proptest! {
     }
 }
 
-/// Whether any of many random runs with `fault` violates an invariant. It stops at the first violation.
+/// Whether any of many random runs with `broken_rule` violates an invariant. It stops at the first violation.
 fn violates_invariants(fault: Fault) -> bool {
     let config = RunnerConfig {
         cases: if fault == Fault::None { 200 } else { 2_000 },

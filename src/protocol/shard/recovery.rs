@@ -13,10 +13,10 @@
 //! - A new incarnation's stamps are above all of the previous one's, even those lost in a crash, because counters are
 //!   reserved ahead. So a client's write after a crash wins over its write before the crash.
 //!
-//! The upper half of an incarnation number is a counter, and the lower half is random, also for an incarnation that
-//! begins at run time. Two copies of a directory therefore begin different incarnations, whatever they learn about each
-//! other. Adding one to the highest number that peers know is not enough: a copy could pick an incarnation that the
-//! original has used, and its writes would be mistaken for known ones.
+//! The upper half of an incarnation number is a counter, and the lower half is random. That also holds for an
+//! incarnation that begins at run time. Two copies of a directory therefore begin different incarnations, whatever they
+//! learn about each other. Adding one to the highest number that peers know is not enough: a copy could pick an
+//! incarnation that the original has used, and its writes would be mistaken for known ones.
 
 use bytes::Bytes;
 
@@ -52,7 +52,9 @@ pub struct Recovery {
     lamport: Lamport,
     /// The latest epoch of a cell.
     epoch: Epoch,
+    /// The highest Lamport counter that was reserved. No stamp of the last incarnation exceeds it.
     ceiling: Lamport,
+    /// The `Begin` record with the highest incarnation number.
     begin_record: Option<Begin>,
     /// All incarnations in the records, oldest first.
     incarnations: Vec<u64>,
@@ -60,7 +62,8 @@ pub struct Recovery {
     horizon: VersionVector,
     /// The greatest stamp of a tombstone.
     last_delete: Option<Stamp>,
-    /// The state before an `Emptied` record, until the matching `Resynced` record is read.
+    /// The state from before an `Emptied` record, which a resync writes. It is needed if the resync was interrupted, so
+    /// it is kept until the matching `Resynced` record is read.
     stashed: Option<Box<StashedState>>,
     hash_seed: u64,
     /// Whether part of the records was lost.
@@ -78,7 +81,7 @@ pub struct Recovery {
     unit: Option<Vec<Record>>,
 }
 
-/// What a replica held when a resync began. Releases before 0.4.0 emptied the store then.
+/// What a replica held before an `Emptied` record. Releases before 0.4.0 emptied the store when a resync began.
 struct StashedState {
     store: Store,
     vector: VersionVector,
@@ -88,7 +91,7 @@ struct StashedState {
 /// Decodes the pieces of one shard's journal, in order.
 #[derive(Default)]
 pub(crate) struct Decoder {
-    /// The stamp and number of the last cell.
+    /// The stamp and sequence number of the last cell, relative to which the next one may be encoded.
     last: Option<(Stamp, u64)>,
 }
 
@@ -98,6 +101,7 @@ pub(crate) struct Piece(Vec<Record>);
 impl Decoder {
     pub(crate) fn decode(&mut self, records: &[u8]) -> Result<Piece, RecordError> {
         let checked = record::read(records, &mut self.last).map(|record| match record? {
+            // Peers can raise the number up to `INCARNATION_MAX`, and later starts add to that, so allow twice as much.
             Record::Begin(begin_record) if begin_record.incarnation > 2 * INCARNATION_MAX => {
                 Err(RecordError::Impossible)
             }
@@ -164,6 +168,7 @@ impl Recovery {
             self.unit = None;
         }
         let mut records = records.into_iter();
+        // Prefetch the keys of `GROUP` records at a time, so that their cache misses overlap.
         while records.len() > 0 {
             self.store.prefetch(records.as_slice().iter().take(GROUP).filter_map(|record| {
                 match record {
@@ -191,6 +196,8 @@ impl Recovery {
         }
     }
 
+    /// Applies one record. `next` is the following record, if known, which tells the store whether more cells of the
+    /// same key come.
     fn apply_record(&mut self, record: Record, next: Option<&Record>) {
         self.shut_down_cleanly = false;
         match record {
@@ -210,6 +217,7 @@ impl Recovery {
             Record::Counter(counter) => self.lamport = self.lamport.max(counter),
             Record::Cell(cell) => {
                 self.mark_dots(&cell);
+                // `Cell` won its merge when it was recorded, and `Lost` did not. `Cells` comes from a snapshot.
                 self.collect_tombstones_over(&cell);
                 let RecordedCell {
                     stamp, seq, cell: CellWrite { key, field, content, seen }, ..
@@ -240,7 +248,8 @@ impl Recovery {
             Record::Emptied => self.stash_state(),
             Record::Damaged => self.is_damaged = true,
             Record::Resynced => (self.stashed, self.is_damaged) = (None, false),
-            // Skip a record that appears in both the snapshot and the journal after it.
+            // A `Group` has records of the consensus library. Skip one that appears in both the snapshot and the
+            // journal after it.
             Record::Group(number, ..) if number <= self.last_log_record => {}
             Record::Group(number, replace, records) => {
                 self.has_holes |= !replace && number != self.last_log_record + 1;
@@ -262,10 +271,11 @@ impl Recovery {
         self.store.clear_displaced();
     }
 
-    /// Before a cell is replayed, removes the tombstones above it that had already been collected when it was first
-    /// merged.
+    /// Prepares the replay of a cell that won its merge. A tombstone that would beat it now must have been collected by
+    /// then, and collection writes no record. So this removes such tombstones, if the horizon or the fold covers them.
     fn collect_tombstones_over(&mut self, RecordedCell { stamp, seq, cell, .. }: &RecordedCell) {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
+        // No tombstone can beat the cell unless one has a greater stamp.
         if self.last_delete > Some(floor) {
             for dot in self.store.covering_tombstones(*stamp, *seq, cell) {
                 let is_folded =
@@ -293,8 +303,8 @@ impl Recovery {
         self.stashed = Some(Box::new(StashedState { store, vector, horizon }));
     }
 
-    /// Restores the state from before `Emptied`, and adds the cells replayed since. Returns whether that state had
-    /// clients' data, or `None` if no state was saved.
+    /// Undoes an `Emptied` without its `Resynced`: restores the earlier state, and adds the cells replayed since.
+    /// Returns whether that earlier state had clients' data, or `None` if no state was stashed.
     fn restore_stashed_state(&mut self) -> Option<bool> {
         let StashedState { mut store, mut vector, horizon } = *self.stashed.take()?;
         let (fold, had_data) = (store.fold_record(vector.marker()), store.has_data());
@@ -305,8 +315,8 @@ impl Recovery {
                 store.clear_displaced();
             }
         }
-        // A fold marker means that a resync of 0.3.0 had received the whole copy. The next join brings the marker
-        // again.
+        // A fold marker means that a resync of 0.3.0 had received the whole copy. That vector is not merged, and the
+        // next join brings the marker again.
         if self.vector.marker().is_none() {
             vector.merge(&self.vector);
         }
@@ -314,6 +324,7 @@ impl Recovery {
         Some(had_data)
     }
 
+    /// Adds a cell's dot to the vector, with the `covers` dots just before it, which the cell has overwritten.
     fn mark_dots(&mut self, cell: &RecordedCell) {
         let first = cell.seq - u64::from(cell.covers);
         self.vector.insert_all(cell.stamp.origin, first, cell.seq);
@@ -334,7 +345,8 @@ impl Recovery {
         self.epoch = self.epoch.max(stamp.epoch);
     }
 
-    /// Tells the store which of its cells this node wrote. The roster names origins from before the last snapshot.
+    /// Tells the store which of its cells this node wrote, unless records were lost. The roster names origins from
+    /// before the last snapshot.
     fn record_own_writes(&mut self, config: &Config) {
         let roster = Roster::load(config, &self.store);
         let enrolled = roster
@@ -351,7 +363,7 @@ impl Recovery {
 
     /// Returns the shard, and the records that must be durable before it handles any input.
     ///
-    /// The origin and incarnation in `config` are ignored, and derived from the records instead.
+    /// The origin and incarnation in `config` are ignored, and derived from the records and `random` instead.
     pub fn into_shard(mut self, mut config: Config, random: u32) -> (Shard, Append) {
         let had_data = self.restore_stashed_state();
         let incarnation = incarnation_after(
@@ -401,8 +413,9 @@ impl Recovery {
         (shard, output.append)
     }
 
-    /// The horizon is recorded before collection starts, so it may cover tombstones that are still stored. This collects
-    /// them, and adds the versions that they superseded to the vector, as collection would have done.
+    /// Completes an interrupted collection. The horizon is recorded before collection starts, so it may cover
+    /// tombstones that are still stored. This collects them, and adds the versions that they superseded to the vector,
+    /// as collection would have done.
     fn finish_collection(&mut self, own: Origin, append: &mut Append) {
         let mut superseded = VersionVector::default();
         let fold = self.store.fold_record(self.vector.marker());
@@ -425,7 +438,8 @@ impl Recovery {
         if self.has_holes && hard_state.votes() {
             // The voter does not know how it has voted, so it could contradict itself.
             hard_state.forget_voter();
-            // Nor does it know whether it has seen all slots before the last one that it has.
+            // Nor does it know whether it has seen all slots before its last one, so it takes any peer's ledger as
+            // newer.
             hard_state.forget_slots();
             self.last_log_record += 1;
             self.log_records = Vec::new();
@@ -433,7 +447,8 @@ impl Recovery {
             append.hard_state(hard_state);
         }
         if !hard_state.has_initial_config() {
-            // Data restored from another cluster may have stamps of later epochs.
+            // Data restored from another cluster may have stamps of later epochs. So begin at the first eventual epoch,
+            // an even one, that is not below them.
             hard_state.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
         }
     }
@@ -542,6 +557,7 @@ mod tests {
             let (_, records) = written(Durability::Interval, &steps);
             let (starts, end) = (Vec::from_iter(starts(&records)), at.index(records.len()));
             let mut unknown = records.clone();
+            // A record's kind follows its length of 4 bytes.
             unknown[at.get(&starts[..starts.len() - 1]) + 4] = kind;
             let cut = Some(&records[..end]).filter(|_| end > 0 && !starts.contains(&end));
             for bytes in cut.into_iter().chain([&unknown[..]]) {
@@ -586,6 +602,7 @@ mod tests {
             let kept = || [&begin.records[..]].into_iter().chain(pieces[..durable].iter().copied());
             let (mut restarted, begin_record) =
                 Recovery::of(7, kept()).into_shard(config(Durability::Always), 2);
+            // There is one key before the 12 of the long write, and one after them in a piece of its own.
             let keys_live = match pieces.len() - durable {
                 0 => 14,
                 1 => 13,
@@ -697,7 +714,8 @@ mod tests {
         }
     }
 
-    /// Returns the offset of each record, followed by the end of the last.
+    /// Returns the offset of each record, followed by the end of the last. A record has 4 bytes of length, one byte for
+    /// its kind, and its content.
     fn starts(records: &[u8]) -> impl Iterator<Item = usize> {
         let mut next = Some(0);
         std::iter::from_fn(move || {

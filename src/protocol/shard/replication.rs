@@ -1,4 +1,7 @@
 //! Receives deltas and full copies, and handles a fingerprint mismatch with a peer.
+//!
+//! A delta arrives in *chunks*. The last chunk has the sender's vector as it was *captured* when the delta began. The
+//! *source* is the peer whose full copy this replica fetches for a join.
 
 use super::Shard;
 use crate::protocol::gossip::overlay::Carrier;
@@ -22,8 +25,8 @@ use crate::protocol::wire::message::{Interest, RoundId};
 use crate::protocol::wire::notice::Notice;
 
 impl Shard {
-    /// Whether to answer a digest with a delta. A voter gets none for writes that it takes from the log: an operation of a
-    /// few bytes may have changed a large value.
+    /// Whether to answer a peer's digest with a delta. A voter that lacks only writes that the log will bring it gets
+    /// no delta: a log entry of a few bytes may have changed a large value.
     pub(super) fn needs_delta(
         &mut self,
         now: Time,
@@ -40,8 +43,8 @@ impl Shard {
         !is_supplied
     }
 
-    /// Merges one chunk of a delta. After the last one, the sender's whole version vector counts as held, which covers the
-    /// writes that it had overwritten.
+    /// Merges one chunk of a delta. After the last chunk, the sender's whole version vector counts as held, which
+    /// covers the writes that the sender had overwritten. `digest` is the sender's own, if it wants a delta in return.
     pub(crate) fn receive_delta(
         &mut self,
         now: Time,
@@ -81,9 +84,11 @@ impl Shard {
             if !unapplied.is_empty() {
                 self.feed(now, StrongInput::PeerAhead, output);
             } else if !self.state.has_all(&refused) {
-                // The handshake shows the peer that these writes have yet to go through the log.
+                // The log has not brought the refused writes either. The handshake shows the peer that they have yet to
+                // go through the log.
                 self.request_handshake(now, peer, output);
             }
+            // The sender's vector counts as held only once this replica has the refused and the unapplied writes.
             refused.merge(&unapplied);
             if self.gossip.validate_delta_vector(&mut self.state, peer, &captured, output) {
                 self.gossip.merge_vector_after(
@@ -97,7 +102,8 @@ impl Shard {
             }
         }
         if has_collected {
-            // The horizon has risen without the members' reports.
+            // The horizon has risen without the members' reports, so check by a new handshake that each other peer
+            // holds it.
             let others: Vec<_> = self.gossip.peers().ids().filter(|it| *it != peer).collect();
             for other in others {
                 self.gossip.close(&mut self.state, other, output);
@@ -134,7 +140,7 @@ impl Shard {
         let copy = self.resync.take_copy();
         if self.gossip.validate_delta_vector(&mut self.state, peer, &captured, output) {
             self.gossip.end_delta(&mut self.state, now, delta, output);
-            // A copy without a horizon was sent before the peer learned that this node needs a full copy.
+            // Ignore a copy without a horizon. It was sent before the peer learned that this node needs a full copy.
             if let Some((copy, horizon)) = copy.zip(captured.horizon.as_ref()) {
                 self.join(
                     now,
@@ -162,7 +168,8 @@ impl Shard {
         }
     }
 
-    /// Handles a peer that holds the same dots but different cells, which indicates corruption.
+    /// Handles a peer that holds the same dots but different cells, which indicates corruption. In eventual mode the
+    /// two compare and repair their cells.
     pub(crate) fn on_fingerprint_mismatch(
         &mut self,
         now: Time,
@@ -187,7 +194,8 @@ impl Shard {
         }
     }
 
-    /// Handles a fingerprint mismatch in strong mode: resyncs if this node is the damaged one.
+    /// Handles a fingerprint mismatch in strong mode: resyncs if enough voters differ from this node to show that it is
+    /// the damaged one.
     pub(crate) fn on_mismatch_with_voter(&mut self, now: Time, peer: NodeId, output: &mut Output) {
         if !self.votes(peer) || !self.gossip.confirms_damage(&mut self.state, peer) {
             return;

@@ -38,12 +38,15 @@ impl Shard {
     }
 }
 
-/// Nodes 1, 2, … in memory; messages wait until they are delivered or dropped.
+/// Shards in memory, which have the ids and origins 1, 2, … at the indexes 0, 1, …. Messages wait until they are
+/// delivered or dropped.
 struct Cluster {
     now: Time,
     shards: Vec<Shard>,
+    /// The undelivered messages, as (sender, receiver, frame).
     in_flight: VecDeque<(NodeId, NodeId, Vec<u8>)>,
     events: Vec<Event>,
+    /// The kind of each message that was sent. "open" is the first message of a round.
     sent: Vec<&'static str>,
     /// For each stream that was opened for an exchange, whether it has been closed.
     streams: BTreeMap<(NodeId, NodeId, RoundId), bool>,
@@ -178,6 +181,7 @@ fn a_missing_write_costs_a_round_trip_and_a_half() {
         cluster.set(writer, "k", "v");
         cluster.advance(Duration::from_secs(2));
         assert!(cluster.is_converged());
+        // The round's opening is the first half of a round trip, so a digest and a delta may follow.
         let work: Vec<_> = cluster.sent.iter().filter(|kind| **kind != "open").collect();
         assert!(work.len() <= 2, "after the opening: {work:?}");
     }
@@ -279,6 +283,7 @@ fn a_batch_pushes_only_the_last_of_consecutive_writes_to_a_key() {
     assert_eq!(output.send.len(), 1);
     let envelope = output.send.remove(0).envelope;
     let Message::Push { writes, .. } = &envelope.message else { panic!("a push") };
+    // `covers` is the number of overwritten dots just before a write's own.
     let pushed: Vec<_> = writes.iter().map(|write| (write.seq, write.covers)).collect();
     assert_eq!(pushed, [(2, 1), (3, 0), (6, 2)]);
     cluster.handle(1, Input::Message(NodeId(1), envelope));
@@ -308,6 +313,7 @@ fn corruption_is_detected_and_repaired() {
     }
 }
 
+/// With more peers than the fan-out, some peers relay each push. A relay window batches the pushes into fewer messages.
 #[test]
 fn beyond_the_fan_out_relays_forward_writes() {
     for window in [None, Some(Duration::from_millis(1))] {
@@ -332,7 +338,7 @@ fn beyond_the_fan_out_relays_forward_writes() {
     }
 }
 
-/// Wraps a message in an envelope from origin 9.
+/// Wraps a message for node `to` in an envelope from origin 9.
 fn sent(to: u128, message: Message) -> Envelope {
     let mut output = Output::default();
     let shard = crate::protocol::model::id::ShardId(0);
@@ -341,6 +347,7 @@ fn sent(to: u128, message: Message) -> Envelope {
     output.send.remove(0).envelope
 }
 
+/// Builds a vector from (origin, sequence number) pairs.
 fn vector_of(dots: &[(u64, u64)]) -> VersionVector {
     let mut vector = VersionVector::default();
     for (origin, seq) in dots {
@@ -349,8 +356,8 @@ fn vector_of(dots: &[(u64, u64)]) -> VersionVector {
     vector
 }
 
-/// Sets up two linked nodes with one write each, and delivers `message` from node 2 to node 1. Returns the cluster and
-/// the protocol violations that node 1 reports.
+/// Sets up two linked nodes with one write each, and delivers `message` from node 2 to node 1. Checks that node 1's
+/// vector does not change. Returns the cluster and the protocol violations that node 1 reports.
 fn deliver_from_peer(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<ProtocolViolation>) {
     let mut cluster = Cluster::new(2, |_| ());
     cluster.set(0, "a", "1");
@@ -377,6 +384,7 @@ fn deliver_from_peer(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<Prot
 
 /// Builds the last chunk of a delta, with no writes and with `vector` as the sender's version vector.
 fn captured(round: RoundId, vector: VersionVector) -> Message {
+    // The delta answers node 1's vector.
     let against = DigestHash::of(&vector_of(&[(1, 1), (2, 1)]));
     let exchange = ExchangeId(7);
     let captured = Some(Captured { vector, lamport: Lamport(2), horizon: None });
@@ -388,6 +396,7 @@ fn captured(round: RoundId, vector: VersionVector) -> Message {
 fn a_vector_with_writes_of_ours_that_we_never_made_is_refused() {
     let impostor =
         [ProtocolViolation::Impostor { dot: Dot { origin: Origin(1), seq: 2 }, made: 1 }];
+    // The peer wants deltas in both directions.
     let interest = Interest { take: true, give: true };
     let digest =
         |round| Message::Digest { round, digest: Digest(vector_of(&[(1, 2)])), wish: interest };
@@ -405,7 +414,7 @@ fn a_vector_with_a_number_above_every_counter_is_refused() {
     assert_eq!(deliver_from_peer(message).1, [ProtocolViolation::Overclaim { dot }]);
 }
 
-/// The receiver of a delta with several chunks reports its progress until the delta ends.
+/// The receiver of a delta with several chunks reports its progress (`Event::Filling`) until the delta ends.
 #[test]
 fn a_long_delta_reports_its_progress() {
     let mut cluster = Cluster::new(2, |config| {
@@ -441,6 +450,8 @@ fn a_long_delta_reports_its_progress() {
     assert!(!cluster.events.iter().any(|event| matches!(event, Event::Filling(_))));
 }
 
+/// A delta's vector is ignored if the delta answers another vector than the receiver's, or belongs to another round.
+/// `deltas_filled` counts the completed deltas.
 #[test]
 fn a_vector_is_merged_only_in_answer_to_a_digest() {
     for against in [vector_of(&[]), vector_of(&[(1, 1)])] {
@@ -567,7 +578,8 @@ fn many_peers_can_sync_one_node_concurrently() {
     assert!(cluster.shards[0].state.counters().deltas_filled > 0);
 }
 
-/// While bulky deltas wait for credit that never comes, short ones go out.
+/// At most 8 multi-chunk deltas are sent at once. While those wait for credit that never comes, a single-chunk delta
+/// still goes out.
 #[test]
 fn a_single_chunk_delta_bypasses_the_exchange_limit() {
     let mut cluster = Cluster::new(1, |config| config.delta_bytes_max = 200);
@@ -676,8 +688,8 @@ fn a_stalled_sender_does_not_block_catch_up() {
     assert_eq!(cluster.shards[0].state.counters().writes_remote, 1_000);
 }
 
-/// Elements that are pushed at once give the same list and reply as single pushes. Where there is no list yet, or one of
-/// them is too long, none is pushed.
+/// `Request::Push` with several elements gives the same list and reply as single pushes. If there is no list yet, or
+/// one element is too long, it pushes none. `clusters[0]` gets the single pushes, and `clusters[1]` the combined ones.
 #[test]
 fn elements_pushed_at_once_give_the_same_list_as_single_pushes() {
     let mut clusters = [0, 1].map(|_| Cluster::new(2, |config| config.value_bytes_max = 9));
@@ -706,6 +718,7 @@ fn elements_pushed_at_once_give_the_same_list_as_single_pushes() {
         };
         assert_eq!([list(1, 0), list(1, 1)], [list(0, 0), list(0, 0)]);
     }
+    // `undivided` returns `None` if a write of several cells overlaps with the read.
     let pairs: [(&[u8], &[u8]); 2] = [(b"a", b"1"), (b"b", b"2")];
     let reader = clusters[1].shards[0].reader();
     let set = Input::Request(Token(0), Request::SetAll(&pairs));

@@ -1,7 +1,8 @@
 //! Background work: clocks, tombstone collection, expiry, folding and the backlog.
 //!
-//! An *expiry watermark* is a member's replicated statement of the time up to which expired keys may be purged; see
-//! `lifecycle::expiry`.
+//! An *expiry claim* is a member's replicated statement of the times up to which expired keys may be purged
+//! (`lifecycle::expiry`). A *report* is a member's version vector, which shows the writes that all members hold
+//! (`lifecycle::stability`).
 
 use super::Shard;
 use crate::protocol::gossip::Partner;
@@ -30,6 +31,7 @@ impl Shard {
     pub(crate) fn on_wall_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let expected = self.state.wall();
         self.state.set_wall(now, wall);
+        // A time of zero means that there was no reading yet.
         if expected > WallTime(0) && expected.0.abs_diff(wall.0) > STEP_MILLISECONDS_MIN {
             if wall < expected {
                 self.expiry.rewind(now, wall);
@@ -39,7 +41,8 @@ impl Shard {
     }
 
     /// Uses a request's timestamp to detect that the clock was set or the machine has slept, which the next wake-up
-    /// would show too late. A small lag is ignored, because the request may have been queued.
+    /// would show too late. A timestamp up to `GRACE` in the past is ignored, because the request may have been queued.
+    /// A timestamp in the future is adopted unless this replica answers requests by itself.
     pub(crate) fn check_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let behind = self.state.last_wall_reading().0.saturating_sub(wall.0);
         let is_ahead = || !self.is_local() && (WallTime(1)..wall).contains(&self.state.wall());
@@ -54,7 +57,8 @@ impl Shard {
         self.read_clocks(self.state.now());
     }
 
-    /// Refreshes the physical time from this node's clock and the members' last handshakes.
+    /// Updates a hybrid clock from this node's wall clock and those in the members' last handshakes. A Lamport clock
+    /// needs no update.
     pub(crate) fn read_clocks(&mut self, now: Time) {
         if self.state.clock() == Clock::Lamport || self.state.wall() == WallTime(0) {
             return;
@@ -69,7 +73,8 @@ impl Shard {
         self.state.update_hybrid(now, others);
     }
 
-    /// Runs with each round. Exchanges reports for tombstone collection, and repeats handshakes that were lost.
+    /// Runs with each round, whose peer is `partner`. Exchanges reports for tombstone collection, and repeats
+    /// handshakes that were lost.
     pub(super) fn maintain_links(&mut self, now: Time, partner: Partner, output: &mut Output) {
         let Self { collection, state, gossip, roster, expiry, .. } = self;
         if partner.has_round {
@@ -121,7 +126,8 @@ impl Shard {
 
     /// Retires members that have been absent too long, and drops the backlog of retired ones once it is full.
     ///
-    /// Both need links to a majority (`roster/majority`), so that at most one side of a partition acts automatically.
+    /// Both need links to a majority (`lifecycle::roster::majority`), so that at most one side of a partition acts
+    /// automatically.
     ///
     /// The length of an absence is not persisted, so a restart resets it. The first member whose timer runs out retires
     /// the absent one for the whole cluster.
@@ -163,7 +169,7 @@ impl Shard {
     }
 
     /// If an expiry step is due, purges the keys that all members agree are purgeable, and advances this node's expiry
-    /// watermark.
+    /// claim.
     pub(crate) fn expire(&mut self, now: Time, output: &mut Output) {
         let Some(has_expired_keys) =
             self.expiry.begin_step(&mut self.state, &self.gossip, now, output)
@@ -171,7 +177,7 @@ impl Shard {
             return;
         };
         if has_expired_keys {
-            // Without tombstones, `collect` would not retire the absent members that hold up purging.
+            // Without tombstones, `collect_tombstones` would not retire the absent members that hold up purging.
             self.retire_absent_members(now, output);
         }
         // An idle log's clock must pass the keys' deadlines too, or a node that is out of memory would never purge a
@@ -198,7 +204,8 @@ impl Shard {
         }
     }
 
-    /// Leads a fold, if it is this node's turn.
+    /// Continues pruning after the last fold. If a check is due and this node is the leader, also takes the next step
+    /// of a new fold.
     pub(crate) fn fold(&mut self, now: Time, output: &mut Output) {
         self.folding.prune(&mut self.state, now);
         if !self.folding.begin_step(now) {
@@ -235,7 +242,8 @@ impl Shard {
         }
     }
 
-    /// Applies a fold, and sends a handshake to every peer except the one whose handshake is being answered.
+    /// Applies a fold, and suspends all links until the peers have it too. Sends a handshake to every peer except
+    /// `answered_peer`, whose own handshake the caller is answering.
     pub(super) fn apply_fold(
         &mut self,
         now: Time,

@@ -36,7 +36,7 @@ pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
             Entry::Open { .. } => summary = "start strong mode",
             Entry::Abort { .. } => summary = "cancel the switch",
             Entry::Relax { .. } => summary = "end strong mode",
-            // A request for the current mode commits this to check the quorum.
+            // This entry changes nothing. A request for the current mode commits it only to check the quorum.
             Entry::Voters { wanted, before } if wanted == before => {}
             Entry::Seats { .. } | Entry::Voters { .. } => summary = "change the voters",
             Entry::Adopt { .. } => summary = "adopt a late write",
@@ -51,6 +51,7 @@ pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
         Err(_) if LateBatch::decode(call.operation).is_some() => {
             "(writes that missed the switch)".to_owned()
         }
+        // The only other calls that are not tasks are the batches of a restore.
         Err(_) => "RESTORE".to_owned(),
     }));
     match calls.len() {
@@ -64,6 +65,7 @@ fn database(database: Database) -> String {
     if database == Database::DEFAULT { String::new() } else { format!(" (database {database})") }
 }
 
+/// Returns the first `COMMANDS_MAX` commands, followed by "…" if there are more.
 fn first_few(commands: impl Iterator<Item = String>) -> Vec<String> {
     let mut few: Vec<_> = commands.take(COMMANDS_MAX + 1).collect();
     few.iter_mut().skip(COMMANDS_MAX).for_each(|more| "…".clone_into(more));
@@ -148,7 +150,8 @@ fn of_operation(operation: &Operation<'_>) -> String {
     line(&name, operation.keys().iter().map(|key| key.0))
 }
 
-/// The family and name of an operation, as in `LISTS.POP`. The arguments are never formatted.
+/// Returns the family and name of an operation, as in `LISTS.POP`. They are taken from the start of its `Debug` output,
+/// so the arguments are never formatted.
 fn variant_names(operation: &Operation<'_>) -> String {
     struct Names(String);
     impl fmt::Write for Names {
@@ -171,6 +174,7 @@ fn variant_names(operation: &Operation<'_>) -> String {
     names.0
 }
 
+/// Joins `name`, unless it is empty, and the first `ARGUMENTS_MAX` arguments.
 fn line<'a>(name: &str, arguments: impl IntoIterator<Item = &'a [u8]>) -> String {
     let shown = arguments.into_iter().take(ARGUMENTS_MAX + 1).enumerate();
     let parts = shown.map(|(at, it)| if at < ARGUMENTS_MAX { shortened(it) } else { "…".into() });
@@ -178,6 +182,7 @@ fn line<'a>(name: &str, arguments: impl IntoIterator<Item = &'a [u8]>) -> String
     name.into_iter().chain(parts).collect::<Vec<_>>().join(" ")
 }
 
+/// Returns an argument as text, without control characters, and without its middle if it is long.
 fn shortened(bytes: &[u8]) -> String {
     let text = |bytes| String::from_utf8_lossy(bytes).replace(char::is_control, "\u{fffd}");
     match bytes.len().checked_sub(EDGE_BYTES).filter(|tail| *tail > EDGE_BYTES) {

@@ -10,7 +10,7 @@ use crate::protocol::strong::group::{Bundle, Purpose};
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::strong_message::StrongMessage;
 
-/// How much of a consensus message identifies it: its header, slot and step.
+/// How many leading bytes of a consensus message identify it. They include its header, slot and step.
 const IDENTIFYING_BYTES: usize = 64;
 
 /// The kinds of message that the timeline tells apart.
@@ -33,8 +33,9 @@ pub(crate) enum Kind {
 pub(crate) struct Narration {
     pub(crate) kind: Kind,
     pub(crate) text: String,
+    /// The commands that the message carries. Only this field may show keys and values.
     pub(crate) commands: Vec<String>,
-    /// The log slot that it is about.
+    /// The log slot that the message is about, numbered from 1.
     pub(crate) slot: Option<u64>,
 }
 
@@ -90,6 +91,7 @@ impl Narration {
     fn of_strong(strong_message: &StrongMessage) -> Self {
         let (kind, text) = match strong_message {
             StrongMessage::Core { bytes, .. } => {
+                // A bundle has several messages of the consensus library. Describe the last.
                 let last = Bundle::split(bytes.clone()).last().unwrap_or_default();
                 return Self::of_consensus(Purpose::of(&last));
             }
@@ -186,6 +188,7 @@ pub(crate) fn identity(message: &Message) -> u32 {
                 XxHash3_64::oneshot(bytes.get(..IDENTIFYING_BYTES).unwrap_or(bytes))
             }
             StrongMessage::Ask { number, .. } => *number,
+            // Inverted, so that the answer differs from the query with the same number.
             StrongMessage::Mark { number, .. } => !number,
             StrongMessage::Applied { slot, wall, .. } => slot ^ wall.0,
             strong_message => strong_message.bytes() as u64,

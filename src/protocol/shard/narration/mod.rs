@@ -17,7 +17,7 @@ pub(crate) use messages::{Narration, identity};
 const WRITERS_MAX: usize = 16;
 const RANGES_MAX: usize = 8;
 
-/// How far back slots are read from a voter's records. A slot takes about two.
+/// How many of a voter's latest consensus records are read for slots. A slot takes about two records.
 const RECORDS_MAX: usize = 128;
 
 /// A replica's replication progress.
@@ -43,7 +43,9 @@ pub(crate) struct LogPosition {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct OriginRanges {
     origin: String,
+    /// The name of the member that writes under the origin.
     writer: String,
+    /// The first and last sequence number of each range.
     ranges: Vec<(u64, u64)>,
 }
 
