@@ -41,9 +41,9 @@ impl Members {
         let up = BTreeSet::from_iter(peers().chain([home.config().node]));
         let active = home.members().filter(|(_, member)| member.state == State::Active);
         let absent = active.map(|(node, _)| node).filter(|node| !up.contains(node)).collect();
-        let syncing = peers().filter(|it| !home.is_open_to(*it)).collect();
+        let syncing = peers().filter(|peer| !home.is_open_to(*peer)).collect();
         let mut names =
-            BTreeMap::from_iter(home.members().map(|(node, it)| (node, it.name.clone())));
+            BTreeMap::from_iter(home.members().map(|(node, member)| (node, member.name.clone())));
         let mut separate = Vec::new();
         for (node, name) in home.separate_peers() {
             names.extend(name.map(|name| (node, name)));
@@ -56,13 +56,13 @@ impl Members {
 
     /// Records which peers are out of sync with `replica`.
     pub(super) fn add_lag(&mut self, replica: &Shard, now: Time) {
-        let source = replica.progress().map(|it| it.from);
+        let delta_sender = replica.progress().map(|progress| progress.from);
         let needs_rounds = !replica.config().eager && !replica.is_strong_mode();
         for peer in replica.peers() {
-            let lags = replica
-                .lag(peer)
-                .is_some_and(|(writes, at)| writes >= LAG_WRITES && now.since(at) < LAG_TIME);
-            if (lags || source == Some(peer)) && !self.syncing.contains(&peer) {
+            let lags = replica.lag(peer).is_some_and(|(writes, reported_at)| {
+                writes >= LAG_WRITES && now.since(reported_at) < LAG_TIME
+            });
+            if (lags || delta_sender == Some(peer)) && !self.syncing.contains(&peer) {
                 self.syncing.push(peer);
             }
             self.awaits_round |= needs_rounds && replica.lag_max(peer) > 0;
@@ -70,7 +70,7 @@ impl Members {
     }
 
     /// Returns a finding that names the linked peers of another cluster, if there are any.
-    pub(super) fn split(&self) -> Option<Finding> {
+    pub(super) fn split_finding(&self) -> Option<Finding> {
         let (names, verb) =
             (self.format_list(&self.separate, "and"), is_or_are(self.separate.len()));
         (!self.separate.is_empty()).then(|| Finding {
@@ -91,7 +91,7 @@ impl Members {
     pub(super) fn summary(&self, mode: &str) -> (Service, String, Option<Step>) {
         let (linked, absent) = (self.up.len() - 1, self.absent.len());
         let relation = if self.awaits_round { "Linked" } else { "In sync" };
-        let opening = match (linked, absent) {
+        let headline = match (linked, absent) {
             (0, _) => "Serving alone".to_owned(),
             _ if !self.syncing.is_empty() => {
                 format!("Syncing with {}", self.format_list(&self.syncing, "and"))
@@ -100,11 +100,12 @@ impl Members {
             _ => format!("{relation} with {linked} of {} peers", linked + absent),
         };
         if absent == 0 {
-            let rest = if self.awaits_round { ": recent writes may wait for a round" } else { "" };
-            return (Service::Normal, format!("{opening}, {mode}{rest}"), None);
+            let caveat =
+                if self.awaits_round { ": recent writes may wait for a round" } else { "" };
+            return (Service::Normal, format!("{headline}, {mode}{caveat}"), None);
         }
         let (names, verb) = (self.format_list(&self.absent, "and"), is_or_are(absent));
-        (Service::Degraded, format!("{opening}, {mode}: {names} {verb} unreachable"), None)
+        (Service::Degraded, format!("{headline}, {mode}: {names} {verb} unreachable"), None)
     }
 
     /// Formats a choice of `count` among `nodes`: `bob or cy`, `bob and cy`, or `2 of bob, cy and dee`.

@@ -90,13 +90,17 @@ impl Diagnoser {
     pub(crate) fn new(home: &Shard, overview: Option<&Overview>, now: Time) -> Self {
         let members = Members::of(home, now);
         let (mode, shards, mut findings) = match overview {
-            Some(it) => (it.mode(), it.layout.shards(), shards::diagnose(it, home, &members)),
+            Some(overview) => (
+                overview.mode(),
+                overview.layout.shards(),
+                shards::diagnose(overview, home, &members),
+            ),
             None => {
-                let finding = replica::diagnose(home, &members).map(|it| (None, it));
+                let finding = replica::diagnose(home, &members).map(|finding| (None, finding));
                 (Some(home.ledger().mode()), 0, Vec::from_iter(finding))
             }
         };
-        findings.splice(..0, members.split().map(|it| (None, it)));
+        findings.splice(..0, members.split_finding().map(|finding| (None, finding)));
         let caution = home.split_warning().filter(|_| home.awaits_strong());
         Self { members, now, mode, shards, findings, caution }
     }
@@ -106,23 +110,28 @@ impl Diagnoser {
     pub(crate) fn add_replica(&mut self, replica: &Shard) {
         let shard = Some(replica.config().shard);
         self.members.add_lag(replica, self.now);
-        self.findings.retain(|(of, _)| *of != shard);
-        self.findings.extend(replica::diagnose(replica, &self.members).map(|it| (shard, it)));
+        self.findings.retain(|(finding_shard, _)| *finding_shard != shard);
+        self.findings
+            .extend(replica::diagnose(replica, &self.members).map(|finding| (shard, finding)));
     }
 
     /// Returns the diagnosis. `disk_restriction` says what the disk limits the node to, and why, as in "reads: the disk failed".
     pub(crate) fn conclude(mut self, disk_restriction: Option<&str>) -> Diagnosis {
-        let mode = self.mode.map_or("switching the mode".to_owned(), |it| format!("{it} mode"));
-        let (service, situation, step) = match (self.worst(), disk_restriction) {
-            (Some((scope, it)), _) if it.service >= Service::Waiting => {
-                let yet = if it.service == Service::Waiting { " yet" } else { "" };
-                (it.service, format!("Not serving{scope}{yet}: {}", it.description), it.step)
+        let mode = self.mode.map_or("switching the mode".to_owned(), |mode| format!("{mode} mode"));
+        let (service, situation, step) = match (self.worst_finding(), disk_restriction) {
+            (Some((scope, finding)), _) if finding.service >= Service::Waiting => {
+                let yet = if finding.service == Service::Waiting { " yet" } else { "" };
+                (
+                    finding.service,
+                    format!("Not serving{scope}{yet}: {}", finding.description),
+                    finding.step,
+                )
             }
             (_, Some(disk_restriction)) => {
                 (Service::Blocked, format!("Serving only {disk_restriction}"), None)
             }
-            (Some((_, it)), None) => {
-                (it.service, format!("Serving, {mode}: {}", it.description), it.step)
+            (Some((_, finding)), None) => {
+                (finding.service, format!("Serving, {mode}: {}", finding.description), finding.step)
             }
             (None, None) => self.members.summary(&mode),
         };
@@ -135,7 +144,7 @@ impl Diagnoser {
             Some(_) => situation.replace(|it: char| it.is_ascii_digit(), ""),
             None => situation.clone(),
         };
-        let advice = match (step.as_ref().map(|it| self.advice(it)), self.caution) {
+        let advice = match (step.as_ref().map(|step| self.advice(step)), self.caution) {
             (Some(advice), Some(caution)) => format!("{advice} {caution}."),
             (advice, _) => advice.unwrap_or_default(),
         };
@@ -150,7 +159,7 @@ impl Diagnoser {
 
     /// Returns the first of the most serious findings, after a phrase for the shards that have one, such as " 2 of 8
     /// shards". The phrase is empty if the whole node is affected.
-    fn worst(&self) -> Option<(String, Finding)> {
+    fn worst_finding(&self) -> Option<(String, Finding)> {
         let service = self.findings.iter().map(|(_, it)| it.service).max()?;
         let worst = Vec::from_iter(self.findings.iter().filter(|(_, it)| it.service == service));
         let (shard, mut finding) = worst[0].clone();
@@ -161,8 +170,8 @@ impl Diagnoser {
             (Some(_), count) => format!(" {count} of {} shards", self.shards),
         };
         // Starting just enough members for one shard may not help the others, so advise starting all absent ones.
-        if worst.iter().any(|(_, it)| it.step != finding.step) {
-            let absent = worst.iter().flat_map(|(_, it)| match &it.step {
+        if worst.iter().any(|(_, other)| other.step != finding.step) {
+            let absent = worst.iter().flat_map(|(_, other)| match &other.step {
                 Some(Step::Start(_, nodes)) => nodes.as_slice(),
                 _ => &[],
             });
@@ -216,14 +225,14 @@ impl Finding {
 
     /// Reports that `needed` of `all` nodes must be reachable, and that those in `absent` are not. `noun` names such a
     /// node, as in "voter".
-    fn too_few(noun: &str, all: usize, needed: usize, absent: Vec<NodeId>) -> Self {
+    fn too_few_reachable(noun: &str, all: usize, needed: usize, absent: Vec<NodeId>) -> Self {
         let up = all.saturating_sub(absent.len());
         let description = format!("{up} of {} {} reachable", counted(all, noun), is_or_are(up));
         Self::blocked(description, Step::start(needed.saturating_sub(up), absent))
     }
 
     /// Reports that `what` needs `missing` nodes in addition to the `up` reachable ones.
-    fn too_small(what: &str, up: usize, missing: usize) -> Self {
+    fn too_few_nodes(what: &str, up: usize, missing: usize) -> Self {
         let what =
             format!("{what} needs {} nodes, and {up} {} reachable", up + missing, is_or_are(up));
         Self::blocked(what, Some(Step::Add(missing)))
@@ -231,7 +240,7 @@ impl Finding {
 
     /// Reports that `restarted` members have restarted with `--consistency` changed to `to`, and that `missing` of the
     /// `others` must do so too before the mode switches.
-    fn restarts(to: Mode, restarted: usize, missing: usize, others: Vec<NodeId>) -> Self {
+    fn too_few_restarts(to: Mode, restarted: usize, missing: usize, others: Vec<NodeId>) -> Self {
         let all = counted(restarted + others.len(), "member");
         Self {
             service: Service::Degraded,

@@ -38,7 +38,7 @@ pub(super) fn check_stopped(shard: &Shard) -> Option<Finding> {
 }
 
 /// Returns a finding if too few voters are reachable and still have their votes.
-pub(super) fn quorum(shard: &Shard, members: &Members) -> Option<Finding> {
+pub(super) fn check_quorum(shard: &Shard, members: &Members) -> Option<Finding> {
     if shard.has_working_majority() || shard.ledger().voter_set.is_empty() || shard.is_recovering()
     {
         return None;
@@ -46,7 +46,7 @@ pub(super) fn quorum(shard: &Shard, members: &Members) -> Option<Finding> {
     let unreachable_majority = shard.voter_sets().find_map(|voters| {
         let (all, absent) = (voters.len(), members.absent_among(voters));
         (all - absent.len() < majority_of(all))
-            .then(|| Finding::too_few("voter", all, majority_of(all), absent))
+            .then(|| Finding::too_few_reachable("voter", all, majority_of(all), absent))
     });
     unreachable_majority.or_else(|| {
         // Enough voters are linked, so one has lost its vote or has not completed its handshake with this replica.
@@ -63,26 +63,28 @@ pub(super) fn quorum(shard: &Shard, members: &Members) -> Option<Finding> {
 fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
     let status = shard.strong_status();
     let absent = members.absent_among(status.waiting_for);
-    let awaited = |what: &str, absent: Vec<_>| {
+    let blocked_by_absent = |what: &str, absent: Vec<_>| {
         let names = members.format_list(&absent, "and");
         let step = Step::start(absent.len(), absent)?;
         Some(Finding::blocked(format!("{what} waits for {names}"), Some(step)))
     };
     let specific = match wait {
         Wait::StrongStart => check_flag_switch(shard, members, Service::Blocked)
-            .or_else(|| awaited("strong mode", absent))
+            .or_else(|| blocked_by_absent("strong mode", absent))
             .or_else(|| {
                 let missing = status.missing_to_start;
                 // A peer in the middle of its handshake still counts as missing, so ask for more nodes only when no
                 // peer is syncing.
                 (missing > 0 && members.syncing.is_empty())
-                    .then(|| Finding::too_small("strong mode", members.up.len(), missing))
+                    .then(|| Finding::too_few_nodes("strong mode", members.up.len(), missing))
             }),
-        Wait::Switch => awaited("the mode switch", absent),
+        Wait::Switch => blocked_by_absent("the mode switch", absent),
         Wait::OwnVote if shard.has_lost_only_vote() => {
-            awaited("the only voter has lost its log, and", members.absent.clone())
+            blocked_by_absent("the only voter has lost its log, and", members.absent.clone())
         }
-        Wait::MoreVoters => awaited("a write needs more copies, and", members.absent.clone()),
+        Wait::MoreVoters => {
+            blocked_by_absent("a write needs more copies, and", members.absent.clone())
+        }
         // Any one member may have the writes that this node lacks.
         Wait::StrongWrites | Wait::Repair | Wait::LateWrites if members.up.len() == 1 => {
             let step = Step::start(1, members.absent.clone());
@@ -99,14 +101,15 @@ fn check_flag_switch(shard: &Shard, members: &Members, service: Service) -> Opti
     let finding = match blocker {
         SwitchBlocker::Contact => {
             let (all, up) = (members.up.len() + members.absent.len(), members.up.len());
-            let few = Finding::too_few("member", all, majority_of(all), members.absent.clone());
+            let too_few =
+                Finding::too_few_reachable("member", all, majority_of(all), members.absent.clone());
             (up < majority_of(all)).then(|| Finding {
-                description: format!("{}, too few for a switch to {to} mode", few.description),
-                ..few
+                description: format!("{}, too few for a switch to {to} mode", too_few.description),
+                ..too_few
             })?
         }
         SwitchBlocker::Restarts { requesting: asking, missing, others } => {
-            Finding::restarts(to, asking, missing, others)
+            Finding::too_few_restarts(to, asking, missing, others)
         }
         SwitchBlocker::Members(nodes) => {
             let absent = members.absent_among(nodes);
@@ -117,7 +120,7 @@ fn check_flag_switch(shard: &Shard, members: &Members, service: Service) -> Opti
                 Some(step),
             )
         }
-        SwitchBlocker::Quorum => quorum(shard, members)?,
+        SwitchBlocker::Quorum => check_quorum(shard, members)?,
     };
     Some(Finding { service, ..finding })
 }

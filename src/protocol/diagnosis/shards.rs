@@ -31,12 +31,11 @@ pub(super) fn diagnose(
 fn explain_forming(overview: &Overview, control: &Shard, members: &Members) -> Finding {
     let absent = || members.absent.clone();
     match overview.layout.replicas().saturating_sub(members.up.len()) {
-        0 => {
-            replica::quorum(control, members).unwrap_or(Finding::waiting("the cluster is forming"))
-        }
+        0 => replica::check_quorum(control, members)
+            .unwrap_or(Finding::waiting("the cluster is forming")),
         missing => {
             let what = format!("a cluster with {}", overview.layout);
-            let finding = Finding::too_small(&what, members.up.len(), missing);
+            let finding = Finding::too_few_nodes(&what, members.up.len(), missing);
             Finding { step: Step::start(missing, absent()).or(finding.step), ..finding }
         }
     }
@@ -56,13 +55,14 @@ fn check_shard(overview: &Overview, members: &Members, placement: &Placement) ->
         return Some(if absent.is_empty() {
             Finding::waiting("the cluster is forming")
         } else {
-            Finding::too_few("replica", all, all, absent)
+            Finding::too_few_reachable("replica", all, all, absent)
         });
     }
     // An even number of replicas has one that does not vote, and the table does not say which.
     let needed =
         if placement.epoch.is_strong() { majority_of(all.saturating_sub(1) | 1) } else { 1 };
-    (all - absent.len() < needed).then(|| Finding::too_few("replica", all, needed, absent))
+    (all - absent.len() < needed)
+        .then(|| Finding::too_few_reachable("replica", all, needed, absent))
 }
 
 /// Returns a finding if a mode switch is blocked while the shards still serve.
@@ -71,9 +71,9 @@ fn check_switch(overview: &Overview, members: &Members) -> Option<Finding> {
     if overview.mode().is_none() {
         // A switch is running. It waits for the absent replicas of the shards that have not switched yet.
         let unsettled = table.shards.iter().filter(|it| !it.is_settled);
-        let holds = |node: &_| unsettled.clone().any(|it| it.role(*node).is_some());
-        let absent = Vec::from_iter(members.absent.iter().copied().filter(holds));
-        let what = format!("the switch waits for {}", members.format_list(&absent, "and"));
+        let has_unsettled_replica = |node: &_| unsettled.clone().any(|it| it.role(*node).is_some());
+        let absent = Vec::from_iter(members.absent.iter().copied().filter(has_unsettled_replica));
+        let description = format!("the switch waits for {}", members.format_list(&absent, "and"));
         let step = Step::start(absent.len(), absent)?;
         return Some(Finding { service: Service::Degraded, description: what, step: Some(step) });
     }
@@ -85,5 +85,6 @@ fn check_switch(overview: &Overview, members: &Members) -> Option<Finding> {
     let tally = Tally::of(table.nodes.keys(), |node| overview.resting.contains(node), has_flag);
     let others = Vec::from_iter(table.nodes.keys().copied().filter(|node| !has_flag(node)));
     let restarted = table.nodes.len() - others.len();
-    (!tally.switches_mode()).then(|| Finding::restarts(to, restarted, tally.missing(), others))
+    (!tally.switches_mode())
+        .then(|| Finding::too_few_restarts(to, restarted, tally.missing(), others))
 }
