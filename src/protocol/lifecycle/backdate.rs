@@ -15,7 +15,7 @@ pub(crate) fn backdate(state: &Replicated, mut cells: Vec<(Stamp, CellWrite)>) -
     // Spare origins are derived from the bitwise NOT of the incarnation number, which no real incarnation reaches.
     let origins = (0..).map(|attempt| Origin::of(config.node, !config.incarnation ^ attempt));
     let mut unused = origins.filter(|origin| held.last(*origin, u64::MAX) == 0);
-    let mut last: Option<Dot> = None;
+    let mut last_dot: Option<Dot> = None;
     cells.sort_by_key(|(stamp, _)| *stamp);
     let stamped = |(stamp, cell): (Stamp, CellWrite)| {
         let lamport = stamp.lamport.after(1)?;

@@ -106,11 +106,11 @@ impl Backlog {
         let store = state.store();
         // Do not count the origins that survive a fold anyway: one per listed member, including recent past members,
         // and two more for the fold's marker and the log.
-        let origins = state.vector().len().saturating_sub(roster.members().count() + 2);
+        let foldable_origins = state.vector().len().saturating_sub(roster.members().count() + 2);
         store.tombstone_bytes()
             + self.expired.bytes().max(store.expired_bytes_min(state.wall()))
             + self.foldable.bytes()
-            + ORIGIN_BYTES * origins
+            + ORIGIN_BYTES * foldable_origins
     }
 
     /// Continues measuring the backlog, and returns the members that lose theirs now. That is the longest-absent member
@@ -133,21 +133,21 @@ impl Backlog {
         let is_full = self.bytes(state, roster) + self.other_bytes > self.size(state)
             || state.vector().len() > WAITING_ORIGINS_MAX
             || roster.members().count() > WAITING_MEMBERS_MAX;
-        let is_due = self.last_dropped_at.is_none_or(|at| now.since(at) >= DROP_PAUSE);
-        members.truncate(usize::from(is_full && is_due));
+        let is_pause_over = self.last_dropped_at.is_none_or(|at| now.since(at) >= DROP_PAUSE);
+        members.truncate(usize::from(is_full && is_pause_over));
         members
     }
 
     /// Advances both scans by one step. `writers` is the number of origins that would remain after a fold.
     fn measure(&mut self, state: &Replicated, writers: usize) {
-        let (store, after) = (state.store(), |slot: Slot| Slot(slot.0.saturating_add(1)));
+        let (store, next_slot) = (state.store(), |slot: Slot| Slot(slot.0.saturating_add(1)));
         self.expired.step(|from| {
             let (deadline, slot) = store.expiring_from(from, state.wall()).next()?;
             let (cells, bytes) = store.key_size(slot);
-            Some(((deadline, after(slot)), cells, bytes))
+            Some(((deadline, next_slot(slot)), cells, bytes))
         });
         self.foldable.step(|from| {
-            store.next_foldable(from, writers).map(|(slot, bytes)| (after(slot), 1, bytes))
+            store.next_foldable(from, writers).map(|(slot, bytes)| (next_slot(slot), 1, bytes))
         });
     }
 }

@@ -78,7 +78,7 @@ impl Budget {
 
     /// Whether the keys, counted as in `counted_bytes`, take more than this percentage of the limit.
     pub(crate) fn exceeds(&self, percent: usize) -> bool {
-        self.counted_bytes() > self.share(percent)
+        self.counted_bytes() > self.percent_of_limit(percent)
     }
 
     /// Chooses the keys of one pass, as a list for each replica.
@@ -91,33 +91,40 @@ impl Budget {
         if !self.is_due() {
             return victims;
         }
-        let mut excess = self.excess() + (self.share(100) / 256).min(SLACK_BYTES_MAX);
+        let mut excess = self.excess() + (self.percent_of_limit(100) / 256).min(SLACK_BYTES_MAX);
         let average = (self.usage.live_bytes / self.usage.live_keys.max(1)).max(1);
-        let wanted = excess.div_ceil(average).clamp(VICTIMS_MIN, BATCH_KEYS_MAX);
+        let wanted = excess.div_ceil(average_bytes).clamp(VICTIMS_MIN, BATCH_KEYS_MAX);
         let samples = if self.policy.is_lru() { wanted * SAMPLES } else { wanted };
-        let all = self.usage.candidates;
+        let all_candidates = self.usage.candidates;
         // One queue per replica, with its sampled keys in the order in which they should be evicted.
         let mut queues = Vec::new();
-        for (at, replica) in replicas.iter().enumerate().filter(|(_, it)| it.usage.candidates > 0) {
+        for (index, replica) in
+            replicas.iter().enumerate().filter(|(_, replica)| replica.usage.candidates > 0)
+        {
             // The replica's share of the samples is rounded at random, so that a key of a small shard is as likely to
             // be sampled as any other.
-            let count = (samples * replica.usage.candidates + rng.usize(..all)) / all;
+            let count =
+                (samples * replica.usage.candidates + rng.usize(..all_candidates)) / all_candidates;
             let count = (count < replica.usage.candidates).then_some(count);
             let mut queue = replica.eviction.ranked(replica.state, count, rng).peekable();
-            queues.extend(queue.peek().is_some().then_some((at, queue)));
+            queues.extend(queue.peek().is_some().then_some((index, queue)));
         }
         let mut key_bytes = 0;
         for _ in 0..wanted {
             // Merge the queues: take the key with the lowest rank among their heads.
-            let heads = queues.iter_mut().filter_map(|(at, it)| Some((it.peek()?.0, *at, it)));
+            let heads = queues
+                .iter_mut()
+                .filter_map(|(index, queue)| Some((queue.peek()?.0, *index, queue)));
             let best = heads.min_by_key(|(rank, ..)| *rank);
-            let Some((at, (_, key))) = best.and_then(|(_, at, it)| Some((at, it.next()?))) else {
+            let Some((index, (_, key))) =
+                best.and_then(|(_, index, queue)| Some((index, queue.next()?)))
+            else {
                 break;
             };
-            let state = replicas[at].state;
+            let state = replicas[index].state;
             excess = excess.saturating_sub(state.store().bytes_at(&key, state.wall()));
             key_bytes += key.len();
-            victims[at].push(key);
+            victims[index].push(key);
             if excess == 0 || key_bytes >= BATCH_BYTES_MAX {
                 break;
             }
@@ -137,10 +144,10 @@ impl Budget {
     }
 
     fn target(&self) -> usize {
-        self.share(TARGET_PERCENT)
+        self.percent_of_limit(TARGET_PERCENT)
     }
 
-    fn share(&self, percent: usize) -> usize {
+    fn percent_of_limit(&self, percent: usize) -> usize {
         self.limit.map_or(usize::MAX, |limit| (limit / 100).saturating_mul(percent))
     }
 }

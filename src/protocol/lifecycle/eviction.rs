@@ -71,7 +71,7 @@ struct Victim {
     /// The key's version when it was chosen.
     version: Version,
     /// When its delete was last proposed.
-    proposed: Time,
+    proposed_at: Time,
 }
 
 impl EvictionPolicy {
@@ -162,7 +162,7 @@ impl Eviction {
         let (store, wall) = (state.store(), state.wall());
         for key in keys {
             let (bytes, version) = (store.bytes_at(key, wall), store.reader().version(key, wall));
-            self.pending.insert(key.clone(), Victim { bytes, version, proposed: now });
+            self.pending.insert(key.clone(), Victim { bytes, version, proposed_at: now });
         }
         self.next_retry.get_or_insert(now + RETRY_PAUSE);
     }
@@ -179,19 +179,26 @@ impl Eviction {
 
     /// Returns a batch of the victims whose delete must be proposed again. Gives up all victims if eviction is no
     /// longer possible or needed.
-    pub(crate) fn overdue(&mut self, state: &Replicated, now: Time, may_write: bool) -> Vec<Key> {
+    pub(crate) fn victims_to_retry(
+        &mut self,
+        state: &Replicated,
+        now: Time,
+        may_write: bool,
+    ) -> Vec<Key> {
         if self.policy == EvictionPolicy::Never || !may_write || !state.uses_memory(TARGET_PERCENT)
         {
             self.pending.clear();
         }
         self.next_retry = Some(now + RETRY_PAUSE);
         self.forget_changed(state);
-        let overdue =
-            self.pending.iter_mut().filter(|(_, it)| now.since(it.proposed) >= RETRY_TIME);
+        let overdue = self
+            .pending
+            .iter_mut()
+            .filter(|(_, victim)| now.since(victim.proposed_at) >= RETRY_TIME);
         let (mut keys, mut key_bytes) = (Vec::new(), 0);
         for (key, victim) in overdue.take(BATCH_KEYS_MAX) {
             if key_bytes < BATCH_BYTES_MAX {
-                (victim.proposed, key_bytes) = (now, key_bytes + key.len());
+                (victim.proposed_at, key_bytes) = (now, key_bytes + key.len());
                 keys.push(key.clone());
             }
         }
@@ -201,14 +208,17 @@ impl Eviction {
     /// Returns a sample of `count` candidates, or all of them for `None`, each with its rank. The lowest rank comes
     /// first and is evicted first. Ranks are comparable across the replicas of a node. `volatile-ttl` needs no sample,
     /// because the store already orders keys by expiry.
-    pub(super) fn ranked<'a>(
+    pub(super) fn ranked_candidates<'a>(
         &'a self,
         state: &'a Replicated,
         count: Option<usize>,
         rng: &mut fastrand::Rng,
     ) -> Box<dyn Iterator<Item = (u64, Key)> + 'a> {
         if self.policy == EvictionPolicy::VolatileTtl {
-            return Box::new(self.in_order(state).filter_map(|it| Some((it.deadline?, it.key))));
+            return Box::new(
+                self.candidates_in_order(state)
+                    .filter_map(|candidate| Some((candidate.deadline?, candidate.key))),
+            );
         }
         let (slots, mut found) = (state.store().slots(), Vec::new());
         if let Some(count) = count {
@@ -217,13 +227,13 @@ impl Eviction {
         }
         // Random probing falls short if few slots hold a candidate, so scan for the rest.
         let missing = count.map_or(usize::MAX, |count| count - found.len());
-        found.extend(self.in_order(state).take(missing));
-        let rank = |it: Candidate| {
+        found.extend(self.candidates_in_order(state).take(missing));
+        let rank = |candidate: Candidate| {
             if self.policy.is_lru() {
                 // The longest-idle key ranks lowest, and the random lower half breaks ties.
-                (u64::from(u32::MAX - it.idle) << 32 | u64::from(rng.u32(..)), it.key)
+                (u64::from(u32::MAX - candidate.idle) << 32 | u64::from(rng.u32(..)), candidate.key)
             } else {
-                (rng.u64(..), it.key)
+                (rng.u64(..), candidate.key)
             }
         };
         found.sort_unstable_by(|one, other| one.key.cmp(&other.key));
@@ -234,7 +244,10 @@ impl Eviction {
     }
 
     /// Returns the candidates by expiry time for a volatile policy, and otherwise by slot.
-    fn in_order<'a>(&'a self, state: &'a Replicated) -> impl Iterator<Item = Candidate> + 'a {
+    fn candidates_in_order<'a>(
+        &'a self,
+        state: &'a Replicated,
+    ) -> impl Iterator<Item = Candidate> + 'a {
         let slots: Box<dyn Iterator<Item = usize>> = if self.policy.is_volatile() {
             Box::new(state.store().expiring(state.wall()))
         } else {
@@ -245,9 +258,9 @@ impl Eviction {
 
     /// Returns the key in `slot`, if the policy may evict it and it is not a victim already.
     fn candidate(&self, state: &Replicated, slot: usize) -> Option<Candidate> {
-        state.store().candidate(slot, state.wall()).filter(|it| {
-            (it.deadline.is_some() || !self.policy.is_volatile())
-                && !self.pending.contains_key(&it.key)
+        state.store().candidate(slot, state.wall()).filter(|candidate| {
+            (candidate.deadline.is_some() || !self.policy.is_volatile())
+                && !self.pending.contains_key(&candidate.key)
         })
     }
 }

@@ -121,21 +121,21 @@ const SLICE_PAUSE: Duration = Duration::from_millis(2);
 pub(crate) struct Expiry {
     /// When to check next, and the earliest expiry time when that check was scheduled.
     next: Option<Time>,
-    scheduled: Option<WallTime>,
+    scheduled_deadline: Option<WallTime>,
     /// Whether the check was scheduled under memory pressure.
     was_urgent: bool,
     /// The expiry time up to which a member that is short of memory wants keys purged.
     urgent_until: WallTime,
     /// This node's claim.
-    own: ExpiryClaim,
+    own_claim: ExpiryClaim,
     /// The stamp of that claim's cell, or `None` if this node has never published a claim.
     stamp: Option<Stamp>,
     /// When this process last published a claim.
     published_at: Option<Time>,
     /// Each member's latest claim that all members hold.
-    known: BTreeMap<NodeId, (Stamp, ExpiryClaim)>,
+    stable_claims: BTreeMap<NodeId, (Stamp, ExpiryClaim)>,
     /// The purge in progress, which continues at the next wake-up.
-    slice: Option<PurgeCursor>,
+    purge_cursor: Option<PurgeCursor>,
     /// The first (expiry time, slot) in the TTL index for which no expiry event has been emitted.
     event_cursor: (u64, Slot),
 }
@@ -157,29 +157,31 @@ impl Expiry {
     /// that would remove the expired cells here.
     pub(crate) fn recover(state: &Replicated) -> Self {
         let claims = state.store().claims();
-        if let Some((_, stamp, _, own)) = claims.iter().find(|it| it.0 == state.config().node) {
-            return Self { own: own.clone(), stamp: Some(*stamp), ..Self::default() };
+        if let Some((_, stamp, _, own_claim)) = claims.iter().find(|it| it.0 == state.config().node)
+        {
+            return Self { own_claim: own_claim.clone(), stamp: Some(*stamp), ..Self::default() };
         }
         let valid = claims
             .into_iter()
             .map(|it| it.3)
             .filter(|it| state.vector().covers_across_folds(&it.held));
-        let own = valid.max_by_key(|it| (it.purgeable.until, it.agreed.until)).unwrap_or_default();
-        Self { own, ..Self::default() }
+        let own_claim =
+            valid.max_by_key(|it| (it.purgeable.until, it.agreed.until)).unwrap_or_default();
+        Self { own_claim, ..Self::default() }
     }
 
     /// Handles a wall clock that was set back to `wall`: moves back the times that lie ahead of it, and checks at once.
     pub(crate) fn rewind(&mut self, now: Time, wall: WallTime) {
         self.urgent_until = self.urgent_until.min(wall);
         self.event_cursor = self.event_cursor.min((wall.0.saturating_add(1), Slot(0)));
-        self.next = self.next.map(|_| now);
+        self.next_check = self.next_check.map(|_| now);
     }
 
     /// After a start or a join, tells the store again which keys this node has declared agreed. Does nothing during a
     /// resync.
     pub(crate) fn restore_agreed(&self, state: &mut Replicated) {
         if state.may(Duty::Upkeep) {
-            state.store_mut().set_agreed_purgeable(self.own.agreed.clone());
+            state.store_mut().set_agreed_purgeable(self.own_claim.agreed.clone());
         }
     }
 
@@ -224,7 +226,7 @@ impl Expiry {
     /// Returns the time at which to evaluate a client request made at `wall`. The result is never before the time that
     /// the claims have promised, unless the clock has been set back below that time.
     pub(crate) fn evaluation_time(&self, state: &Replicated, wall: WallTime) -> WallTime {
-        let promised = self.own.clock_floor.max(state.store().expiry_watermark());
+        let promised = self.own_claim.clock_floor.max(state.store().expiry_watermark());
         wall.max(promised.min(state.wall()))
     }
 
@@ -241,8 +243,9 @@ impl Expiry {
 
     /// Whether this member, or another that waits for its claim, needs the memory of expired keys.
     fn is_urgent(&self, state: &Replicated) -> bool {
-        let is_wanted = |first| first <= self.urgent_until || state.uses_memory(URGENT_PERCENT);
-        state.store().first_deadline().is_some_and(is_wanted)
+        let is_needed =
+            |deadline| deadline <= self.urgent_until || state.uses_memory(URGENT_PERCENT);
+        state.store().first_deadline().is_some_and(is_needed)
     }
 
     /// Handles a member's new claim, which may ask for urgent purging.
@@ -251,8 +254,9 @@ impl Expiry {
             content.value().and_then(ExpiryClaim::decode).filter(|claim| claim.urgent)
         {
             // Limit the effect of a member whose clock is far ahead.
-            let plausible = WallTime(state.wall().0.saturating_add(GRACE.as_millis() as u64));
-            self.urgent_until = self.urgent_until.max(claim.clock_floor.min(plausible));
+            let latest_plausible =
+                WallTime(state.wall().0.saturating_add(GRACE.as_millis() as u64));
+            self.urgent_until = self.urgent_until.max(claim.clock_floor.min(latest_plausible));
         }
     }
 
@@ -268,24 +272,25 @@ impl Expiry {
 
     /// Returns the time of the next check for expired keys.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.next
+        self.next_check
     }
 
     /// Schedules the next check, as long as any key has a TTL.
     pub(crate) fn schedule(&mut self, state: &Replicated, now: Time) {
-        let first = state.store().first_deadline();
+        let first_deadline = state.store().first_deadline();
         // This runs after every input, so return early if nothing has changed.
         let is_urgent = self.is_urgent(state);
-        let is_same = (self.scheduled, self.was_urgent) == (first, is_urgent);
-        if self.next.is_some() && is_same && !state.emits_changes() {
+        let is_unchanged =
+            (self.scheduled_deadline, self.was_urgent) == (first_deadline, is_urgent);
+        if self.next_check.is_some() && is_unchanged && !state.emits_changes() {
             return;
         }
-        (self.scheduled, self.was_urgent) = (first, is_urgent);
+        (self.scheduled_deadline, self.was_urgent) = (first_deadline, is_urgent);
         let until_cutoff = first.map(|deadline| {
             let left = deadline.0.saturating_sub(self.grace_cutoff(state).0);
             Duration::from_millis(left).min(CHECK_INTERVAL_MAX)
         });
-        let wait = match &self.slice {
+        let wait = match &self.purge_cursor {
             Some(_) => Some(SLICE_PAUSE),
             None if self.claim_is_stale(state) || self.claim_is_ahead(state) => {
                 Some(state.config().interval)
@@ -303,27 +308,28 @@ impl Expiry {
     ///
     /// Until a member's newest claim is stable, its previous claim is used. Otherwise each new claim would hold up all
     /// others until every member had it.
-    pub(crate) fn claims(
+    pub(crate) fn member_claims(
         &mut self,
         state: &Replicated,
         roster: &Roster,
         stable: &VersionVector,
     ) -> Option<Vec<(NodeId, Stamp, ExpiryClaim)>> {
-        let known = &mut self.known;
+        let stable_claims = &mut self.stable_claims;
         for (node, stamp, dot, claim) in state.store().claims() {
             if stable.contains(dot) {
-                known.insert(node, (stamp, claim));
-            } else if known.get(&node).is_some_and(|(_, before)| !claim.covers(before)) {
+                stable_claims.insert(node, (stamp, claim));
+            } else if stable_claims.get(&node).is_some_and(|(_, before)| !claim.covers(before)) {
                 // The member has lowered its claim, so the previous claim no longer holds.
-                known.remove(&node);
+                stable_claims.remove(&node);
             }
         }
         let others = roster.awaited().filter(|(node, _)| *node != state.config().node);
         let members: Vec<_> =
             others.chain([(state.config().node, state.config().origin)]).collect();
-        known.retain(|node, _| members.iter().any(|(member, _)| member == node));
+        stable_claims.retain(|node, _| members.iter().any(|(member, _)| member == node));
         let of_member = |(node, origin)| {
-            let (stamp, claim) = known.get(&node).filter(|(stamp, _)| stamp.origin == origin)?;
+            let (stamp, claim) =
+                stable_claims.get(&node).filter(|(stamp, _)| stamp.origin == origin)?;
             Some((node, *stamp, claim.clone()))
         };
         members.into_iter().map(of_member).collect()
@@ -398,10 +404,10 @@ impl Expiry {
         if self.claim_is_ahead(state) {
             // The clocks were set back, so the claim must be lowered instead (`retraction`).
             let claim = self.retract(state, gossip, claims, output);
-            return (claim != self.own || self.claim_is_stale(state)).then_some(claim);
+            return (claim != self.own_claim || self.claim_is_stale(state)).then_some(claim);
         }
         // Advance the claim's three parts in turn.
-        let mut claim = self.own.clone();
+        let mut claim = self.own_claim.clone();
         claim.clock_floor = claim.clock_floor.max(bucket_floor(self.grace_cutoff(state)));
         claim.urgent = state.uses_memory(URGENT_PERCENT);
         claim.held.join(&stable);
@@ -410,8 +416,8 @@ impl Expiry {
         }
         let purgeable = claims.into_iter().flatten().map(|(.., claim)| claim.purgeable.clone());
         claim.agreed.merge(&Purgeable::intersection(purgeable).unwrap_or_default());
-        let useful = self.advances_purge(state, &claim);
-        (useful || self.claim_is_stale(state)).then_some(claim)
+        let is_useful = self.advances_purge(state, &claim);
+        (is_useful || self.claim_is_stale(state)).then_some(claim)
     }
 
     /// Whether `claim` takes the earliest expired key to another stage (held, purgeable, agreed) than the published
@@ -421,15 +427,15 @@ impl Expiry {
             (stamp.origin, stamp.epoch) == (state.config().origin, state.epoch())
         });
         self.first_expired(state).is_some_and(|(deadline, key)| {
-            let within = |dots: &VersionVector| state.store().is_within(&key, dots);
+            let has_all_cells = |dots: &VersionVector| state.store().is_within(&key, dots);
             let stages_reached = |claim: &ExpiryClaim, is_current: bool| {
                 let covers_key =
-                    |until: WallTime, dots| is_current && until >= deadline && within(dots);
+                    |until: WallTime, dots| is_current && until >= deadline && has_all_cells(dots);
                 let purgeable = covers_key(claim.purgeable.until, &claim.purgeable.dots);
                 let agreed = covers_key(claim.agreed.until, &claim.agreed.dots);
                 (covers_key(claim.clock_floor, &claim.held), purgeable, agreed)
             };
-            stages_reached(claim, true) != stages_reached(&self.own, is_current)
+            stages_reached(claim, true) != stages_reached(&self.own_claim, is_current)
         })
     }
 
@@ -446,16 +452,16 @@ impl Expiry {
         let mut of_donor = claims.filter(|(node, .., claim)| {
             Some(*node) == donor && state.vector().covers_across_folds(&claim.held)
         });
-        let taken = of_donor.next().map(|(.., claim)| claim).unwrap_or_default();
+        let adopted = of_donor.next().map(|(.., claim)| claim).unwrap_or_default();
         // A claim that other members rely on must not go back.
-        if is_relied_on && taken.purgeable.until <= self.own.purgeable.until {
+        if is_relied_on && adopted.purgeable.until <= self.own_claim.purgeable.until {
             return None;
         }
-        let judged = taken.clock_floor.max(self.own.clock_floor);
+        let judged = taken.clock_floor.max(self.own_claim.clock_floor);
         let claim = ExpiryClaim { clock_floor: judged, ..taken };
-        self.slice = None;
-        self.known.clear();
-        self.own = claim.clone();
+        self.purge_cursor = None;
+        self.stable_claims.clear();
+        self.own_claim = claim.clone();
         (self.stamp.is_some() || claim != ExpiryClaim::default()).then_some(claim)
     }
 
@@ -469,13 +475,13 @@ impl Expiry {
     ) {
         let candidates: Vec<_> =
             state.store().expiring_from(from, agreed.until).take(SLICE_KEYS_MAX).collect();
-        let mut last = None;
+        let mut resume_from = None;
         let (mut purged, mut cells, mut bytes) = (Vec::new(), 0, 0);
         for (deadline, slot) in candidates {
             if cells >= SLICE_CELLS_MAX || bytes >= SLICE_BYTES_MAX {
                 break;
             }
-            last = Some((deadline, Slot(slot.0.saturating_add(1))));
+            resume_from = Some((deadline, Slot(slot.0.saturating_add(1))));
             let Some(key) = state.store().key_at(slot) else { continue };
             let Some(stamp) = state.store().purgeable(&key, &agreed) else { continue };
             let dots = state.store().dots_at(&key);
@@ -488,8 +494,8 @@ impl Expiry {
             bytes += key.len();
             purged.push((key, stamp));
         }
-        if let Some(from) = last {
-            self.slice = Some(PurgeCursor { agreed, from });
+        if let Some(from) = resume_from {
+            self.purge_cursor = Some(PurgeCursor { agreed, from });
         }
         if !purged.is_empty() {
             output.events.push(Event::Expired { count: purged.len() });
@@ -501,7 +507,7 @@ impl Expiry {
     /// Whether the store may have keys that this node has declared purgeable. That rarely lasts more than a few
     /// seconds. Every write checks it, so it must be cheap.
     fn keeps_purgeable_keys(&self, state: &Replicated) -> bool {
-        let until = self.own.purgeable.until;
+        let until = self.own_claim.purgeable.until;
         until > WallTime(0)
             && state.store().first_deadline().is_some_and(|deadline| deadline <= until)
             && state.may(Duty::Upkeep)
@@ -518,7 +524,7 @@ impl Expiry {
         if key.is_reserved() || !self.keeps_purgeable_keys(state) {
             return;
         }
-        let purgeable = &self.own.purgeable;
+        let purgeable = &self.own_claim.purgeable;
         let Some(stamp) = state.store().purgeable(key, purgeable) else { return };
         // A peer that has received part of the key would never get the rest, so abort its delta.
         let given_up = gossip.abort_deltas_with_unsent(&state.store().dots_at(key));
@@ -553,18 +559,18 @@ impl Expiry {
         now: Time,
         output: &mut Output,
     ) -> Option<bool> {
-        self.next.take_if(|at| *at <= now)?;
+        self.next_check.take_if(|at| *at <= now)?;
         self.emit_expiry_events(state, output);
         #[cfg(test)]
         if state.has_injected_bug(InjectedBug::KeepsExpired) {
             return None;
         }
-        let slice = self.slice.take();
+        let purge_cursor = self.purge_cursor.take();
         if !state.may(Duty::Upkeep) {
             return None;
         }
-        if let Some(slice) = slice {
-            self.purge_slice(state, gossip, slice, output);
+        if let Some(purge_cursor) = purge_cursor {
+            self.purge_slice(state, gossip, purge_cursor, output);
             return None;
         }
         self.awaits_reports(state).then(|| self.has_expired_keys(state))
@@ -601,7 +607,7 @@ impl Expiry {
         stamp: Stamp,
     ) {
         state.store_mut().set_agreed_purgeable(claim.agreed.clone());
-        (self.own, self.stamp, self.published_at) = (claim, Some(stamp), Some(now));
+        (self.own_claim, self.stamp, self.published_at) = (claim, Some(stamp), Some(now));
     }
 }
 

@@ -107,13 +107,13 @@ pub(crate) enum Step {
 pub(crate) struct LogDependencies {
     pub(crate) voters: BTreeSet<NodeId>,
     /// The origin under which the log writes.
-    pub(crate) log: Option<Origin>,
+    pub(crate) log_origin: Option<Origin>,
 }
 
 impl Folding {
     /// Schedules the first check. Without an `interval`, this replica only follows other members' folds.
     pub(crate) fn start(&mut self, now: Time, interval: Option<Duration>) {
-        (self.interval, self.next_check) = (interval, interval.map(|it| now + it));
+        (self.interval, self.next_check) = (interval, interval.map(|interval| now + interval));
         self.restart_pruning(now);
     }
 
@@ -125,7 +125,7 @@ impl Folding {
     pub(crate) fn begin_step(&mut self, now: Time) -> bool {
         let is_due = self.next_check.is_some_and(|at| at <= now);
         if is_due {
-            self.next_check = self.interval.map(|it| now + it);
+            self.next_check = self.interval.map(|interval| now + interval);
         }
         is_due
     }
@@ -138,21 +138,21 @@ impl Folding {
     /// often would prevent every fold.
     pub(crate) fn pause(&mut self, now: Time) {
         if self.attempt.is_some() {
-            self.next_check = self.interval.map(|it| now + it / PAUSED_POLLS);
+            self.next_check = self.interval.map(|interval| now + interval / PAUSED_POLLS);
         }
     }
 
     /// Begins a fold if there is something to drop. Returns whether a fold is in progress.
-    pub(crate) fn pick(
+    pub(crate) fn ensure_attempt(
         &mut self,
         state: &Replicated,
         roster: &Roster,
-        needed: &LogDependencies,
+        log_dependencies: &LogDependencies,
     ) -> bool {
         let basis = (state.config().origin, state.epoch(), state.vector().marker());
         self.attempt.take_if(|it| it.basis != basis);
         if self.attempt.is_none() {
-            let dropped = finished(state, roster, needed);
+            let dropped = finished(state, roster, log_dependencies);
             let is_alone = roster.actives().all(|(node, _)| node == state.config().node);
             let is_minority = roster.may_be_minority(state.vector().floor());
             let origins_min = match (is_minority, is_alone && basis.2.is_none()) {
@@ -162,20 +162,19 @@ impl Folding {
             };
             // The last fold must be repeated if its record is long, or if it merged no cells because of strong mode and
             // the cluster is in eventual mode again.
-            let is_provisional = state.fold().is_some_and(|last| {
+            let must_repeat = state.fold().is_some_and(|last| {
                 last.parameters.dropped.len() > RECORD_ORIGINS_MAX
                     || !last.merges_cells() && !state.epoch().is_strong()
             });
             // Fold after each retirement. Otherwise members that are retired one by one would add up to look like the
             // larger side of a split.
-            let is_due =
-                is_provisional || !roster.recently_retired(state.vector().floor()).is_empty();
+            let is_due = must_repeat || !roster.recently_retired(state.vector().floor()).is_empty();
             let (awaited, stage) = (dropped.clone(), Stage::Picked);
             self.attempt = (dropped.len() >= origins_min || is_due && !is_minority)
                 .then_some(Attempt { basis, dropped, awaited, stage });
         }
         if self.attempt.is_some() {
-            self.next_check = self.interval.map(|it| state.now() + it / POLLS);
+            self.next_check = self.interval.map(|interval| state.now() + interval / POLLS);
         }
         self.attempt.is_some()
     }
@@ -185,7 +184,7 @@ impl Folding {
         &mut self,
         state: &mut Replicated,
         roster: &Roster,
-        needed: &LogDependencies,
+        log_dependencies: &LogDependencies,
         stable: &VersionVector,
     ) -> Step {
         let Some(attempt) = self.attempt.as_mut().filter(|it| stable.covers(&it.awaited)) else {
@@ -193,7 +192,7 @@ impl Folding {
         };
         // Start over if the picked origins have changed: more of their dots may have arrived, or a member may have been
         // retired or have returned.
-        let finished = finished(state, roster, needed);
+        let finished = finished(state, roster, log_dependencies);
         if !attempt.dropped.iter().all(|(origin, held)| finished.origin(origin) == Some(held)) {
             self.attempt = None;
             return Step::Wait;
@@ -202,14 +201,18 @@ impl Folding {
             Stage::Picked => Step::Write(cell(state, &[0], Vec::new())),
             Stage::Announced(stamp) => {
                 let marker = marker(stamp.lamport, state.rng().u32(..));
-                let terms =
-                    terms(state, marker, attempt.dropped.clone(), &roster.retained(&needed.voters));
+                let terms = terms(
+                    state,
+                    marker,
+                    attempt.dropped.clone(),
+                    &roster.retained(&log_dependencies.voters),
+                );
                 attempt.stage = Stage::Recorded(marker);
                 // The field depends on the leader and alternates, so that an attempt overwrites neither the current
                 // record nor a record that another leader may have applied.
                 let field =
-                    [&state.config().node.to_bytes()[..], &[terms.number as u8 % 2]].concat();
-                Step::Write(cell(state, &field, Fold::encode(&terms, state.fold())))
+                    [&state.config().node.to_bytes()[..], &[parameters.number as u8 % 2]].concat();
+                Step::Write(fold_cell(state, &field, Fold::encode(&parameters, state.fold())))
             }
             Stage::Recorded(marker) => {
                 self.attempt = None;
@@ -247,37 +250,47 @@ impl Folding {
 
 /// Whether applying `fold` here gives the same result as at its leader.
 pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
-    let (held, terms) = (state.vector(), &fold.parameters);
-    let is_same = |(origin, dots)| held.origin(origin) == Some(dots);
+    let (held, parameters) = (state.vector(), &fold.parameters);
+    let holds_same_dots = |(origin, dots)| held.origin(origin) == Some(dots);
     // A cell that the record does not account for can change the sums: a write below the floor may supersede some of
     // the counts to be merged, and a reapplied orphan may itself be such a count.
     let interferes = |(stamp, cell): (Stamp, CellWrite)| {
         let owner = role::owner(&cell.key, &cell.field).filter(|_| cell.content.value().is_some());
         !cell.key.is_reserved()
             && (stamp.lamport <= fold.floor()
-                || owner.is_some_and(|it| terms.dropped.origin(it).is_some()))
+                || owner.is_some_and(|origin| parameters.dropped.origin(origin).is_some()))
     };
-    let beyond = held.without(&terms.cut).without(&terms.dropped);
-    held.marker() == terms.previous
+    let unrecorded = held.without(&parameters.cut).without(&parameters.dropped);
+    held.marker() == parameters.previous
         && state.may(Duty::Vouch)
         && !fold.drops(state.config().origin)
-        && held.covers(&terms.cut)
-        && terms.dropped.iter().all(is_same)
-        && !(fold.merges_cells() && state.store().cells_among(&beyond).any(interferes))
+        && held.covers(&parameters.cut)
+        && parameters.dropped.iter().all(holds_same_dots)
+        && !(fold.merges_cells() && state.store().cells_among(&unrecorded).any(interferes))
 }
 
 /// Returns the held dots of the origins that no member writes under any more.
-fn finished(state: &Replicated, roster: &Roster, needed: &LogDependencies) -> VersionVector {
+fn finished_origins(
+    state: &Replicated,
+    roster: &Roster,
+    log_dependencies: &LogDependencies,
+) -> VersionVector {
     let mut finished = state.vector().clone();
-    let own = [Some(state.config().origin), needed.log, finished.marker().map(|it| it.origin)];
-    let members =
-        roster.retained(&needed.voters).into_iter().flat_map(|it| roster.open_origins(it));
+    let own = [
+        Some(state.config().origin),
+        log_dependencies.log_origin,
+        finished.marker().map(|it| it.origin),
+    ];
+    let members = roster
+        .retained(&log_dependencies.voters)
+        .into_iter()
+        .flat_map(|it| roster.open_origins(it));
     members.chain(own.into_iter().flatten()).for_each(|origin| finished.forget(origin));
     finished
 }
 
 /// Builds the content of a fold record. It keeps the roster entries and expiry claims of the members in `retained`.
-fn terms(
+fn fold_parameters(
     state: &Replicated,
     marker: Dot,
     dropped: VersionVector,
@@ -302,7 +315,7 @@ fn terms(
 }
 
 /// Builds a cell of `FOLD_KEY`: the announcement or a fold record.
-fn cell(state: &Replicated, field: &[u8], value: Vec<u8>) -> CellWrite {
+fn fold_cell(state: &Replicated, field: &[u8], value: Vec<u8>) -> CellWrite {
     let field = Field::new(field);
     let (key, seen) = state.store().prepare(FOLD_KEY, &field, state.config().origin);
     CellWrite { key, field, content: Content::from(value), seen }

@@ -169,7 +169,7 @@ impl FullCopy {
                 continue;
             }
             for (dot, cell) in dots.zip(write.cells) {
-                if holds(state, &(stamp, dot, cell.clone())) {
+                if holds_version(state, &(stamp, dot, cell.clone())) {
                     self.shared.insert(dot);
                     self.shared_counts.extend(is_live_count(&cell).then_some((stamp, dot, cell)));
                 } else {
@@ -198,7 +198,7 @@ impl FullCopy {
     }
 
     /// Returns the record of the fold with this marker, from the copy or else from the local store.
-    fn fold(&self, state: &Replicated, marker: Dot) -> Option<Fold> {
+    fn find_fold(&self, state: &Replicated, marker: Dot) -> Option<Fold> {
         let decode = |(.., cell): &Stamped| match &cell.content {
             Content::Value(bytes) => Fold::decode(bytes),
             Content::Tombstone => None,
@@ -212,7 +212,7 @@ impl FullCopy {
 }
 
 /// Whether this replica holds exactly this version of a cell.
-fn holds(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
+fn holds_version(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
     state.store().cell(*dot).is_some_and(|(own_stamp, own)| {
         (own_stamp, &own.key, &own.field, &own.content)
             == (*stamp, &cell.key, &cell.field, &cell.content)
@@ -223,11 +223,12 @@ fn holds(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
 fn has_seen_collected(ours: Context<'_>, horizon: &VersionVector, fold: Option<&Fold>) -> bool {
     let Some(Fold { parameters: terms, .. }) = fold else { return ours.covers(horizon) };
     let mut collected = horizon.clone();
-    collected.forget(terms.marker.origin);
+    collected.forget(parameters.marker.origin);
     // This replica has seen the folded dots if it has applied the fold, or has the previous fold and the dropped dots.
     ours.covers(&collected)
-        && (ours.has_applied(terms.marker)
-            || terms.previous.is_none_or(|it| ours.has_applied(it)) && ours.covers(&terms.dropped))
+        && (ours.has_applied(parameters.marker)
+            || parameters.previous.is_none_or(|it| ours.has_applied(it))
+                && ours.covers(&parameters.dropped))
 }
 
 /// Plans a join. Without a `peer`, the replica continues with its own data.
@@ -258,7 +259,8 @@ pub(crate) fn plan(
     for (_, cell) in state.store().cells_among(&unshared) {
         cells.entry(cell.key).or_default();
     }
-    let origins: BTreeSet<_> = cells.values().flatten().map(|(stamp, ..)| stamp.origin).collect();
+    let their_origins: BTreeSet<_> =
+        cells.values().flatten().map(|(stamp, ..)| stamp.origin).collect();
     let has_unseen_deletes = !has_seen_collected(state.context(), horizon, theirs.fold);
     let join = Join {
         state,
@@ -274,18 +276,18 @@ pub(crate) fn plan(
     let deleted = cells.into_iter().flat_map(|(key, cells)| join.plan_key(key, cells, &mut plan));
     let tombstones = join.tombstones(deleted.collect());
     plan.to_merge.extend(tombstones);
-    join.plan_context(origins, horizon, &mut plan)?;
+    join.plan_context(their_origins, horizon, &mut plan)?;
     Ok(plan)
 }
 
 impl Join<'_> {
     /// Whether a peer's cell counts as deleted if this replica has seen it and no longer holds it.
-    fn deletes(&self) -> bool {
+    fn trusts_own_deletes(&self) -> bool {
         !self.trust.is_damaged && self.trust.left_out.is_none()
     }
 
     /// Creates a backdated tombstone for each cell, which deletes only that cell.
-    fn tombstones(&self, mut deleted: Vec<Stamped>) -> Vec<Stamped> {
+    fn backdated_tombstones(&self, mut deleted: Vec<Stamped>) -> Vec<Stamped> {
         deleted.sort_unstable_by_key(|(_, dot, _)| *dot);
         let tombstone = |(stamp, victim, mut cell): Stamped| {
             cell.content = Content::Tombstone;
@@ -342,22 +344,27 @@ impl Join<'_> {
 
     /// Plans the cells of a key that only the peer has. `applies_deletes` says whether this replica's deletes apply to
     /// them. Returns the dots of the cells that stay tombstones here.
-    fn plan_their_cells(&self, sides: &Sides<'_>, deletes: bool, plan: &mut Plan) -> BTreeSet<Dot> {
+    fn plan_their_cells(
+        &self,
+        sides: &Sides<'_>,
+        applies_deletes: bool,
+        plan: &mut Plan,
+    ) -> BTreeSet<Dot> {
         let mut emptied = BTreeSet::new();
         for (stamp, dot, cell) in &sides.only_theirs {
             let own = self.state.store().cell(*dot);
             // An end marker, which records that the key has expired, may have cleared the cell's value here without the
             // peer's knowledge. That leaves a tombstone with the same dot and stamp, and the peer's value must not come
             // back.
-            if deletes
-                && own.as_ref().is_some_and(|(own_stamp, it)| {
-                    own_stamp == stamp && it.content == Content::Tombstone
+            if applies_deletes
+                && own.as_ref().is_some_and(|(own_stamp, own_cell)| {
+                    own_stamp == stamp && own_cell.content == Content::Tombstone
                 })
             {
                 emptied.insert(*dot);
-            } else if deletes && sides.has_deleted_part(*stamp, *dot, cell) {
+            } else if applies_deletes && sides.has_deleted_part(*stamp, *dot, cell) {
                 plan.orphans.push((*stamp, *dot, cell.clone()));
-            } else if !deletes
+            } else if !applies_deletes
                 || own.is_some()
                 || !self.state.context().contains(*dot)
                 || sides.may_be_folded(cell)
@@ -372,18 +379,20 @@ impl Join<'_> {
     /// Computes the new vector and horizon. `their_origins` are the origins of the peer's cells.
     fn plan_context(
         &self,
-        origins: BTreeSet<Origin>,
+        their_origins: BTreeSet<Origin>,
         horizon: &VersionVector,
         plan: &mut Plan,
     ) -> Result<(), JoinBlocker> {
         let Self { state, trust, theirs, unshared_fold, .. } = self;
-        let mut ours = self.own_dots(origins, plan);
+        let mut ours = self.own_dots(their_origins, plan);
         let mut new_horizon = state.horizon().clone();
         // A member that lacks this replica's horizon must join its data, and so applies its collected deletes. A
         // left-out replica relies on that in eventual mode, because its new tombstones cover only this peer's cells.
         // The horizon is dropped if those deletes are unreliable, concern no other node, or cannot spread by joins.
-        let members_cannot_join = |it: &Ledger| {
-            it.mode() == Mode::Strong || !it.merges_late_writes() || it.legacy_epoch().is_some()
+        let members_cannot_join = |ledger: &Ledger| {
+            ledger.mode() == Mode::Strong
+                || !ledger.merges_late_writes()
+                || ledger.legacy_epoch().is_some()
         };
         if trust.is_damaged
             || trust.never_had_peer
@@ -407,14 +416,17 @@ impl Join<'_> {
             || !Context { vector: &new_horizon, ..*theirs }.covers(state.horizon());
         // Below wire level 23, a vector must not list an origin that its fold has dropped.
         if let Some(fold) = theirs.fold.filter(|_| state.level().get() < LEVEL_23) {
-            let late: Vec<_> =
-                ours.iter().map(|(origin, _)| origin).filter(|it| fold.drops(*it)).collect();
-            if late.iter().any(|origin| plan.kept.origin(*origin).is_some()) {
+            let dropped_origins: Vec<_> = ours
+                .iter()
+                .map(|(origin, _)| origin)
+                .filter(|origin| fold.drops(*origin))
+                .collect();
+            if dropped_origins.iter().any(|origin| plan.kept.origin(*origin).is_some()) {
                 return Err(JoinBlocker::Level);
             }
-            plan.shrinks |= !late.is_empty();
-            late.into_iter().for_each(|origin| {
-                [&mut ours, &mut new_horizon].into_iter().for_each(|it| it.forget(origin))
+            plan.shrinks |= !dropped_origins.is_empty();
+            dropped_origins.into_iter().for_each(|origin| {
+                [&mut ours, &mut new_horizon].into_iter().for_each(|vector| vector.forget(origin))
             });
         }
         (plan.vector, plan.horizon) = (ours, new_horizon);
@@ -423,7 +435,7 @@ impl Join<'_> {
 
     /// Returns the dots that this replica contributes to the new vector. `their_origins` are the origins of the peer's
     /// cells.
-    fn own_dots(&self, origins: BTreeSet<Origin>, plan: &Plan) -> VersionVector {
+    fn own_dots(&self, their_origins: BTreeSet<Origin>, plan: &Plan) -> VersionVector {
         let Self { state, trust, unshared_fold, .. } = self;
         let store = state.store();
         let mut ours = state.vector().clone();
@@ -438,11 +450,11 @@ impl Join<'_> {
         } else if let Some(fold) = unshared_fold {
             // The peer lacks this replica's fold, so the dropped origins return to the vector. The fold record has only
             // their hashes, so an origin without a cell on either side cannot be recovered.
-            let own = store.folded_dots(&VersionVector::default());
-            origins
+            let stored = store.folded_dots(&VersionVector::default());
+            their_origins
                 .into_iter()
-                .chain(own.iter().map(|(origin, _)| origin))
-                .for_each(|it| ours.merge(&fold.held(it)));
+                .chain(stored.iter().map(|(origin, _)| origin))
+                .for_each(|origin| ours.merge(&fold.held(origin)));
         }
         ours
     }
@@ -455,27 +467,29 @@ impl Join<'_> {
         };
         // Find the owner's last dot that the peer has seen. Ignore dots after this version, which a handshake may have
         // brought the peer with a roster entry.
-        let seen = self.theirs.last(owner, if dot.origin == owner { dot.seq } else { u64::MAX });
-        if seen == 0 || dot.origin != owner {
-            return seen == 0;
+        let seen_seq =
+            self.theirs.last(owner, if dot.origin == owner { dot.seq } else { u64::MAX });
+        if seen_seq == 0 || dot.origin != owner {
+            return seen_seq == 0;
         }
         // The count is new if it began at a higher Lamport counter than the dot `seen_seq` had. That counter may be
         // unknown here. But each dot advances the counter by at least one, so any later dot of the owner gives an upper
         // bound.
         let store = self.state.store();
-        let lamport_bound_at_seen =
-            |(seq, lamport): (u64, Lamport)| Some(lamport.0.saturating_sub(seq.checked_sub(seen)?));
-        let next = store
-            .next_seq(owner, seen)
+        let lamport_bound_at_seen = |(seq, lamport): (u64, Lamport)| {
+            Some(lamport.0.saturating_sub(seq.checked_sub(seen_seq)?))
+        };
+        let next_stored = store
+            .next_seq(owner, seen_seq)
             .and_then(|seq| Some((seq, store.stamp(Dot { seq, ..*dot })?.lamport)));
         let known_versions =
-            [next, self.copy.latest.get(&owner).copied(), Some((dot.seq, stamp.lamport))];
-        let first = role::floor(role::Role::Count, *stamp, &cell.content).lamport.0;
+            [next_stored, self.copy.latest.get(&owner).copied(), Some((dot.seq, stamp.lamport))];
+        let count_start = role::floor(role::Role::Count, *stamp, &cell.content).lamport.0;
         role::is_first_count(&cell.content)
             || known_versions
                 .into_iter()
                 .flatten()
                 .filter_map(lamport_bound_at_seen)
-                .any(|it| it < first)
+                .any(|bound| bound < count_start)
     }
 }

@@ -28,7 +28,7 @@ use crate::protocol::wire::notice::Notice;
 
 /// The minimum time between two resyncs, two joins or two new incarnations. Two nodes started from copies of one
 /// directory would otherwise supersede each other in a tight loop.
-const PAUSE: Duration = Duration::from_secs(1);
+const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a resyncing node waits for a full copy while all of its peers are resyncing too, or no other member is
 /// left.
@@ -41,20 +41,20 @@ const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct Resync {
     /// The resync in progress. Other components learn of it through `Integrity`.
-    need: Option<ResyncState>,
+    running: Option<ResyncState>,
     /// The copy that is arriving, and the round that brings it.
     copy: Option<(RoundId, FullCopy)>,
     /// When the source was chosen or last sent a chunk.
     source_last_seen: Time,
     /// The earliest time at which a copy may be requested.
-    resumes_at: Time,
+    next_request_at: Time,
     /// When the last resync, join and new incarnation began, for `RATE_LIMIT_PAUSE`.
     began_at: Option<Time>,
     join_requested_at: Option<Time>,
     renewed_at: Option<Time>,
     /// The sync token that reports when the last join's orphans are durable. Until then no peer may learn that this
     /// node has seen their dots: after a crash, the next join would treat the orphans as deleted.
-    unsynced: Option<u64>,
+    awaited_sync_token: Option<u64>,
 }
 
 /// The reason for a resync, and its progress.
@@ -83,12 +83,12 @@ impl ResyncState {
 
 impl Resync {
     /// Creates the state after a start, with the resync to resume, if any.
-    pub(crate) fn resumed(need: Option<ResyncState>) -> Self {
-        Self { need, ..Self::default() }
+    pub(crate) fn resumed(running: Option<ResyncState>) -> Self {
+        Self { running, ..Self::default() }
     }
 
-    pub(crate) fn need(&self) -> Option<ResyncState> {
-        self.need
+    pub(crate) fn running(&self) -> Option<ResyncState> {
+        self.running
     }
 
     /// Whether clients should wait for the resync: the store is partial, or a copy is likely to come soon.
@@ -96,16 +96,16 @@ impl Resync {
         let peers = gossip.peers();
         let has_possible_source =
             || peers.ids().any(|peer| peers.live(peer).is_some_and(|it| !it.awaits_full_copy));
-        self.need.is_some_and(|need| {
-            need.is_partial
+        self.running.is_some_and(|running| {
+            running.is_partial
                 || gossip.source().is_some()
-                || now.since(need.sourceless_since) < PATIENCE && has_possible_source()
+                || now.since(running.sourceless_since) < PATIENCE && has_possible_source()
         })
     }
 
     /// Whether the resync has gone [`LONELY_MAX`] without a source.
     pub(crate) fn has_waited_enough(&self, now: Time) -> bool {
-        self.need.is_some_and(|need| now.since(need.sourceless_since) >= LONELY_MAX)
+        self.running.is_some_and(|running| now.since(running.sourceless_since) >= LONELY_MAX)
     }
 
     /// Whether a new incarnation may begin now. If so, starts the pause before the next one.
@@ -124,25 +124,25 @@ impl Resync {
     /// Begins a resync, unless one is in progress or began very recently. Returns whether it did. A replica that was
     /// left out of a switch is not rate-limited.
     pub(crate) fn begin(&mut self, now: Time, why: Distrust, preferred: Option<NodeId>) -> bool {
-        let begins = self.need.is_none()
+        let begins = self.running.is_none()
             && (why == Distrust::LeftOut || pass_rate_limit(&mut self.began_at, now));
         if begins {
-            self.need =
+            self.running =
                 Some(ResyncState { preferred, sourceless_since: now, ..ResyncState::default() });
         }
-        if let Some(need) = &mut self.need {
+        if let Some(running) = &mut self.running {
             // A replica whose cells differ from those of most voters is damaged.
-            need.is_damaged |= why == Distrust::Differs;
+            running.is_damaged |= why == Distrust::Differs;
         }
         begins
     }
 
     pub(crate) fn mark_never_had_peer(&mut self) {
-        self.need.iter_mut().for_each(|need| need.never_had_peer = true);
+        self.running.iter_mut().for_each(|running| running.never_had_peer = true);
     }
 
     /// Makes a peer the source.
-    pub(crate) fn choose(&mut self, gossip: &mut Gossip, now: Time, source: NodeId) {
+    pub(crate) fn choose_source(&mut self, gossip: &mut Gossip, now: Time, source: NodeId) {
         gossip.set_source(Some(source));
         (self.copy, self.source_last_seen) = (None, now);
     }
@@ -157,7 +157,7 @@ impl Resync {
     ) {
         self.copy.take_if(|(round, _)| !gossip.is_receiving(*round));
         if self.copy.is_some()
-            || now < self.resumes_at
+            || now < self.next_request_at
             || state.transfers().is_receiving(&[Kind::Delta], now)
         {
             return;
@@ -165,30 +165,29 @@ impl Resync {
         // A peer can supply a copy if this node accepts its writes.
         let can_supply =
             |gossip: &Gossip, peer| gossip.peers().live(peer).is_some_and(|it| it.accepts_writes);
-        if let Some(need) = &mut self.need {
+        if let Some(running) = &mut self.running {
             let is_silent =
                 now.since(self.source_last_seen) >= PATIENCE + gossip.exchange_slack(now);
             if gossip.source().is_some_and(|source| is_silent || !can_supply(gossip, source)) {
                 gossip.set_source(None);
-                (need.preferred, need.sourceless_since) = (None, now);
+                (running.preferred, running.sourceless_since) = (None, now);
                 // `Refilling` reports that the resync continues with another peer.
                 output.events.push(Event::Refilling);
             }
             // Wait for the preferred peer, because another peer may be as empty as this node.
             let is_awaited = |peer: &NodeId| {
-                now.since(need.sourceless_since) < PATIENCE
+                now.since(running.sourceless_since) < PATIENCE
                     && gossip.peers().live(*peer).is_some_and(|it| !it.awaits_full_copy)
             };
-            let preferred = need.preferred.filter(is_awaited);
-            let sources = gossip
-                .peers()
-                .ids()
-                .filter(|it| can_supply(gossip, *it) && preferred.is_none_or(|one| one == *it));
+            let preferred = running.preferred.filter(is_awaited);
+            let sources = gossip.peers().ids().filter(|peer| {
+                can_supply(gossip, *peer) && preferred.is_none_or(|preferred| preferred == *peer)
+            });
             let sources: Vec<_> = sources.collect();
             if gossip.source().is_none()
                 && let Some(source) = state.rng().choice(sources)
             {
-                self.choose(gossip, now, source);
+                self.choose_source(gossip, now, source);
             }
         }
         if let Some(source) = gossip.source().filter(|it| can_supply(gossip, *it)) {
@@ -197,7 +196,7 @@ impl Resync {
     }
 
     /// Returns the copy that a chunk of `round` belongs to, or `None` while another round's copy is arriving.
-    pub(crate) fn copy_of(
+    pub(crate) fn copy_for_round(
         &mut self,
         state: &Replicated,
         gossip: &Gossip,
@@ -208,20 +207,20 @@ impl Resync {
         self.source_last_seen = state.now();
         if self.copy.is_none() {
             // A replica without data merges cells as they arrive, and refuses requests until the copy is complete.
-            let streamed = match self.need {
+            let streamed = match self.running {
                 Some(_) if !state.store().has_data() => Streamed::All,
-                Some(need) if need.is_partial => Streamed::NewKeys,
+                Some(running) if running.is_partial => Streamed::NewKeys,
                 _ => Streamed::Nothing,
             };
             self.copy = Some((round, FullCopy::new(streamed)));
-            let need = self.need.as_mut().filter(|_| streamed == Streamed::All);
-            if let Some(need) = need.filter(|need| !need.is_partial) {
-                need.is_partial = true;
+            let running = self.running.as_mut().filter(|_| streamed == Streamed::All);
+            if let Some(running) = running.filter(|running| !running.is_partial) {
+                running.is_partial = true;
                 // Journal that the store is partial, so that a restart resumes the resync.
                 state.rewrite_journal(output);
             }
         }
-        self.copy.as_mut().filter(|(of, _)| *of == round).map(|(_, copy)| copy)
+        self.copy.as_mut().filter(|(copy_round, _)| *copy_round == round).map(|(_, copy)| copy)
     }
 
     /// Takes the copy, once all its chunks have arrived.
@@ -239,42 +238,42 @@ impl Resync {
         left_out: Option<&Ledger>,
         peer: Option<Peer<'_>>,
     ) -> Option<Plan> {
-        let (need, now) = (self.need, state.now());
-        let is_damaged = state.integrity().is_damaged() || need.is_some_and(|it| it.is_damaged);
+        let (running, now) = (self.running, state.now());
+        let is_damaged = state.integrity().is_damaged() || running.is_some_and(|it| it.is_damaged);
         let trust = Trust {
             is_damaged,
-            never_had_peer: need.is_some_and(|it| it.never_had_peer),
+            never_had_peer: running.is_some_and(|it| it.never_had_peer),
             left_out,
         };
         let Some(peer) = peer else {
             let is_sound = !is_damaged && left_out.is_none();
-            return need.and_then(|_| {
+            return running.and_then(|_| {
                 if is_sound { Some(Plan::unchanged(state)) } else { plan(state, trust, None).ok() }
             });
         };
         state.raise_level(peer.copy.level());
         // A left-out member needs a peer that holds the switch's base, because only the base shows which of its writes
         // the cluster had. Any other member needs a peer whose fold is not earlier than its own.
-        let is_behind = match left_out {
+        let is_peer_behind = match left_out {
             Some(ledger) => ledger
                 .opened
                 .as_ref()
-                .is_some_and(|it| !peer.vector.covers_across_folds(&it.base.0)),
+                .is_some_and(|opened| !peer.vector.covers_across_folds(&opened.base.0)),
             None => {
                 !trust.never_had_peer
                     && !is_damaged
                     && peer.vector.fold_order() < state.vector().fold_order()
             }
         };
-        let planned = match (is_behind, left_out) {
+        let planned = match (is_peer_behind, left_out) {
             (false, _) => plan(state, trust, Some(peer)),
             // This replica is ahead of its source, so the resync ends with the local data.
-            (true, None) if need.is_some() => Ok(Plan::unchanged(state)),
+            (true, None) if running.is_some() => Ok(Plan::unchanged(state)),
             (true, _) => Err(JoinBlocker::Incomplete),
         };
         match planned {
             Ok(plan) => return Some(plan),
-            Err(JoinBlocker::Incomplete) if need.is_none() => gossip.set_source(None),
+            Err(JoinBlocker::Incomplete) if running.is_none() => gossip.set_source(None),
             Err(JoinBlocker::Incomplete) => _ = self.postpone(gossip, now, state.config().interval),
             Err(JoinBlocker::Level) if self.postpone(gossip, now, UPGRADE_PAUSE) => {
                 state.notify(Notice::Warning(format!(
@@ -289,31 +288,31 @@ impl Resync {
 
     /// Requests no copy for `pause`, because the last one was unusable. Returns whether this is the first postponement.
     fn postpone(&mut self, gossip: &mut Gossip, now: Time, pause: Duration) -> bool {
-        if let Some(need) = &mut self.need {
-            need.preferred = None;
+        if let Some(running) = &mut self.running {
+            running.preferred = None;
             gossip.set_source(None);
         }
-        std::mem::replace(&mut self.resumes_at, now + pause) == Time::START
+        std::mem::replace(&mut self.next_request_at, now + pause) == Time::START
     }
 
     /// Holds back handshakes until the journal is durable up to `token`.
     pub(crate) fn await_sync(&mut self, token: u64) {
-        self.unsynced = Some(token);
+        self.awaited_sync_token = Some(token);
     }
 
     /// Whether handshakes wait for the disk.
-    pub(crate) fn is_unsynced(&self) -> bool {
-        self.unsynced.is_some()
+    pub(crate) fn is_awaiting_sync(&self) -> bool {
+        self.awaited_sync_token.is_some()
     }
 
     /// Records that the journal is durable up to `token`. Returns whether this releases the waiting handshakes.
     pub(crate) fn on_durable(&mut self, token: u64) -> bool {
-        self.unsynced.take_if(|awaited| *awaited <= token).is_some()
+        self.awaited_sync_token.take_if(|awaited| *awaited <= token).is_some()
     }
 
     /// Ends the fetch and the resync, after a join.
     pub(crate) fn end(&mut self) {
-        (self.need, self.copy, self.resumes_at) = (None, None, Time::START);
+        (self.running, self.copy, self.next_request_at) = (None, None, Time::START);
     }
 
     /// Returns the time at which a resync stops waiting, if all other members have left or were retired.
@@ -323,17 +322,17 @@ impl Resync {
         gossip: &Gossip,
         roster: &Roster,
     ) -> Option<Time> {
-        let need = self.need.filter(|_| gossip.peers().is_empty())?;
+        let running = self.running.filter(|_| gossip.peers().is_empty())?;
         let mut members = roster.actives();
         members
             .all(|(node, _)| node == state.config().node)
-            .then(|| need.sourceless_since + LONELY_MAX)
+            .then(|| running.sourceless_since + LONELY_MAX)
     }
 }
 
-/// Whether [`PAUSE`] has passed since `last`. If so, sets `last` to `now`.
+/// Whether [`RATE_LIMIT_PAUSE`] has passed since `last`. If so, sets `last` to `now`.
 fn pass_rate_limit(last: &mut Option<Time>, now: Time) -> bool {
-    let is_due = last.is_none_or(|at| now.since(at) >= PAUSE);
+    let is_due = last.is_none_or(|at| now.since(at) >= RATE_LIMIT_PAUSE);
     if is_due {
         *last = Some(now);
     }
@@ -366,7 +365,8 @@ mod tests {
         });
         for (is_partial, streamed) in [(true, &writes[1..]), (false, &writes[..0])] {
             let mut resync = Resync::resumed(Some(ResyncState::resumed(false, is_partial)));
-            let copy = resync.copy_of(shard.state(), shard.gossip(), RoundId(1), output).unwrap();
+            let copy =
+                resync.copy_for_round(shard.state(), shard.gossip(), RoundId(1), output).unwrap();
             assert_eq!(copy.add(shard.state(), writes.to_vec()), streamed);
         }
     }

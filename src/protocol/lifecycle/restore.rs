@@ -194,7 +194,7 @@ pub(crate) fn missing(
         |kept: &KeptCell| state.vector().contains(Dot { origin: kept.stamp.origin, seq: kept.seq });
     // A count, or a fold's sum of counts, may include increments that are already counted here. It does not say which,
     // so it is skipped.
-    let overlaps = |cell: &CellWrite| {
+    let may_count_twice = |cell: &CellWrite| {
         state.may_have_counted(cell)
             || role::is_merged(cell) && state.store().reader().has_stored_value(&cell.key)
     };
@@ -213,7 +213,7 @@ pub(crate) fn missing(
         } else if is_known(&kept) {
             counts.known += 1;
         } else if is_other_key
-            || overlaps(&kept.cell)
+            || may_count_twice(&kept.cell)
             || state.store().outranks(state.comparable(kept.stamp), kept.seq, &kept.cell)
         {
             counts.older += 1;
@@ -248,12 +248,12 @@ fn reset_cells(
     key: &Key,
     backup_has_ttl: bool,
 ) -> Vec<CellWrite> {
-    let Some(at) = state.store().expired_at(key, wall) else { return Vec::new() };
+    let Some(expired_at) = state.store().expired_at(key, wall) else { return Vec::new() };
     let mut cells = vec![state.cell_write(key, Content::Tombstone, wall)];
     if !backup_has_ttl {
         let field = role::deadline_field();
         let (key, seen) = state.store().prepare(key, &field, state.config().origin);
-        let content = Content::from(&role::deadline_value(at)[..]);
+        let content = Content::from(&role::deadline_value(expired_at)[..]);
         cells.push(CellWrite { key, field, content, seen });
     }
     cells
@@ -265,19 +265,19 @@ fn is_same_key(state: &Replicated, wall: WallTime, live: &[&KeptCell]) -> bool {
     let key = &live[0].cell.key;
     // A key that takes several writes was partly restored if it has at least the first write's cells here, and no cell
     // that the backup lacks.
-    let continues = || {
-        let first_write = fitting(live.iter().copied());
+    let continues_restore = || {
+        let first_write_cells = count_fitting(live.iter().copied());
         let theirs: BTreeMap<_, _> =
             live.iter().map(|kept| (&kept.cell.field, &kept.cell.content)).collect();
         let ours = state.store().live_dots(key);
         let is_theirs = |(_, cell): (_, CellWrite)| theirs.get(&cell.field) == Some(&&cell.content);
-        first_write < live.len()
-            && ours.len() >= first_write
+        first_write_cells < live.len()
+            && ours.len() >= first_write_cells
             && ours.into_iter().filter_map(|it| state.store().cell(it)).all(is_theirs)
     };
     // `comparable` changes the stamp of any origin that this cluster does not know.
-    let is_ours = live.iter().all(|kept| state.comparable(kept.stamp) == kept.stamp);
-    if !is_ours && !continues() {
+    let is_from_this_cluster = live.iter().all(|kept| state.comparable(kept.stamp) == kept.stamp);
+    if !is_from_this_cluster && !continues_restore() {
         return false;
     }
     // Find the type of the backup's key by merging its cells into a scratch store.
@@ -290,11 +290,11 @@ fn is_same_key(state: &Replicated, wall: WallTime, live: &[&KeptCell]) -> bool {
 
 /// Removes and returns the cells for the next write: as many as fit, and at least one.
 pub(crate) fn next_write(missing: &mut Vec<KeptCell>) -> Vec<KeptCell> {
-    missing.drain(..fitting(missing.iter())).collect()
+    missing.drain(..count_fitting(missing.iter())).collect()
 }
 
 /// Returns how many of these cells fit into the next write.
-fn fitting<'a>(cells: impl Iterator<Item = &'a KeptCell>) -> usize {
+fn count_fitting<'a>(cells: impl Iterator<Item = &'a KeptCell>) -> usize {
     let mut bytes = 0;
     let fits = |kept: &&KeptCell| {
         bytes += kept.cell.bytes();
@@ -310,13 +310,13 @@ pub(crate) fn skip_known(
     cells: &mut VecDeque<BackedUp>,
     counts: &mut Restored,
 ) {
-    cells.retain(|it| {
-        let dot = Dot { origin: it.0.stamp.origin, seq: it.0.seq };
+    cells.retain(|backed_up| {
+        let dot = Dot { origin: backed_up.0.stamp.origin, seq: backed_up.0.seq };
         // In strong mode the log skips the cells of its base and its own writes, but not the late writes that it has
         // merged. So the vector is checked here.
         let is_held =
             state.fold_holds(dot) || state.epoch().is_strong() && state.vector().contains(dot);
-        let is_known = !it.is_deletion() && !it.0.cell.key.is_internal() && is_held;
+        let is_known = !backed_up.is_deletion() && !backed_up.0.cell.key.is_internal() && is_held;
         counts.known += u64::from(is_known);
         !is_known
     });
@@ -344,7 +344,7 @@ mod tests {
     }
 
     /// Writes one cell directly, without a request, so that any field can be written.
-    fn step(shard: &mut Shard, (key, field, delete): Step) {
+    fn write_cell(shard: &mut Shard, (key, field, delete): Step) {
         let field = Field::new(&[field % 3][..usize::from(field % 3 > 0)]);
         let (key, seen) =
             shard.state().store().prepare(&[key % 4], &field, shard.state().config().origin);
@@ -391,8 +391,8 @@ mod tests {
     }
 
     fn steps() -> impl proptest::strategy::Strategy<Value = Vec<Step>> {
-        let step = (any::<u8>(), any::<u8>(), proptest::bool::weighted(0.3));
-        proptest::collection::vec(step, 0..60)
+        let write_cell = (any::<u8>(), any::<u8>(), proptest::bool::weighted(0.3));
+        proptest::collection::vec(write_cell, 0..60)
     }
 
     proptest! {
@@ -405,9 +405,9 @@ mod tests {
             bytes_max in 1..200usize,
         ) {
             let mut shard = shard(1);
-            before.into_iter().for_each(|one| step(&mut shard, one));
+            before.into_iter().for_each(|one| write_cell(&mut shard, one));
             let backup = backup(&shard);
-            after.into_iter().for_each(|one| step(&mut shard, one));
+            after.into_iter().for_each(|one| write_cell(&mut shard, one));
             let state_before = (shard.state().store().dump(), shard.summary(), shard.lamport());
             let counts = restore(&mut shard, &backup, bytes_max);
             prop_assert_eq!(counts.restored + counts.older, 0);
@@ -424,7 +424,7 @@ mod tests {
             bytes_max in 1..200usize,
         ) {
             let mut old = shard(1);
-            before.into_iter().for_each(|one| step(&mut old, one));
+            before.into_iter().for_each(|one| write_cell(&mut old, one));
             let backup = backup(&old);
             let mut new = shard(2);
             let counts = restore(&mut new, &backup, bytes_max);
@@ -432,7 +432,7 @@ mod tests {
             prop_assert_eq!(counts.restored, visible(&old).len() as u64);
             prop_assert_eq!(counts.cells(), old.state().store().dump().len() as u64);
             prop_assert!(new.state().vector().iter().all(|(origin, _)| origin == Origin(2)));
-            after.into_iter().for_each(|one| step(&mut new, one));
+            after.into_iter().for_each(|one| write_cell(&mut new, one));
             let state_before = (new.state().store().dump(), new.summary(), new.lamport());
             prop_assert_eq!(restore(&mut new, &backup, bytes_max).restored, 0);
             prop_assert!(state_before == (new.state().store().dump(), new.summary(), new.lamport()));
@@ -450,11 +450,11 @@ mod tests {
         ) {
             let mut old = shard(1);
             let mut other = shard(2);
-            shared.into_iter().for_each(|one| step(&mut old, one));
+            shared.into_iter().for_each(|one| write_cell(&mut old, one));
             restore(&mut other, &backup(&old), bytes_max);
-            lost.into_iter().for_each(|one| step(&mut old, one));
+            lost.into_iter().for_each(|one| write_cell(&mut old, one));
             let backup = backup(&old);
-            own.into_iter().for_each(|one| step(&mut other, one));
+            own.into_iter().for_each(|one| write_cell(&mut other, one));
             let state_before = other.state().store().dump();
             restore(&mut other, &backup, bytes_max);
             let (theirs, now) = (old.state().store().dump(), other.state().store().dump());
@@ -470,17 +470,17 @@ mod tests {
         #[test]
         fn corrupt_backup_is_refused(
             before in steps(),
-            at in any::<prop::sample::Index>(),
+            offset in any::<prop::sample::Index>(),
             byte in any::<u8>(),
         ) {
             let mut old = shard(1);
-            before.into_iter().for_each(|one| step(&mut old, one));
+            before.into_iter().for_each(|one| write_cell(&mut old, one));
             let mut pieces = backup(&old).concat();
             // A record is its length in 4 bytes, its kind, and its content.
             prop_assert!(cells(&[&pieces[..], &[0, 0, 0, 0, byte | 0xf0]].concat()).is_err());
-            let at = at.index(pieces.len());
-            pieces[at] = byte;
-            for bytes in [&pieces[..], &pieces[at..], &pieces[..at]] {
+            let offset = offset.index(pieces.len());
+            pieces[offset] = byte;
+            for bytes in [&pieces[..], &pieces[offset..], &pieces[..offset]] {
                 let Ok(mut cells) = cells(bytes).map(VecDeque::from) else { continue };
                 let (mut counts, mut output) = (Restored::default(), Output::default());
                 let (mut new, all) = (shard(2), cells.len() as u64);
@@ -509,7 +509,7 @@ mod tests {
 
     /// A restore obeys the same limits as client writes, and counts the cells that it restored before a refusal.
     #[test]
-    fn limits_hold() {
+    fn a_restore_obeys_the_write_limits() {
         let mut old = shard(1);
         for (key, value) in [(&b"a"[..], &b"short"[..]), (b"b", &[0; 100])] {
             old.execute_set(key, value, &mut Output::default());
@@ -532,11 +532,11 @@ mod tests {
             refused(|config| config.memory_bytes_max = Some(50)).0,
             RestoreRefused::OutOfMemory
         );
-        let mut far = shard(3);
-        far.state_mut().raise_lamport(Lamport(1 << 50));
-        step(&mut far, (0, 0, false));
+        let mut far_ahead = shard(3);
+        far_ahead.state_mut().raise_lamport(Lamport(1 << 50));
+        write_cell(&mut far_ahead, (0, 0, false));
         let mut cells: VecDeque<_> =
-            backup(&far).iter().flat_map(|it| cells(it).unwrap()).collect();
+            backup(&far_ahead).iter().flat_map(|it| cells(it).unwrap()).collect();
         let (mut counts, mut output) = (Restored::default(), Output::default());
         let why = shard(4).restore(Time::START, &mut cells, 1, &mut counts, &mut output);
         assert!(matches!(why, Err(RestoreRefused::Runaway { .. })), "{why:?}");

@@ -92,8 +92,8 @@ pub(crate) struct Roster {
     /// Whether there was no room for an entry.
     is_full: bool,
     /// The dot of this node's own entry.
-    own: Option<Dot>,
-    handshakes: u32,
+    own_entry_dot: Option<Dot>,
+    handshakes_sent: u32,
     /// Whether this node was asked to leave, and so must not rejoin by itself.
     leaving: bool,
     /// Whether this node counts towards majorities.
@@ -119,12 +119,13 @@ impl Roster {
         let id = <[u8; 16]>::try_from(field.as_bytes()).map(NodeId::from_bytes);
         let (Ok(node), Some(value)) = (id, content.value()) else { return };
         let Some((member, declaration, levels)) = declaration::decode(value) else { return };
-        let room = self.members.len() < MEMBERS_MAX || self.members.contains_key(&node);
-        let fits = member.name.len() <= NAME_BYTES_MAX && member.former.len() <= FORMER_MAX;
-        if !fits || member.incarnation > INCARNATION_MAX {
+        let has_room = self.members.len() < MEMBERS_MAX || self.members.contains_key(&node);
+        let is_within_limits =
+            member.name.len() <= NAME_BYTES_MAX && member.former.len() <= FORMER_MAX;
+        if !is_within_limits || member.incarnation > INCARNATION_MAX {
             return;
         }
-        if !room {
+        if !has_room {
             if !std::mem::replace(&mut self.is_full, true) {
                 self.changed.insert(node);
             }
@@ -134,8 +135,8 @@ impl Roster {
             State::Active => member.incarnation.saturating_sub(1),
             State::Retired | State::Left => member.incarnation,
         };
-        let instance = self.incarnations.entry(node).or_default();
-        instance.ended_up_to = instance.ended_up_to.max(ended_up_to);
+        let known = self.incarnations.entry(node).or_default();
+        known.ended_up_to = known.ended_up_to.max(ended_up_to);
         self.members.insert(node, (stamp, member));
         self.levels.insert(node, levels);
         self.level_in_use = self.level_in_use.max(levels.in_use);
@@ -181,7 +182,7 @@ impl Roster {
 
     /// Whether `origin` is the present incarnation of a peer, according to the peer's last handshake.
     pub(crate) fn is_incarnation(&self, peer: NodeId, origin: Origin) -> bool {
-        self.incarnations.get(&peer).is_some_and(|instance| instance.origin == Some(origin))
+        self.incarnations.get(&peer).is_some_and(|known| known.origin == Some(origin))
     }
 
     /// Records a peer's handshake. Returns whether it begins a new incarnation, or `None` if it is outdated or there is
@@ -195,30 +196,29 @@ impl Roster {
         if self.incarnations.len() >= MEMBERS_MAX && !self.incarnations.contains_key(&peer) {
             return None;
         }
-        let instance = self.incarnations.entry(peer).or_default();
-        let before = (instance.incarnation, instance.handshake_number);
-        if (handshake.incarnation, handshake.number) <= before && instance.origin.is_some() {
+        let known = self.incarnations.entry(peer).or_default();
+        let last_handshake = (known.incarnation, known.handshake_number);
+        if (handshake.incarnation, handshake.number) <= last_handshake && known.origin.is_some() {
             return None;
         }
-        let new = instance.origin != Some(origin);
+        let is_new_origin = known.origin != Some(origin);
         // One incarnation number has only one origin, so ignore a handshake that claims another.
-        if new && instance.origin.is_some() && handshake.incarnation == instance.incarnation {
+        if is_new_origin && known.origin.is_some() && handshake.incarnation == known.incarnation {
             return None;
         }
-        (instance.incarnation, instance.handshake_number) =
-            (handshake.incarnation, handshake.number);
-        instance.origin = Some(origin);
-        Some(new)
+        (known.incarnation, known.handshake_number) = (handshake.incarnation, handshake.number);
+        known.origin = Some(origin);
+        Some(is_new_origin)
     }
 
     /// Whether `incarnation` is older than the peer's latest known incarnation.
     pub(crate) fn is_older(&self, peer: NodeId, incarnation: u64) -> bool {
-        self.incarnations.get(&peer).is_some_and(|instance| incarnation < instance.incarnation)
+        self.incarnations.get(&peer).is_some_and(|known| incarnation < known.incarnation)
     }
 
     /// Whether the roster shows that this incarnation of a peer was retired, has left or was replaced by a later one.
     pub(crate) fn has_ended(&self, peer: NodeId, incarnation: u64) -> bool {
-        self.incarnations.get(&peer).is_some_and(|instance| incarnation <= instance.ended_up_to)
+        self.incarnations.get(&peer).is_some_and(|known| incarnation <= known.ended_up_to)
     }
 
     /// Loads the roster from the store, as a shard does when it starts.
@@ -226,15 +226,15 @@ impl Roster {
         let mut roster = Self::default();
         for (stamp, dot, cell) in store.cells_of(ROSTER_KEY) {
             roster.apply_entry(&cell.field, stamp, &cell.content);
-            let own = cell.field.as_bytes() == config.node.to_bytes();
-            if own && roster.active(config.node) == Some(config.origin) {
-                roster.own = Some(dot);
+            let is_own = cell.field.as_bytes() == config.node.to_bytes();
+            if is_own && roster.active(config.node) == Some(config.origin) {
+                roster.own_entry_dot = Some(dot);
             }
         }
-        if let Some(own) = roster.declarations.get(&config.node) {
-            roster.rest = if own.is_resting { Rest::Returned } else { Rest::Counts };
-            (roster.fixes_voters, roster.orphans) = (own.fixes_voters, own.orphans);
-            roster.past_origins.clone_from(&own.past_origins);
+        if let Some(declaration) = roster.declarations.get(&config.node) {
+            roster.rest = if declaration.is_resting { Rest::Returned } else { Rest::Counts };
+            (roster.fixes_voters, roster.orphans) = (declaration.fixes_voters, declaration.orphans);
+            roster.past_origins.clone_from(&declaration.past_origins);
         }
         roster
     }
@@ -336,16 +336,16 @@ impl Roster {
     }
 
     /// Records that this node's entry was written as `dot`.
-    pub(crate) fn enrolled(&mut self, dot: Dot) {
-        self.own = Some(dot);
+    pub(crate) fn record_own_entry(&mut self, dot: Dot) {
+        self.own_entry_dot = Some(dot);
     }
 
     pub(crate) fn forget_own_entry(&mut self) {
-        self.own = None;
+        self.own_entry_dot = None;
     }
 
     /// Queues an entry to be processed again, as if it had changed.
-    pub(crate) fn review(&mut self, node: NodeId) {
+    pub(crate) fn mark_changed(&mut self, node: NodeId) {
         self.changed.insert(node);
     }
 
@@ -387,10 +387,10 @@ impl Roster {
         };
         // Only releases before 0.4.0 use the fields other than `origin`.
         let no_dot = Dot { origin: Origin(0), seq: 0 };
-        let last = Former { origin: member.origin, first: 1, last: 0, by: no_dot };
+        let previous = Former { origin: member.origin, first: 1, previous: 0, by: no_dot };
         let has_ended = member.origin != state.config().origin;
         let mut former: Vec<_> =
-            member.former.iter().copied().chain(has_ended.then_some(last)).collect();
+            member.former.iter().copied().chain(has_ended.then_some(previous)).collect();
         former.drain(..former.len().saturating_sub(FORMER_MAX));
         former
     }
@@ -419,35 +419,40 @@ impl Roster {
             let Some((_, member)) = self.members.get(&node) else {
                 return Some(RosterAction::Unlisted(node));
             };
-            let (entry, origin, incarnation) = (member.state, member.origin, member.incarnation);
+            let (member_state, origin, incarnation) =
+                (member.state, member.origin, member.incarnation);
             if node != state.config().node {
                 // Only the member itself writes an active entry. So the member is alive although it is unreachable from
                 // here, and the timing of its absence starts over.
-                if entry == State::Active
+                if member_state == State::Active
                     && let Some(since) = self.away.get_mut(&node)
                 {
                     *since = now;
                 }
-                let open = gossip
+                let is_link_open = gossip
                     .peers()
                     .live(node)
                     .is_some_and(|link| link.accepts_writes || link.sends_writes);
-                if open && (entry != State::Active || !self.is_incarnation(node, origin)) {
+                if is_link_open
+                    && (member_state != State::Active || !self.is_incarnation(node, origin))
+                {
                     return Some(RosterAction::RepeatHandshake(node));
                 }
                 continue;
             }
             // The entry is this node's own. It may have retired this incarnation, or name a later or an earlier one.
-            let is_own = origin == state.config().origin;
-            match entry {
-                State::Active | State::Left if is_own => {}
-                State::Retired if is_own => return Some(RosterAction::Renew { after: 0 }),
+            let is_current_origin = origin == state.config().origin;
+            match member_state {
+                State::Active | State::Left if is_current_origin => {}
+                State::Retired if is_current_origin => {
+                    return Some(RosterAction::Renew { after: 0 });
+                }
                 _ if incarnation >= state.config().incarnation => {
                     return Some(RosterAction::Renew { after: incarnation });
                 }
                 _ if !gossip.peers().is_empty() => return Some(RosterAction::Enroll),
                 // Without a peer, enrolling can wait until a link comes up.
-                _ => self.own = None,
+                _ => self.own_entry_dot = None,
             }
         }
         None
@@ -537,8 +542,8 @@ impl Roster {
 
     /// Returns the latest expiry time up to which an active member has declared keys purgeable.
     pub(crate) fn purgeable_until(&self, state: &Replicated) -> WallTime {
-        let counts = |node| node == state.config().node || self.active(node).is_some();
-        let claims = state.store().claims().into_iter().filter(|(node, ..)| counts(*node));
+        let is_active = |node| node == state.config().node || self.active(node).is_some();
+        let claims = state.store().claims().into_iter().filter(|(node, ..)| is_active(*node));
         claims.map(|(.., claim)| claim.purgeable.until).max().unwrap_or_default()
     }
 }

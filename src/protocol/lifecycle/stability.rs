@@ -92,9 +92,9 @@ pub struct CollectionStatus {
 #[derive(Debug, Default)]
 pub(crate) struct Collection {
     /// The time of the next collection step.
-    next: Option<Time>,
+    next_step: Option<Time>,
     /// The sweep in progress.
-    slice: Option<SweepCursor>,
+    cursor: Option<SweepCursor>,
     /// Members that were retired for lack of memory and have not linked since. Each is retired only once.
     retired_for_memory: BTreeSet<NodeId>,
     /// Each member's latest report.
@@ -124,12 +124,12 @@ pub(crate) struct Report {
 impl Collection {
     /// Whether a sweep over the tombstones is in progress.
     pub(crate) fn is_sweeping(&self) -> bool {
-        self.slice.is_some()
+        self.cursor.is_some()
     }
 
     /// Forgets the reports from before a fold or a join.
     pub(crate) fn forget_reports(&mut self, roster: &Roster) {
-        (self.rows, self.slice) = (BTreeMap::new(), None);
+        (self.rows, self.cursor) = (BTreeMap::new(), None);
         self.retired_for_memory.retain(|node| roster.member(*node).is_some());
     }
 
@@ -170,12 +170,12 @@ impl Collection {
         }
         for (node, origin) in roster.actives().filter(|(node, _)| *node != state.config().node) {
             let has_all = self.row(state, node, origin).is_some_and(|row| row == state.vector());
-            let down = gossip.peers().live(node).is_none();
+            let is_down = gossip.peers().live(node).is_none();
             // Expired keys wait for every member's expiry claim. A live member publishes that within seconds, so only a
             // member that is down blocks them.
-            if (tombstones > 0 && !has_all) || (has_expired_keys && down) {
+            if (tombstones > 0 && !has_all) || (has_expired_keys && is_down) {
                 let since = roster.away_since(node);
-                let reason = if down { Reason::Down } else { Reason::Behind };
+                let reason = if is_down { Reason::Down } else { Reason::Behind };
                 status.blocked_by.push((node, since, reason));
             }
         }
@@ -200,11 +200,11 @@ impl Collection {
         gossip: &mut Gossip,
         roster: &Roster,
         peer: NodeId,
-        expiry_waits: bool,
+        has_other_waiter: bool,
         output: &mut Output,
     ) {
-        let waits = state.store().tombstones() > 0 || expiry_waits;
-        if !waits || !state.config().roster || !state.may(Duty::Upkeep) {
+        let needs_reports = state.store().tombstones() > 0 || has_other_waiter;
+        if !needs_reports || !state.config().roster || !state.may(Duty::Upkeep) {
             return;
         }
         // Only durable dots may be reported, so ask for a sync of the others.
@@ -218,7 +218,7 @@ impl Collection {
     /// Sends this node's vector to a peer, unless the peer knows it. `known_hash` is the hash of the vector that the
     /// peer says it knows; without it, the last vector sent counts. With `wants`, also requests the peer's vector,
     /// unless that still has this hash.
-    fn report(
+    fn send_report(
         &mut self,
         state: &mut Replicated,
         gossip: &mut Gossip,
@@ -261,31 +261,31 @@ impl Collection {
         }
         if let Some(known_hash) = wants {
             state.make_reportable(output);
-            self.report(state, gossip, peer, Some(known_hash), None, output);
+            self.send_report(state, gossip, peer, Some(known_hash), None, output);
         }
     }
 
     /// Returns the time of the next collection step.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.next
+        self.next_step
     }
 
     /// Schedules the next collection step, as long as there are tombstones.
     pub(crate) fn schedule(&mut self, state: &Replicated, now: Time) {
         if state.store().tombstones() == 0 {
-            self.next = None;
+            self.next_step = None;
         } else {
             let latest = now + Self::interval(state);
-            self.next = Some(self.next.map_or(latest, |next| next.min(latest)));
+            self.next_step = Some(self.next_step.map_or(latest, |next_step| next_step.min(latest)));
         }
     }
 
     /// Whether it is time to collect; schedules the next step if so.
     pub(crate) fn begin_step(&mut self, state: &Replicated, now: Time) -> bool {
-        if self.next.is_none_or(|at| at > now) {
+        if self.next_step.is_none_or(|at| at > now) {
             return false;
         }
-        self.next = Some(now + Self::interval(state));
+        self.next_step = Some(now + Self::interval(state));
         state.may(Duty::Upkeep)
     }
 
@@ -302,73 +302,73 @@ impl Collection {
         if gossip.is_sending_full_copy() {
             return;
         }
-        if self.slice.is_none() {
+        if self.cursor.is_none() {
             // Without peers no report is ever requested, so nothing else would update the reportable vector.
             state.make_reportable(output);
             let Some(stable) = self.stable(state, roster) else { return };
             let from = Dot { origin: Origin(0), seq: 0 };
-            self.slice = Some(SweepCursor { stable, from, has_reported: false });
+            self.cursor = Some(SweepCursor { stable, from, has_reported: false });
         }
-        let Some(SweepCursor { stable, from, mut has_reported }) = self.slice.take() else {
+        let Some(SweepCursor { stable, from, mut has_reported }) = self.cursor.take() else {
             return;
         };
         // All dots of an origin that a fold has dropped are stable.
-        let ranges = |origin| {
+        let stable_ranges = |origin| {
             if state.has_dropped(origin) {
                 &[(1, u64::MAX)][..]
             } else {
                 stable.origin(origin).map_or(&[][..], Intervals::ranges)
             }
         };
-        let ready: Vec<Dot> =
-            state.store().tombstones_among(ranges, from).take(SLICE_MAX).collect();
+        let collectable: Vec<Dot> =
+            state.store().tombstones_among(stable_ranges, from).take(SLICE_MAX).collect();
         // Only a full slice has a successor.
-        let last = ready.get(SLICE_MAX - 1).copied();
-        if !ready.is_empty() {
+        let last_of_full_slice = collectable.get(SLICE_MAX - 1).copied();
+        if !collectable.is_empty() {
             if !std::mem::replace(&mut has_reported, true) {
                 // Report before collecting, so that peers do not mistake later writes for conflicts (see the module's
                 // documentation).
                 let peers: Vec<_> = gossip.peers().ids().collect();
                 peers
                     .into_iter()
-                    .for_each(|peer| self.report(state, gossip, peer, None, None, output));
+                    .for_each(|peer| self.send_report(state, gossip, peer, None, None, output));
             }
             // The horizon must advance before the first tombstone is removed.
             state.advance_horizon(&stable, output);
             let mut count = 0;
-            for dot in ready {
-                let Some(beaten) = state.store_mut().collect(dot) else { continue };
+            for dot in collectable {
+                let Some(superseded) = state.store_mut().collect(dot) else { continue };
                 count += 1;
-                state.hold_superseded(&beaten, output);
+                state.hold_superseded(&superseded, output);
             }
             state.counters_mut().tombstones_collected += count as u64;
             output.events.push(Event::Collected { count });
         }
         if let Some(last) = last {
             let next = Dot { seq: last.seq.saturating_add(1), ..last };
-            self.slice = Some(SweepCursor { stable, from: next, has_reported });
-            self.next = Some(now + SLICE_PERIOD);
+            self.cursor = Some(SweepCursor { stable, from: next, has_reported });
+            self.next_step = Some(now + SLICE_PERIOD);
         }
     }
 
     /// Whether the writer of the cell with the dot `write` had seen the tombstone `deletion`, which still exists here.
     /// The write itself cannot say so if its writer had collected the tombstone.
-    pub(crate) fn had_collected(&self, state: &Replicated, by: Dot, deletion: Dot) -> bool {
+    pub(crate) fn had_collected(&self, state: &Replicated, write: Dot, deletion: Dot) -> bool {
         // If the fold or the horizon has the tombstone, every member had it before any write that arrives now. Unlike
         // rows, those two survive folds and restarts.
         if state.fold_holds(deletion) || state.horizon().contains(deletion) {
             return true;
         }
-        let mut rows = self.rows.values().filter(|row| row.origin == by.origin);
+        let mut rows = self.rows.values().filter(|row| row.origin == write.origin);
         rows.any(|row| {
-            let reported_before = row.vector.contains(deletion) && !row.vector.contains(by);
+            let reported_before = row.vector.contains(deletion) && !row.vector.contains(write);
             reported_before && state.vector().covers(&row.vector)
         })
     }
 
     /// Returns the dots that all members hold, including retired members with a backlog. Returns `None` if a report is
     /// missing, or lists dots that this node lacks.
-    pub(crate) fn stable(&self, state: &Replicated, roster: &Roster) -> Option<VersionVector> {
+    pub(crate) fn stable_dots(&self, state: &Replicated, roster: &Roster) -> Option<VersionVector> {
         let mut stable = state.reportable().clone();
         #[cfg(test)]
         if state.has_injected_bug(InjectedBug::CollectsEarly) {
@@ -406,46 +406,47 @@ mod tests {
         now: Time,
         shards: [Shard; 2],
         /// The undelivered messages, each with its receiver.
-        wire: Vec<(usize, Envelope)>,
+        in_flight: Vec<(usize, Envelope)>,
         conflicts: usize,
         /// Whether reports reach the second node.
-        reports: bool,
+        delivers_reports: bool,
     }
 
     impl TwoNodes {
-        fn new(reports: bool) -> Self {
+        fn new(delivers_reports: bool) -> Self {
             let shard =
                 |node: u64| Shard::new(Config::new(NodeId(u128::from(node)), Origin(node), node));
             let shards = [shard(1), shard(2)];
-            let wire = Vec::new();
-            let mut nodes = Self { now: Time::START, shards, wire, conflicts: 0, reports };
-            for at in [0, 1] {
+            let in_flight = Vec::new();
+            let mut nodes =
+                Self { now: Time::START, shards, in_flight, conflicts: 0, delivers_reports };
+            for node in [0, 1] {
                 // The nodes at the indexes 0 and 1 have the ids 1 and 2.
-                let peer = NodeId(2 - at as u128);
-                nodes.handle(at, Input::PeerUp(peer, Duration::from_millis(1)));
+                let peer = NodeId(2 - node as u128);
+                nodes.handle(node, Input::PeerUp(peer, Duration::from_millis(1)));
             }
             nodes.deliver();
             nodes
         }
 
-        fn handle(&mut self, at: usize, input: Input<'_>) {
+        fn handle(&mut self, node: usize, input: Input<'_>) {
             let mut output = Output::default();
-            self.shards[at].handle(self.now, input, &mut output);
-            self.wire.extend(output.send.into_iter().map(|send| (1 - at, send.envelope)));
+            self.shards[node].handle(self.now, input, &mut output);
+            self.in_flight.extend(output.send.into_iter().map(|send| (1 - node, send.envelope)));
             let is_conflict = |event: &&Event| matches!(event, Event::Conflict(_));
             self.conflicts += output.events.iter().filter(is_conflict).count();
         }
 
-        fn set(&mut self, at: usize, value: &[u8]) {
+        fn set(&mut self, node: usize, value: &[u8]) {
             let set = Request::Set { key: b"key", value };
-            self.handle(at, Input::Request(Token(0), set));
+            self.handle(node, Input::Request(Token(0), set));
         }
 
         fn deliver(&mut self) {
-            while !self.wire.is_empty() {
-                let (to, envelope) = self.wire.remove(0);
+            while !self.in_flight.is_empty() {
+                let (to, envelope) = self.in_flight.remove(0);
                 let withheld = to == 1
-                    && !self.reports
+                    && !self.delivers_reports
                     && matches!(envelope.message, Message::Report { vector: Some(_), .. });
                 if !withheld {
                     let from = NodeId(2 - to as u128);
@@ -455,10 +456,10 @@ mod tests {
         }
 
         /// Fires the timers of one node only, once per second, and delivers the resulting messages.
-        fn wake(&mut self, at: usize, times: usize) {
+        fn wake(&mut self, node: usize, times: usize) {
             for _ in 0..times {
                 self.now = self.now + Duration::from_secs(1);
-                self.handle(at, Input::Wake(WallTime(0)));
+                self.handle(node, Input::Wake(WallTime(0)));
                 self.deliver();
             }
         }
@@ -468,8 +469,8 @@ mod tests {
     /// conflict is reported, unless the first node's reports were lost.
     #[test]
     fn a_write_after_a_deletion_that_its_writer_has_collected_is_no_conflict() {
-        for reports in [true, false] {
-            let mut nodes = TwoNodes::new(reports);
+        for delivers_reports in [true, false] {
+            let mut nodes = TwoNodes::new(delivers_reports);
             nodes.set(0, b"before");
             nodes.deliver();
             nodes.wake(0, 3);
@@ -477,11 +478,15 @@ mod tests {
             nodes.handle(1, Input::Request(Token(0), delete));
             nodes.deliver();
             nodes.wake(0, 5);
-            let tombstones = [0, 1].map(|at| nodes.shards[at].state().store().tombstones());
+            let tombstones = [0, 1].map(|node| nodes.shards[node].state().store().tombstones());
             assert_eq!(tombstones, [0, 1], "the first one has collected it, the second has not");
             nodes.set(0, b"after");
             nodes.deliver();
-            assert_eq!(nodes.conflicts, usize::from(!reports), "reports: {reports}");
+            assert_eq!(
+                nodes.conflicts,
+                usize::from(!delivers_reports),
+                "reports: {delivers_reports}"
+            );
         }
     }
 
@@ -495,19 +500,19 @@ mod tests {
         nodes.wake(0, 3);
         let delete = Request::Delete(&[b"key"]);
         nodes.handle(1, Input::Request(Token(0), delete));
-        let late: Vec<_> = nodes.wire.drain(..).collect();
+        let delayed_delete: Vec<_> = nodes.in_flight.drain(..).collect();
         // The first of these writes loses to the delete. The second has a greater stamp and wins.
         nodes.set(0, b"meanwhile");
         nodes.set(0, b"after");
-        let writes: Vec<_> = nodes.wire.drain(..).collect();
-        nodes.wire = late;
+        let writes: Vec<_> = nodes.in_flight.drain(..).collect();
+        nodes.in_flight = delayed_delete;
         nodes.deliver();
         assert_eq!(nodes.conflicts, 1, "the first node sees the conflict");
         // The first node's report, which covers the delete and the writes, overtakes those writes.
         let report = nodes.shards[0].state().reportable().clone();
         let report = Message::Report { vector: Some(Digest(report)), wants: None };
-        nodes.wire = vec![(1, nodes.shards[0].state().sender().envelope(report))];
-        nodes.wire.extend(writes);
+        nodes.in_flight = vec![(1, nodes.shards[0].state().sender().envelope(report))];
+        nodes.in_flight.extend(writes);
         nodes.deliver();
         // The second node adds a conflict between the delete and each of the two writes.
         assert_eq!(nodes.conflicts, 3, "the second node sees it too, and one with the first write");

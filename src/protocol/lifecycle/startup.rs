@@ -90,7 +90,7 @@ pub(crate) struct Startup {
     /// The peers that were linked during start-up. They ran at the same time as this node, so it does not replace them.
     met: BTreeSet<NodeId>,
     /// Members to retire as soon as a majority is linked.
-    replaces: Vec<NodeId>,
+    members_to_retire: Vec<NodeId>,
 }
 
 /// The facts on which start-up depends.
@@ -124,7 +124,7 @@ impl Startup {
             stage: Stage::Alone { since: now },
             is_new,
             met: BTreeSet::new(),
-            replaces: Vec::new(),
+            members_to_retire: Vec::new(),
         }
     }
 
@@ -148,12 +148,12 @@ impl Startup {
         self.stage == Stage::Ready
     }
 
-    pub(crate) fn replaces(&self) -> &[NodeId] {
-        &self.replaces
+    pub(crate) fn members_to_retire(&self) -> &[NodeId] {
+        &self.members_to_retire
     }
 
-    pub(crate) fn replace(&mut self, nodes: Vec<NodeId>) {
-        self.replaces = nodes;
+    pub(crate) fn set_members_to_retire(&mut self, nodes: Vec<NodeId>) {
+        self.members_to_retire = nodes;
     }
 
     /// Whether [`Self::advance`] or a retirement has work to do.
@@ -161,7 +161,7 @@ impl Startup {
         match self.stage {
             Stage::Alone { .. } => has_peer,
             Stage::Linking { .. } | Stage::Joined { .. } => true,
-            Stage::Ready => !self.replaces.is_empty(),
+            Stage::Ready => !self.members_to_retire.is_empty(),
         }
     }
 
@@ -171,13 +171,13 @@ impl Startup {
     /// start-up. Before that step it may again fall behind as a voter, for example when the primary changes, and
     /// readiness must never be revoked.
     pub(crate) fn unready(&self, now: Time, view: &StartupView) -> Option<Unready> {
-        let is_ending =
+        let awaits_last_step =
             matches!(self.stage, Stage::Joined { .. }) && view.is_strong && !view.awaits_strong;
-        self.awaited(now, view).or(is_ending.then_some(Unready::NotVoting))
+        self.awaited_condition(now, view).or(awaits_last_step.then_some(Unready::NotVoting))
     }
 
     /// Returns the condition that the next step waits for, if any.
-    pub(crate) fn awaited(&self, now: Time, view: &StartupView) -> Option<Unready> {
+    pub(crate) fn awaited_condition(&self, now: Time, view: &StartupView) -> Option<Unready> {
         match self.stage {
             Stage::Ready => None,
             Stage::Alone { since } if !view.has_peer => {
@@ -210,7 +210,7 @@ impl Startup {
         view: &StartupView,
     ) -> bool {
         self.met.extend(peers);
-        self.replaces.retain(|node| !self.met.contains(node));
+        self.members_to_retire.retain(|node| !self.met.contains(node));
         let had_joined = self.has_joined();
         if let Stage::Alone { .. } = self.stage {
             self.stage = Stage::Linking { since: now };
@@ -227,7 +227,9 @@ impl Startup {
                 Stage::Alone { since: now }
             }
             Stage::Linking { since } if has_linked(since) => Stage::Joined { since: now },
-            Stage::Joined { .. } if !view.awaits_strong && self.awaited(now, view).is_none() => {
+            Stage::Joined { .. }
+                if !view.awaits_strong && self.awaited_condition(now, view).is_none() =>
+            {
                 Stage::Ready
             }
             stage => stage,
@@ -240,7 +242,7 @@ impl Startup {
 mod tests {
     use super::*;
 
-    fn starting(is_new: bool) -> Startup {
+    fn new_startup(is_new: bool) -> Startup {
         let site = Site { address: ([127, 0, 0, 1], 7400).into(), directory: None };
         Startup::new(
             Time::START,
@@ -261,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_node_is_ready_after_linking_catching_up_and_voting() {
-        let (mut startup, now) = (starting(true), Time::START);
+        let (mut startup, now) = (new_startup(true), Time::START);
         let mut view = StartupView { has_peer: true, is_strong: true, ..StartupView::default() };
         // Returns whether the node has just joined, and why it is not ready.
         let mut step = |view: &StartupView| {
@@ -287,7 +289,7 @@ mod tests {
     #[test]
     fn a_lone_node_waits_longer_without_a_disk() {
         let unready = |is_durable, waited| {
-            starting(false).unready(
+            new_startup(false).unready(
                 Time::START + waited,
                 &StartupView { is_durable, ..StartupView::default() },
             )

@@ -39,20 +39,25 @@ impl Sweep {
 
     /// Returns the slice to propose now, if any. An empty slice ends the flush of a database that has no hidden keys
     /// left. `wall` must not be later than the time at which the slice is applied.
-    pub(crate) fn next(&mut self, store: &Store, now: Time, wall: WallTime) -> Option<Vec<Key>> {
+    pub(crate) fn next_slice(
+        &mut self,
+        store: &Store,
+        now: Time,
+        wall: WallTime,
+    ) -> Option<Vec<Key>> {
         if self.next_check.is_some_and(|at| now < at) {
             return None;
         }
         self.next_check = Some(now + PAUSE);
-        let is_flush_done = store.unswept(wall).any(|(_, keys)| keys == 0);
-        let is_awaited = |(at, key): &(Time, Option<Key>)| {
-            now.since(*at) < RETRY_TIME
+        let is_flush_done = store.unswept(wall).any(|(_, hidden_keys)| hidden_keys == 0);
+        let is_in_flight = |(proposed_at, key): &(Time, Option<Key>)| {
+            now.since(*proposed_at) < RETRY_TIME
                 && key.as_ref().map_or(is_flush_done, |key| store.awaits_sweep(key, wall))
         };
-        if self.proposed.as_ref().is_some_and(is_awaited) {
+        if self.proposed.as_ref().is_some_and(is_in_flight) {
             return None;
         }
-        let keys = if is_flush_done { Vec::new() } else { self.gather(store, wall) };
+        let keys = if is_flush_done { Vec::new() } else { self.scan_slice(store, wall) };
         (is_flush_done || !keys.is_empty()).then(|| {
             self.proposed = Some((now, keys.first().cloned()));
             keys
@@ -60,7 +65,7 @@ impl Sweep {
     }
 
     /// Advances the cursor, and returns the hidden keys that it passes, up to the limits of a slice.
-    fn gather(&mut self, store: &Store, wall: WallTime) -> Vec<Key> {
+    fn scan_slice(&mut self, store: &Store, wall: WallTime) -> Vec<Key> {
         if self.cursor >= store.slots() {
             self.cursor = 0;
         }

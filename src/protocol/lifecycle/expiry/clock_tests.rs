@@ -6,21 +6,21 @@ use super::cluster_tests::{Cluster, PURGE_TIME, SECOND};
 use crate::protocol::command::operation::{Answer, Ends, Expiry, Mode, Operation};
 use crate::protocol::shard::InjectedBug;
 
-const HOUR: u64 = 3_600_000;
+const HOUR_MILLIS: u64 = 3_600_000;
 
-fn set_with_ttl(cluster: &mut Cluster, at: usize, key: &str, seconds: i64) {
+fn set_with_ttl(cluster: &mut Cluster, node: usize, key: &str, seconds: i64) {
     let expiry = Expiry::Ends(Ends::After(1_000 * seconds));
-    assert_eq!(cluster.execute(at, Operation::set(key, "v", expiry)), Answer::Ok);
+    assert_eq!(cluster.execute(node, Operation::set(key, "v", expiry)), Answer::Ok);
 }
 
-fn exists(cluster: &mut Cluster, at: usize, key: &str) -> bool {
-    cluster.get(at, key) != Answer::Nil
+fn exists(cluster: &mut Cluster, node: usize, key: &str) -> bool {
+    cluster.get(node, key) != Answer::Nil
 }
 
 /// Keeps all clocks an hour ahead for `seconds` seconds, while writing keys with TTLs.
 fn run_ahead(cluster: &mut Cluster, seconds: u32) {
-    cluster.ahead.fill(HOUR);
-    (0..cluster.shards.len()).for_each(|at| cluster.wake(at));
+    cluster.ahead_millis.fill(HOUR_MILLIS);
+    (0..cluster.shards.len()).for_each(|node| cluster.wake(node));
     for number in 0..2 * seconds {
         set_with_ttl(cluster, 0, &format!("ahead{number}"), 1);
         cluster.advance(SECOND / 2);
@@ -44,19 +44,19 @@ fn ttls_keep_running_after_clocks_return() {
         set_with_ttl(&mut cluster, 0, "overtaken", 600);
         set_with_ttl(&mut cluster, 0, "long", 4_000);
         run_ahead(&mut cluster, rng.u32(2..30));
-        cluster.ahead.fill(0);
+        cluster.ahead_millis.fill(0);
         if rng.bool() {
-            (0..nodes).for_each(|at| cluster.start(at));
+            (0..nodes).for_each(|node| cluster.start(node));
         }
         cluster.advance(Duration::from_millis(rng.u64(..1_500)));
         set_with_ttl(&mut cluster, 0, "lease", 60);
         for _ in 0..12 {
-            let at = rng.usize(..nodes);
-            set_with_ttl(&mut cluster, at, "lock", 2);
+            let node = rng.usize(..nodes);
+            set_with_ttl(&mut cluster, node, "lock", 2);
             cluster.advance(SECOND * 3 / 2);
-            assert!(exists(&mut cluster, at, "lock"), "seed {seed}");
+            assert!(exists(&mut cluster, node, "lock"), "seed {seed}");
             cluster.advance(SECOND);
-            assert!(!exists(&mut cluster, at, "lock"), "seed {seed}");
+            assert!(!exists(&mut cluster, node, "lock"), "seed {seed}");
         }
         cluster.advance(25 * SECOND);
         assert!(exists(&mut cluster, 0, "lease"), "seed {seed}");
@@ -75,7 +75,7 @@ fn ttls_keep_running_after_clocks_return() {
         assert!(exists(&mut cluster, 0, "long"), "seed {seed}");
         assert!(cluster.is_consistent(), "seed {seed}");
         assert!(
-            (0..nodes).all(|at| cluster.shard(at).store().dots_at(b"lease").is_empty()),
+            (0..nodes).all(|node| cluster.shard(node).store().dots_at(b"lease").is_empty()),
             "seed {seed}"
         );
     }
@@ -88,7 +88,7 @@ fn a_wrong_time_does_not_outlast_its_epoch() {
     cluster.switch(Mode::Strong);
     run_ahead(&mut cluster, 2);
     cluster.switch(Mode::Eventual);
-    cluster.ahead.fill(0);
+    cluster.ahead_millis.fill(0);
     set_with_ttl(&mut cluster, 0, "lease", 40);
     cluster.advance(20 * SECOND);
     cluster.switch(Mode::Strong);
@@ -104,7 +104,7 @@ fn a_rewind_corrects_deadlines_for_later_epochs() {
     cluster.switch(Mode::Strong);
     run_ahead(&mut cluster, 2);
     set_with_ttl(&mut cluster, 0, "lease", 20);
-    cluster.ahead.fill(0);
+    cluster.ahead_millis.fill(0);
     cluster.advance(5 * SECOND);
     cluster.switch(Mode::Eventual);
     assert!(exists(&mut cluster, 1, "lease"));
@@ -117,15 +117,15 @@ fn a_rewind_corrects_deadlines_for_later_epochs() {
 #[test]
 fn a_brief_step_back_expires_nothing() {
     let mut cluster = Cluster::new(3);
-    let set_clocks = |cluster: &mut Cluster, ahead| {
-        cluster.ahead.fill(ahead);
-        (0..3).for_each(|at| cluster.wake(at));
+    let set_clocks = |cluster: &mut Cluster, ahead_millis| {
+        cluster.ahead_millis.fill(ahead_millis);
+        (0..3).for_each(|node| cluster.wake(node));
     };
-    set_clocks(&mut cluster, HOUR);
+    set_clocks(&mut cluster, HOUR_MILLIS);
     cluster.switch(Mode::Strong);
     set_with_ttl(&mut cluster, 0, "lease", 600);
-    for (ahead, seconds) in [(HOUR, 60), (0, 10), (HOUR, 5)] {
-        set_clocks(&mut cluster, ahead);
+    for (ahead_millis, seconds) in [(HOUR_MILLIS, 60), (0, 10), (HOUR_MILLIS, 5)] {
+        set_clocks(&mut cluster, ahead_millis);
         cluster.advance(seconds * SECOND);
         assert!(exists(&mut cluster, 0, "lease"));
     }

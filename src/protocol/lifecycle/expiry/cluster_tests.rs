@@ -33,15 +33,15 @@ pub(super) struct Cluster {
     /// Each node's journal, as pieces that become durable as a whole.
     pub(super) disks: Vec<Vec<Vec<u8>>>,
     /// How far each clock is ahead, in milliseconds.
-    pub(super) ahead: Vec<u64>,
+    pub(super) ahead_millis: Vec<u64>,
     /// Nodes whose timers do not fire.
     pub(super) asleep: BTreeSet<usize>,
     /// The links that are cut, with the lower node first.
     pub(super) cut: BTreeSet<(usize, usize)>,
     /// How often any node has reported different data under equal version vectors.
-    pub(super) damage: usize,
+    pub(super) damage_events: usize,
     /// If set, injects faults: messages are dropped, duplicated and reordered, and disk syncs are delayed.
-    rng: Option<fastrand::Rng>,
+    fault_rng: Option<fastrand::Rng>,
     /// For each disk, the number of pieces that survive a crash, and the tokens to report at its next sync.
     synced: Vec<(usize, Vec<u64>)>,
     /// The expiry events so far, as (node, key, time).
@@ -55,8 +55,8 @@ pub(super) struct Cluster {
     configure: fn(&mut Config),
 }
 
-pub(super) fn id(at: usize) -> NodeId {
-    NodeId(at as u128 + 1)
+pub(super) fn id(node: usize) -> NodeId {
+    NodeId(node as u128 + 1)
 }
 
 impl Cluster {
@@ -80,12 +80,12 @@ impl Cluster {
             now: Time::START,
             shards: Vec::new(),
             disks: Vec::new(),
-            ahead: Vec::new(),
+            ahead_millis: Vec::new(),
             asleep: BTreeSet::new(),
             cut: BTreeSet::new(),
-            damage: 0,
-            rng: None,
-            synced: Vec::new(),
+            damage_events: 0,
+            fault_rng: None,
+            sync_states: Vec::new(),
             expiry_events: Vec::new(),
             in_flight: VecDeque::new(),
             replies: Vec::new(),
@@ -95,56 +95,56 @@ impl Cluster {
             configure,
         };
         for _ in 0..nodes {
-            cluster.join();
+            cluster.add_node();
         }
         cluster.advance(5 * SECOND);
         cluster
     }
 
     /// Adds and starts a node. Returns its index.
-    pub(super) fn join(&mut self) -> usize {
-        let at = self.shards.len();
+    pub(super) fn add_node(&mut self) -> usize {
+        let node = self.shards.len();
         self.shards.push(None);
         self.disks.push(Vec::new());
-        self.ahead.push(0);
+        self.ahead_millis.push(0);
         self.synced.push((0, Vec::new()));
-        self.start(at);
-        at
+        self.start(node);
+        node
     }
 
     /// Starts a node from its disk. A running node crashes first.
-    pub(super) fn start(&mut self, at: usize) {
-        self.stop(at);
+    pub(super) fn start(&mut self, node: usize) {
+        self.stop(node);
         self.starts += 1;
-        if self.rng.is_some() {
-            let (synced, waiting) = &mut self.synced[at];
-            self.disks[at].truncate(*synced);
+        if self.fault_rng.is_some() {
+            let (synced, waiting) = &mut self.synced[node];
+            self.disks[node].truncate(*synced);
             waiting.clear();
         }
-        let mut config = Config::new(id(at), Origin(0), self.starts);
-        config.durability = match self.rng {
+        let mut config = Config::new(id(node), Origin(0), self.starts);
+        config.durability = match self.fault_rng {
             Some(_) => Durability::Interval,
             None => Durability::Always,
         };
         (self.configure)(&mut config);
-        let recovery = Recovery::of(config.hash_seed, &self.disks[at]);
+        let recovery = Recovery::of(config.hash_seed, &self.disks[node]);
         let (shard, append) = recovery.into_shard(config, self.starts as u32);
-        self.disks[at].push(append.records);
-        self.synced[at].0 = self.disks[at].len();
-        self.shards[at] = Some(shard.with_injected_bug(self.injected_bug));
-        for other in (0..self.shards.len()).filter(|other| *other != at) {
-            if self.shards[other].is_some() && !self.is_cut(at, other) {
-                self.connect(at, other);
+        self.disks[node].push(append.records);
+        self.synced[node].0 = self.disks[node].len();
+        self.shards[node] = Some(shard.with_injected_bug(self.injected_bug));
+        for other in (0..self.shards.len()).filter(|other| *other != node) {
+            if self.shards[other].is_some() && !self.is_cut(node, other) {
+                self.connect(node, other);
             }
         }
-        self.wake(at);
+        self.wake(node);
     }
 
-    pub(super) fn stop(&mut self, at: usize) {
-        if self.shards[at].take().is_some() {
-            self.in_flight.retain(|(from, to, _)| *from != at && *to != at);
+    pub(super) fn stop(&mut self, node: usize) {
+        if self.shards[node].take().is_some() {
+            self.in_flight.retain(|(from, to, _)| *from != node && *to != node);
             for other in 0..self.shards.len() {
-                self.handle(other, Input::PeerDown(id(at)));
+                self.handle(other, Input::PeerDown(id(node)));
             }
         }
     }
@@ -176,74 +176,74 @@ impl Cluster {
         }
     }
 
-    pub(super) fn wall(&self, at: usize) -> WallTime {
+    pub(super) fn wall(&self, node: usize) -> WallTime {
         let since = self.now.as_nanos() / 1_000_000;
-        WallTime(START_MILLIS + since + self.ahead[at])
+        WallTime(START_MILLIS + since + self.ahead_millis[node])
     }
 
-    pub(super) fn shard(&self, at: usize) -> &Shard {
-        self.shards[at].as_ref().unwrap()
+    pub(super) fn shard(&self, node: usize) -> &Shard {
+        self.shards[node].as_ref().unwrap()
     }
 
-    pub(super) fn handle(&mut self, at: usize, input: Input<'_>) {
-        let Some(shard) = &mut self.shards[at] else { return };
+    pub(super) fn handle(&mut self, node: usize, input: Input<'_>) {
+        let Some(shard) = &mut self.shards[node] else { return };
         let mut output = Output::default();
         shard.handle(self.now, input, &mut output);
         shard.finish(self.now, &mut output);
         let sync_token = output.append.tell;
         output.append.check_pieces();
-        self.disks[at].extend(output.append.pieces().map(<[u8]>::to_vec));
+        self.disks[node].extend(output.append.pieces().map(<[u8]>::to_vec));
         for send in output.send {
             let frame = codec::encode(&send.envelope);
             for to in send.to.iter() {
-                self.in_flight.push_back((at, to.0 as usize - 1, frame.clone()));
+                self.in_flight.push_back((node, to.0 as usize - 1, frame.clone()));
             }
         }
         self.replies.extend(output.reply);
         let is_damage = |event: &&Event| matches!(event, Event::Damage { .. });
-        self.damage += output.events.iter().filter(is_damage).count();
+        self.damage_events += output.events.iter().filter(is_damage).count();
         let now = self.now;
         self.expiry_events.extend(output.events.into_iter().filter_map(|event| match event {
-            Event::Changed { key, change: Change::EXPIRED } => Some((at, key, now)),
+            Event::Changed { key, change: Change::EXPIRED } => Some((node, key, now)),
             _ => None,
         }));
         if let Some(token) = sync_token {
-            self.synced[at].1.push(token);
+            self.synced[node].1.push(token);
         }
-        self.sync(at, false);
+        self.sync(node, false);
     }
 
     /// Makes a node's records durable. While faults are injected, does so only if `force`.
-    pub(super) fn sync(&mut self, at: usize, force: bool) {
-        if self.rng.is_some() && !force {
+    pub(super) fn sync(&mut self, node: usize, force: bool) {
+        if self.fault_rng.is_some() && !force {
             return;
         }
-        self.synced[at].0 = self.disks[at].len();
-        for token in std::mem::take(&mut self.synced[at].1) {
-            self.handle(at, Input::Durable(token));
+        self.synced[node].0 = self.disks[node].len();
+        for token in std::mem::take(&mut self.synced[node].1) {
+            self.handle(node, Input::Durable(token));
         }
     }
 
-    pub(super) fn wake(&mut self, at: usize) {
-        if self.rng.as_mut().is_some_and(|rng| rng.u8(..4) == 0) {
-            self.sync(at, true);
+    pub(super) fn wake(&mut self, node: usize) {
+        if self.fault_rng.as_mut().is_some_and(|fault_rng| fault_rng.u8(..4) == 0) {
+            self.sync(node, true);
         }
-        let wall = self.wall(at);
-        self.handle(at, Input::Wake(wall));
+        let wall = self.wall(node);
+        self.handle(node, Input::Wake(wall));
     }
 
     /// With a seed, restarts all nodes and injects message and disk faults from now on. `None` turns faults off.
     pub(super) fn inject_faults(&mut self, seed: Option<u64>) {
-        self.rng = seed.map(fastrand::Rng::with_seed);
+        self.fault_rng = seed.map(fastrand::Rng::with_seed);
         if seed.is_some() {
-            (0..self.shards.len()).for_each(|at| self.start(at));
+            (0..self.shards.len()).for_each(|node| self.start(node));
         }
     }
 
     /// Stops injecting faults, and syncs all disks.
     pub(super) fn stop_faults(&mut self) {
-        self.rng = None;
-        (0..self.shards.len()).for_each(|at| self.sync(at, true));
+        self.fault_rng = None;
+        (0..self.shards.len()).for_each(|node| self.sync(node, true));
     }
 
     /// Drops all messages in flight.
@@ -262,9 +262,12 @@ impl Cluster {
             if self.in_flight.is_empty() {
                 return;
             }
-            let at = self.rng.as_mut().map_or(0, |rng| rng.usize(..self.in_flight.len()));
-            let Some((from, to, frame)) = self.in_flight.remove(at) else { return };
-            let is_lost = match self.rng.as_mut().map(|rng| rng.u8(..20)) {
+            let index = self
+                .fault_rng
+                .as_mut()
+                .map_or(0, |fault_rng| fault_rng.usize(..self.in_flight.len()));
+            let Some((from, to, frame)) = self.in_flight.remove(index) else { return };
+            let is_lost = match self.fault_rng.as_mut().map(|fault_rng| fault_rng.u8(..20)) {
                 Some(0) => true,
                 Some(1) => {
                     self.in_flight.push_back((from, to, frame.clone()));
@@ -284,35 +287,41 @@ impl Cluster {
         let end = self.now + time;
         loop {
             self.deliver();
-            let awake = (0..self.shards.len()).filter(|at| !self.asleep.contains(at));
+            let awake = (0..self.shards.len()).filter(|node| !self.asleep.contains(node));
             let wakes = awake
-                .filter_map(|at| Some((self.shards[at].as_ref()?.next_wake()?, at)))
+                .filter_map(|node| Some((self.shards[node].as_ref()?.next_wake()?, node)))
                 .filter(|(wake, _)| *wake <= end);
-            let Some((wake, at)) = wakes.min() else { break };
+            let Some((wake, node)) = wakes.min() else { break };
             self.now = self.now.max(wake);
-            self.wake(at);
+            self.wake(node);
         }
         self.now = end;
     }
 
-    pub(super) fn execute<'a>(&mut self, at: usize, operation: impl Into<Operation<'a>>) -> Answer {
+    pub(super) fn execute<'a>(
+        &mut self,
+        node: usize,
+        operation: impl Into<Operation<'a>>,
+    ) -> Answer {
         let operation = operation.into();
         // `dice` is the seed for the operation's random choices.
-        let moment = Moment { wall: self.wall(at), dice: self.requests };
+        let moment = Moment { wall: self.wall(node), dice: self.requests };
         let request = Request::Operate { operation: &operation, moment };
-        match self.request(at, request) {
+        match self.request(node, request) {
             Reply::Operated { answer, .. } => answer,
             other => panic!("{other:?}"),
         }
     }
 
     /// Sends a request to a node, and advances time until the reply comes, for at most 20 s.
-    pub(super) fn request(&mut self, at: usize, request: Request<'_>) -> Reply {
+    pub(super) fn request(&mut self, node: usize, request: Request<'_>) -> Reply {
         self.requests += 1;
         let token = Token(self.requests);
-        self.handle(at, Input::Request(token, request));
+        self.handle(node, Input::Request(token, request));
         for _ in 0..2_000 {
-            if let Some(found) = self.replies.iter().position(|(of, _)| *of == token) {
+            if let Some(found) =
+                self.replies.iter().position(|(reply_token, _)| *reply_token == token)
+            {
                 return self.replies.swap_remove(found).1;
             }
             self.advance(Duration::from_millis(10));
@@ -321,8 +330,8 @@ impl Cluster {
     }
 
     /// Counts a node's cells, excluding those of reserved keys.
-    pub(super) fn cells(&self, at: usize) -> usize {
-        let store = self.shard(at).store();
+    pub(super) fn cells(&self, node: usize) -> usize {
+        let store = self.shard(node).store();
         store.all().filter(|(_, _, cell)| !cell.key.is_reserved()).count()
     }
 
@@ -330,38 +339,38 @@ impl Cluster {
     pub(super) fn is_consistent(&self) -> bool {
         let mut summaries = self.shards.iter().flatten().map(Shard::summary);
         let first = summaries.next();
-        self.damage == 0 && summaries.all(|other| Some(other) == first)
+        self.damage_events == 0 && summaries.all(|other| Some(other) == first)
     }
 
     /// Sets a key that expires in `seconds`. Returns false if the write was refused.
-    pub(super) fn set(&mut self, at: usize, key: &str, seconds: u64) -> bool {
-        let expiry = Deadline::Ends(Ends::At((self.wall(at).0 + seconds * 1_000) as i64));
+    pub(super) fn set(&mut self, node: usize, key: &str, seconds: u64) -> bool {
+        let expiry = Deadline::Ends(Ends::At((self.wall(node).0 + seconds * 1_000) as i64));
         let set = Operation::set(key, "value", expiry);
-        let moment = Moment { wall: self.wall(at), dice: self.requests };
-        let reply = self.request(at, Request::Operate { operation: &set, moment });
+        let moment = Moment { wall: self.wall(node), dice: self.requests };
+        let reply = self.request(node, Request::Operate { operation: &set, moment });
         matches!(reply, Reply::Operated { answer: Answer::Ok, .. })
     }
 
-    pub(super) fn get(&mut self, at: usize, key: &str) -> Answer {
-        self.execute(at, Operation::Text(Text::Get(key.into())))
+    pub(super) fn get(&mut self, node: usize, key: &str) -> Answer {
+        self.execute(node, Operation::Text(Text::Get(key.into())))
     }
 
     /// Makes a key expire in `seconds`, by the node's clock.
-    pub(super) fn expire(&mut self, at: usize, key: &str, seconds: u64) {
-        let end = i64::try_from(self.wall(at).0 + seconds * 1_000).unwrap();
+    pub(super) fn expire(&mut self, node: usize, key: &str, seconds: u64) {
+        let end = i64::try_from(self.wall(node).0 + seconds * 1_000).unwrap();
         let only = Only::Always;
         self.execute(
-            at,
+            node,
             Operation::Keys(Keys::Expire { key: key.into(), ends: Ends::At(end), only }),
         );
     }
 
-    pub(super) fn hset(&mut self, at: usize, key: &str, name: &str) {
-        self.execute(at, Operation::Hash(Hash::Set(key.into(), vec![(name.into(), "v".into())])));
+    pub(super) fn hset(&mut self, node: usize, key: &str, name: &str) {
+        self.execute(node, Operation::Hash(Hash::Set(key.into(), vec![(name.into(), "v".into())])));
     }
 
-    pub(super) fn hkeys(&mut self, at: usize, key: &str) -> Answer {
-        self.execute(at, Operation::Hash(Hash::Names(key.into())))
+    pub(super) fn hkeys(&mut self, node: usize, key: &str) -> Answer {
+        self.execute(node, Operation::Hash(Hash::Names(key.into())))
     }
 
     /// Switches the cluster's mode, and lets it settle.

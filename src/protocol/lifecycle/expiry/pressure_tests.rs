@@ -4,7 +4,7 @@ use super::cluster_tests::{Cluster, PURGE_TIME, SECOND, id};
 use crate::protocol::command::operation::{Answer, Keys, Mode, Operation};
 use crate::protocol::shard::InjectedBug;
 
-fn limited(mode: Mode) -> Cluster {
+fn cluster_with_memory_limit(mode: Mode) -> Cluster {
     let mut cluster =
         Cluster::with(3, InjectedBug::No, |config| config.memory_bytes_max = Some(20_000));
     if mode == Mode::Strong {
@@ -38,7 +38,7 @@ fn fill(cluster: &mut Cluster, deletes: bool) {
 fn a_majority_frees_memory_and_the_absent_member_resyncs() {
     for mode in [Mode::Eventual, Mode::Strong] {
         for deletes in [true, false] {
-            let mut cluster = limited(mode);
+            let mut cluster = cluster_with_memory_limit(mode);
             assert!(cluster.set(0, "deleted", 9_000));
             cluster.advance(SECOND);
             assert!(cluster.set(2, "own", 9_000));
@@ -53,9 +53,9 @@ fn a_majority_frees_memory_and_the_absent_member_resyncs() {
             assert!(cluster.is_consistent(), "{mode:?}, {deletes}");
             // In strong mode this needs the returned member's vote.
             cluster.stop(0);
-            for at in 1..3 {
+            for node in 1..3 {
                 let exists =
-                    ["own", "later", "deleted"].map(|key| cluster.get(at, key) != Answer::Nil);
+                    ["own", "later", "deleted"].map(|key| cluster.get(node, key) != Answer::Nil);
                 assert_eq!(exists, [true, true, false], "{mode:?}, {deletes}");
             }
         }
@@ -63,9 +63,9 @@ fn a_majority_frees_memory_and_the_absent_member_resyncs() {
 }
 
 #[test]
-fn a_minority_retires_nobody_and_names_the_command() {
-    let mut cluster = limited(Mode::Eventual);
-    (1..3).for_each(|at| cluster.stop(at));
+fn a_minority_retires_nobody_and_advises_the_retire_command() {
+    let mut cluster = cluster_with_memory_limit(Mode::Eventual);
+    (1..3).for_each(|node| cluster.stop(node));
     fill(&mut cluster, true);
     cluster.advance(PURGE_TIME);
     assert_eq!(cluster.shard(0).roster().actives().count(), 3);
@@ -77,7 +77,7 @@ fn a_minority_retires_nobody_and_names_the_command() {
 
 #[test]
 fn live_data_below_the_limit_retires_nobody() {
-    let mut cluster = limited(Mode::Eventual);
+    let mut cluster = cluster_with_memory_limit(Mode::Eventual);
     cluster.stop(2);
     let mut number = 0;
     while !cluster.shard(0).state().uses_memory(90) {

@@ -55,16 +55,16 @@ fn steps(nodes: usize, with_faults: bool) -> impl proptest::strategy::Strategy<V
         let other = if one == other { (one + 1) % 2 } else { other };
         Step::Cut(one, other, cut)
     });
-    let weight = u32::from(with_faults);
+    let fault_weight = u32::from(with_faults);
     let step = prop_oneof![
         12 => execute,
         6 => advance,
-        2 * weight => cut,
-        weight => sleep,
-        weight => Just(Step::DropMessages),
-        weight => node().prop_map(Step::Crash),
-        weight => node().prop_map(Step::Resync),
-        weight => (node(), node()).prop_map(|(by, node)| Step::Retire(by, node)),
+        2 * fault_weight => cut,
+        fault_weight => sleep,
+        fault_weight => Just(Step::DropMessages),
+        fault_weight => node().prop_map(Step::Crash),
+        fault_weight => node().prop_map(Step::Resync),
+        fault_weight => (node(), node()).prop_map(|(by, node)| Step::Retire(by, node)),
     ];
     proptest::collection::vec(step, 1..60)
 }
@@ -74,7 +74,7 @@ fn steps(nodes: usize, with_faults: bool) -> impl proptest::strategy::Strategy<V
 fn operation(kind: u8, key: usize, name: usize, expires_at: u64) -> Operation<'static> {
     let key_name: Argument<'static> = KEYS[key].into();
     let name: Argument<'static> = ["x", "y", "z"][name].into();
-    let at = i64::try_from(expires_at).unwrap_or(i64::MAX);
+    let deadline = i64::try_from(expires_at).unwrap_or(i64::MAX);
     match kind {
         0 => Operation::set(key_name, name, Deadline::None),
         1 => Operation::set(key_name, name, Deadline::Ends(Ends::At(expires_at as i64))),
@@ -86,17 +86,19 @@ fn operation(kind: u8, key: usize, name: usize, expires_at: u64) -> Operation<'s
         9 => Operation::Sets(Sets::Remove(key_name, vec![name])),
         10 => Operation::push(key_name, vec![name], End::Right),
         11 => Operation::Keys(Keys::Persist(key_name)),
-        _ => {
-            Operation::Keys(Keys::Expire { key: key_name, ends: Ends::At(at), only: Only::Always })
-        }
+        _ => Operation::Keys(Keys::Expire {
+            key: key_name,
+            ends: Ends::At(deadline),
+            only: Only::Always,
+        }),
     }
 }
 
 /// Returns a node's answers to all read commands on all keys.
-fn answers(cluster: &mut Cluster, at: usize) -> Vec<Answer> {
-    let mut answers = vec![cluster.execute(at, Operation::Keys(Keys::Size))];
+fn answers(cluster: &mut Cluster, node: usize) -> Vec<Answer> {
+    let mut answers = vec![cluster.execute(node, Operation::Keys(Keys::Size))];
     let reads = KEYS.into_iter().flat_map(reads);
-    answers.extend(reads.map(|read| cluster.execute(at, read)));
+    answers.extend(reads.map(|read| cluster.execute(node, read)));
     answers
 }
 
@@ -112,8 +114,8 @@ fn run(cluster: &mut Cluster, steps: &[Step], with_faults: bool) -> Vec<Vec<Answ
             }
             Step::Advance(seconds) => {
                 cluster.advance(u32::try_from(seconds).unwrap_or(u32::MAX) * SECOND);
-                for at in 0..cluster.shards.len() {
-                    replies.push(answers(cluster, at));
+                for node in 0..cluster.shards.len() {
+                    replies.push(answers(cluster, node));
                 }
             }
             Step::Sleep(node, true) => drop(cluster.asleep.insert(node)),
@@ -160,10 +162,10 @@ fn addition(kind: u8, number: &str) -> Operation<'_> {
 }
 
 /// Returns the value of the counter, or the size of the set, hash or list. `kind` is as for `addition`.
-fn size(cluster: &mut Cluster, at: usize, kind: u8) -> Answer {
+fn size(cluster: &mut Cluster, node: usize, kind: u8) -> Answer {
     let key = "key".into();
     let answer = cluster.execute(
-        at,
+        node,
         match kind {
             0 => Operation::Text(Text::Get(key)),
             1 => Operation::Sets(Sets::Size(key)),
@@ -198,21 +200,21 @@ proptest! {
         let mut number = 0;
         for (additions, seconds_after_expiry) in periods {
             let count = additions.len();
-            for (at, delivered) in additions {
+            for (node, delivered) in additions {
                 number += 1;
-                cluster.execute(at, addition(kind, &number.to_string()));
+                cluster.execute(node, addition(kind, &number.to_string()));
                 cluster.deliver_some(delivered);
             }
             cluster.advance(SECOND);
-            for at in 0..3 {
-                prop_assert_eq!(size(&mut cluster, at, kind), Answer::count(count));
+            for node in 0..3 {
+                prop_assert_eq!(size(&mut cluster, node, kind), Answer::count(count));
             }
             cluster.expire(count % 3, "key", 10);
             cluster.advance((10 + seconds_after_expiry) * SECOND);
             prop_assert_eq!(size(&mut cluster, 0, kind), Answer::Integer(0));
         }
         cluster.advance(PURGE_TIME);
-        prop_assert!(cluster.is_consistent() && (0..3).all(|at| cluster.cells(at) == 0));
+        prop_assert!(cluster.is_consistent() && (0..3).all(|node| cluster.cells(node) == 0));
     }
 }
 
@@ -225,16 +227,16 @@ proptest! {
     #[ignore = "needs the optimised build of tests/run"]
     fn purging_changes_no_answer(
         steps in steps(2, false),
-        ahead in 0..30_000u64,
+        ahead_millis in 0..30_000u64,
     ) {
         let mut replies = Vec::new();
         for injected_bug in [InjectedBug::No, InjectedBug::KeepsExpired] {
             let mut cluster = Cluster::with(2, injected_bug, |_| ());
-            cluster.ahead[1] = ahead;
+            cluster.ahead_millis[1] = ahead_millis;
             let mut answered = run(&mut cluster, &steps, false);
             heal(&mut cluster);
             prop_assert!(cluster.is_consistent(), "{:?}", injected_bug);
-            answered.extend((0..2).map(|at| answers(&mut cluster, at)));
+            answered.extend((0..2).map(|node| answers(&mut cluster, node)));
             let has_expired = has_expired_keys(cluster.shard(0));
             prop_assert!(!has_expired || injected_bug == InjectedBug::KeepsExpired);
             replies.push(answered);
@@ -248,23 +250,23 @@ proptest! {
     #[ignore = "needs the optimised build of tests/run"]
     fn nodes_converge_despite_faults(
         steps in steps(3, true),
-        ahead in 0..30_000u64,
+        ahead_millis in 0..30_000u64,
         seed in proptest::option::of(any::<u64>()),
     ) {
         let mut cluster = Cluster::new(3);
-        cluster.ahead[2] = ahead;
+        cluster.ahead_millis[2] = ahead_millis;
         cluster.inject_faults(seed);
         run(&mut cluster, &steps, true);
         heal(&mut cluster);
         let first = answers(&mut cluster, 0);
-        cluster.ahead[2] = 0;
-        for at in 1..3 {
-            prop_assert_eq!(&answers(&mut cluster, at), &first);
-            prop_assert!(!has_expired_keys(cluster.shard(at)));
+        cluster.ahead_millis[2] = 0;
+        for node in 1..3 {
+            prop_assert_eq!(&answers(&mut cluster, node), &first);
+            prop_assert!(!has_expired_keys(cluster.shard(node)));
         }
         prop_assert!(cluster.is_consistent());
         let fingerprints: BTreeSet<_> =
-            (0..3).map(|at| cluster.shard(at).store().fingerprint().to_string()).collect();
+            (0..3).map(|node| cluster.shard(node).store().fingerprint().to_string()).collect();
         prop_assert_eq!(fingerprints.len(), 1);
     }
 }

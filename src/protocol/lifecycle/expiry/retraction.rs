@@ -26,8 +26,8 @@ impl Expiry {
     /// Whether this node's claim has a time that its clock has not reached. Always false before the first clock
     /// reading.
     pub(crate) fn claim_is_ahead(&self, state: &Replicated) -> bool {
-        let (own, last_reading) = (&self.own, state.last_wall_reading());
-        let claim_time = own.clock_floor.max(own.purgeable.until);
+        let (own_claim, last_reading) = (&self.own_claim, state.last_wall_reading());
+        let claim_time = own_claim.clock_floor.max(own_claim.purgeable.until);
         WallTime(0) < last_reading && last_reading < claim_time && state.wall() < claim_time
     }
 
@@ -40,23 +40,26 @@ impl Expiry {
         claims: Option<&[(NodeId, Stamp, ExpiryClaim)]>,
         output: &mut Output,
     ) -> ExpiryClaim {
-        let (wall, mut own) = (state.wall(), self.own.clone());
+        let (wall, mut own_claim) = (state.wall(), self.own_claim.clone());
         // Step 1: lower `clock_floor`.
-        if own.clock_floor > wall {
-            return ExpiryClaim { clock_floor: bucket_floor(self.grace_cutoff(state)), ..own };
+        if own_claim.clock_floor > wall {
+            return ExpiryClaim {
+                clock_floor: bucket_floor(self.grace_cutoff(state)),
+                ..own_claim
+            };
         }
         // Step 2: wait for the other members to do so, and agree on the keys that all of them declare purgeable.
-        let all = || claims.into_iter().flatten().map(|(.., claim)| claim);
+        let all_claims = || claims.into_iter().flatten().map(|(.., claim)| claim);
         let Some(purgeable) = Purgeable::intersection(all().map(|claim| claim.purgeable.clone()))
         else {
-            return own;
+            return own_claim;
         };
-        if all().any(|claim| claim.clock_floor > wall) {
-            return own;
+        if all_claims().any(|claim| claim.clock_floor > wall) {
+            return own_claim;
         }
-        if purgeable.until > wall && !all().all(|claim| claim.agreed.covers(&purgeable)) {
-            own.agreed.merge(&purgeable);
-            return own;
+        if purgeable.until > wall && !all_claims().all(|claim| claim.agreed.covers(&purgeable)) {
+            own_claim.agreed.merge(&purgeable);
+            return own_claim;
         }
         // Step 3: purge the agreed keys whose expiry time is in the future again, one slice per call. Then lower the
         // rest.
@@ -64,19 +67,19 @@ impl Expiry {
         let is_agreed = |(_, slot)| {
             state.store().key_at(slot).is_some_and(|key| state.store().is_agreed_purgeable(&key))
         };
-        if own.agreed.until > wall
-            && state.store().expiring_from(from, own.agreed.until).any(is_agreed)
+        if own_claim.agreed.until > wall
+            && state.store().expiring_from(from, own_claim.agreed.until).any(is_agreed)
         {
             self.purge_slice(
                 state,
                 gossip,
-                PurgeCursor { agreed: own.agreed.clone(), from },
+                PurgeCursor { agreed: own_claim.agreed.clone(), from },
                 output,
             );
-            return own;
+            return own_claim;
         }
-        own.purgeable.until = own.purgeable.until.min(bucket_floor(wall));
-        own.agreed.until = own.agreed.until.min(own.purgeable.until);
-        own
+        own_claim.purgeable.until = own_claim.purgeable.until.min(bucket_floor(wall));
+        own_claim.agreed.until = own_claim.agreed.until.min(own_claim.purgeable.until);
+        own_claim
     }
 }

@@ -22,7 +22,7 @@ use crate::protocol::wire::boundary::{Input, Request};
 use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::record::Append;
 
-fn names(names: &[&str]) -> Answer {
+fn bulk_array(bulk_array: &[&str]) -> Answer {
     Answer::Array(names.iter().map(|name| Answer::bulk(*name)).collect())
 }
 
@@ -42,25 +42,29 @@ fn expired_keys_are_purged_without_a_write_per_key() {
             cluster.deliver();
             cluster.expire(2, "hash", 20);
             cluster.deliver();
-            let before = cluster.shard(0).store().bytes();
+            let bytes_before = cluster.shard(0).store().bytes();
             assert_eq!(cluster.execute(0, Operation::Keys(Keys::Size)), Answer::count(keys + 1));
             cluster.advance(30 * SECOND);
             assert_eq!(cluster.execute(0, Operation::Keys(Keys::Size)), Answer::count(0));
-            let counted = |cluster: &Cluster| cluster.shard(0).counters().writes_local;
-            let local = counted(&cluster);
+            let local_writes = |cluster: &Cluster| cluster.shard(0).counters().writes_local;
+            let writes_before = local_writes(&cluster);
             assert!(cluster.cells(0) > 2 * keys, "the grace is not over");
             cluster.advance(PURGE_TIME);
-            for at in 0..3 {
-                assert_eq!(cluster.cells(at), 0, "{at}");
-                let store = cluster.shard(at).store();
+            for node in 0..3 {
+                assert_eq!(cluster.cells(node), 0, "{node}");
+                let store = cluster.shard(node).store();
                 assert_eq!((store.keys_live(), store.tombstones()), (0, 0));
-                assert_eq!(cluster.shard(at).counters().keys_expired, keys as u64 + 1);
+                assert_eq!(cluster.shard(node).counters().keys_expired, keys as u64 + 1);
                 // With few keys, the claims take more memory than the keys did.
-                assert!(keys == 10 || store.bytes() < before);
+                assert!(keys == 10 || store.bytes() < bytes_before);
             }
-            let written = counted(&cluster) - local;
+            let written = local_writes(&cluster) - writes_before;
             cluster.advance(PURGE_TIME);
-            assert_eq!(counted(&cluster), local + written, "no further claims are written");
+            assert_eq!(
+                local_writes(&cluster),
+                writes_before + written,
+                "no further claims are written"
+            );
             assert!(cluster.is_consistent());
             written
         })
@@ -94,7 +98,7 @@ fn ttl_removed_during_a_partition_keeps_the_key() {
         cluster.set(0, "key", 10);
         cluster.set(0, "other", 10);
         cluster.deliver();
-        [0, 1].into_iter().for_each(|at| cluster.set_cut(at, 2, true));
+        [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, true));
         if extends_ttl {
             cluster.expire(2, "key", 1_000)
         } else {
@@ -103,12 +107,12 @@ fn ttl_removed_during_a_partition_keeps_the_key() {
         cluster.advance(PURGE_TIME);
         assert_eq!(cluster.get(0, "key"), Answer::Nil);
         assert_eq!(cluster.cells(0), 4, "purging waits for the third node");
-        [0, 1].into_iter().for_each(|at| cluster.set_cut(at, 2, false));
+        [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, false));
         cluster.advance(PURGE_TIME);
-        for at in 0..3 {
-            assert_eq!(cluster.get(at, "key"), Answer::bulk("value"), "{at}");
+        for node in 0..3 {
+            assert_eq!(cluster.get(node, "key"), Answer::bulk("value"), "{node}");
             assert_eq!(
-                cluster.shard(at).counters().keys_expired,
+                cluster.shard(node).counters().keys_expired,
                 1,
                 "only the other key has expired"
             );
@@ -130,8 +134,8 @@ fn lost_member_that_blocks_only_expiry_is_retired() {
     assert_eq!(cluster.shard(0).collection().blocked_by, []);
     cluster.advance(PURGE_TIME);
     assert_eq!((cluster.cells(0), cluster.shard(0).store().tombstones()), (2, 0));
-    for at in [0, 1] {
-        let blocked_by = cluster.shard(at).collection().blocked_by;
+    for node in [0, 1] {
+        let blocked_by = cluster.shard(node).collection().blocked_by;
         assert!(matches!(blocked_by[..], [(node, Some(_), Reason::Down)] if node == id(2)));
     }
     cluster.advance(2 * PURGE_TIME);
@@ -149,8 +153,8 @@ fn key_recreated_after_a_purge_is_equal_on_all_nodes() {
         cluster.hset(0, "key", "old");
         cluster.expire(0, "key", 10);
         cluster.deliver();
-        let has_agreed = |cluster: &Cluster, at: usize| {
-            cluster.shard(at).expiry().own.agreed.until >= WallTime(START_MILLIS + 10_000)
+        let has_agreed = |cluster: &Cluster, node: usize| {
+            cluster.shard(node).expiry().own_claim.agreed.until >= WallTime(START_MILLIS + 10_000)
         };
         while injected_bug == InjectedBug::No
             && !(has_agreed(&cluster, 0) && has_agreed(&cluster, 1))
@@ -166,15 +170,15 @@ fn key_recreated_after_a_purge_is_equal_on_all_nodes() {
         cluster.hset(0, "key", "new");
         cluster.expire(0, "key", 500);
         cluster.deliver();
-        let visible = [0, 1].map(|at| cluster.hkeys(at, "key"));
+        let visible = [0, 1].map(|node| cluster.hkeys(node, "key"));
         match injected_bug {
             InjectedBug::No => {
-                assert_eq!(visible, [names(&["new"]), names(&["new"])]);
+                assert_eq!(visible, [bulk_array(&["new"]), bulk_array(&["new"])]);
                 assert!(cluster.is_consistent());
                 cluster.start(1);
                 assert_eq!(
                     cluster.hkeys(1, "key"),
-                    names(&["new"]),
+                    bulk_array(&["new"]),
                     "a restart revives no expired field"
                 );
             }
@@ -203,7 +207,7 @@ fn replay_does_not_restore_purged_cells() {
     );
     cluster.disks[0].insert(0, snapshot.records);
     cluster.start(0);
-    assert_eq!(cluster.hkeys(0, "key"), names(&["new"]));
+    assert_eq!(cluster.hkeys(0, "key"), bulk_array(&["new"]));
     assert_eq!(cluster.cells(0), 2);
 }
 
@@ -216,30 +220,31 @@ fn full_sync_adopts_the_source_claim() {
     cluster.expire(0, "key", 10);
     cluster.deliver();
     let is_purgeable_everywhere = |cluster: &Cluster| {
-        (0..2).all(|at| {
-            cluster.shard(at).expiry().own.purgeable.until >= WallTime(START_MILLIS + 10_000)
+        (0..2).all(|node| {
+            cluster.shard(node).expiry().own_claim.purgeable.until
+                >= WallTime(START_MILLIS + 10_000)
         })
     };
     while !is_purgeable_everywhere(&cluster) {
         cluster.advance(Duration::from_millis(500));
     }
-    assert!((0..2).all(|at| cluster.cells(at) == 2), "nobody has forgotten it");
+    assert!((0..2).all(|node| cluster.cells(node) == 2), "nobody has forgotten it");
     cluster.asleep.insert(1);
     cluster.set_cut(0, 1, true);
     // The new node connects only to node 1.
     cluster.cut.insert((0, 2));
-    let new = cluster.join();
+    let new = cluster.add_node();
     cluster.asleep.remove(&1);
     cluster.advance(20 * SECOND);
     assert_eq!(cluster.cells(new), 2);
     assert!(
-        !cluster.shard(new).expiry().own.purgeable.dots.is_empty(),
+        !cluster.shard(new).expiry().own_claim.purgeable.dots.is_empty(),
         "it has taken over the claim"
     );
     cluster.set_cut(0, 1, false);
     cluster.set_cut(0, new, false);
     cluster.advance(PURGE_TIME);
-    assert!((0..3).all(|at| cluster.cells(at) == 0));
+    assert!((0..3).all(|node| cluster.cells(node) == 0));
     assert!(cluster.is_consistent());
 }
 
@@ -253,7 +258,7 @@ fn ttl_set_during_a_resync_revives_nothing() {
         cluster.expire(0, "key", 10);
         cluster.advance(15 * SECOND);
         while is_purgeable
-            && cluster.shard(0).expiry().own.purgeable.until < WallTime(START_MILLIS + 15_000)
+            && cluster.shard(0).expiry().own_claim.purgeable.until < WallTime(START_MILLIS + 15_000)
         {
             cluster.advance(Duration::from_millis(500));
         }
@@ -263,8 +268,8 @@ fn ttl_set_during_a_resync_revives_nothing() {
         cluster.expire(1, "key", 500);
         assert!(cluster.shard(1).is_filling());
         cluster.advance(10 * SECOND);
-        let visible = [0, 1].map(|at| cluster.hkeys(at, "key"));
-        assert_eq!(visible, [names(&["new"]), names(&["new"])], "{is_purgeable}");
+        let visible = [0, 1].map(|node| cluster.hkeys(node, "key"));
+        assert_eq!(visible, [bulk_array(&["new"]), bulk_array(&["new"])], "{is_purgeable}");
         assert!(cluster.is_consistent());
     }
 }
@@ -276,14 +281,14 @@ fn retired_members_write_to_an_expired_key_converges() {
     cluster.execute(0, Operation::Sets(Sets::Add("key".into(), vec!["old".into()])));
     cluster.expire(0, "key", 10);
     cluster.deliver();
-    [0, 1].into_iter().for_each(|at| cluster.set_cut(at, 2, true));
+    [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, true));
     cluster.execute(2, Operation::Sets(Sets::Add("key".into(), vec!["new".into()])));
     cluster.handle(0, Input::Request(Token(0), Request::Retire { node: id(2) }));
     cluster.advance(72 * SECOND);
-    [0, 1].into_iter().for_each(|at| cluster.set_cut(at, 2, false));
+    [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, false));
     cluster.advance(PURGE_TIME);
     let members = || Operation::Sets(Sets::Members("key".into()));
-    let visible: Vec<_> = (0..3).map(|at| cluster.execute(at, members())).collect();
+    let visible: Vec<_> = (0..3).map(|node| cluster.execute(node, members())).collect();
     assert!(visible.iter().all(|one| *one == visible[0]), "{visible:?}");
     assert!(cluster.is_consistent());
 }
@@ -300,40 +305,40 @@ fn key_recreated_after_expiry_survives_a_resync() {
     cluster.deliver();
     cluster.expire(0, "key", 10);
     cluster.deliver();
-    [0, 1].into_iter().for_each(|at| cluster.set_cut(at, 2, true));
+    [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, true));
     // Put node 0's Lamport counter ahead, and then write the key with that higher stamp.
     (0..5).for_each(|_| cluster.hset(0, "other", "name"));
     cluster.execute(0, incr());
     cluster.advance(15 * SECOND);
     assert_eq!(cluster.execute(2, incr()), Answer::Integer(1));
     cluster.handle(2, Input::Request(Token(0), Request::Rebuild));
-    [0, 1].into_iter().for_each(|at| cluster.set_cut(at, 2, false));
+    [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, false));
     cluster.advance(20 * SECOND);
-    for at in 0..3 {
-        assert_eq!(cluster.get(at, "key"), Answer::bulk("1"));
+    for node in 0..3 {
+        assert_eq!(cluster.get(node, "key"), Answer::bulk("1"));
     }
     assert!(cluster.is_consistent());
 }
 
 /// A returning member's end marker does not delete data that the other nodes wrote after they purged the key.
 #[test]
-fn returning_members_expiry_marker_spares_newer_writes() {
+fn returning_members_end_marker_spares_newer_writes() {
     let mut cluster = Cluster::new(3);
     cluster.keep_no_backlog();
     cluster.hset(0, "key", "old");
     cluster.expire(0, "key", 10);
     cluster.deliver();
-    [0, 1].into_iter().for_each(|at| cluster.set_cut(at, 2, true));
+    [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, true));
     cluster.advance(15 * SECOND);
     cluster.hset(2, "key", "mine");
     cluster.handle(0, Input::Request(Token(0), Request::Retire { node: id(2) }));
     cluster.advance(PURGE_TIME);
     assert_eq!(cluster.cells(0), 0, "it has been forgotten");
     cluster.hset(0, "key", "new");
-    [0, 1].into_iter().for_each(|at| cluster.set_cut(at, 2, false));
+    [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, false));
     cluster.advance(PURGE_TIME);
-    for at in 0..3 {
-        assert_eq!(cluster.hkeys(at, "key"), names(&["mine", "new"]));
+    for node in 0..3 {
+        assert_eq!(cluster.hkeys(node, "key"), bulk_array(&["mine", "new"]));
     }
     assert!(cluster.is_consistent());
 }
@@ -356,9 +361,9 @@ fn batch_recreates_a_key_that_awaits_purging() {
     let answer = cluster.execute(0, Operation::Batch { watched: Vec::new(), operations });
     assert_eq!(answer, Answer::Array([1, 2, 1].map(Answer::Integer).to_vec()));
     cluster.deliver();
-    for at in 0..2 {
-        assert_eq!(cluster.get(at, "key"), Answer::bulk("2"));
-        assert_eq!(cluster.shard(at).store().keys_with_deadline(), 1);
+    for node in 0..2 {
+        assert_eq!(cluster.get(node, "key"), Answer::bulk("2"));
+        assert_eq!(cluster.shard(node).store().keys_with_deadline(), 1);
     }
     assert!(cluster.is_consistent());
 }
@@ -373,26 +378,26 @@ fn voters_stay_equal_although_they_purge_at_different_times() {
         cluster.deliver();
         cluster.expire(1, key, 10);
     }
-    let agreed = |cluster: &Cluster| {
-        (0..3).all(|at| {
-            cluster.shard(at).expiry().own.agreed.until >= WallTime(START_MILLIS + 10_000)
+    let have_all_agreed = |cluster: &Cluster| {
+        (0..3).all(|node| {
+            cluster.shard(node).expiry().own_claim.agreed.until >= WallTime(START_MILLIS + 10_000)
         })
     };
-    while !agreed(&cluster) {
+    while !have_all_agreed(&cluster) {
         cluster.advance(Duration::from_millis(500));
     }
     // Only node 0 purges before the switch.
     cluster.shards[1].as_mut().unwrap().state_mut().inject_bug(InjectedBug::KeepsExpired);
     cluster.shards[2].as_mut().unwrap().state_mut().inject_bug(InjectedBug::KeepsExpired);
     cluster.advance(10 * SECOND);
-    let kept: Vec<_> = (0..3).map(|at| cluster.cells(at)).collect();
+    let kept: Vec<_> = (0..3).map(|node| cluster.cells(node)).collect();
     assert_eq!(kept, [0, 6, 6]);
     cluster.switch(Mode::Strong);
     // `log_point` is a voter's epoch, applied slot and fingerprint.
     let assert_same_log_point = |cluster: &Cluster| {
         let points: BTreeSet<_> = (0..3)
-            .map(|at| {
-                let (epoch, slot, fingerprint) = cluster.shard(at).log_point().unwrap();
+            .map(|node| {
+                let (epoch, slot, fingerprint) = cluster.shard(node).log_point().unwrap();
                 (epoch, slot, fingerprint.to_string())
             })
             .collect();
@@ -402,31 +407,34 @@ fn voters_stay_equal_although_they_purge_at_different_times() {
     cluster.hset(0, "b", "new");
     cluster.advance(SECOND);
     assert_same_log_point(&cluster);
-    for at in 0..3 {
-        assert_eq!(cluster.hkeys(at, "a"), names(&["new"]));
-        assert_eq!(cluster.hkeys(at, "b"), names(&["new"]));
-        assert_eq!(cluster.hkeys(at, "c"), names(&[]));
+    for node in 0..3 {
+        assert_eq!(cluster.hkeys(node, "a"), bulk_array(&["new"]));
+        assert_eq!(cluster.hkeys(node, "b"), bulk_array(&["new"]));
+        assert_eq!(cluster.hkeys(node, "c"), bulk_array(&[]));
     }
     // A key that expires in strong mode is purged once the log's time has passed its expiry.
     cluster.expire(2, "a", 10);
     cluster.set(0, "d", 10);
-    (0..3).for_each(|at| {
-        cluster.shards[at].as_mut().unwrap().state_mut().inject_bug(InjectedBug::No)
+    (0..3).for_each(|node| {
+        cluster.shards[node].as_mut().unwrap().state_mut().inject_bug(InjectedBug::No)
     });
     cluster.advance(PURGE_TIME);
     cluster.set(1, "e", 1_000);
     cluster.advance(PURGE_TIME);
-    for at in 0..3 {
-        assert_eq!(cluster.hkeys(at, "a"), names(&[]));
-        let reader = cluster.shard(at).reader();
-        assert!(["a", "c", "d"].iter().all(|key| !reader.has_stored_value(key.as_bytes())), "{at}");
+    for node in 0..3 {
+        assert_eq!(cluster.hkeys(node, "a"), bulk_array(&[]));
+        let reader = cluster.shard(node).reader();
+        assert!(
+            ["a", "c", "d"].iter().all(|key| !reader.has_stored_value(key.as_bytes())),
+            "{node}"
+        );
     }
     assert_same_log_point(&cluster);
     assert!(cluster.is_consistent());
     cluster.switch(Mode::Eventual);
     cluster.hset(2, "a", "newest");
     cluster.advance(5 * SECOND);
-    assert!((0..3).all(|at| cluster.hkeys(at, "a") == names(&["newest"])));
+    assert!((0..3).all(|node| cluster.hkeys(node, "a") == bulk_array(&["newest"])));
     assert!(cluster.is_consistent());
 }
 
@@ -437,18 +445,18 @@ fn wrong_clock_causes_no_early_purge() {
     let mut cluster = Cluster::new(2);
     cluster.set(0, "key", 600);
     cluster.deliver();
-    cluster.ahead[1] = 1_000_000;
+    cluster.ahead_millis[1] = 1_000_000;
     cluster.advance(PURGE_TIME);
     assert_eq!(cluster.cells(0), 2);
     assert_eq!(cluster.get(1, "key"), Answer::Nil);
-    cluster.ahead[1] = 0;
+    cluster.ahead_millis[1] = 0;
     cluster.advance(PURGE_TIME);
-    for at in 0..2 {
-        assert_eq!(cluster.get(at, "key"), Answer::bulk("value"));
+    for node in 0..2 {
+        assert_eq!(cluster.get(node, "key"), Answer::bulk("value"));
     }
-    cluster.ahead = vec![40_000, 0];
+    cluster.ahead_millis = vec![40_000, 0];
     cluster.advance(600 * SECOND);
-    assert!((0..2).all(|at| cluster.cells(at) == 0));
+    assert!((0..2).all(|node| cluster.cells(node) == 0));
     assert!(cluster.is_consistent());
 }
 
@@ -460,8 +468,8 @@ fn expiry_emits_one_timely_event() {
     cluster.set(0, "early", 10);
     cluster.advance(20 * SECOND);
     // `tell_changes` enables the events.
-    (0..2).for_each(|at| cluster.shards[at].as_mut().unwrap().tell_changes(true));
-    cluster.ahead[1] = 5_000;
+    (0..2).for_each(|node| cluster.shards[node].as_mut().unwrap().tell_changes(true));
+    cluster.ahead_millis[1] = 5_000;
     let begin = cluster.now;
     cluster.set(0, "far", 10_000);
     cluster.advance(2 * SECOND);
@@ -473,14 +481,14 @@ fn expiry_emits_one_timely_event() {
     cluster.execute(0, Operation::Keys(Keys::Persist("kept".into())));
     cluster.advance(PURGE_TIME);
     // The keys expire 32 s after `begin`, and node 1's clock is 5 s ahead.
-    for (node, after) in [(0, 32), (1, 27)] {
-        let events = cluster.expiry_events.iter().filter(|(at, ..)| *at == node);
+    for (node, seconds) in [(0, 32), (1, 27)] {
+        let events = cluster.expiry_events.iter().filter(|(event_node, ..)| *event_node == node);
         let events: Vec<_> =
-            events.map(|(_, key, at)| (key.to_string(), at.since(begin))).collect();
+            events.map(|(_, key, time)| (key.to_string(), time.since(begin))).collect();
         let names: Vec<_> = events.iter().map(|(key, _)| &key[..]).collect();
         assert_eq!(names, ["key0", "key1", "key2"], "n{node}");
-        let soon = after * SECOND..=after * SECOND + EVENT_DELAY;
-        assert!(events.iter().all(|(_, at)| soon.contains(at)), "{events:?}");
+        let soon = seconds * SECOND..=seconds * SECOND + EVENT_DELAY;
+        assert!(events.iter().all(|(_, time)| soon.contains(time)), "{events:?}");
         assert_eq!(cluster.shard(node).counters().keys_expired, 4);
     }
 }
@@ -524,11 +532,11 @@ fn concurrent_expire_and_set_are_ordered_by_stamp() {
         cluster.execute(1, set("new"));
         cluster.set_cut(0, 1, false);
         cluster.advance(10 * SECOND);
-        for at in 0..2 {
-            assert_eq!(cluster.get(at, "key"), Answer::bulk("new"));
+        for node in 0..2 {
+            assert_eq!(cluster.get(node, "key"), Answer::bulk("new"));
             let deadline = Keys::ExpireTime { key: "key".into(), milliseconds: true };
-            let answer = cluster.execute(at, Operation::Keys(deadline));
-            assert_eq!(answer != Answer::Integer(-1), expire_is_later, "{answer:?} at {at}");
+            let answer = cluster.execute(node, Operation::Keys(deadline));
+            assert_eq!(answer != Answer::Integer(-1), expire_is_later, "{answer:?} at {node}");
         }
         assert!(cluster.is_consistent());
     }
@@ -579,8 +587,8 @@ fn claim_round_trips() {
     assert_eq!(ExpiryClaim::decode(&bytes), Some(claim));
     assert_eq!(ExpiryClaim::decode_watermark(&bytes), Some(WallTime(16_000)));
     assert!(Key::from(CLAIMS_KEY).is_reserved());
-    for cut in 0..bytes.len() {
-        assert_eq!(ExpiryClaim::decode(&bytes[..cut]), None);
+    for length in 0..bytes.len() {
+        assert_eq!(ExpiryClaim::decode(&bytes[..length]), None);
     }
 }
 

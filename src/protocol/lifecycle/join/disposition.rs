@@ -48,16 +48,16 @@ pub(super) struct Sides<'a> {
     /// Whether the peer has a cell that this replica has not seen.
     has_unseen_cells: bool,
     /// If the key is a stream: the latest stamp among the peer's live cells of it, except those that were deleted here.
-    stream: Option<Stamp>,
+    latest_stream_stamp: Option<Stamp>,
     /// The stamp of the latest sum that only the peer has.
-    merged: Option<Stamp>,
+    latest_sum_stamp: Option<Stamp>,
     /// The `fold_group` of each of this replica's sums and set members, if it has a fold that the peer lacks.
-    folded: BTreeSet<Field>,
+    folded_groups: BTreeSet<Field>,
 }
 
 /// Returns a name that is equal for all cells that a fold may merge into one: the adds of one set member, or all counts
 /// of a key. Other cells keep their field name.
-fn group(cell: &CellWrite) -> Field {
+fn fold_group(cell: &CellWrite) -> Field {
     match role::role_of(&cell.key, &cell.field) {
         Role::Set | Role::Count => Field::new(role::set_prefix_of(&cell.field)),
         _ => cell.field.clone(),
@@ -107,14 +107,18 @@ impl<'a> Sides<'a> {
         };
         let ours = shared.iter().chain(&only_ours).filter(|_| join.unshared_fold.is_some());
         Self {
-            has_unseen_cells: new().next().is_some(),
-            stream: new()
+            has_unseen_cells: unseen().next().is_some(),
+            latest_stream_stamp: unseen()
                 .chain(&shared)
                 .filter(|(.., cell)| is_stream(cell) && is_live(cell))
                 .map(|(stamp, ..)| *stamp)
                 .max(),
             merged: merged.map(|(stamp, ..)| *stamp).max(),
-            folded: ours.map(|(.., cell)| cell).filter(absorbs).map(group).collect(),
+            folded_groups: ours
+                .map(|(.., cell)| cell)
+                .filter(may_be_fold_result)
+                .map(fold_group)
+                .collect(),
             join,
             key,
             shared,
@@ -130,7 +134,7 @@ impl<'a> Sides<'a> {
 
     /// Whether this replica may lack a cell of the peer only because its own fold has merged it into another.
     pub(super) fn may_be_folded(&self, cell: &CellWrite) -> bool {
-        self.folded.contains(&group(cell))
+        self.folded_groups.contains(&fold_group(cell))
     }
 
     /// Returns the disposition of each cell that only this replica holds, and of each delete that only this replica
@@ -143,20 +147,22 @@ impl<'a> Sides<'a> {
         }
         // A collected delete gets a new tombstone if late writes can merge. A delete of a stream is set aside instead,
         // because it could leave only a part of the stream.
-        let merges = self.join.trust.left_out.is_some_and(Ledger::merges_late_writes);
-        let for_collected_delete = if merges && self.stream.is_none() {
+        let merges_late_writes = self.join.trust.left_out.is_some_and(Ledger::merges_late_writes);
+        let for_collected_delete = if merges_late_writes && self.latest_stream_stamp.is_none() {
             CellDisposition::NeedsTombstone
         } else {
             CellDisposition::Orphan
         };
         all.extend(self.collected_deletes().map(|it| (it, for_collected_delete)));
         let has_whole_key_write = |wanted| {
-            all.iter()
-                .any(|((.., cell), it)| role::covers_older_cells(&cell.field) && *it == wanted)
+            all.iter().any(|((.., cell), disposition)| {
+                role::covers_older_cells(&cell.field) && *disposition == wanted
+            })
         };
         if has_whole_key_write(CellDisposition::Orphan) {
             // Later cells depend on the write to the whole key, so they become orphans with it.
-            let staying = all.iter_mut().filter(|(_, it)| *it == CellDisposition::Keep);
+            let staying =
+                all.iter_mut().filter(|(_, disposition)| *disposition == CellDisposition::Keep);
             staying.for_each(|(_, disposition)| *disposition = CellDisposition::Orphan);
         } else if has_whole_key_write(CellDisposition::Keep) && !self.has_unseen_cells {
             // Our write to the whole key has replaced the parts of a sum, but the fold gave the sum a later stamp. So
@@ -205,19 +211,19 @@ impl<'a> Sides<'a> {
             self.theirs().any(|(their_stamp, _, it)| it.field.is_whole_key() && their_stamp > stamp)
         };
         let leaves_partial_value = role::covers_older_cells(&cell.field)
-            && (self.merged > Some(*stamp) && self.has_unseen_cells
-                || self.stream > Some(*stamp) && !is_replaced());
-        let refuses = |ledger: &Ledger| {
+            && (self.latest_sum_stamp > Some(*stamp) && self.has_unseen_cells
+                || self.latest_stream_stamp > Some(*stamp) && !is_replaced());
+        let is_unmergeable_late_write = |ledger: &Ledger| {
             self.join.has_missed(ledger, version) && !ledger.can_merge(*stamp, cell)
         };
-        let is_lone_expiry_marker = Role::of(&cell.field) == Role::EndMarker
+        let is_lone_end_marker = Role::of(&cell.field) == Role::EndMarker
             && !self.only_ours.iter().any(|(.., it)| is_live(it));
-        if leaves_partial_value && is_lone_expiry_marker {
+        if leaves_partial_value && is_lone_end_marker {
             // An end marker without a new value only removes data that has expired here, so there is nothing to set
             // aside.
             return CellDisposition::Redundant;
         }
-        if leaves_partial_value || trust.left_out.is_some_and(refuses) {
+        if leaves_partial_value || trust.left_out.is_some_and(is_unmergeable_late_write) {
             CellDisposition::Orphan
         } else {
             CellDisposition::Keep
@@ -249,14 +255,15 @@ impl<'a> Sides<'a> {
         }
         let owner = role::owner(&cell.key, &cell.field);
         let is_dropped = owner.zip(self.join.theirs.fold).is_some_and(|(it, fold)| fold.drops(it));
-        let floor = role::floor(Role::Count, *stamp, &cell.content);
+        let count_start = role::floor(Role::Count, *stamp, &cell.content);
         // If the peer still has a write that supersedes the count, the ordinary merge removes the count.
-        let is_covered = self.theirs().any(|(their_stamp, _, it)| {
-            role::covers_older_cells(&it.field) && *their_stamp > floor
+        let is_covered = self.theirs().any(|(their_stamp, _, their_cell)| {
+            role::covers_older_cells(&their_cell.field) && *their_stamp > count_start
         });
         let may_be_deleted =
             owner == Some(dot.origin) && !is_covered && self.join.has_unseen_deletes;
-        (is_dropped && self.merged.is_some() || may_be_deleted) && !self.join.is_new_count(version)
+        (is_dropped && self.latest_sum_stamp.is_some() || may_be_deleted)
+            && !self.join.is_new_count(version)
     }
 
     /// Recreates tombstones for the peer's cells that a left-out replica has deleted, if it has collected the original
@@ -266,18 +273,17 @@ impl<'a> Sides<'a> {
         // An expired key needs no tombstones, unless it was written again and its old TTL would hide that write.
         let is_expired = has_expired(self.theirs(), state.wall())
             && self.only_ours.iter().all(|it| self.join.theirs.contains(it.1));
-        let applies = trust.left_out.is_some() && !trust.is_damaged && !is_expired;
+        let needs_tombstones = trust.left_out.is_some() && !trust.is_damaged && !is_expired;
         // The cell was seen here and is gone, and nothing that is still stored here supersedes or contains it.
         let is_deleted = move |(stamp, dot, cell): &&Stamped| {
-            applies
+            needs_tombstones
                 && is_live(cell)
                 && state.context().contains(*dot)
                 && state.store().stamp(*dot).is_none()
                 && !state.store().would_lose(*stamp, dot.seq, cell)
-                && !self
-                    .only_ours
-                    .iter()
-                    .any(|(.., it)| role::covers_older_cells(&it.field) || it.field == cell.field)
+                && !self.only_ours.iter().any(|(.., ours)| {
+                    role::covers_older_cells(&ours.field) || ours.field == cell.field
+                })
                 && !self.may_be_folded(cell)
         };
         let deleted = self.only_theirs.iter().filter(is_deleted);
@@ -289,18 +295,22 @@ impl<'a> Sides<'a> {
     /// Whether a new count of the peer certainly includes increments that this replica has deleted, and whose tombstone
     /// it has collected.
     pub(super) fn has_deleted_part(&self, stamp: Stamp, dot: Dot, cell: &CellWrite) -> bool {
-        let (state, first) = (self.join.state, role::floor(Role::Count, stamp, &cell.content));
+        let (state, count_start) =
+            (self.join.state, role::floor(Role::Count, stamp, &cell.content));
         // This replica has seen the count's first version if it holds that origin's dots without a gap up to the
         // count's start.
         let has_seen_first = || {
             let seq = state.vector().origin(dot.origin)?.dense();
-            Some(state.store().latest_up_to(Dot { seq, ..dot })? >= first)
+            Some(state.store().latest_up_to(Dot { seq, ..dot })? >= count_start)
         };
         is_live_count(cell)
             && role::owner(&cell.key, &cell.field) == Some(dot.origin)
             && !state.context().contains(dot)
             && has_seen_first() == Some(true)
-            && self.only_ours.iter().all(|(.., it)| it.field != cell.field && !role::is_merged(it))
+            && self
+                .only_ours
+                .iter()
+                .all(|(.., ours)| ours.field != cell.field && !role::is_merged(ours))
             && !state.store().would_lose(stamp, dot.seq, cell)
             && !self.join.theirs.covers(state.horizon())
     }

@@ -24,17 +24,17 @@ use crate::protocol::wire::member::{Clearance, Handshake};
 use crate::protocol::wire::switch::Start;
 
 impl Roster {
-    /// Decides a peer's clearance from its handshake. `covered` says whether the peer holds this node's horizon.
+    /// Decides a peer's clearance from its handshake. `holds_horizon` says whether the peer holds this node's horizon.
     pub(crate) fn clearance(
         &self,
         peer: NodeId,
         origin: Origin,
         handshake: &Handshake,
-        covered: bool,
+        holds_horizon: bool,
     ) -> Clearance {
         match () {
             () if self.has_ended(peer, handshake.incarnation) => Clearance::Retired,
-            () if !covered && !handshake.filling => Clearance::Behind,
+            () if !holds_horizon && !handshake.filling => Clearance::Behind,
             () if self.active(peer) == Some(origin) => Clearance::Active,
             () => Clearance::Unknown,
         }
@@ -44,7 +44,7 @@ impl Roster {
     pub(crate) fn is_other_incarnation(&self, peer: NodeId, origin: Origin) -> bool {
         self.incarnations
             .get(&peer)
-            .and_then(|instance| instance.origin)
+            .and_then(|incarnation| incarnation.origin)
             .is_some_and(|known| known != origin)
     }
 
@@ -57,16 +57,16 @@ impl Roster {
         peer: NodeId,
         requests_reply: bool,
     ) -> Option<Handshake> {
-        let instance = self.incarnations.get(&peer);
-        let (origin, yours) = (
-            instance.and_then(|instance| instance.origin),
-            instance.map_or(0, |instance| instance.incarnation.max(instance.ended_up_to)),
+        let known = self.incarnations.get(&peer);
+        let (origin, peer_incarnation) = (
+            known.and_then(|known| known.origin),
+            known.map_or(0, |known| known.incarnation.max(known.ended_up_to)),
         );
         let clearance = gossip.record_sent_handshake(state, now, peer, origin, requests_reply)?;
-        self.handshakes += 1;
-        let entry = self.own.and_then(|dot| Some((dot, state.store().cell(dot)?)));
+        self.handshakes_sent += 1;
+        let entry = self.own_entry_dot.and_then(|dot| Some((dot, state.store().cell(dot)?)));
         Some(Handshake {
-            number: self.handshakes,
+            number: self.handshakes_sent,
             incarnation: state.config().incarnation,
             digest: Digest(state.vector().to_send()),
             lamport: state.lamport(),
@@ -84,7 +84,8 @@ impl Roster {
 
     /// Whether the roster does not list this incarnation yet.
     pub(crate) fn lacks_own_entry(&self, state: &Replicated) -> bool {
-        self.own.is_none() && self.active(state.config().node) != Some(state.config().origin)
+        self.own_entry_dot.is_none()
+            && self.active(state.config().node) != Some(state.config().origin)
     }
 
     /// Whether this node must rewrite its entry for a peer that does not know it. `peer_lamport` is the peer's Lamport
@@ -94,19 +95,21 @@ impl Roster {
         state: &Replicated,
         gossip: &mut Gossip,
         peer: NodeId,
-        theirs: Lamport,
+        peer_lamport: Lamport,
     ) -> bool {
         let own = self.own.and_then(|dot| state.store().stamp(dot));
         // An entry with an earlier epoch or counter than the peer's may lose to an entry that another member has
         // written for this node since.
-        let is_outdated = |stamp: Stamp| (stamp.epoch, stamp.lamport) < (state.epoch(), theirs);
+        let is_outdated =
+            |stamp: Stamp| (stamp.epoch, stamp.lamport) < (state.epoch(), peer_lamport);
         // An entry with the same counter as the peer's may lose too, so it is rewritten a limited number of times.
-        let is_tie = own.is_some_and(|it| (it.epoch, it.lamport) == (state.epoch(), theirs));
-        let retries = is_tie && gossip.count_tie(peer);
+        let is_tie = own_stamp
+            .is_some_and(|stamp| (stamp.epoch, stamp.lamport) == (state.epoch(), peer_lamport));
+        let retries_tie = is_tie && gossip.count_tie(peer);
         // A leaving node is `Unknown` to every peer that has learned of its leaving, and must not rewrite its entry for
         // them. That would leave gaps in its dots, because peers accept nothing else from it. No peer could then
         // confirm that it holds all of this node's writes.
-        let leaves = self.leaving && own.is_some();
-        !leaves && (own.is_none_or(is_outdated) || retries)
+        let has_announced_leave = self.leaving && own_stamp.is_some();
+        !has_announced_leave && (own_stamp.is_none_or(is_outdated) || retries_tie)
     }
 }

@@ -56,9 +56,9 @@ impl Roster {
     /// its entry must be rewritten.
     pub(crate) fn begin_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
         let own = state.config().node;
-        let has_successor = self.actives().any(|(node, _)| node != own && !self.rests(node));
+        let is_other_counting = self.actives().any(|(node, _)| node != own && !self.rests(node));
         let begins = self.rest == Rest::Counts
-            && has_successor
+            && is_other_counting
             && self.is_linked_to_majority(state, gossip, &[own]);
         // A node that is still resting from its last run must not stop resting during the shutdown.
         if begins || self.rest == Rest::Returned {

@@ -41,10 +41,10 @@ impl Roster {
         let by_address = is_new && is_unique(&same_address);
         let absent = self.members.keys().copied().filter(|node| !gossip.is_linked(state, *node));
         absent
-            .filter(|&it| {
-                by_site && same_site(it)
-                    || by_name && same_name(it)
-                    || by_address && same_address(it)
+            .filter(|&node| {
+                by_site && same_site(node)
+                    || by_name && same_name(node)
+                    || by_address && same_address(node)
             })
             .collect()
     }

@@ -25,10 +25,11 @@ impl Roster {
         origin: Origin,
     ) -> Option<(NodeId, &'a str)> {
         let config = state.config();
-        if origin == config.origin || self.own_origins(config.node).any(|it| it == origin) {
+        if origin == config.origin || self.ended_origins(config.node).any(|it| it == origin) {
             return Some((config.node, &config.name));
         }
-        let writer = self.members().find(|(node, _)| self.listed(*node).any(|it| it == origin));
+        let writer =
+            self.members().find(|(node, _)| self.listed_origins(*node).any(|it| it == origin));
         writer.map(|(node, member)| (node, member.name.as_str()))
     }
 
@@ -63,7 +64,7 @@ impl Roster {
         let (config, former) = (state.config(), self.former_origins(state));
         let mut past = Vec::new();
         // An origin that appears twice keeps its later position.
-        for origin in self.listed(config.node).chain(self.own_origins(config.node)) {
+        for origin in self.listed_origins(config.node).chain(self.ended_origins(config.node)) {
             past.retain(|it| *it != origin);
             past.push(origin);
         }
@@ -75,13 +76,13 @@ impl Roster {
     }
 
     /// Returns the origins in a member's entry, oldest first.
-    fn listed(&self, node: NodeId) -> impl Iterator<Item = Origin> {
+    fn listed_origins(&self, node: NodeId) -> impl Iterator<Item = Origin> {
         let past = self.declaration(node).into_iter().flat_map(|it| &it.past_origins).copied();
         let latest = self.member(node).into_iter();
         past.chain(latest.flat_map(|it| it.former.iter().map(|it| it.origin).chain([it.origin])))
     }
 
-    fn own_origins(&self, node: NodeId) -> impl Iterator<Item = Origin> {
+    fn ended_origins(&self, node: NodeId) -> impl Iterator<Item = Origin> {
         self.ended.iter().map(move |incarnation| Origin::of(node, *incarnation))
     }
 }
@@ -120,13 +121,16 @@ mod tests {
             ));
             origin
         };
-        let named = |shard: &Shard, origins: &[Origin]| {
+        let count_named = |shard: &Shard, origins: &[Origin]| {
             origins.iter().filter(|it| shard.writer_of(**it).node.is_some()).count()
         };
         let first = [run_incarnation(&mut shard, Some(0))];
         let idle: Vec<_> = (0..200).map(|_| run_incarnation(&mut shard, None)).collect();
-        assert_eq!((named(&shard, &first), named(&shard, &idle)), (1, RECENT_ORIGINS));
+        assert_eq!((count_named(&shard, &first), count_named(&shard, &idle)), (1, RECENT_ORIGINS));
         let busy: Vec<_> = (1..200).map(|key| run_incarnation(&mut shard, Some(key))).collect();
-        assert_eq!((named(&shard, &first), named(&shard, &busy)), (0, PAST_ORIGINS_MAX));
+        assert_eq!(
+            (count_named(&shard, &first), count_named(&shard, &busy)),
+            (0, PAST_ORIGINS_MAX)
+        );
     }
 }
