@@ -144,7 +144,7 @@ impl InFlightTasks {
     /// identifies the current acquisition of the replica's lock.
     #[inline]
     pub(crate) fn admit(self, access: Access, path: Path, lock_id: u64) -> Option<Self> {
-        let may_join = self.first.is_none_or(|(first, first_lock_id)| match path {
+        let may_start = self.first.is_none_or(|(first, first_lock_id)| match path {
             // A task that is answered at once would overtake the tasks in flight.
             Path::Read | Path::Set | Path::Execute => false,
             Path::Queue if [first, access].contains(&Access::Transaction) => false,
@@ -155,7 +155,7 @@ impl InFlightTasks {
             Path::Route => !(self.has_select || self.has_watch && access == Access::Transaction),
         });
         let has_watch = self.has_watch || access == Access::Watch;
-        may_join.then_some(Self {
+        may_start.then_some(Self {
             first: self.first.or(Some((access, lock_id))),
             has_watch,
             ..self
