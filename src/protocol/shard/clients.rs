@@ -91,7 +91,7 @@ impl Shard {
 
     /// Executes a client's task at this replica alone.
     #[inline]
-    fn write(
+    fn write_locally(
         &mut self,
         now: Time,
         output: &mut Output,
@@ -188,7 +188,7 @@ impl Shard {
     pub(super) fn retry_evictions(&mut self, now: Time, output: &mut Output) {
         if self.eviction.deadline().is_some_and(|at| at <= now) {
             let may_write = self.may_evict();
-            let keys = self.eviction.overdue(&self.state, now, may_write);
+            let keys = self.eviction.victims_to_retry(&self.state, now, may_write);
             self.propose_eviction(now, &keys, output);
         }
     }
@@ -203,7 +203,7 @@ impl Shard {
 
     /// At the primary, proposes to delete the next batch of the keys that an asynchronous flush has hidden.
     #[inline]
-    pub(super) fn sweep(&mut self, now: Time, output: &mut Output) {
+    pub(super) fn sweep_flushed_keys(&mut self, now: Time, output: &mut Output) {
         if !self.state.store().is_flushing()
             || self.service() != ServiceState::Propose
             || !self.is_primary()
@@ -212,7 +212,7 @@ impl Shard {
             return;
         }
         let wall = self.ledger().wall;
-        if let Some(keys) = self.sweep.next(self.state.store(), now, wall) {
+        if let Some(keys) = self.sweep.next_slice(self.state.store(), now, wall) {
             self.submit_internal(
                 now,
                 Step::Sweep(keys.iter().map(|key| Argument(key)).collect()),
@@ -267,20 +267,20 @@ impl Shard {
         if !self.is_local() {
             return Err(RestoreRefused::Strong);
         }
-        let mut restored = Ok(());
+        let mut result = Ok(());
         let mut bytes = 0;
         while let Some(first) = cells.front()
             && bytes < bytes_max
-            && restored.is_ok()
+            && result.is_ok()
         {
             let key = first.0.cell.key.clone();
             let key_end = cells.iter().position(|other| other.0.cell.key != key);
             let key_cells: Vec<_> = cells.drain(..key_end.unwrap_or(cells.len())).collect();
             bytes += key_cells.iter().map(BackedUp::bytes).sum::<usize>();
-            restored = self.writer().restore_key(now, key_cells, counts, output);
+            result = self.writer().restore_key(now, key_cells, counts, output);
         }
         output.wake = self.next_wake();
-        restored
+        result
     }
 
     /// Sets whether the shard emits an event for each change of a key.

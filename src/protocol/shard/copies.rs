@@ -56,14 +56,18 @@ impl Copies {
         self.do_peers_confirm = shard.wire_level() >= LEVEL_24;
         self.queried.retain(|peer, _| shard.gossip.peers().live(*peer).is_some());
         let unconfirmed =
-            shard.peers().filter(|it| !self.holders.contains(it) && shard.halted().is_none());
+            shard.peers().filter(|peer| !self.holders.contains(peer) && shard.halted().is_none());
         for peer in unconfirmed.collect::<Vec<_>>() {
             let delay = match self.queried.get(&peer) {
-                Some((at, delay)) if now.since(*at) < *delay => continue,
+                Some((queried_at, delay)) if now.since(*queried_at) < *delay => continue,
                 Some((_, delay)) => 2 * *delay,
                 None => {
                     RETRY_DELAY_MIN
-                        + shard.gossip.peers().live(peer).map_or(Duration::ZERO, |it| it.round_trip)
+                        + shard
+                            .gossip
+                            .peers()
+                            .live(peer)
+                            .map_or(Duration::ZERO, |link| link.round_trip)
                 }
             };
             self.queried.insert(peer, (now, delay.min(RETRY_DELAY_MAX)));
@@ -71,7 +75,7 @@ impl Copies {
             let asker = DotRequester { token: self.token, awaits_yes: true };
             shard.gossip.questions.send_query(
                 &mut shard.state,
-                asker,
+                requester,
                 peer,
                 Some(self.dot),
                 output,

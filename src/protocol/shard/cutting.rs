@@ -30,11 +30,11 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<MessageSp
     let has_values = |writes| frame.len() >= VALUE_BYTES_MIN && values(writes).next().is_some();
     let body = &frame[CHECKSUM_BYTES..];
     match &envelope.message {
-        Message::Push { writes, .. } if has_values(writes) => {
-            Some(cells(Kind::Push, writes)?.with_subject(Subject::Cells(dots(writes).collect())))
-        }
-        Message::Delta { chunk, .. } if has_values(&chunk.writes) => {
-            cells(Kind::Delta, &chunk.writes)
+        Message::Push { writes, .. } if has_large_values(writes) => Some(
+            split_values(Kind::Push, writes)?.with_subject(Subject::Cells(dots(writes).collect())),
+        ),
+        Message::Delta { chunk, .. } if has_large_values(&chunk.writes) => {
+            split_values(Kind::Delta, &chunk.writes)
         }
         Message::Strong(message) => match &**message {
             StrongMessage::Core { bytes, .. } => {
@@ -42,22 +42,24 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<MessageSp
                     if Purpose::of(bytes) == Purpose::Forward { Kind::Request } else { Kind::Log };
                 // The consensus library's message is the last field of the frame.
                 let bytes = &frame[frame.len() - bytes.len()..];
-                cut(kind, &|cutter| {
-                    _ = batches_in(bytes, |batch| cutter.split_batch(batch, entries_in(batch)))
+                split(kind, &|splitter| {
+                    _ = batches_in(bytes, |batch| splitter.split_batch(batch, entries_in(batch)))
                 })
             }
             StrongMessage::Forward { calls, .. } => {
-                let cutter = cut(Kind::Request, &|cutter| cutter.split_requests(body))?;
-                Some(cutter.with_subject(Subject::Requests(calls.iter().map(|it| it.0).collect())))
+                let splitter = split(Kind::Request, &|splitter| splitter.split_requests(body))?;
+                Some(
+                    splitter.with_subject(Subject::Requests(calls.iter().map(|it| it.0).collect())),
+                )
             }
             StrongMessage::Forwarded { outcomes } => {
-                let cutter = cut(Kind::Reply, &|cutter| cutter.split_replies(body))?;
+                let splitter = split(Kind::Reply, &|splitter| splitter.split_replies(body))?;
                 Some(
-                    cutter
+                    splitter
                         .with_subject(Subject::Requests(outcomes.iter().map(|it| it.0).collect())),
                 )
             }
-            StrongMessage::Install(install) => cells(Kind::Delta, &install.chunk.writes),
+            StrongMessage::Install(install) => split_values(Kind::Delta, &install.chunk.writes),
             _ => None,
         },
         _ => None,
@@ -65,10 +67,12 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<MessageSp
 }
 
 fn dots(writes: &[Write]) -> impl Iterator<Item = Dot> {
-    writes.iter().flat_map(|it| (it.seq..=it.last_dot().seq).map(|seq| Dot { seq, ..it.dot() }))
+    writes
+        .iter()
+        .flat_map(|write| (write.seq..=write.last_dot().seq).map(|seq| Dot { seq, ..write.dot() }))
 }
 
-fn values(writes: &[Write]) -> impl Iterator<Item = &[u8]> {
+fn large_values(writes: &[Write]) -> impl Iterator<Item = &[u8]> {
     let cells = writes.iter().flat_map(|write| &write.cells);
     cells.filter_map(|cell| cell.content.value()).filter(|it| it.len() >= VALUE_BYTES_MIN)
 }

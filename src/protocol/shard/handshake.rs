@@ -55,7 +55,7 @@ impl Shard {
         wants_reply: bool,
         output: &mut Output,
     ) {
-        if self.resync.is_unsynced() {
+        if self.resync.is_awaiting_sync() {
             return;
         }
         let Some(handshake) =
@@ -67,7 +67,7 @@ impl Shard {
         let (knows, start) = (voters::group_info(view, peer), self.strong.switch().start(view));
         let mut handshake = Handshake { knows, direct, start, ..handshake };
         if self.state.fold().is_some()
-            && self.gossip.peers().live(peer).is_some_and(|it| it.is_stale)
+            && self.gossip.peers().live(peer).is_some_and(|link| link.is_stale)
         {
             // The peer has missed a fold. This special rank makes it adopt ours, whatever its roster says.
             handshake.rank.members = Rank::SUCCESSOR;
@@ -100,7 +100,7 @@ impl Shard {
     ) {
         if !self.state.config().roster
             || self.gossip.peers().live(peer).is_none()
-            || self.resync.is_unsynced()
+            || self.resync.is_awaiting_sync()
         {
             return;
         }
@@ -201,19 +201,19 @@ impl Shard {
         }
         // Accept a peer that holds this node's horizon and what it has reported, or any peer while this node awaits its
         // copy.
-        let covered = self.gossip.awaits_full_copy(&self.state, peer)
+        let is_covered = self.gossip.awaits_full_copy(&self.state, peer)
             || self.collection.is_covered_by(&self.state, peer, origin, held);
         if !self.roster.has_ended(peer, handshake.incarnation)
-            && (covered || handshake.filling)
+            && (is_covered || handshake.filling)
             && let Some(entry) = handshake.entry.take()
         {
             self.writer().merge_roster_entry(peer, origin, entry, output);
         }
         self.read_clocks(now);
-        let clearance = self.roster.clearance(peer, origin, &handshake, covered);
+        let clearance = self.roster.clearance(peer, origin, &handshake, is_covered);
         self.gossip.record_target(&self.state, peer, &handshake, clearance);
-        if let Some(enrolled) = self.on_own_clearance(now, peer, epoch, &handshake, output) {
-            handshake.asks |= enrolled;
+        if let Some(has_enrolled) = self.on_own_clearance(now, peer, epoch, &handshake, output) {
+            handshake.asks |= has_enrolled;
             let vector = &handshake.digest.0;
             let is_comparable =
                 epoch == self.state.epoch() && vector.marker() == self.state.vector().marker();
@@ -325,7 +325,7 @@ impl Shard {
         is_new_incarnation: bool,
         output: &mut Output,
     ) {
-        let is_resyncing = self.gossip.awaits_full_copy(&self.state, peer);
+        let awaits_full_copy = self.gossip.awaits_full_copy(&self.state, peer);
         let Some(opened) =
             self.gossip.open(&self.state, peer, origin, handshake, clearance, is_new_incarnation)
         else {
@@ -338,7 +338,7 @@ impl Shard {
         if self.state.integrity() == Integrity::Damaged && clearance == Clearance::Active {
             // A damaged replica resyncs as soon as it meets a member.
             self.begin_resync(now, Distrust::Asked, None, output);
-        } else if is_resyncing {
+        } else if awaits_full_copy {
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
         } else if opened.is_newly_open {
             self.gossip.open_first_round(&mut self.state, now, peer, output);
@@ -387,7 +387,7 @@ impl Shard {
             return false;
         }
         self.gossip.close(&mut self.state, peer, output);
-        self.resync.choose(&mut self.gossip, now, peer);
+        self.resync.choose_source(&mut self.gossip, now, peer);
         output.events.push(Event::Rebuilding { why: Distrust::Behind });
         self.handshake(now, peer, true, output);
         true
@@ -495,7 +495,7 @@ impl Shard {
         output.append.end_unit();
         self.resync.end();
 
-        self.restart_after_join(now, source, need.is_some(), output);
+        self.restart_after_join(now, source, running_resync.is_some(), output);
         output
             .events
             .push(Event::Rebuilt { kept: usize::try_from(kept.dots()).unwrap_or(usize::MAX) });

@@ -92,14 +92,14 @@ impl Shard {
     /// cluster.
     pub(crate) fn knows_all_members(&self, now: Time) -> bool {
         // With `alone_after`, a node that finds no peer starts a cluster by itself.
-        let expects_none = self.launched().is_some() && self.state.config().alone_after.is_some();
+        let may_be_alone = self.launched().is_some() && self.state.config().alone_after.is_some();
         // A switch names all members, so the roster is complete once it lists them. The wire level must be able to rise
         // then, because the new epoch keeps the level at which it begins.
         let is_listed = |node: &NodeId| self.roster.active(*node).is_some();
         let is_switching = self.launched().is_some()
             && self.view().is_fenced()
             && self.hard_state().fenced_with.iter().all(is_listed);
-        (self.view().has_joined() || is_switching || expects_none && self.unready(now).is_none())
+        (self.view().has_joined() || is_switching || may_be_alone && self.unready(now).is_none())
             && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
     }
@@ -270,8 +270,10 @@ impl Shard {
             // Whatever its name, a newcomer takes the place of a voter that is down. That is safe in strong mode, where
             // the absent voter cannot accept writes on its own.
             let mut members = self.roster.actives().map(|(node, _)| node);
-            nodes.extend(members.find(|it| {
-                self.votes(*it) && !self.gossip.is_linked(&self.state, *it) && !startup.has_met(*it)
+            nodes.extend(members.find(|node| {
+                self.votes(*node)
+                    && !self.gossip.is_linked(&self.state, *node)
+                    && !startup.has_met(*node)
             }));
         }
         (latest, nodes)

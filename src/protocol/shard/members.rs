@@ -49,17 +49,17 @@ impl Shard {
         let Some(link) = live_link else { return false };
         let is_synced = !self.gossip.awaits_full_copy(&self.state, peer);
         match message {
-            Message::Push { .. } | Message::Report { .. } => link.accepts_writes && is_synced,
+            Message::Push { .. } | Message::Report { .. } => link.accepts_writes && takes_data,
             Message::Delta { round, chunk, .. } => {
                 // A full copy is a delta against the empty vector.
-                let is_copy = || {
+                let is_full_copy = || {
                     self.gossip.source() == Some(peer)
                         && chunk.against == DigestHash::of(&VersionVector::default())
                         && self.gossip.expects_chunk(peer, *round, chunk)
                 };
-                link.accepts_writes && (is_synced || is_copy())
+                link.accepts_writes && (takes_data || is_full_copy())
             }
-            Message::Open { .. } => link.sends_writes || link.accepts_writes && is_synced,
+            Message::Open { .. } => link.sends_writes || link.accepts_writes && takes_data,
             _ => link.sends_writes || link.accepts_writes,
         }
     }
@@ -95,7 +95,7 @@ impl Shard {
             return Reply::Exhausted;
         };
         if is_own {
-            self.roster.enrolled(dot);
+            self.roster.record_own_entry(dot);
         }
         output.events.push(Event::Enrolled { node, state, dot });
         Reply::Written { stamp, dot, changed: 0 }
@@ -135,20 +135,22 @@ impl Shard {
     pub(crate) fn settle_roster(&mut self, now: Time, output: &mut Output) {
         // New origins are rate-limited. If one is refused now, this node must process its own entry again later,
         // because no other node will.
-        let mut refused = false;
-        while let Some(consequence) = self.roster.next_action(&self.state, &self.gossip, now) {
-            match consequence {
+        let mut is_renewal_refused = false;
+        while let Some(action) = self.roster.next_action(&self.state, &self.gossip, now) {
+            match action {
                 RosterAction::Unlisted(node) => output.events.push(Event::Unlisted { node }),
                 RosterAction::RepeatHandshake(node) => {
                     self.gossip.close(&mut self.state, node, output);
                     self.handshake(now, node, true, output);
                 }
-                RosterAction::Renew { after } => refused |= !self.renew_origin(now, after, output),
+                RosterAction::Renew { after } => {
+                    is_renewal_refused |= !self.renew_origin(now, after, output)
+                }
                 RosterAction::Enroll => drop(self.enroll_self(now, output)),
             }
         }
-        if refused {
-            self.roster.review(self.state.config().node);
+        if is_renewal_refused {
+            self.roster.mark_changed(self.state.config().node);
         }
         // After a clean shutdown, this node counts towards majorities again once it is linked with one.
         if self.roster.end_rest(&self.state, &self.gossip) {
@@ -173,8 +175,8 @@ impl Shard {
 
     /// Tells the members how many orphans this node has set aside.
     pub(crate) fn declare_orphans(&mut self, now: Time, count: usize, output: &mut Output) {
-        let own = self.state.config();
-        let is_enrolled = self.roster.active(own.node) == Some(own.origin);
+        let config = self.state.config();
+        let is_enrolled = self.roster.active(config.node) == Some(config.origin);
         if self.roster.set_orphan_count(count) && is_enrolled {
             self.state.set_now(now);
             self.gossip.restore_held_pushes(output);
@@ -196,8 +198,8 @@ impl Shard {
         let mut has_risen = self.state.raise_level(self.roster.level_in_use());
         // Count all linked peers too: one that is leaving the roster still has to hand over its vote.
         let linked = self.peers().map(|peer| self.roster.levels(peer).max);
-        let others = self.member_levels().map(|(_, max)| max).chain(linked);
-        if let Some(next) = self.state.level().next(others)
+        let max_levels = self.member_levels().map(|(_, max)| max).chain(linked);
+        if let Some(next) = self.state.level().next(max_levels)
             && self.knows_all_members(now)
         {
             has_risen |= self.state.raise_level(next);
@@ -239,7 +241,7 @@ impl Shard {
         }
         if self.state.may(Duty::Membership)
             && let Some(replaced) =
-                self.roster.replaceable(&self.state, &self.gossip, next.replaces())
+                self.roster.replaceable(&self.state, &self.gossip, next.members_to_retire())
         {
             for node in replaced {
                 self.retire(now, node, self.roster.may_return(node, next.launch().site), output);
@@ -248,7 +250,7 @@ impl Shard {
                     self.roster.label(node)
                 )));
             }
-            next.replace(Vec::new());
+            next.set_members_to_retire(Vec::new());
         }
         self.startup = Some(next);
     }

@@ -101,13 +101,13 @@ impl Shard {
     /// Builds a shard from recovered state. `due_resync` is a resync that must run or be resumed.
     pub(super) fn recovered(
         mut state: Replicated,
-        need: Option<ResyncState>,
+        due_resync: Option<ResyncState>,
         strong: Strong,
     ) -> Self {
         state.resume(
             strong.hard_state().ledger.epoch,
             strong.orphans().memory_bytes(),
-            need.is_some(),
+            due_resync.is_some(),
         );
         let expiry = Expiry::recover(&state);
         expiry.restore_agreed(&mut state);
@@ -119,7 +119,7 @@ impl Shard {
             backlog: Backlog::default(),
             expiry,
             folding: Folding::default(),
-            resync: Resync::resumed(need),
+            resync: Resync::resumed(due_resync),
             strong,
             eviction: Eviction::default(),
             sweep: Sweep::default(),
@@ -246,14 +246,14 @@ impl Shard {
             Input::Wake(wall) => {
                 self.on_wall_time(now, wall, output);
                 self.read_clocks(now);
-                self.wake(now, output);
+                self.run_timers(now, output);
             }
         }
         self.settle(now, output);
     }
 
     /// Handles a request. Returns its reply, unless that comes later.
-    fn request(
+    fn handle_request(
         &mut self,
         now: Time,
         token: Token,
@@ -312,7 +312,7 @@ impl Shard {
         }
         self.gossip.merge_deferred_vectors(&mut self.state, output);
         self.retry_evictions(now, output);
-        self.sweep(now, output);
+        self.sweep_flushed_keys(now, output);
         self.state.store_mut().free_garbage();
         self.settle_waiters(now);
         self.gossip.advance_lag(&self.state, now);
@@ -518,7 +518,7 @@ impl Shard {
     }
 
     /// Runs the timers that are due.
-    fn wake(&mut self, now: Time, output: &mut Output) {
+    fn run_timers(&mut self, now: Time, output: &mut Output) {
         self.gossip.wake_pushes(&mut self.state, now, output);
         self.collect(now, output);
         self.expire(now, output);
@@ -530,7 +530,7 @@ impl Shard {
         {
             self.join(now, None, output);
         }
-        self.review_source(now, output);
+        self.switch_slow_source(now, output);
         if self.gossip.is_round_due(now) {
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
             if let Some(partner) = self.gossip.run_round(&mut self.state, now, output) {

@@ -43,12 +43,12 @@ impl Shard {
     /// Discards the orphans if there are exactly `count`, so that none is dismissed that the operator has not seen.
     /// Returns whether it did.
     pub fn dismiss_orphans(&mut self, count: usize, output: &mut Output) -> bool {
-        let are_all = self.strong.orphans().count() == count;
-        if are_all {
+        let has_seen_all = self.strong.orphans().count() == count;
+        if has_seen_all {
             self.feed(self.state.now(), StrongInput::DismissOrphans, output);
         }
         output.wake = self.next_wake();
-        are_all
+        has_seen_all
     }
 
     /// Records that these orphans were applied.

@@ -48,7 +48,7 @@ enum Step {
 
 /// A rule of the delta exchange that is broken on purpose.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Fault {
+enum BrokenRule {
     None,
     /// The sender's vector is merged with the first chunk.
     MergesEarly,
@@ -65,7 +65,7 @@ enum Fault {
 /// The shards, the network between them, and the checker's record of all writes.
 struct World {
     now: Time,
-    fault: Fault,
+    broken_rule: BrokenRule,
     shards: Vec<Shard>,
     restarts: u64,
     /// The undelivered messages, as (sender, receiver, frame).
@@ -76,23 +76,23 @@ struct World {
     wakes: Vec<Option<Time>>,
 }
 
-fn node(at: usize) -> NodeId {
-    NodeId(at as u128 + 1)
+fn node_id(node: usize) -> NodeId {
+    NodeId(node as u128 + 1)
 }
 
 impl World {
-    fn new(fault: Fault, strategy: Strategy, eager: bool) -> Self {
+    fn new(broken_rule: BrokenRule, strategy: Strategy, eager: bool) -> Self {
         let mut world = Self {
             now: Time::START,
-            fault,
+            broken_rule,
             shards: Vec::new(),
             restarts: 0,
             in_flight: Vec::new(),
             written: BTreeMap::new(),
             wakes: vec![None; NODES],
         };
-        for at in 0..NODES {
-            let mut config = Config::new(node(at), Origin(at as u64 + 1), at as u64);
+        for node in 0..NODES {
+            let mut config = Config::new(node_id(node), Origin(node as u64 + 1), node as u64);
             config.strategy = strategy;
             config.roster = false;
             config.eager = eager;
@@ -100,48 +100,48 @@ impl World {
             config.delta_bytes_max = 60;
             world.shards.push(Shard::new(config));
         }
-        (0..NODES).for_each(|at| world.link_to_all(at));
+        (0..NODES).for_each(|node| world.link_to_all(node));
         world
     }
 
-    fn link_to_all(&mut self, at: usize) {
-        for peer in (0..NODES).filter(|peer| *peer != at) {
-            self.handle(at, Input::PeerUp(node(peer), Duration::from_millis(1)));
+    fn link_to_all(&mut self, node: usize) {
+        for peer in (0..NODES).filter(|peer| *peer != node) {
+            self.handle(node, Input::PeerUp(node_id(peer), Duration::from_millis(1)));
         }
     }
 
-    fn handle(&mut self, at: usize, input: Input<'_>) {
+    fn handle(&mut self, node: usize, input: Input<'_>) {
         let mut output = Output::default();
-        self.shards[at].handle(self.now, input, &mut output);
-        self.process_output(at, output);
+        self.shards[node].handle(self.now, input, &mut output);
+        self.process_output(node, output);
     }
 
-    fn process_output(&mut self, at: usize, output: Output) {
+    fn process_output(&mut self, node: usize, output: Output) {
         for mut send in output.send {
             if let Message::Delta { chunk, .. } = &mut send.envelope.message
-                && self.fault == Fault::MixesExchanges
+                && self.broken_rule == BrokenRule::MixesExchanges
             {
                 chunk.exchange = ExchangeId(0);
                 chunk.against = DigestHash::default();
             }
             let frame = codec::encode(&send.envelope);
-            self.in_flight.extend(send.to.iter().map(|to| (node(at), *to, frame.clone())));
+            self.in_flight.extend(send.to.iter().map(|to| (node_id(node), *to, frame.clone())));
         }
-        self.wakes[at] = output.wake;
+        self.wakes[node] = output.wake;
         for event in output.events {
             assert!(
                 !matches!(event, Event::Quarantined { .. } | Event::Damage { .. }),
                 "{event:?}"
             );
         }
-        if self.fault == Fault::SkipsReplaced {
-            let outgoing = &mut self.shards[at].gossip.exchanges_mut().outgoing;
+        if self.broken_rule == BrokenRule::SkipsReplaced {
+            let outgoing = &mut self.shards[node].gossip.exchanges_mut().outgoing;
             outgoing.iter_mut().for_each(|(_, exchange)| exchange.forget_replacing());
         }
     }
 
-    fn write(&mut self, at: usize, cells: &[(u8, u8, bool)], output: &mut Output) {
-        let shard = &mut self.shards[at];
+    fn write(&mut self, node: usize, cells: &[(u8, u8, bool)], output: &mut Output) {
+        let shard = &mut self.shards[node];
         let names: BTreeMap<(u8, u8), bool> =
             cells.iter().map(|(key, field, is_deleted)| ((*key, *field), *is_deleted)).collect();
         let value = shard.state.last_dot().seq.to_le_bytes();
@@ -160,37 +160,37 @@ impl World {
         output.wake = shard.next_wake();
         let Ok(Some(Written { stamp, dot, .. })) = reply else { panic!("{reply:?}") };
         // The reply has the last cell's dot, and the cells have consecutive dots.
-        for (back, cell) in (0..).zip(cells.into_iter().rev()) {
-            let dot = Dot { seq: dot.seq - back, ..dot };
+        for (from_end, cell) in (0..).zip(cells.into_iter().rev()) {
+            let dot = Dot { seq: dot.seq - from_end, ..dot };
             self.written.insert(dot, (stamp, (cell.key, cell.field), cell.content));
         }
     }
 
     /// Delivers a frame. The broken rules that concern a receiver are simulated here.
     fn deliver(&mut self, from: NodeId, to: NodeId, frame: &[u8]) {
-        let at = to.0 as usize - 1;
+        let node = to.0 as usize - 1;
         let envelope = codec::decode(frame).expect("frames are whole");
-        let mut marks = Vec::new();
-        let mut merges = None;
+        let mut extra_dots = Vec::new();
+        let mut early_vector = None;
         match &envelope.message {
-            Message::Delta { .. } if self.fault == Fault::MergesEarly => {
+            Message::Delta { .. } if self.broken_rule == BrokenRule::MergesEarly => {
                 let sender = &self.shards[from.0 as usize - 1];
                 let mut outgoing = sender.gossip.exchanges().outgoing.iter();
-                merges =
+                early_vector =
                     outgoing.any(|(peer, _)| *peer == to).then(|| sender.state.vector().clone());
             }
-            Message::Delta { chunk, .. } if self.fault == Fault::MarksWholeWrites => {
+            Message::Delta { chunk, .. } if self.broken_rule == BrokenRule::MarksWholeWrites => {
                 let stamps: BTreeSet<_> = chunk.writes.iter().map(|write| write.stamp).collect();
                 let written =
                     self.written.iter().filter(|(_, written)| stamps.contains(&written.0));
-                marks.extend(written.map(|(dot, _)| *dot));
+                extra_dots.extend(written.map(|(dot, _)| *dot));
             }
             Message::Delta { round, chunk, .. }
-                if [Fault::AcceptsUnrequestedDeltas, Fault::MixesExchanges]
-                    .contains(&self.fault) =>
+                if [BrokenRule::AcceptsUnrequestedDeltas, BrokenRule::MixesExchanges]
+                    .contains(&self.broken_rule) =>
             {
                 // Make the receiver believe that it has requested this delta.
-                self.shards[at].gossip.exchanges_mut().record_sent_digest(
+                self.shards[node].gossip.exchanges_mut().record_sent_digest(
                     from,
                     *round,
                     chunk.against,
@@ -198,59 +198,59 @@ impl World {
             }
             _ => {}
         }
-        self.handle(at, Input::Message(from, envelope));
-        let state = &mut self.shards[at].state;
-        for dot in marks {
+        self.handle(node, Input::Message(from, envelope));
+        let state = &mut self.shards[node].state;
+        for dot in extra_dots {
             state.hold_dot(dot);
         }
-        merges.iter().for_each(|theirs| state.hold(theirs, &mut Output::default()));
+        early_vector.iter().for_each(|theirs| state.hold(theirs, &mut Output::default()));
     }
 
     fn advance(&mut self, time: Duration) {
         self.now = self.now + time;
-        for at in 0..NODES {
-            if self.wakes[at].is_some_and(|wake| wake <= self.now) {
-                self.handle(at, Input::Wake(WallTime(0)));
+        for node in 0..NODES {
+            if self.wakes[node].is_some_and(|wake| wake <= self.now) {
+                self.handle(node, Input::Wake(WallTime(0)));
             }
         }
     }
 
     fn step(&mut self, step: &Step) {
-        let pick = |in_flight: &[_], at: usize| {
-            (!in_flight.is_empty()).then(|| at % in_flight.len().max(1))
+        let pick = |in_flight: &[_], index: usize| {
+            (!in_flight.is_empty()).then(|| index % in_flight.len().max(1))
         };
         match step {
-            Step::Write(at, writes) => {
+            Step::Write(node, writes) => {
                 let mut output = Output::default();
-                writes.iter().for_each(|cells| self.write(*at, cells, &mut output));
-                self.process_output(*at, output);
+                writes.iter().for_each(|cells| self.write(*node, cells, &mut output));
+                self.process_output(*node, output);
             }
-            Step::Deliver(at) => {
-                let Some(at) = pick(&self.in_flight, *at) else { return };
-                let (from, to, frame) = self.in_flight.remove(at);
+            Step::Deliver(index) => {
+                let Some(index) = pick(&self.in_flight, *index) else { return };
+                let (from, to, frame) = self.in_flight.remove(index);
                 self.deliver(from, to, &frame);
             }
-            Step::Duplicate(at) => {
-                let Some(at) = pick(&self.in_flight, *at) else { return };
-                let (from, to, frame) = self.in_flight[at].clone();
+            Step::Duplicate(index) => {
+                let Some(index) = pick(&self.in_flight, *index) else { return };
+                let (from, to, frame) = self.in_flight[index].clone();
                 self.deliver(from, to, &frame);
             }
-            Step::Drop(at) => {
-                let Some(at) = pick(&self.in_flight, *at) else { return };
-                self.in_flight.remove(at);
+            Step::Drop(index) => {
+                let Some(index) = pick(&self.in_flight, *index) else { return };
+                self.in_flight.remove(index);
             }
             Step::AdvanceMillis(millis) => self.advance(Duration::from_millis(*millis)),
-            Step::Restart(at) => {
+            Step::Restart(node) => {
                 self.restarts += 1;
-                let mut config = self.shards[*at].state.config().clone();
+                let mut config = self.shards[*node].state.config().clone();
                 config.origin = Origin(100 + self.restarts);
                 config.seed = 100 + self.restarts;
-                self.shards[*at] = Shard::new(config);
-                for peer in (0..NODES).filter(|peer| peer != at) {
-                    self.handle(peer, Input::PeerDown(node(*at)));
-                    self.handle(peer, Input::PeerUp(node(*at), Duration::from_millis(1)));
+                self.shards[*node] = Shard::new(config);
+                for peer in (0..NODES).filter(|peer| peer != node) {
+                    self.handle(peer, Input::PeerDown(node_id(*node)));
+                    self.handle(peer, Input::PeerUp(node_id(*node), Duration::from_millis(1)));
                 }
-                self.link_to_all(*at);
+                self.link_to_all(*node);
             }
         }
     }
@@ -324,7 +324,7 @@ fn steps() -> impl proptest::strategy::Strategy<Value = Vec<Step>> {
     ];
     let step = prop_oneof![
         20 => (0..NODES, proptest::collection::vec(cells, 1..4))
-            .prop_map(|(at, writes)| Step::Write(at, writes)),
+            .prop_map(|(node, writes)| Step::Write(node, writes)),
         // Mostly in order, as on a stream.
         30 => Just(Step::Deliver(0)),
         20 => any::<usize>().prop_map(Step::Deliver),
@@ -364,52 +364,53 @@ proptest! {
         strategy in strategies(),
         eager in prop::bool::weighted(0.3),
     ) {
-        run(World::new(Fault::None, strategy, eager), &steps)?.converge()?;
+        run(World::new(BrokenRule::None, strategy, eager), &steps)?.converge()?;
     }
 }
 
 /// Whether any of many random runs with `broken_rule` violates an invariant. It stops at the first violation.
-fn violates_invariants(fault: Fault) -> bool {
+fn violates_invariants(broken_rule: BrokenRule) -> bool {
     let config = RunnerConfig {
-        cases: if fault == Fault::None { 200 } else { 2_000 },
+        cases: if broken_rule == BrokenRule::None { 200 } else { 2_000 },
         max_shrink_iters: 0,
         failure_persistence: None,
         ..RunnerConfig::default()
     };
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let mut runner = TestRunner::new_with_rng(config, rng);
-    let outcome = runner
-        .run(&steps(), |steps| run(World::new(fault, Strategy::PushPull, false), &steps).map(drop));
+    let outcome = runner.run(&steps(), |steps| {
+        run(World::new(broken_rule, Strategy::PushPull, false), &steps).map(drop)
+    });
     outcome.is_err()
 }
 
 #[test]
 fn merging_the_vector_early_marks_missing_dots() {
-    assert!(violates_invariants(Fault::MergesEarly));
+    assert!(violates_invariants(BrokenRule::MergesEarly));
 }
 
 #[test]
 fn skipping_a_replacing_write_marks_missing_dots() {
-    assert!(violates_invariants(Fault::SkipsReplaced));
+    assert!(violates_invariants(BrokenRule::SkipsReplaced));
 }
 
 #[test]
 fn one_dot_for_several_cells_marks_missing_dots() {
-    assert!(violates_invariants(Fault::MarksWholeWrites));
+    assert!(violates_invariants(BrokenRule::MarksWholeWrites));
 }
 
 #[test]
 fn accepting_an_unrequested_delta_marks_missing_dots() {
-    assert!(violates_invariants(Fault::AcceptsUnrequestedDeltas));
+    assert!(violates_invariants(BrokenRule::AcceptsUnrequestedDeltas));
 }
 
 #[test]
 fn mixing_two_exchanges_marks_missing_dots() {
-    assert!(violates_invariants(Fault::MixesExchanges));
+    assert!(violates_invariants(BrokenRule::MixesExchanges));
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn without_a_fault_the_same_runs_keep_the_invariants() {
-    assert!(!violates_invariants(Fault::None));
+fn without_a_broken_rule_the_same_runs_keep_the_invariants() {
+    assert!(!violates_invariants(BrokenRule::None));
 }

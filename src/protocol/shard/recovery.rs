@@ -69,7 +69,7 @@ pub struct Recovery {
     /// Whether part of the records was lost.
     is_damaged: bool,
     /// Whether records of the replicated log are missing.
-    has_holes: bool,
+    has_log_holes: bool,
     hard_state: HardState,
     /// The number of the last record of the replicated log.
     last_log_record: u64,
@@ -128,7 +128,7 @@ impl Recovery {
             stashed: None,
             hash_seed,
             is_damaged: false,
-            has_holes: false,
+            has_log_holes: false,
             hard_state: HardState::default(),
             last_log_record: 0,
             log_records: Vec::new(),
@@ -142,7 +142,7 @@ impl Recovery {
     /// peer that can supply the rest. A voter no longer knows its earlier votes, so it rejoins under a new voter id.
     pub fn doubt(&mut self) {
         self.is_damaged = true;
-        self.has_holes = true;
+        self.has_log_holes = true;
     }
 
     /// How many cells have been found so far.
@@ -252,7 +252,7 @@ impl Recovery {
             // journal after it.
             Record::Group(number, ..) if number <= self.last_log_record => {}
             Record::Group(number, replace, records) => {
-                self.has_holes |= !replace && number != self.last_log_record + 1;
+                self.has_log_holes |= !replace && number != self.last_log_record + 1;
                 self.last_log_record = number;
                 if replace {
                     self.log_records.clear();
@@ -285,10 +285,10 @@ impl Recovery {
                 }
             }
         }
-        self.record_delete(*stamp, cell);
+        self.observe_tombstone(*stamp, cell);
     }
 
-    fn record_delete(&mut self, stamp: Stamp, cell: &CellWrite) {
+    fn observe_tombstone(&mut self, stamp: Stamp, cell: &CellWrite) {
         if cell.content.value().is_none() {
             self.last_delete = self.last_delete.max(Some(stamp));
         }
@@ -335,7 +335,7 @@ impl Recovery {
         let KeptCell { stamp, seq, .. } = kept;
         self.vector.insert(Dot { origin: stamp.origin, seq });
         self.observe_stamp(stamp);
-        self.record_delete(stamp, &kept.cell);
+        self.observe_tombstone(stamp, &kept.cell);
         let is_last = next.is_none_or(|next| next.cell.key != kept.cell.key);
         self.store.restore(kept, is_last);
     }
@@ -349,11 +349,11 @@ impl Recovery {
     /// before the last snapshot.
     fn record_own_writes(&mut self, config: &Config) {
         let roster = Roster::load(config, &self.store);
-        let enrolled = roster
-            .member(config.node)
-            .into_iter()
-            .flat_map(|member| member.former.iter().map(|it| it.origin).chain([member.origin]));
-        let recorded = self.incarnations.iter().map(|it| Origin::of(config.node, *it));
+        let enrolled = roster.member(config.node).into_iter().flat_map(|member| {
+            member.former.iter().map(|former| former.origin).chain([member.origin])
+        });
+        let recorded =
+            self.incarnations.iter().map(|incarnation| Origin::of(config.node, *incarnation));
         for origin in enrolled.chain(recorded).filter(|_| !self.is_damaged) {
             if let Some(held) = self.vector.origin(origin) {
                 self.store.record_own_writes(Dot { origin, seq: held.dense() });
@@ -400,7 +400,8 @@ impl Recovery {
             .then(|| ResyncState::resumed(had_data.is_some(), is_partial));
         let log = (self.last_log_record, self.log_records);
         let strong = Strong::new(&mut state, hard_state, log, self.orphans);
-        let (mut shard, mut output) = (Shard::recovered(state, need, strong), Output::default());
+        let (mut shard, mut output) =
+            (Shard::recovered(state, due_resync, strong), Output::default());
         output.append = append;
         shard.roster.record_ended(&shard.state, self.incarnations);
         // The first start of a restored directory retires the members of the backed-up cluster.
@@ -435,7 +436,7 @@ impl Recovery {
     /// Gives up the vote if log records are missing, and sets the epoch if the voters were never bootstrapped.
     fn repair_hard_state(&mut self, append: &mut Append) {
         let hard_state = &mut self.hard_state;
-        if self.has_holes && hard_state.votes() {
+        if self.has_log_holes && hard_state.votes() {
             // The voter does not know how it has voted, so it could contradict itself.
             hard_state.forget_voter();
             // Nor does it know whether it has seen all slots before its last one, so it takes any peer's ledger as
@@ -483,7 +484,7 @@ mod tests {
     }
 
     /// Returns a shard that has executed the (key, is a delete) steps, and its journal.
-    fn written(durability: Durability, steps: &[(u8, bool)]) -> (Shard, Vec<u8>) {
+    fn shard_and_journal(durability: Durability, steps: &[(u8, bool)]) -> (Shard, Vec<u8>) {
         let (mut shard, append) = Recovery::new(7).into_shard(config(durability), 1);
         let mut records = append.records;
         let mut output = Output::default();
@@ -513,7 +514,7 @@ mod tests {
         /// Both the journal and a snapshot, exported in pieces of any size, restore the shard.
         #[test]
         fn a_shard_is_restored_from_its_journal_or_snapshot(steps in steps(), bytes_max in 1..500usize) {
-            let (shard, records) = written(Durability::Always, &steps);
+            let (shard, records) = shard_and_journal(Durability::Always, &steps);
             let mut export = Append::default();
             shard.export_head(&mut export);
             let mut cursor = Some(Cursor::default());
@@ -533,14 +534,14 @@ mod tests {
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
         fn no_dot_or_stamp_is_used_twice(steps in steps(), kept in any::<prop::sample::Index>()) {
-            let (mut shard, mut records) = written(Durability::Interval, &steps);
+            let (mut shard, mut records) = shard_and_journal(Durability::Interval, &steps);
             // An incarnation's first records are durable before it handles any input, so a crash cannot lose them.
-            let begin = Recovery::new(7).into_shard(config(Durability::Interval), 1).1.records.len();
-            let ends: Vec<_> = starts(&records).filter(|end| *end >= begin).collect();
-            let lost = ends[kept.index(ends.len())];
-            let cut = recovered(&records[..lost], Durability::Interval);
-            prop_assert_ne!(cut.config().origin, shard.config().origin);
-            prop_assert!(cut.lamport() >= shard.lamport());
+            let first_records_end = Recovery::new(7).into_shard(config(Durability::Interval), 1).1.records.len();
+            let ends: Vec<_> = record_offsets(&records).filter(|end| *end >= first_records_end).collect();
+            let crash_at = ends[kept.index(ends.len())];
+            let crashed = recovered(&records[..crash_at], Durability::Interval);
+            prop_assert_ne!(crashed.config().origin, shard.config().origin);
+            prop_assert!(crashed.lamport() >= shard.lamport());
 
             let mut output = Output::default();
             shard.end(&mut output);
@@ -554,13 +555,13 @@ mod tests {
         /// A piece with an unknown kind of record, or one that ends within a record, is refused whole.
         #[test]
         fn malformed_pieces_are_refused(steps in steps(), at in any::<prop::sample::Index>(), kind in 200..=u8::MAX) {
-            let (_, records) = written(Durability::Interval, &steps);
+            let (_, records) = shard_and_journal(Durability::Interval, &steps);
             let (starts, end) = (Vec::from_iter(starts(&records)), at.index(records.len()));
             let mut unknown = records.clone();
             // A record's kind follows its length of 4 bytes.
             unknown[at.get(&starts[..starts.len() - 1]) + 4] = kind;
-            let cut = Some(&records[..end]).filter(|_| end > 0 && !starts.contains(&end));
-            for bytes in cut.into_iter().chain([&unknown[..]]) {
+            let truncated = Some(&records[..end]).filter(|_| end > 0 && !starts.contains(&end));
+            for bytes in truncated.into_iter().chain([&unknown[..]]) {
                 let mut recovery = Recovery::new(7);
                 prop_assert!(recovery.apply(bytes).is_err());
                 prop_assert_eq!(recovery.cells(), 0);
@@ -574,13 +575,13 @@ mod tests {
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),
         ) {
-            let (_, mut records) = written(Durability::Interval, &steps);
+            let (_, mut records) = shard_and_journal(Durability::Interval, &steps);
             *at.get_mut(&mut records) = byte;
             let mut recovery = Recovery::new(7);
             let is_refused = recovery.apply(&records).is_err();
             let cells = recovery.into_shard(config(Durability::Interval), 3).0.store().cells();
-            let most = if is_refused { 0 } else { steps.len() + 1 };
-            prop_assert!(cells <= most);
+            let cells_max = if is_refused { 0 } else { steps.len() + 1 };
+            prop_assert!(cells <= cells_max);
         }
     }
 
@@ -703,27 +704,27 @@ mod tests {
             repaired.into_iter().for_each(|value| append.repaired(stamp, 1, &cell(value)));
             recovered(&append.records, Durability::Always)
         };
-        let whole = recover(Some(greater), None);
+        let intact = recover(Some(greater), None);
         for repaired in [recover(Some(lesser), Some(greater)), recover(None, Some(greater))] {
             assert_eq!(
                 repaired.reader().string(b"key", WallTime(0), |value| value.map(<[_]>::to_vec)),
                 Some(greater.to_vec())
             );
-            assert_eq!(repaired.summary(), whole.summary());
+            assert_eq!(repaired.summary(), intact.summary());
             assert_eq!((repaired.store().cells(), repaired.store().keys_live()), (1, 1));
         }
     }
 
     /// Returns the offset of each record, followed by the end of the last. A record has 4 bytes of length, one byte for
     /// its kind, and its content.
-    fn starts(records: &[u8]) -> impl Iterator<Item = usize> {
+    fn record_offsets(records: &[u8]) -> impl Iterator<Item = usize> {
         let mut next = Some(0);
         std::iter::from_fn(move || {
-            let at = next?;
+            let offset = next?;
             next = records
-                .get(at..at + 4)
-                .map(|length| at + 5 + u32::from_le_bytes(length.try_into().unwrap()) as usize);
-            Some(at)
+                .get(offset..offset + 4)
+                .map(|length| offset + 5 + u32::from_le_bytes(length.try_into().unwrap()) as usize);
+            Some(offset)
         })
     }
 }

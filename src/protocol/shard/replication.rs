@@ -34,13 +34,13 @@ impl Shard {
         Digest(theirs): &Digest,
         output: &mut Output,
     ) -> bool {
-        let is_supplied =
+        let is_supplied_by_log =
             self.strong.log().supplies(&self.state, self.strong.hard_state(), now, peer, theirs)
                 && self.gossip.peers().live(peer).is_some_and(|link| !link.awaits_full_copy);
-        if is_supplied {
+        if is_supplied_by_log {
             self.feed(now, StrongInput::PeerBehind(peer), output);
         }
-        !is_supplied
+        !is_supplied_by_log
     }
 
     /// Merges one chunk of a delta. After the last chunk, the sender's whole version vector counts as held, which
@@ -68,7 +68,7 @@ impl Shard {
         else {
             return;
         };
-        let missing = merged.iter().filter(|merge| **merge != Merge::Known).count();
+        let new_writes = merged.iter().filter(|merge| **merge != Merge::Known).count();
         let peer_round = PeerRound { peer, round };
         if let Some(digest) = digest {
             let interest =
@@ -76,7 +76,7 @@ impl Shard {
             self.gossip.receive_digest(&mut self.state, now, peer_round, digest, interest, output);
         }
         let complete =
-            self.gossip.track_chunk(&self.state, peer_round, chunk, load, missing, output);
+            self.gossip.track_chunk(&self.state, peer_round, chunk, load, new_writes, output);
         self.gossip.record_refused(peer, round, &refused);
         if let Some((captured, delta)) = complete {
             let unapplied =
@@ -128,7 +128,8 @@ impl Shard {
             return self.gossip.on_violation(&mut self.state, peer, violation, output);
         }
         let (load, count) = (load_of(&writes), writes.len());
-        let Some(copy) = self.resync.copy_of(&self.state, &self.gossip, round, output) else {
+        let Some(copy) = self.resync.copy_for_round(&self.state, &self.gossip, round, output)
+        else {
             return;
         };
         let streamed = copy.add(&self.state, writes);
@@ -152,7 +153,7 @@ impl Shard {
     }
 
     /// Continues a slow full sync at a faster peer, if there is one.
-    pub(super) fn review_source(&mut self, now: Time, output: &mut Output) {
+    pub(super) fn switch_slow_source(&mut self, now: Time, output: &mut Output) {
         let Some(peer) = self.gossip.leave_slow_source(&mut self.state, now, output) else {
             return;
         };
@@ -161,7 +162,7 @@ impl Shard {
             "the full sync moves to {name}, whose link is faster"
         )));
         if self.state.integrity().is_resyncing() {
-            self.resync.choose(&mut self.gossip, now, peer);
+            self.resync.choose_source(&mut self.gossip, now, peer);
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
         } else {
             self.gossip.open_round_by(Strategy::Pull, &mut self.state, now, peer, output);
@@ -180,7 +181,7 @@ impl Shard {
         if !self.state.may(Duty::Upkeep) {
             return;
         }
-        let is_new = self.gossip.report_damage(&mut self.state, now, peer, hash, output);
+        let is_newly_reported = self.gossip.report_damage(&mut self.state, now, peer, hash, output);
         if self.is_strong_mode() {
             return self.on_mismatch_with_voter(now, peer, output);
         }
@@ -189,7 +190,7 @@ impl Shard {
             return;
         }
         // A fenced member must not repair cells, because the state that it has reported must stay true.
-        if is_new && !self.view().is_fenced() {
+        if is_newly_reported && !self.view().is_fenced() {
             self.gossip.begin_comparison(&mut self.state, peer, output);
         }
     }
@@ -200,12 +201,12 @@ impl Shard {
         if !self.votes(peer) || !self.gossip.confirms_damage(&mut self.state, peer) {
             return;
         }
-        let voters = self.gossip.differing().filter(|peer| self.votes(*peer));
+        let differing_voters = self.gossip.differing().filter(|peer| self.votes(*peer));
         if self.strong.log().is_outvoted(
             &self.state,
             self.gossip.peers(),
             self.strong.hard_state(),
-            voters.count(),
+            differing_voters.count(),
         ) {
             self.begin_resync(now, Distrust::Differs, Some(peer), output);
         }

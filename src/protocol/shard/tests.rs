@@ -47,7 +47,7 @@ struct Cluster {
     in_flight: VecDeque<(NodeId, NodeId, Vec<u8>)>,
     events: Vec<Event>,
     /// The kind of each message that was sent. "open" is the first message of a round.
-    sent: Vec<&'static str>,
+    sent_kinds: Vec<&'static str>,
     /// For each stream that was opened for an exchange, whether it has been closed.
     streams: BTreeMap<(NodeId, NodeId, RoundId), bool>,
     /// The node whose outgoing messages are dropped.
@@ -55,13 +55,13 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(nodes: u64, change: impl Fn(&mut Config)) -> Self {
+    fn new(nodes: u64, configure: impl Fn(&mut Config)) -> Self {
         let shards = (1..=nodes).map(|node| {
             let id = NodeId(u128::from(node));
             let mut config = Config::new(id, Origin(node), node);
             // These tests count messages and inject faults, and the roster plays no part in either.
             config.roster = false;
-            change(&mut config);
+            configure(&mut config);
             Shard::new(config)
         });
         let mut cluster = Self {
@@ -69,7 +69,7 @@ impl Cluster {
             shards: shards.collect(),
             in_flight: VecDeque::new(),
             events: Vec::new(),
-            sent: Vec::new(),
+            sent_kinds: Vec::new(),
             streams: BTreeMap::new(),
             silent: None,
         };
@@ -80,21 +80,21 @@ impl Cluster {
             }
         }
         cluster.deliver();
-        cluster.sent.clear();
+        cluster.sent_kinds.clear();
         cluster
     }
 
-    fn handle(&mut self, at: usize, input: Input<'_>) -> Option<Reply> {
+    fn handle(&mut self, index: usize, input: Input<'_>) -> Option<Reply> {
         let mut output = Output::default();
-        self.shards[at].handle(self.now, input, &mut output);
-        let from = self.shards[at].state.config().node;
+        self.shards[index].handle(self.now, input, &mut output);
+        let from = self.shards[index].state.config().node;
         for send in output.send {
             let frame = codec::encode(&send.envelope);
             for to in send.to.iter() {
                 if let Lane::Exchange { round, last } = send.lane {
                     self.streams.insert((from, *to, round), last);
                 }
-                self.sent.push(send.envelope.message.kind());
+                self.sent_kinds.push(send.envelope.message.kind());
                 self.in_flight.push_back((from, *to, frame.clone()));
             }
         }
@@ -102,9 +102,9 @@ impl Cluster {
         output.reply.first().map(|(_, reply)| reply.clone())
     }
 
-    fn set(&mut self, at: usize, key: &str, value: &str) -> Stamp {
+    fn set(&mut self, index: usize, key: &str, value: &str) -> Stamp {
         let (key, value) = (key.as_bytes(), value.as_bytes());
-        match self.handle(at, Input::Request(Token(0), Request::Set { key, value })) {
+        match self.handle(index, Input::Request(Token(0), Request::Set { key, value })) {
             Some(Reply::Written { stamp, .. }) => stamp,
             other => panic!("not written: {other:?}"),
         }
@@ -112,9 +112,9 @@ impl Cluster {
 
     fn deliver(&mut self) {
         while let Some((from, to, frame)) = self.in_flight.pop_front() {
-            let at = self.shards.iter().position(|shard| shard.state.config().node == to);
-            let Some(at) = at.filter(|_| self.silent != Some(from)) else { continue };
-            self.handle(at, Input::Message(from, codec::decode(&frame).unwrap()));
+            let index = self.shards.iter().position(|shard| shard.state.config().node == to);
+            let Some(index) = index.filter(|_| self.silent != Some(from)) else { continue };
+            self.handle(index, Input::Message(from, codec::decode(&frame).unwrap()));
         }
     }
 
@@ -122,17 +122,17 @@ impl Cluster {
         let end = self.now + time;
         loop {
             let due = self.shards.iter().enumerate();
-            let due = due.filter_map(|(at, shard)| shard.next_wake().map(|time| (time, at)));
-            let Some((time, at)) = due.min().filter(|(time, _)| *time <= end) else { break };
+            let due = due.filter_map(|(index, shard)| shard.next_wake().map(|time| (time, index)));
+            let Some((time, index)) = due.min().filter(|(time, _)| *time <= end) else { break };
             self.now = time;
-            self.handle(at, Input::Wake(WallTime(0)));
+            self.handle(index, Input::Wake(WallTime(0)));
             self.deliver();
         }
         self.now = end;
     }
 
-    fn value(&self, at: usize, key: &str) -> Option<String> {
-        let reader = self.shards[at].reader();
+    fn value(&self, index: usize, key: &str) -> Option<String> {
+        let reader = self.shards[index].reader();
         reader.string(key.as_bytes(), WallTime(0), |value| {
             value.map(|value| String::from_utf8_lossy(value).into_owned())
         })
@@ -148,9 +148,9 @@ fn a_write_is_pushed_to_all_peers_at_once() {
     let mut cluster = Cluster::new(3, |_| ());
     cluster.set(0, "k", "v");
     cluster.deliver();
-    assert!((0..3).all(|at| cluster.value(at, "k").as_deref() == Some("v")));
+    assert!((0..3).all(|index| cluster.value(index, "k").as_deref() == Some("v")));
     assert!(cluster.is_converged());
-    assert_eq!(cluster.sent, ["push", "push"]);
+    assert_eq!(cluster.sent_kinds, ["push", "push"]);
 }
 
 #[test]
@@ -168,9 +168,9 @@ fn rounds_alone_converge_with_every_strategy() {
         cluster.advance(Duration::from_secs(20));
         assert!(cluster.is_converged(), "{strategy}");
         assert_eq!(cluster.shards[0].store().keys_live(), 100);
-        cluster.sent.clear();
+        cluster.sent_kinds.clear();
         cluster.advance(Duration::from_secs(1));
-        assert_eq!(cluster.sent, ["open"; 4], "{strategy}: an equal hash ends the round");
+        assert_eq!(cluster.sent_kinds, ["open"; 4], "{strategy}: an equal hash ends the round");
     }
 }
 
@@ -182,8 +182,9 @@ fn a_missing_write_costs_a_round_trip_and_a_half() {
         cluster.advance(Duration::from_secs(2));
         assert!(cluster.is_converged());
         // The round's opening is the first half of a round trip, so a digest and a delta may follow.
-        let work: Vec<_> = cluster.sent.iter().filter(|kind| **kind != "open").collect();
-        assert!(work.len() <= 2, "after the opening: {work:?}");
+        let after_opening: Vec<_> =
+            cluster.sent_kinds.iter().filter(|kind| **kind != "open").collect();
+        assert!(after_opening.len() <= 2, "after the opening: {after_opening:?}");
     }
 }
 
@@ -214,7 +215,7 @@ fn the_greater_stamp_wins_a_conflict_and_an_event_is_emitted() {
     let winner = cluster.set(1, "k", "two");
     assert!(winner > loser, "equal counters, and the higher origin wins");
     cluster.deliver();
-    assert!((0..2).all(|at| cluster.value(at, "k").as_deref() == Some("two")));
+    assert!((0..2).all(|index| cluster.value(index, "k").as_deref() == Some("two")));
     let conflict = Event::Conflict(Conflict { key: "k".into(), winner, loser });
     assert_eq!(cluster.events.iter().filter(|event| **event == conflict).count(), 2);
     // The next writer has seen both versions, so there is no new conflict.
@@ -305,7 +306,7 @@ fn corruption_is_detected_and_repaired() {
         assert!(!cluster.is_converged(), "the fingerprint shows it");
         cluster.advance(Duration::from_secs(30));
         assert!(cluster.is_converged(), "repaired: {corrupted:?}");
-        let shown: Vec<_> = (0..2).map(|at| cluster.value(at, "k3")).collect();
+        let shown: Vec<_> = (0..2).map(|index| cluster.value(index, "k3")).collect();
         assert_eq!(shown[0], shown[1]);
         assert!(expected == "either" || shown[0].as_deref() == Some(expected), "{shown:?}");
         let repaired = |event: &Event| matches!(event, Event::Repaired { cells: 1, .. });
@@ -330,7 +331,7 @@ fn beyond_the_fan_out_relays_forward_writes() {
         );
         cluster.advance(Duration::from_millis(10));
         assert!(cluster.is_converged());
-        let pushes = cluster.sent.iter().filter(|kind| **kind == "push").count();
+        let pushes = cluster.sent_kinds.iter().filter(|kind| **kind == "push").count();
         assert!(
             window.is_none() || pushes < 30 * 29 / 2,
             "{pushes} messages for 30 writes to 29 others"
@@ -339,7 +340,7 @@ fn beyond_the_fan_out_relays_forward_writes() {
 }
 
 /// Wraps a message for node `to` in an envelope from origin 9.
-fn sent(to: u128, message: Message) -> Envelope {
+fn envelope_for(to: u128, message: Message) -> Envelope {
     let mut output = Output::default();
     let shard = crate::protocol::model::id::ShardId(0);
     let sender = Sender { shard, epoch: Epoch(0), origin: Origin(9) };
@@ -372,7 +373,7 @@ fn deliver_from_peer(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<Prot
         panic!("opens with something else")
     };
     let before = cluster.shards[0].state.vector().clone();
-    cluster.handle(0, Input::Message(NodeId(2), sent(1, message(round))));
+    cluster.handle(0, Input::Message(NodeId(2), envelope_for(1, message(round))));
     assert_eq!(cluster.shards[0].state.vector(), &before, "nothing is marked");
     let violations = cluster.events.iter().filter_map(|event| match event {
         Event::Quarantined { why, .. } => Some(*why),
@@ -383,7 +384,7 @@ fn deliver_from_peer(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<Prot
 }
 
 /// Builds the last chunk of a delta, with no writes and with `vector` as the sender's version vector.
-fn captured(round: RoundId, vector: VersionVector) -> Message {
+fn last_chunk(round: RoundId, vector: VersionVector) -> Message {
     // The delta answers node 1's vector.
     let against = DigestHash::of(&vector_of(&[(1, 1), (2, 1)]));
     let exchange = ExchangeId(7);
@@ -402,7 +403,7 @@ fn a_vector_with_writes_of_ours_that_we_never_made_is_refused() {
         |round| Message::Digest { round, digest: Digest(vector_of(&[(1, 2)])), wish: interest };
     assert_eq!(deliver_from_peer(digest).1, impostor);
     assert_eq!(
-        deliver_from_peer(|round| captured(round, vector_of(&[(1, 2), (2, 1)]))).1,
+        deliver_from_peer(|round| last_chunk(round, vector_of(&[(1, 2), (2, 1)]))).1,
         impostor
     );
 }
@@ -410,7 +411,7 @@ fn a_vector_with_writes_of_ours_that_we_never_made_is_refused() {
 #[test]
 fn a_vector_with_a_number_above_every_counter_is_refused() {
     let dot = Dot { origin: Origin(9), seq: u64::MAX };
-    let message = |round| captured(round, vector_of(&[(9, u64::MAX)]));
+    let message = |round| last_chunk(round, vector_of(&[(9, u64::MAX)]));
     assert_eq!(deliver_from_peer(message).1, [ProtocolViolation::Overclaim { dot }]);
 }
 
@@ -426,7 +427,7 @@ fn a_long_delta_reports_its_progress() {
     }
     cluster.advance(Duration::from_secs(5));
     assert!(cluster.is_converged());
-    let parts: Vec<_> = cluster
+    let reports: Vec<_> = cluster
         .events
         .iter()
         .filter_map(|event| match event {
@@ -434,12 +435,12 @@ fn a_long_delta_reports_its_progress() {
             _ => None,
         })
         .collect();
-    assert!(parts.len() >= 5, "{parts:?}");
-    for part in &parts {
-        assert_eq!((part.from, part.expected), (NodeId(1), Load { cells: 100, bytes: 10_000 }));
-        assert_eq!(part.brought.bytes, 100 * part.brought.cells);
+    assert!(reports.len() >= 5, "{reports:?}");
+    for report in &reports {
+        assert_eq!((report.from, report.expected), (NodeId(1), Load { cells: 100, bytes: 10_000 }));
+        assert_eq!(report.brought.bytes, 100 * report.brought.cells);
     }
-    let cells = parts.iter().map(|part| part.brought.cells);
+    let cells = reports.iter().map(|report| report.brought.cells);
     assert!(cells.clone().is_sorted_by(|one, other| one < other) && cells.max() < Some(100));
     assert!(cluster.shards.iter().all(|shard| shard.progress().is_none()));
     // A short delta reports no progress.
@@ -456,7 +457,7 @@ fn a_long_delta_reports_its_progress() {
 fn a_vector_is_merged_only_in_answer_to_a_digest() {
     for against in [vector_of(&[]), vector_of(&[(1, 1)])] {
         let (cluster, violations) =
-            deliver_from_peer(|round| match captured(round, vector_of(&[(3, 1)])) {
+            deliver_from_peer(|round| match last_chunk(round, vector_of(&[(3, 1)])) {
                 Message::Delta { chunk, .. } => {
                     let chunk = Chunk { against: DigestHash::of(&against), ..chunk };
                     Message::Delta { round, chunk, digest: None }
@@ -465,7 +466,7 @@ fn a_vector_is_merged_only_in_answer_to_a_digest() {
             });
         assert!(violations.is_empty() && cluster.shards[0].state.counters().deltas_filled == 0);
     }
-    let (cluster, _) = deliver_from_peer(|_| captured(RoundId(0), vector_of(&[(3, 1)])));
+    let (cluster, _) = deliver_from_peer(|_| last_chunk(RoundId(0), vector_of(&[(3, 1)])));
     assert_eq!(cluster.shards[0].state.counters().deltas_filled, 0, "nor in another round");
 }
 
@@ -482,7 +483,7 @@ fn a_stamp_of_a_later_epoch_is_refused() {
 
 #[test]
 fn a_quarantine_lasts_until_the_peer_is_down() {
-    let impostor = |round| captured(round, vector_of(&[(1, 2)]));
+    let impostor = |round| last_chunk(round, vector_of(&[(1, 2)]));
     let (mut cluster, _) = deliver_from_peer(impostor);
     cluster.handle(0, Input::PeerUp(NodeId(2), Duration::from_millis(2)));
     assert_eq!(cluster.shards[0].peers().count(), 0, "another round trip changes nothing");
@@ -506,7 +507,7 @@ fn a_write_too_large_for_peers_is_refused_locally() {
         let reply = cluster.handle(0, Input::Request(Token(0), request));
         assert_eq!(reply, Some(Reply::TooLarge));
     }
-    assert!(cluster.shards[0].vector().is_empty() && cluster.sent.is_empty());
+    assert!(cluster.shards[0].vector().is_empty() && cluster.sent_kinds.is_empty());
     cluster.set(0, &"k".repeat(KEY_BYTES_MAX), "v");
     cluster.handle(0, Input::Request(Token(0), Request::SetAll(&pairs[..1])));
     cluster.deliver();
@@ -519,9 +520,9 @@ fn a_node_that_left_rejoins_only_on_request() {
     let mut cluster = Cluster::new(3, |config| config.roster = true);
     cluster.advance(Duration::from_secs(5));
     let states = |cluster: &Cluster| -> Vec<_> {
-        let members = |at: usize| cluster.shards[at].members();
-        let of_first = |at| members(at).find(|(node, _)| *node == NodeId(1));
-        (0..3).map(|at| of_first(at).map(|(_, member)| member.state)).collect()
+        let members = |index: usize| cluster.shards[index].members();
+        let of_first = |index| members(index).find(|(node, _)| *node == NodeId(1));
+        (0..3).map(|index| of_first(index).map(|(_, member)| member.state)).collect()
     };
     assert_eq!(states(&cluster), [Some(State::Active); 3]);
     let reply = cluster.handle(0, Input::Request(Token(0), Request::Stay));
@@ -565,14 +566,14 @@ fn many_peers_can_sync_one_node_concurrently() {
         config.eager = false;
         config.delta_bytes_max = 50;
     });
-    cluster.link_first(false);
+    cluster.set_first_node_linked(false);
     for key in 0..50 {
         cluster.set(1, &format!("k{key}"), "v");
     }
     cluster.advance(Duration::from_secs(60));
     assert!(cluster.shards[1..].windows(2).all(|pair| pair[0].summary() == pair[1].summary()));
     assert!(cluster.shards[0].vector().is_empty());
-    cluster.link_first(true);
+    cluster.set_first_node_linked(true);
     cluster.deliver();
     assert!(cluster.is_converged(), "without waiting for anything");
     assert!(cluster.shards[0].state.counters().deltas_filled > 0);
@@ -591,7 +592,7 @@ fn a_single_chunk_delta_bypasses_the_exchange_limit() {
         let round = RoundId(peer as u64);
         let message = Message::Digest { round, digest: Digest(held), wish: interest };
         cluster.in_flight.clear();
-        cluster.handle(0, Input::Message(NodeId(peer), sent(1, message)));
+        cluster.handle(0, Input::Message(NodeId(peer), envelope_for(1, message)));
         cluster.in_flight.len()
     };
     assert!(
@@ -615,14 +616,14 @@ fn the_streams_of_an_exchange_are_ended() {
     }
     cluster.advance(Duration::from_secs(5));
     assert!(cluster.is_converged());
-    assert!(cluster.sent.iter().filter(|kind| **kind == "delta").count() > 10);
+    assert!(cluster.sent_kinds.iter().filter(|kind| **kind == "delta").count() > 10);
     assert!(cluster.streams.values().all(|ended| *ended), "{:?}", cluster.streams);
 }
 
 /// Returns a cluster whose first node is empty and has no links, while the others hold `keys` keys.
 fn cluster_with_empty_node(nodes: u64, keys: usize) -> Cluster {
     let mut cluster = Cluster::new(nodes, |config| config.delta_bytes_max = 1_000);
-    cluster.link_first(false);
+    cluster.set_first_node_linked(false);
     for n in 0..keys {
         cluster.set(1 + n % (nodes as usize - 1), &format!("key{n:04}"), &"v".repeat(95));
     }
@@ -633,10 +634,10 @@ fn cluster_with_empty_node(nodes: u64, keys: usize) -> Cluster {
 
 impl Cluster {
     /// Links the first node with all others, or ends these links.
-    fn link_first(&mut self, up: bool) {
+    fn set_first_node_linked(&mut self, up: bool) {
         let first = self.shards[0].state.config().node;
-        for at in 1..self.shards.len() {
-            let peer = self.shards[at].state.config().node;
+        for index in 1..self.shards.len() {
+            let peer = self.shards[index].state.config().node;
             let input = |peer| {
                 if up {
                     Input::PeerUp(peer, Duration::from_millis(1))
@@ -645,7 +646,7 @@ impl Cluster {
                 }
             };
             self.handle(0, input(peer));
-            self.handle(at, input(first));
+            self.handle(index, input(first));
         }
     }
 }
@@ -655,7 +656,7 @@ impl Cluster {
 fn missing_data_is_fetched_from_one_peer() {
     let keys = 1_000;
     let mut cluster = cluster_with_empty_node(5, keys);
-    cluster.link_first(true);
+    cluster.set_first_node_linked(true);
     cluster.deliver();
     assert!(cluster.is_converged());
     let counters = *cluster.shards[0].state.counters();
@@ -669,14 +670,15 @@ fn missing_data_is_fetched_from_one_peer() {
 #[test]
 fn a_stalled_sender_does_not_block_catch_up() {
     let mut cluster = cluster_with_empty_node(3, 1_000);
-    cluster.link_first(true);
+    cluster.set_first_node_linked(true);
     let source = loop {
         let (from, to, frame) = cluster.in_flight.pop_front().expect("a peer sends a chunk");
         let envelope: Envelope = codec::decode(&frame).unwrap();
-        let at = cluster.shards.iter().position(|shard| shard.state.config().node == to).unwrap();
+        let index =
+            cluster.shards.iter().position(|shard| shard.state.config().node == to).unwrap();
         let begins =
             matches!(&envelope.message, Message::Delta { chunk, .. } if chunk.load.is_some());
-        cluster.handle(at, Input::Message(from, envelope));
+        cluster.handle(index, Input::Message(from, envelope));
         if begins {
             break from;
         }
@@ -712,9 +714,9 @@ fn elements_pushed_at_once_give_the_same_list_as_single_pushes() {
         let last = elements.map(|element| operate(&mut clusters[0], push(end, element)));
         assert_eq!(clusters[1].handle(0, at_once(&elements)), last[3]);
         clusters.iter_mut().for_each(Cluster::deliver);
-        let list = |at: usize, node: usize| {
+        let list = |index: usize, node: usize| {
             let range = Operation::Lists(Lists::Range(key, 0, -1));
-            crate::protocol::operation::look(clusters[at].shards[node].store(), &range, moment)
+            crate::protocol::operation::look(clusters[index].shards[node].store(), &range, moment)
         };
         assert_eq!([list(1, 0), list(1, 1)], [list(0, 0), list(0, 0)]);
     }

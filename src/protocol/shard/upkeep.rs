@@ -44,9 +44,9 @@ impl Shard {
     /// would show too late. A timestamp up to `GRACE` in the past is ignored, because the request may have been queued.
     /// A timestamp in the future is adopted unless this replica answers requests by itself.
     pub(crate) fn check_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
-        let behind = self.state.last_wall_reading().0.saturating_sub(wall.0);
+        let millis_behind = self.state.last_wall_reading().0.saturating_sub(wall.0);
         let is_ahead = || !self.is_local() && (WallTime(1)..wall).contains(&self.state.wall());
-        if wall > WallTime(0) && (behind > GRACE.as_millis() as u64 || is_ahead()) {
+        if wall > WallTime(0) && (millis_behind > GRACE.as_millis() as u64 || is_ahead()) {
             self.on_wall_time(now, wall, output);
         }
     }
@@ -108,7 +108,7 @@ impl Shard {
     }
 
     /// Collects the tombstones that all members hold, if a collection step is due.
-    pub(crate) fn collect(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn collect_tombstones(&mut self, now: Time, output: &mut Output) {
         if !self.collection.begin_step(&self.state, now) {
             return;
         }
@@ -197,16 +197,16 @@ impl Shard {
         let Some(stable) = self.collection.stable(&self.state, &self.roster) else { return };
         let log = self.log_view(now);
         let cluster = ClusterView { gossip: &self.gossip, roster: &self.roster, log: &log };
-        if let Some(watermark) =
+        if let Some(claim) =
             self.expiry.advance(&mut self.state, cluster, stable, has_expired_keys, output)
         {
-            self.writer().write_watermark(now, watermark, output);
+            self.writer().write_watermark(now, claim, output);
         }
     }
 
     /// Continues pruning after the last fold. If a check is due and this node is the leader, also takes the next step
     /// of a new fold.
-    pub(crate) fn fold(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn advance_fold(&mut self, now: Time, output: &mut Output) {
         self.folding.prune(&mut self.state, now);
         if !self.folding.begin_step(now) {
             return;
@@ -218,17 +218,19 @@ impl Shard {
             return self.folding.pause(now);
         }
         let ledger = self.ledger();
-        let needed = LogDependencies {
+        let log_dependencies = LogDependencies {
             voters: ledger.voter_set.values().copied().collect(),
-            log: ledger.opened.as_ref().map(|it| it.origin),
+            log_origin: ledger.opened.as_ref().map(|it| it.origin),
         };
         let Self { folding, collection, state, gossip, roster, .. } = self;
-        if !folding.pick(state, roster, &needed) {
+        if !folding.ensure_attempt(state, roster, &log_dependencies) {
             return;
         }
         state.make_reportable(output);
         let stable = collection.stable(state, roster);
-        match stable.map_or(Step::Wait, |it| folding.advance(state, roster, &needed, &it)) {
+        match stable
+            .map_or(Step::Wait, |stable| folding.advance(state, roster, &log_dependencies, &stable))
+        {
             Step::Wait => {
                 for peer in gossip.peers().ids().collect::<Vec<_>>() {
                     collection.exchange_reports(state, gossip, roster, peer, true, output);
@@ -248,7 +250,7 @@ impl Shard {
         &mut self,
         now: Time,
         fold: Fold,
-        answered: Option<NodeId>,
+        answered_peer: Option<NodeId>,
         output: &mut Output,
     ) {
         self.state.apply_fold(fold, output);
@@ -258,7 +260,7 @@ impl Shard {
         self.gossip.give_up_repair();
         for peer in self.gossip.peers().ids().collect::<Vec<_>>() {
             self.gossip.suspend(&mut self.state, peer, false, output);
-            if Some(peer) != answered {
+            if Some(peer) != answered_peer {
                 self.handshake(now, peer, true, output);
             }
         }

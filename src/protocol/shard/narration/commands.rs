@@ -79,40 +79,46 @@ fn of_cell(CellWrite { key, field, content, .. }: &CellWrite) -> String {
     let ((key_database, key), field) = (Database::split(key), field.as_bytes());
     let member = role::member(field).map(|(member, _)| member).unwrap_or_default();
     let command = match (Role::of(field), content.value()) {
-        (_, Some(value)) if field.is_empty() => line("SET", [key, value]),
-        (_, None) if field.is_empty() => line("DEL", [key]),
+        (_, Some(value)) if field.is_empty() => format_command("SET", [key, value]),
+        (_, None) if field.is_empty() => format_command("DEL", [key]),
         (Role::Count, Some(value)) => {
-            format!("{} (this writer's total: {})", line("INCRBY", [key]), role::count_sum(value))
+            format!(
+                "{} (this writer's total: {})",
+                format_command("INCRBY", [key]),
+                role::count_sum(value)
+            )
         }
-        (Role::Hash, Some(value)) => line("HSET", [key, role::name(field), value]),
-        (Role::Hash, None) => line("HDEL", [key, role::name(field)]),
-        (Role::Set, Some(_)) => line("SADD", [key, member]),
-        (Role::Set, None) => line("SREM", [key, member]),
-        (Role::Sorted, Some(_)) => line("ZADD", [key, role::name(field)]),
-        (Role::Sorted, None) => line("ZREM", [key, role::name(field)]),
-        (Role::List, Some(value)) => line("PUSH", [key, value]),
-        (Role::Deadline, Some(_)) => line("EXPIRE", [key]),
-        _ => line("CHANGE", [key]),
+        (Role::Hash, Some(value)) => format_command("HSET", [key, role::name(field), value]),
+        (Role::Hash, None) => format_command("HDEL", [key, role::name(field)]),
+        (Role::Set, Some(_)) => format_command("SADD", [key, member]),
+        (Role::Set, None) => format_command("SREM", [key, member]),
+        (Role::Sorted, Some(_)) => format_command("ZADD", [key, role::name(field)]),
+        (Role::Sorted, None) => format_command("ZREM", [key, role::name(field)]),
+        (Role::List, Some(value)) => format_command("PUSH", [key, value]),
+        (Role::Deadline, Some(_)) => format_command("EXPIRE", [key]),
+        _ => format_command("CHANGE", [key]),
     };
-    command + &database(key_database)
+    command + &database_suffix(key_database)
 }
 
 fn of_step(step: &Step<'_>) -> String {
     let name = match step {
         Step::Operation(operation) => return of_operation(operation),
-        Step::Command(arguments) => return line("", arguments.0.iter().map(|argument| argument.0)),
+        Step::Command(arguments) => {
+            return format_command("", arguments.0.iter().map(|argument| argument.0));
+        }
         Step::Script(_) => "EVAL",
         Step::Batch { .. } => "MULTI",
         Step::Flush { .. } => "FLUSH",
         Step::Sweep(_) | Step::Evict { .. } => "DEL",
         Step::Select(_) | Step::Wait(_) | Step::Adopt { .. } => "CHANGE",
     };
-    line(name, step.keys().iter().map(|key| key.0))
+    format_command(name, step.keys().iter().map(|key| key.0))
 }
 
 fn of_operation(operation: &Operation<'_>) -> String {
-    let with = |name, key: &Argument<'_>, rest: &[Argument<'_>]| {
-        line(name, [key].into_iter().chain(rest).map(|argument| argument.0))
+    let with_key = |name, key: &Argument<'_>, rest: &[Argument<'_>]| {
+        format_command(name, [key].into_iter().chain(rest).map(|argument| argument.0))
     };
     let name = match operation {
         Operation::Text(Text::Set { key, value, when, expiry, .. }) => {
@@ -122,32 +128,32 @@ fn of_operation(operation: &Operation<'_>) -> String {
                 When::Present => " XX",
             };
             let ttl = if matches!(expiry, Expiry::Ends(_)) { " (with a TTL)" } else { "" };
-            return with("SET", key, &[*value]) + condition + ttl;
+            return with_key("SET", key, &[*value]) + condition + ttl;
         }
         Operation::Text(Text::SetMany(pairs)) => {
-            return line("MSET", pairs.iter().flat_map(|(key, value)| [key.0, value.0]));
+            return format_command("MSET", pairs.iter().flat_map(|(key, value)| [key.0, value.0]));
         }
         Operation::Sorted(Sorted::Add { .. }) => "ZADD".to_owned(),
         Operation::Keys(Keys::Expire { .. }) => "EXPIRE".to_owned(),
-        Operation::Text(Text::Append { key, value }) => return with("APPEND", key, &[*value]),
+        Operation::Text(Text::Append { key, value }) => return with_key("APPEND", key, &[*value]),
         Operation::Text(Text::Add { key, by }) => {
-            return format!("{} {by}", with("INCRBY", key, &[]));
+            return format!("{} {by}", with_key("INCRBY", key, &[]));
         }
         Operation::Hash(Hash::Set(key, pairs)) => {
             let pairs = pairs.iter().flat_map(|(field, value)| [field.0, value.0]);
-            return line("HSET", [key.0].into_iter().chain(pairs));
+            return format_command("HSET", [key.0].into_iter().chain(pairs));
         }
-        Operation::Sets(Sets::Add(key, members)) => return with("SADD", key, members),
-        Operation::Sets(Sets::Remove(key, members)) => return with("SREM", key, members),
+        Operation::Sets(Sets::Add(key, members)) => return with_key("SADD", key, members),
+        Operation::Sets(Sets::Remove(key, members)) => return with_key("SREM", key, members),
         Operation::Lists(Lists::Push { key, elements, end, .. }) => {
-            return with(if *end == End::Left { "LPUSH" } else { "RPUSH" }, key, elements);
+            return with_key(if *end == End::Left { "LPUSH" } else { "RPUSH" }, key, elements);
         }
         Operation::Sets(Sets::Pop(..)) => "SPOP".to_owned(),
         Operation::Keys(Keys::Delete(_)) => "DEL".to_owned(),
         Operation::Batch { .. } => "MULTI".to_owned(),
         other => variant_names(other),
     };
-    line(&name, operation.keys().iter().map(|key| key.0))
+    format_command(&name, operation.keys().iter().map(|key| key.0))
 }
 
 /// Returns the family and name of an operation, as in `LISTS.POP`. They are taken from the start of its `Debug` output,
@@ -175,9 +181,11 @@ fn variant_names(operation: &Operation<'_>) -> String {
 }
 
 /// Joins `name`, unless it is empty, and the first `ARGUMENTS_MAX` arguments.
-fn line<'a>(name: &str, arguments: impl IntoIterator<Item = &'a [u8]>) -> String {
+fn format_command<'a>(name: &str, arguments: impl IntoIterator<Item = &'a [u8]>) -> String {
     let shown = arguments.into_iter().take(ARGUMENTS_MAX + 1).enumerate();
-    let parts = shown.map(|(at, it)| if at < ARGUMENTS_MAX { shortened(it) } else { "…".into() });
+    let parts = shown.map(
+        |(index, argument)| if index < ARGUMENTS_MAX { shortened(argument) } else { "…".into() },
+    );
     let name = Some(name.to_owned()).filter(|name| !name.is_empty());
     name.into_iter().chain(parts).collect::<Vec<_>>().join(" ")
 }
@@ -185,8 +193,10 @@ fn line<'a>(name: &str, arguments: impl IntoIterator<Item = &'a [u8]>) -> String
 /// Returns an argument as text, without control characters, and without its middle if it is long.
 fn shortened(bytes: &[u8]) -> String {
     let text = |bytes| String::from_utf8_lossy(bytes).replace(char::is_control, "\u{fffd}");
-    match bytes.len().checked_sub(EDGE_BYTES).filter(|tail| *tail > EDGE_BYTES) {
-        Some(tail) => format!("{}…{}", text(&bytes[..EDGE_BYTES]), text(&bytes[tail..])),
+    match bytes.len().checked_sub(EDGE_BYTES).filter(|tail_start| *tail_start > EDGE_BYTES) {
+        Some(tail_start) => {
+            format!("{}…{}", text(&bytes[..EDGE_BYTES]), text(&bytes[tail_start..]))
+        }
         None => text(bytes),
     }
 }

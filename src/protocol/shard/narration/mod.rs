@@ -69,8 +69,11 @@ impl Position {
             });
             return Position { mode, log, vector: Vec::new() };
         }
-        let log = hard_state.ledger.opened.as_ref().map(|it| (it.origin, "the log"));
-        let writers = shard.members().map(|(_, it)| (it.origin, it.name.as_str())).chain(log);
+        let log_writer = hard_state.ledger.opened.as_ref().map(|opened| (opened.origin, "the log"));
+        let writers = shard
+            .members()
+            .map(|(_, member)| (member.origin, member.name.as_str()))
+            .chain(log_writer);
         let origin_ranges = |(origin, writer): (Origin, &str)| {
             let ranges = shard.vector().origin(origin)?.ranges();
             let ranges = ranges[ranges.len().saturating_sub(RANGES_MAX)..].to_vec();
