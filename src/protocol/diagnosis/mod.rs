@@ -139,7 +139,10 @@ impl Diagnoser {
         // The wait for a round comes and goes with every write, so the stable text leaves it out.
         self.members.awaits_round = false;
         let stable_situation = match disk_restriction {
-            _ if is_summary => self.members.summary(&mode).1,
+            _ if is_summary => {
+                let (_, summary, _) = self.members.summary(&mode);
+                summary
+            }
             // Drop the digits: the reason contains a figure that changes with every write of a peer.
             Some(_) => situation.replace(|it: char| it.is_ascii_digit(), ""),
             None => situation.clone(),
@@ -233,9 +236,9 @@ impl Finding {
 
     /// Reports that `what` needs `missing` nodes in addition to the `up` reachable ones.
     fn too_few_nodes(what: &str, up: usize, missing: usize) -> Self {
-        let what =
+        let description =
             format!("{what} needs {} nodes, and {up} {} reachable", up + missing, is_or_are(up));
-        Self::blocked(what, Some(Step::Add(missing)))
+        Self::blocked(description, Some(Step::Add(missing)))
     }
 
     /// Reports that `restarted` members have restarted with `--consistency` changed to `to`, and that `missing` of the

@@ -19,8 +19,8 @@ pub(super) fn diagnose(shard: &Shard, members: &Members) -> Option<Finding> {
         _ => None,
     };
     let needs_voters = shard.is_strong_mode() || wait == Some(Wait::Switch);
-    let quorum = needs_voters.then(|| quorum(shard, members)).flatten();
-    quorum.or_else(|| match wait {
+    let lost_quorum = needs_voters.then(|| check_quorum(shard, members)).flatten();
+    lost_quorum.or_else(|| match wait {
         None => check_flag_switch(shard, members, Service::Degraded),
         Some(wait) => Some(explain_wait(shard, members, wait)),
     })
@@ -51,10 +51,11 @@ pub(super) fn check_quorum(shard: &Shard, members: &Members) -> Option<Finding> 
     unreachable_majority.or_else(|| {
         // Enough voters are linked, so one has lost its vote or has not completed its handshake with this replica.
         let voters = || shard.ledger().voter_set.values().copied();
-        let (absent, has_lost) = (members.absent_among(voters()), shard.knows_lost_votes());
-        let what = "too few of the reachable voters still have their votes";
+        let (absent, has_lost_votes) = (members.absent_among(voters()), shard.knows_lost_votes());
+        let description = "too few of the reachable voters still have their votes";
         let step = Step::start(absent.len(), absent).unwrap_or(RECOVER);
-        (has_lost && voters().count() > 1).then(|| Finding::blocked(what, Some(step)))
+        // A sole voter starts a new log by itself, and `explain_wait` reports what that waits for.
+        (has_lost_votes && voters().count() > 1).then(|| Finding::blocked(description, Some(step)))
     })
 }
 
@@ -108,8 +109,8 @@ fn check_flag_switch(shard: &Shard, members: &Members, service: Service) -> Opti
                 ..too_few
             })?
         }
-        SwitchBlocker::Restarts { requesting: asking, missing, others } => {
-            Finding::too_few_restarts(to, asking, missing, others)
+        SwitchBlocker::Restarts { requesting, missing, others } => {
+            Finding::too_few_restarts(to, requesting, missing, others)
         }
         SwitchBlocker::Members(nodes) => {
             let absent = members.absent_among(nodes);

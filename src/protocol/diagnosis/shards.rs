@@ -20,10 +20,11 @@ pub(super) fn diagnose(
     if let Some(finding) = replica::check_stopped(control).or_else(unformed) {
         return vec![(None, finding)];
     }
-    let shards = overview.table().placements();
-    let shards =
-        shards.filter_map(|(id, it)| Some((Some(id), check_shard(overview, members, it)?)));
-    shards.chain(check_switch(overview, members).map(|it| (None, it))).collect()
+    let placements = overview.table().placements();
+    let findings = placements.filter_map(|(shard, placement)| {
+        Some((Some(shard), check_shard(overview, members, placement)?))
+    });
+    findings.chain(check_switch(overview, members).map(|finding| (None, finding))).collect()
 }
 
 /// Explains why the table has no shards yet: there are fewer nodes than replicas per shard, or the control shard has no
@@ -58,9 +59,10 @@ fn check_shard(overview: &Overview, members: &Members, placement: &Placement) ->
             Finding::too_few_reachable("replica", all, all, absent)
         });
     }
-    // An even number of replicas has one that does not vote, and the table does not say which.
-    let needed =
-        if placement.epoch.is_strong() { majority_of(all.saturating_sub(1) | 1) } else { 1 };
+    // A shard has an odd number of voters, so an even number of replicas includes one that does not vote. The table
+    // does not say which.
+    let voters = all.saturating_sub(1) | 1;
+    let needed = if placement.epoch.is_strong() { majority_of(voters) } else { 1 };
     (all - absent.len() < needed)
         .then(|| Finding::too_few_reachable("replica", all, needed, absent))
 }
@@ -75,7 +77,7 @@ fn check_switch(overview: &Overview, members: &Members) -> Option<Finding> {
         let absent = Vec::from_iter(members.absent.iter().copied().filter(has_unsettled_replica));
         let description = format!("the switch waits for {}", members.format_list(&absent, "and"));
         let step = Step::start(absent.len(), absent)?;
-        return Some(Finding { service: Service::Degraded, description: what, step: Some(step) });
+        return Some(Finding { service: Service::Degraded, description, step: Some(step) });
     }
     // No switch is running. If this node's `--consistency` flag asks for one, enough other nodes need the same flag.
     // `table.flag` is the flag that the cluster followed last.
