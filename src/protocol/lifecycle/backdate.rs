@@ -19,9 +19,11 @@ pub(crate) fn backdate(state: &Replicated, mut cells: Vec<(Stamp, CellWrite)>) -
     cells.sort_by_key(|(stamp, _)| *stamp);
     let stamped = |(stamp, cell): (Stamp, CellWrite)| {
         let lamport = stamp.lamport.after(1)?;
-        // A dot's sequence number must not exceed its Lamport counter.
-        let next = last.map(|it| Dot { seq: it.seq + 1, ..it }).filter(|it| it.seq <= lamport.0);
-        let dot = *last.insert(next.or_else(|| Some(Dot { origin: unused.next()?, seq: 1 }))?);
+        // A dot's sequence number must not exceed its Lamport counter. If it would, begin another spare origin.
+        let next_of_same_origin =
+            last_dot.map(|dot| Dot { seq: dot.seq + 1, ..dot }).filter(|dot| dot.seq <= lamport.0);
+        let dot = next_of_same_origin.or_else(|| Some(Dot { origin: unused.next()?, seq: 1 }))?;
+        last_dot = Some(dot);
         Some((Stamp { lamport, origin: dot.origin, ..stamp }, dot, cell))
     };
     cells.into_iter().filter_map(stamped).collect()

@@ -122,7 +122,9 @@ impl Backlog {
         must_free_memory: bool,
     ) -> Vec<NodeId> {
         let (mut members, now) = (roster.backlogged(), state.now());
-        if members.len() < std::mem::replace(&mut self.members, members.len()) {
+        let previous_count = std::mem::replace(&mut self.members, members.len());
+        if members.len() < previous_count {
+            // Some member's backlog is about to be freed, so the measurements so far are too high.
             (self.expired, self.foldable, self.last_dropped_at) =
                 (IncrementalSum::default(), IncrementalSum::default(), Some(now));
         }

@@ -26,6 +26,7 @@ const VICTIMS_MIN: usize = 8;
 /// A pass frees this much more than the excess over the target, so that not every write needs a pass. The slack is at
 /// most the limit divided by `SLACK_DIVISOR`.
 const SLACK_BYTES_MAX: usize = 64 << 10;
+const SLACK_DIVISOR: usize = 256;
 
 /// The memory of one replica, or the sum of several.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -91,8 +92,9 @@ impl Budget {
         if !self.is_due() {
             return victims;
         }
-        let mut excess = self.excess() + (self.percent_of_limit(100) / 256).min(SLACK_BYTES_MAX);
-        let average = (self.usage.live_bytes / self.usage.live_keys.max(1)).max(1);
+        let slack = (self.percent_of_limit(100) / SLACK_DIVISOR).min(SLACK_BYTES_MAX);
+        let mut excess = self.excess() + slack;
+        let average_bytes = (self.usage.live_bytes / self.usage.live_keys.max(1)).max(1);
         let wanted = excess.div_ceil(average_bytes).clamp(VICTIMS_MIN, BATCH_KEYS_MAX);
         let samples = if self.policy.is_lru() { wanted * SAMPLES } else { wanted };
         let all_candidates = self.usage.candidates;
@@ -105,8 +107,10 @@ impl Budget {
             // be sampled as any other.
             let count =
                 (samples * replica.usage.candidates + rng.usize(..all_candidates)) / all_candidates;
+            // `None` asks for all of the replica's candidates.
             let count = (count < replica.usage.candidates).then_some(count);
-            let mut queue = replica.eviction.ranked(replica.state, count, rng).peekable();
+            let mut queue =
+                replica.eviction.ranked_candidates(replica.state, count, rng).peekable();
             queues.extend(queue.peek().is_some().then_some((index, queue)));
         }
         let mut key_bytes = 0;

@@ -91,6 +91,9 @@ mod retraction;
 /// only after it has expired by every member's clock.
 const GRACE_MIN: Duration = Duration::from_secs(1);
 
+/// From this percentage of the memory limit on, purging is *urgent*, and uses `GRACE_MIN`.
+const URGENT_PERCENT: usize = 50;
+
 /// The minimum time between a member's claims. Keys that expire meanwhile share the next one.
 const CLAIM_PAUSE: Duration = Duration::from_secs(4);
 
@@ -119,8 +122,9 @@ const SLICE_PAUSE: Duration = Duration::from_millis(2);
 /// is a key's position in the store.
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
-    /// When to check next, and the earliest expiry time when that check was scheduled.
-    next: Option<Time>,
+    /// When to check for expired keys next.
+    next_check: Option<Time>,
+    /// The earliest expiry time of any key when that check was scheduled.
     scheduled_deadline: Option<WallTime>,
     /// Whether the check was scheduled under memory pressure.
     was_urgent: bool,
@@ -157,17 +161,17 @@ impl Expiry {
     /// that would remove the expired cells here.
     pub(crate) fn recover(state: &Replicated) -> Self {
         let claims = state.store().claims();
-        if let Some((_, stamp, _, own_claim)) = claims.iter().find(|it| it.0 == state.config().node)
+        if let Some((_, stamp, _, claim)) =
+            claims.iter().find(|(node, ..)| *node == state.config().node)
         {
-            return Self { own_claim: own_claim.clone(), stamp: Some(*stamp), ..Self::default() };
+            return Self { own_claim: claim.clone(), stamp: Some(*stamp), ..Self::default() };
         }
-        let valid = claims
+        let adoptable = claims
             .into_iter()
-            .map(|it| it.3)
-            .filter(|it| state.vector().covers_across_folds(&it.held));
-        let own_claim =
-            valid.max_by_key(|it| (it.purgeable.until, it.agreed.until)).unwrap_or_default();
-        Self { own_claim, ..Self::default() }
+            .map(|(.., claim)| claim)
+            .filter(|claim| state.vector().covers_across_folds(&claim.held));
+        let furthest = adoptable.max_by_key(|claim| (claim.purgeable.until, claim.agreed.until));
+        Self { own_claim: furthest.unwrap_or_default(), ..Self::default() }
     }
 
     /// Handles a wall clock that was set back to `wall`: moves back the times that lie ahead of it, and checks at once.
@@ -286,7 +290,7 @@ impl Expiry {
             return;
         }
         (self.scheduled_deadline, self.was_urgent) = (first_deadline, is_urgent);
-        let until_cutoff = first.map(|deadline| {
+        let until_cutoff = first_deadline.map(|deadline| {
             let left = deadline.0.saturating_sub(self.grace_cutoff(state).0);
             Duration::from_millis(left).min(CHECK_INTERVAL_MAX)
         });
@@ -298,8 +302,8 @@ impl Expiry {
             None => until_cutoff.map(|wait| wait.max(state.config().interval)),
         };
         let wait = wait.into_iter().chain(self.until_next_event(state)).min();
-        let next = self.next.into_iter().chain(wait.map(|wait| now + wait));
-        self.next = next.min();
+        // Never postpone a check that is already scheduled.
+        self.next_check = self.next_check.into_iter().chain(wait.map(|wait| now + wait)).min();
     }
 
     /// Returns every member's latest claim among the `stable` dots, which all members hold. This node then also has the
@@ -387,14 +391,15 @@ impl Expiry {
         claims: Option<&MemberClaims>,
         output: &mut Output,
     ) -> Option<ExpiryClaim> {
-        let pause = self.published_at.is_some_and(|at| state.now().since(at) < CLAIM_PAUSE)
+        let is_too_soon = self.published_at.is_some_and(|at| state.now().since(at) < CLAIM_PAUSE)
             && !self.is_urgent(state)
             && !self.claim_is_ahead(state);
         let others = roster.actives().filter(|(node, _)| *node != state.config().node);
-        let all_live = others.map(|(node, _)| node).all(|node| gossip.peers().live(node).is_some());
-        // A peer that is receiving a full copy adopts this node's claim, so it must not change meanwhile.
-        if pause
-            || !all_live
+        let are_all_linked =
+            others.map(|(node, _)| node).all(|node| gossip.peers().live(node).is_some());
+        // A peer that is receiving a full copy adopts this node's claim, so the claim must not change meanwhile.
+        if is_too_soon
+            || !are_all_linked
             || roster.is_leaving()
             || log.is_fenced
             || gossip.is_sending_full_copy()
@@ -457,8 +462,8 @@ impl Expiry {
         if is_relied_on && adopted.purgeable.until <= self.own_claim.purgeable.until {
             return None;
         }
-        let judged = taken.clock_floor.max(self.own_claim.clock_floor);
-        let claim = ExpiryClaim { clock_floor: judged, ..taken };
+        let clock_floor = adopted.clock_floor.max(self.own_claim.clock_floor);
+        let claim = ExpiryClaim { clock_floor, ..adopted };
         self.purge_cursor = None;
         self.stable_claims.clear();
         self.own_claim = claim.clone();
@@ -591,7 +596,7 @@ impl Expiry {
         has_expired: bool,
         output: &mut Output,
     ) -> Option<ExpiryClaim> {
-        let claims = self.claims(state, roster, &stable);
+        let claims = self.member_claims(state, roster, &stable);
         if has_expired && let Some(agreed) = self.agreed_by_all(state, claims.as_deref()) {
             self.purge_slice(state, gossip, PurgeCursor { agreed, from: (0, Slot(0)) }, output);
         }
@@ -638,9 +643,9 @@ pub(crate) struct LogView {
 /// Returns a time that every future log entry treats as past. That is the log's time `wall`, rounded down to a bucket
 /// of the TTL index. A node that does not follow the log takes the latest purgeable time of the `voters` instead.
 fn log_time_bound(claims: &MemberClaims, wall: Option<WallTime>, voters: &[NodeId]) -> WallTime {
-    let voters = claims.iter().filter(|(node, ..)| voters.contains(node));
+    let voter_claims = claims.iter().filter(|(node, ..)| voters.contains(node));
     wall.map_or_else(
-        || voters.map(|(.., claim)| claim.purgeable.until).max().unwrap_or_default(),
+        || voter_claims.map(|(.., claim)| claim.purgeable.until).max().unwrap_or_default(),
         bucket_floor,
     )
 }
@@ -665,9 +670,6 @@ pub(crate) fn claim_cell(
     let cell = CellWrite { key, field, content: Content::from(value), seen };
     Some((claim, cell))
 }
-
-/// From this share of the memory limit on, expired keys are purged with a short clock tolerance.
-const URGENT_PERCENT: usize = 50;
 
 #[cfg(test)]
 mod clock_tests;

@@ -63,6 +63,9 @@ const RECORD_ORIGINS_MAX: usize = 64;
 const PRUNED_MAX: usize = 1_024;
 const PRUNE_PAUSE: Duration = Duration::from_millis(4);
 
+/// The field of the announcement's cell, under `FOLD_KEY`.
+const ANNOUNCEMENT_FIELD: &[u8] = &[0];
+
 /// One replica's part in folding.
 #[derive(Debug, Default)]
 pub(crate) struct Folding {
@@ -149,13 +152,14 @@ impl Folding {
         roster: &Roster,
         log_dependencies: &LogDependencies,
     ) -> bool {
-        let basis = (state.config().origin, state.epoch(), state.vector().marker());
-        self.attempt.take_if(|it| it.basis != basis);
+        let marker = state.vector().marker();
+        let basis = (state.config().origin, state.epoch(), marker);
+        self.attempt.take_if(|attempt| attempt.basis != basis);
         if self.attempt.is_none() {
-            let dropped = finished(state, roster, log_dependencies);
+            let dropped = finished_origins(state, roster, log_dependencies);
             let is_alone = roster.actives().all(|(node, _)| node == state.config().node);
             let is_minority = roster.may_be_minority(state.vector().floor());
-            let origins_min = match (is_minority, is_alone && basis.2.is_none()) {
+            let origins_min = match (is_minority, is_alone && marker.is_none()) {
                 (true, _) => MINORITY_ORIGINS_MIN,
                 (_, true) => ALONE_ORIGINS_MIN,
                 _ => 1,
@@ -192,21 +196,18 @@ impl Folding {
         };
         // Start over if the picked origins have changed: more of their dots may have arrived, or a member may have been
         // retired or have returned.
-        let finished = finished(state, roster, log_dependencies);
+        let finished = finished_origins(state, roster, log_dependencies);
         if !attempt.dropped.iter().all(|(origin, held)| finished.origin(origin) == Some(held)) {
             self.attempt = None;
             return Step::Wait;
         }
         match attempt.stage {
-            Stage::Picked => Step::Write(cell(state, &[0], Vec::new())),
+            Stage::Picked => Step::Write(fold_cell(state, ANNOUNCEMENT_FIELD, Vec::new())),
             Stage::Announced(stamp) => {
                 let marker = marker(stamp.lamport, state.rng().u32(..));
-                let terms = terms(
-                    state,
-                    marker,
-                    attempt.dropped.clone(),
-                    &roster.retained(&log_dependencies.voters),
-                );
+                let dropped = attempt.dropped.clone();
+                let retained = roster.retained(&log_dependencies.voters);
+                let parameters = fold_parameters(state, marker, dropped, &retained);
                 attempt.stage = Stage::Recorded(marker);
                 // The field depends on the leader and alternates, so that an attempt overwrites neither the current
                 // record nor a record that another leader may have applied.
@@ -276,16 +277,11 @@ fn finished_origins(
     log_dependencies: &LogDependencies,
 ) -> VersionVector {
     let mut finished = state.vector().clone();
-    let own = [
-        Some(state.config().origin),
-        log_dependencies.log_origin,
-        finished.marker().map(|it| it.origin),
-    ];
-    let members = roster
-        .retained(&log_dependencies.voters)
-        .into_iter()
-        .flat_map(|it| roster.open_origins(it));
-    members.chain(own.into_iter().flatten()).for_each(|origin| finished.forget(origin));
+    let marker_origin = finished.marker().map(|marker| marker.origin);
+    let in_use = [Some(state.config().origin), log_dependencies.log_origin, marker_origin];
+    let retained = roster.retained(&log_dependencies.voters).into_iter();
+    let of_members = retained.flat_map(|node| roster.open_origins(node));
+    of_members.chain(in_use.into_iter().flatten()).for_each(|origin| finished.forget(origin));
     finished
 }
 

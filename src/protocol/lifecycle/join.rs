@@ -132,7 +132,7 @@ struct Join<'a> {
 impl Peer<'_> {
     /// Returns the record of the peer's fold, if it has folded.
     pub(crate) fn fold(&self, state: &Replicated) -> Result<Option<Fold>, JoinBlocker> {
-        let record = |marker| self.copy.fold(state, marker).ok_or(JoinBlocker::Incomplete);
+        let record = |marker| self.copy.find_fold(state, marker).ok_or(JoinBlocker::Incomplete);
         self.vector.marker().map(record).transpose()
     }
 }
@@ -192,9 +192,8 @@ impl FullCopy {
         let own = state.store().cells_of(CLAIMS_KEY);
         let shared = own.iter().filter(|(_, dot, _)| self.shared.contains(*dot));
         let mut all = self.cells.get(CLAIMS_KEY).into_iter().flatten().chain(shared);
-        ExpiryClaim::decode(
-            all.find(|(.., cell)| *cell.field == node.to_bytes())?.2.content.value()?,
-        )
+        let (.., cell) = all.find(|(.., cell)| *cell.field == node.to_bytes())?;
+        ExpiryClaim::decode(cell.content.value()?)
     }
 
     /// Returns the record of the fold with this marker, from the copy or else from the local store.
@@ -221,7 +220,7 @@ fn holds_version(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
 
 /// Whether this replica has seen every dot that a peer has collected or folded.
 fn has_seen_collected(ours: Context<'_>, horizon: &VersionVector, fold: Option<&Fold>) -> bool {
-    let Some(Fold { parameters: terms, .. }) = fold else { return ours.covers(horizon) };
+    let Some(Fold { parameters, .. }) = fold else { return ours.covers(horizon) };
     let mut collected = horizon.clone();
     collected.forget(parameters.marker.origin);
     // This replica has seen the folded dots if it has applied the fold, or has the previous fold and the dropped dots.
@@ -252,9 +251,12 @@ pub(crate) fn plan(
     // Gather the keys on which the two sides differ, each with the cells that only the peer has. Those include the
     // shared counts that have been replaced here since they arrived.
     let mut cells = std::mem::take(&mut copy.cells);
-    for count in copy.shared_counts.drain(..).filter(|it| state.store().stamp(it.1).is_none()) {
-        cells.entry(count.2.key.clone()).or_default().push(count);
+    let is_replaced = |(_, dot, _): &Stamped| state.store().stamp(*dot).is_none();
+    for (stamp, dot, count) in copy.shared_counts.drain(..).filter(is_replaced) {
+        cells.entry(count.key.clone()).or_default().push((stamp, dot, count));
     }
+    // Add the keys with a cell that only this replica has. Given an empty vector, `folded_dots` covers all stored
+    // cells.
     let unshared = state.store().folded_dots(&empty).without(&copy.shared);
     for (_, cell) in state.store().cells_among(&unshared) {
         cells.entry(cell.key).or_default();
@@ -274,7 +276,7 @@ pub(crate) fn plan(
     };
     let mut plan = Plan::default();
     let deleted = cells.into_iter().flat_map(|(key, cells)| join.plan_key(key, cells, &mut plan));
-    let tombstones = join.tombstones(deleted.collect());
+    let tombstones = join.backdated_tombstones(deleted.collect());
     plan.to_merge.extend(tombstones);
     join.plan_context(their_origins, horizon, &mut plan)?;
     Ok(plan)
@@ -300,8 +302,9 @@ impl Join<'_> {
     /// Adds one key to the plan. `cells` are the peer's cells of the key that are not known to be shared. Returns the
     /// peer's cells that need a new tombstone.
     fn plan_key(&self, key: Key, cells: Vec<Stamped>, plan: &mut Plan) -> Vec<Stamped> {
+        // This replica may have received some of those cells from other peers since they arrived.
         let (held, only_theirs): (Vec<_>, Vec<_>) =
-            cells.into_iter().partition(|it| holds(self.state, it));
+            cells.into_iter().partition(|version| holds_version(self.state, version));
         let held: BTreeSet<_> = held.into_iter().map(|(_, dot, _)| dot).collect();
         let is_shared =
             |(_, dot, _): &Stamped| self.copy.shared.contains(*dot) || held.contains(dot);
@@ -317,13 +320,16 @@ impl Join<'_> {
                 CellDisposition::Keep | CellDisposition::Remove | CellDisposition::NeedsTombstone
             )
         });
-        let deletes =
-            self.deletes() && !is_contested && (self.unshared_fold.is_none() || !key.is_reserved());
-        let emptied = self.plan_their_cells(&sides, deletes, plan);
+        // Nor do they apply to a reserved key if this replica's own fold may have removed its cells.
+        let applies_deletes = self.trusts_own_deletes()
+            && !is_contested
+            && (self.unshared_fold.is_none() || !key.is_reserved());
+        let emptied = self.plan_their_cells(&sides, applies_deletes, plan);
         let our_dots: BTreeSet<_> = sides.only_ours.iter().map(|(_, dot, _)| *dot).collect();
         let mut deleted = Vec::new();
         for (version, disposition) in dispositions {
-            let dot = version.1;
+            let (_, dot, _) = version;
+            // A cell of ours that is not kept is removed, unless it stays as a tombstone.
             match disposition {
                 CellDisposition::Keep if !key.is_reserved() => _ = plan.kept.insert(dot),
                 CellDisposition::Keep | CellDisposition::NeedsTombstone => {}

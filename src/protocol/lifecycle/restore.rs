@@ -391,8 +391,8 @@ mod tests {
     }
 
     fn steps() -> impl proptest::strategy::Strategy<Value = Vec<Step>> {
-        let write_cell = (any::<u8>(), any::<u8>(), proptest::bool::weighted(0.3));
-        proptest::collection::vec(write_cell, 0..60)
+        let step = (any::<u8>(), any::<u8>(), proptest::bool::weighted(0.3));
+        proptest::collection::vec(step, 0..60)
     }
 
     proptest! {

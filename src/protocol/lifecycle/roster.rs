@@ -64,6 +64,10 @@ pub(crate) const INCARNATION_MAX: u64 = 1 << 62;
 /// How many former origins a member's entry lists.
 const FORMER_MAX: usize = 8;
 
+/// In a `Rank`, each fold counts as 2 to this power of collected dots. A fold shrinks the horizon, so it must outweigh
+/// any number of dots.
+const FOLD_RANK_SHIFT: u32 = 44;
+
 /// The present incarnation of another node, as far as it is known here.
 #[derive(Clone, Copy, Debug, Default)]
 struct Incarnation {
@@ -371,11 +375,9 @@ impl Roster {
         Rank {
             members: u32::try_from(members).unwrap_or(u32::MAX),
             first: Reverse(first.unwrap_or(state.config().node)),
-            // A fold shrinks the horizon, and outweighs any number of dots.
-            collected: state
-                .horizon()
-                .dots()
-                .saturating_add(state.fold().map_or(0, |it| it.parameters.number << 44)),
+            collected: state.horizon().dots().saturating_add(
+                state.fold().map_or(0, |fold| fold.parameters.number << FOLD_RANK_SHIFT),
+            ),
             horizon: DigestHash::of(state.horizon()),
         }
     }
@@ -387,7 +389,7 @@ impl Roster {
         };
         // Only releases before 0.4.0 use the fields other than `origin`.
         let no_dot = Dot { origin: Origin(0), seq: 0 };
-        let previous = Former { origin: member.origin, first: 1, previous: 0, by: no_dot };
+        let previous = Former { origin: member.origin, first: 1, last: 0, by: no_dot };
         let has_ended = member.origin != state.config().origin;
         let mut former: Vec<_> =
             member.former.iter().copied().chain(has_ended.then_some(previous)).collect();
@@ -492,19 +494,20 @@ impl Roster {
     pub(crate) fn script_conflict(&self, level: u8) -> Option<String> {
         let dialect = |(node, _)| Some((node, self.declaration(node)?.dialect.as_ref()?));
         let mut dialects = self.actives().filter_map(dialect);
-        let one = dialects.next()?;
+        let (first_node, first) = dialects.next()?;
         let (other, remedy) = match level {
             LEVEL_22.. => (
-                dialects.find(|it| it.1.fingerprint != one.1.fingerprint)?,
+                dialects.find(|(_, dialect)| dialect.fingerprint != first.fingerprint)?,
                 "Run release archives on both, or retire one",
             ),
             _ => (
-                dialects.find(|it| it.1.platform != one.1.platform)?,
+                dialects.find(|(_, dialect)| dialect.platform != first.platform)?,
                 "Raise the cluster to wire level 22, or retire one",
             ),
         };
-        let [one, other] = [one, other]
-            .map(|(node, it)| format!("{} ({})", self.describe_member(node), it.platform));
+        let [one, other] = [(first_node, first), other].map(|(node, dialect)| {
+            format!("{} ({})", self.describe_member(node), dialect.platform)
+        });
         Some(format!("{one} and {other} may compute different results. {remedy}"))
     }
 

@@ -210,9 +210,9 @@ impl Collection {
         // Only durable dots may be reported, so ask for a sync of the others.
         state.make_reportable(output);
         let Some(origin) = roster.active(peer) else { return };
-        let known = self.row(state, peer, origin).map(DigestHash::of).unwrap_or_default();
-        let wants = (known != DigestHash::of(state.vector())).then_some(known);
-        self.report(state, gossip, peer, None, wants, output);
+        let peer_hash = self.row(state, peer, origin).map(DigestHash::of).unwrap_or_default();
+        let wants = (peer_hash != DigestHash::of(state.vector())).then_some(peer_hash);
+        self.send_report(state, gossip, peer, None, wants, output);
     }
 
     /// Sends this node's vector to a peer, unless the peer knows it. `known_hash` is the hash of the vector that the
@@ -253,7 +253,8 @@ impl Collection {
         Report { origin, vector, wants }: Report,
         output: &mut Output,
     ) {
-        if let Some(Digest(vector)) = vector.filter(|it| it.0.marker() == state.vector().marker()) {
+        let has_same_fold = |Digest(theirs): &Digest| theirs.marker() == state.vector().marker();
+        if let Some(Digest(vector)) = vector.filter(has_same_fold) {
             match self.rows.get_mut(&peer) {
                 Some(row) if row.origin == origin => row.vector.merge(&vector),
                 _ => drop(self.rows.insert(peer, Row { origin, vector })),
@@ -305,7 +306,7 @@ impl Collection {
         if self.cursor.is_none() {
             // Without peers no report is ever requested, so nothing else would update the reportable vector.
             state.make_reportable(output);
-            let Some(stable) = self.stable(state, roster) else { return };
+            let Some(stable) = self.stable_dots(state, roster) else { return };
             let from = Dot { origin: Origin(0), seq: 0 };
             self.cursor = Some(SweepCursor { stable, from, has_reported: false });
         }
@@ -344,7 +345,7 @@ impl Collection {
             state.counters_mut().tombstones_collected += count as u64;
             output.events.push(Event::Collected { count });
         }
-        if let Some(last) = last {
+        if let Some(last) = last_of_full_slice {
             let next = Dot { seq: last.seq.saturating_add(1), ..last };
             self.cursor = Some(SweepCursor { stable, from: next, has_reported });
             self.next_step = Some(now + SLICE_PERIOD);

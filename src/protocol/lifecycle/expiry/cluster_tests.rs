@@ -42,8 +42,7 @@ pub(super) struct Cluster {
     pub(super) damage_events: usize,
     /// If set, injects faults: messages are dropped, duplicated and reordered, and disk syncs are delayed.
     fault_rng: Option<fastrand::Rng>,
-    /// For each disk, the number of pieces that survive a crash, and the tokens to report at its next sync.
-    synced: Vec<(usize, Vec<u64>)>,
+    sync_states: Vec<SyncState>,
     /// The expiry events so far, as (node, key, time).
     pub(super) expiry_events: Vec<(usize, Key, Time)>,
     /// The undelivered messages, as (sender, receiver, frame).
@@ -53,6 +52,15 @@ pub(super) struct Cluster {
     requests: u64,
     injected_bug: InjectedBug,
     configure: fn(&mut Config),
+}
+
+/// What one node's disk has synced.
+#[derive(Default)]
+struct SyncState {
+    /// The number of pieces that survive a crash.
+    durable_pieces: usize,
+    /// The sync tokens to report to the node at the next sync.
+    waiting_tokens: Vec<u64>,
 }
 
 pub(super) fn id(node: usize) -> NodeId {
@@ -107,7 +115,7 @@ impl Cluster {
         self.shards.push(None);
         self.disks.push(Vec::new());
         self.ahead_millis.push(0);
-        self.synced.push((0, Vec::new()));
+        self.sync_states.push(SyncState::default());
         self.start(node);
         node
     }
@@ -117,9 +125,9 @@ impl Cluster {
         self.stop(node);
         self.starts += 1;
         if self.fault_rng.is_some() {
-            let (synced, waiting) = &mut self.synced[node];
-            self.disks[node].truncate(*synced);
-            waiting.clear();
+            let sync_state = &mut self.sync_states[node];
+            self.disks[node].truncate(sync_state.durable_pieces);
+            sync_state.waiting_tokens.clear();
         }
         let mut config = Config::new(id(node), Origin(0), self.starts);
         config.durability = match self.fault_rng {
@@ -130,7 +138,7 @@ impl Cluster {
         let recovery = Recovery::of(config.hash_seed, &self.disks[node]);
         let (shard, append) = recovery.into_shard(config, self.starts as u32);
         self.disks[node].push(append.records);
-        self.synced[node].0 = self.disks[node].len();
+        self.sync_states[node].durable_pieces = self.disks[node].len();
         self.shards[node] = Some(shard.with_injected_bug(self.injected_bug));
         for other in (0..self.shards.len()).filter(|other| *other != node) {
             if self.shards[other].is_some() && !self.is_cut(node, other) {
@@ -208,25 +216,26 @@ impl Cluster {
             _ => None,
         }));
         if let Some(token) = sync_token {
-            self.synced[node].1.push(token);
+            self.sync_states[node].waiting_tokens.push(token);
         }
-        self.sync(node, false);
+        // With faults, the disk is synced only at some wake-ups.
+        if self.fault_rng.is_none() {
+            self.sync(node);
+        }
     }
 
-    /// Makes a node's records durable. While faults are injected, does so only if `force`.
-    pub(super) fn sync(&mut self, node: usize, force: bool) {
-        if self.fault_rng.is_some() && !force {
-            return;
-        }
-        self.synced[node].0 = self.disks[node].len();
-        for token in std::mem::take(&mut self.synced[node].1) {
+    /// Makes a node's records durable, and tells the node.
+    pub(super) fn sync(&mut self, node: usize) {
+        self.sync_states[node].durable_pieces = self.disks[node].len();
+        for token in std::mem::take(&mut self.sync_states[node].waiting_tokens) {
             self.handle(node, Input::Durable(token));
         }
     }
 
+    /// Fires a node's timers. With faults, one wake-up in 4 syncs its disk first.
     pub(super) fn wake(&mut self, node: usize) {
-        if self.fault_rng.as_mut().is_some_and(|fault_rng| fault_rng.u8(..4) == 0) {
-            self.sync(node, true);
+        if self.fault_rng.as_mut().is_some_and(|rng| rng.u8(..4) == 0) {
+            self.sync(node);
         }
         let wall = self.wall(node);
         self.handle(node, Input::Wake(wall));
@@ -243,7 +252,7 @@ impl Cluster {
     /// Stops injecting faults, and syncs all disks.
     pub(super) fn stop_faults(&mut self) {
         self.fault_rng = None;
-        (0..self.shards.len()).for_each(|node| self.sync(node, true));
+        (0..self.shards.len()).for_each(|node| self.sync(node));
     }
 
     /// Drops all messages in flight.

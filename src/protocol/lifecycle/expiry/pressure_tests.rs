@@ -4,6 +4,16 @@ use super::cluster_tests::{Cluster, PURGE_TIME, SECOND, id};
 use crate::protocol::command::operation::{Answer, Keys, Mode, Operation};
 use crate::protocol::shard::InjectedBug;
 
+/// A TTL that outlasts every test.
+const LONG_TTL_SECONDS: u64 = 9_000;
+
+/// What the keys that fill the memory turn into.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Garbage {
+    Deleted,
+    Expired,
+}
+
 fn cluster_with_memory_limit(mode: Mode) -> Cluster {
     let mut cluster =
         Cluster::with(3, InjectedBug::No, |config| config.memory_bytes_max = Some(20_000));
@@ -17,18 +27,18 @@ fn delete(cluster: &mut Cluster, key: &str) {
     cluster.execute(0, Operation::Keys(Keys::Delete(vec![key.into()])));
 }
 
-/// Writes keys that are deleted or expire, until a write is refused.
-fn fill(cluster: &mut Cluster, deletes: bool) {
+/// Writes keys that are deleted or expire, until a write is refused or 400 keys are written.
+fn fill(cluster: &mut Cluster, garbage: Garbage) {
     for number in 0..400 {
         let key = format!("key{number}");
         if !cluster.set(0, &key, 2) {
             return;
         }
-        if deletes {
+        if garbage == Garbage::Deleted {
             delete(cluster, &key);
         }
     }
-    assert!(deletes, "expired keys never filled the memory");
+    assert_eq!(garbage, Garbage::Deleted, "expired keys never filled the memory");
 }
 
 /// While one of three members is down, the other two free deleted and expired keys and accept writes again. After the
@@ -37,26 +47,29 @@ fn fill(cluster: &mut Cluster, deletes: bool) {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_majority_frees_memory_and_the_absent_member_resyncs() {
     for mode in [Mode::Eventual, Mode::Strong] {
-        for deletes in [true, false] {
+        for garbage in [Garbage::Deleted, Garbage::Expired] {
             let mut cluster = cluster_with_memory_limit(mode);
-            assert!(cluster.set(0, "deleted", 9_000));
+            assert!(cluster.set(0, "deleted", LONG_TTL_SECONDS));
             cluster.advance(SECOND);
-            assert!(cluster.set(2, "own", 9_000));
+            assert!(cluster.set(2, "own", LONG_TTL_SECONDS));
             cluster.stop(2);
             delete(&mut cluster, "deleted");
-            fill(&mut cluster, deletes);
+            fill(&mut cluster, garbage);
             cluster.advance(25 * SECOND);
-            assert!(cluster.cells(0) < 10, "{mode:?}, {deletes}: {}", cluster.cells(0));
-            assert!(cluster.set(0, "later", 9_000) && cluster.set(1, "later", 9_000));
+            assert!(cluster.cells(0) < 10, "{mode:?}, {garbage:?}: {}", cluster.cells(0));
+            assert!(
+                cluster.set(0, "later", LONG_TTL_SECONDS)
+                    && cluster.set(1, "later", LONG_TTL_SECONDS)
+            );
             cluster.start(2);
             cluster.advance(30 * SECOND);
-            assert!(cluster.is_consistent(), "{mode:?}, {deletes}");
-            // In strong mode this needs the returned member's vote.
+            assert!(cluster.is_consistent(), "{mode:?}, {garbage:?}");
+            // With node 0 stopped, the reads in strong mode need the returned member's vote.
             cluster.stop(0);
             for node in 1..3 {
                 let exists =
                     ["own", "later", "deleted"].map(|key| cluster.get(node, key) != Answer::Nil);
-                assert_eq!(exists, [true, true, false], "{mode:?}, {deletes}");
+                assert_eq!(exists, [true, true, false], "{mode:?}, {garbage:?}");
             }
         }
     }
@@ -66,7 +79,7 @@ fn a_majority_frees_memory_and_the_absent_member_resyncs() {
 fn a_minority_retires_nobody_and_advises_the_retire_command() {
     let mut cluster = cluster_with_memory_limit(Mode::Eventual);
     (1..3).for_each(|node| cluster.stop(node));
-    fill(&mut cluster, true);
+    fill(&mut cluster, Garbage::Deleted);
     cluster.advance(PURGE_TIME);
     assert_eq!(cluster.shard(0).roster().actives().count(), 3);
     let shard = cluster.shard(0);
@@ -82,7 +95,7 @@ fn live_data_below_the_limit_retires_nobody() {
     let mut number = 0;
     while !cluster.shard(0).state().uses_memory(90) {
         number += 1;
-        cluster.set(0, &format!("key{number}"), 9_000);
+        cluster.set(0, &format!("key{number}"), LONG_TTL_SECONDS);
     }
     delete(&mut cluster, "key1");
     cluster.advance(PURGE_TIME);
@@ -93,7 +106,7 @@ fn live_data_below_the_limit_retires_nobody() {
 fn all_members_purge_early_when_one_is_full() {
     let mut cluster = Cluster::new(3);
     cluster.shards[0].as_mut().unwrap().limit_memory(Some(20_000));
-    fill(&mut cluster, false);
+    fill(&mut cluster, Garbage::Expired);
     cluster.advance(25 * SECOND);
     assert_eq!(cluster.cells(0), 0);
 }

@@ -50,7 +50,8 @@ impl Expiry {
         }
         // Step 2: wait for the other members to do so, and agree on the keys that all of them declare purgeable.
         let all_claims = || claims.into_iter().flatten().map(|(.., claim)| claim);
-        let Some(purgeable) = Purgeable::intersection(all().map(|claim| claim.purgeable.clone()))
+        let Some(purgeable) =
+            Purgeable::intersection(all_claims().map(|claim| claim.purgeable.clone()))
         else {
             return own_claim;
         };

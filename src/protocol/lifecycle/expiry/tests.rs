@@ -48,7 +48,7 @@ fn expired_keys_are_purged_without_a_write_per_key() {
             assert_eq!(cluster.execute(0, Operation::Keys(Keys::Size)), Answer::count(0));
             let local_writes = |cluster: &Cluster| cluster.shard(0).counters().writes_local;
             let writes_before = local_writes(&cluster);
-            assert!(cluster.cells(0) > 2 * keys, "the grace is not over");
+            assert!(cluster.cells(0) > 2 * keys, "the grace period is not over");
             cluster.advance(PURGE_TIME);
             for node in 0..3 {
                 assert_eq!(cluster.cells(node), 0, "{node}");
@@ -83,10 +83,11 @@ fn single_node_purges_durably() {
     cluster.execute(0, Operation::set("stays", "v", Deadline::None));
     cluster.advance(PURGE_TIME);
     assert_eq!(cluster.cells(0), 1);
-    let before = cluster.shard(0).summary().1;
+    let (_, fingerprint_before) = cluster.shard(0).summary();
     cluster.start(0);
     assert_eq!(cluster.cells(0), 1);
-    assert_eq!(cluster.shard(0).summary().1, before);
+    let (_, fingerprint_after) = cluster.shard(0).summary();
+    assert_eq!(fingerprint_after, fingerprint_before);
 }
 
 /// A partitioned member removes or extends a TTL in time. The key survives, because nothing is purged while a member is
@@ -166,7 +167,7 @@ fn key_recreated_after_a_purge_is_equal_on_all_nodes() {
         while cluster.cells(0) > 0 {
             cluster.advance(SECOND);
         }
-        assert_eq!(cluster.cells(1), 2, "the second has not forgotten it");
+        assert_eq!(cluster.cells(1), 2, "node 1 has not purged the key");
         cluster.hset(0, "key", "new");
         cluster.expire(0, "key", 500);
         cluster.deliver();
@@ -228,7 +229,7 @@ fn full_sync_adopts_the_source_claim() {
     while !is_purgeable_everywhere(&cluster) {
         cluster.advance(Duration::from_millis(500));
     }
-    assert!((0..2).all(|node| cluster.cells(node) == 2), "nobody has forgotten it");
+    assert!((0..2).all(|node| cluster.cells(node) == 2), "no node has purged the key");
     cluster.asleep.insert(1);
     cluster.set_cut(0, 1, true);
     // The new node connects only to node 1.
@@ -239,7 +240,7 @@ fn full_sync_adopts_the_source_claim() {
     assert_eq!(cluster.cells(new), 2);
     assert!(
         !cluster.shard(new).expiry().own_claim.purgeable.dots.is_empty(),
-        "it has taken over the claim"
+        "the new node has adopted the claim"
     );
     cluster.set_cut(0, 1, false);
     cluster.set_cut(0, new, false);
@@ -262,7 +263,7 @@ fn ttl_set_during_a_resync_revives_nothing() {
         {
             cluster.advance(Duration::from_millis(500));
         }
-        assert_eq!(cluster.cells(0), 2, "it has ended, and nobody has forgotten it");
+        assert_eq!(cluster.cells(0), 2, "the key has expired, and is not purged");
         cluster.handle(1, Input::Request(Token(0), Request::Rebuild));
         cluster.hset(1, "key", "new");
         cluster.expire(1, "key", 500);
@@ -333,7 +334,7 @@ fn returning_members_end_marker_spares_newer_writes() {
     cluster.hset(2, "key", "mine");
     cluster.handle(0, Input::Request(Token(0), Request::Retire { node: id(2) }));
     cluster.advance(PURGE_TIME);
-    assert_eq!(cluster.cells(0), 0, "it has been forgotten");
+    assert_eq!(cluster.cells(0), 0, "the key is purged");
     cluster.hset(0, "key", "new");
     [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, false));
     cluster.advance(PURGE_TIME);
@@ -352,7 +353,7 @@ fn batch_recreates_a_key_that_awaits_purging() {
     cluster.deliver();
     while !cluster.shard(0).store().is_agreed_purgeable(b"key") {
         cluster.advance(Duration::from_millis(500));
-        assert_eq!(cluster.cells(0), 2, "it has not been forgotten");
+        assert_eq!(cluster.cells(0), 2, "the key is not purged");
     }
     let expires_at = Ends::At(i64::try_from(cluster.wall(0).0 + 500_000).unwrap());
     let expire =
@@ -565,7 +566,7 @@ fn purging_frees_memory_for_new_writes() {
         // `keys_ending` counts the visible keys that have a TTL.
         assert_eq!(cluster.shard(0).store().keys_ending(time), number);
         cluster.advance(40 * SECOND);
-        assert!(!cluster.set(0, "again", 30), "{mode:?}: they are still there");
+        assert!(!cluster.set(0, "again", 30), "{mode:?}: the expired keys are not purged yet");
         cluster.advance(PURGE_TIME);
         assert!((0..3).all(|at| cluster.cells(at) == 0), "{mode:?}");
         assert!(cluster.set(0, "again", 30));

@@ -95,14 +95,15 @@ impl<'a> Sides<'a> {
         // The peer purges a purgeable key when our writes to it arrive. So if we have a new write, treat the key as
         // purged there already.
         let is_written =
-            !key.is_reserved() && only_ours.iter().any(|it| !join.theirs.contains(it.1));
+            !key.is_reserved() && only_ours.iter().any(|(_, dot, _)| !join.theirs.contains(*dot));
         if is_written && join.is_purgeable(shared.iter().chain(&only_theirs)) {
             only_ours.append(&mut shared);
             only_theirs.clear();
         }
-        let new = || only_theirs.iter().filter(|it| !join.state.context().contains(it.1));
-        let merged = only_theirs.iter().filter(|(.., cell)| role::is_merged(cell));
-        let absorbs = |cell: &&CellWrite| {
+        let unseen =
+            || only_theirs.iter().filter(|(_, dot, _)| !join.state.context().contains(*dot));
+        let their_sums = only_theirs.iter().filter(|(.., cell)| role::is_merged(cell));
+        let may_be_fold_result = |cell: &&CellWrite| {
             role::is_merged(cell) || is_live(cell) && role::role_of(key, &cell.field) == Role::Set
         };
         let ours = shared.iter().chain(&only_ours).filter(|_| join.unshared_fold.is_some());
@@ -113,7 +114,7 @@ impl<'a> Sides<'a> {
                 .filter(|(.., cell)| is_stream(cell) && is_live(cell))
                 .map(|(stamp, ..)| *stamp)
                 .max(),
-            merged: merged.map(|(stamp, ..)| *stamp).max(),
+            latest_sum_stamp: their_sums.map(|(stamp, ..)| *stamp).max(),
             folded_groups: ours
                 .map(|(.., cell)| cell)
                 .filter(may_be_fold_result)
@@ -178,13 +179,13 @@ impl<'a> Sides<'a> {
 
     /// Decides on a cell that only this replica holds.
     fn disposition(&self, version: &Stamped) -> CellDisposition {
-        let (Join { theirs, unshared_fold: foreign, trust, .. }, (stamp, dot, cell)) =
-            (self.join, version);
-        if foreign.is_some() && role::is_merged(cell) && self.has_parts_of(cell) {
+        let (Join { theirs, unshared_fold, trust, .. }, (stamp, dot, cell)) = (self.join, version);
+        // First the sums that a fold made here and not at the peer.
+        if unshared_fold.is_some() && role::is_merged(cell) && self.has_parts_of(cell) {
             return CellDisposition::Redundant;
         }
-        if let Some(fold) =
-            foreign.filter(|it| role::is_merged(cell) && it.is_known_to(theirs.vector, theirs.fold))
+        if let Some(fold) = unshared_fold
+            .filter(|fold| role::is_merged(cell) && fold.is_known_to(theirs.vector, theirs.fold))
         {
             // The peer has seen parts of this sum. If it has seen all of them, its cells replace the sum. Otherwise the
             // new part of the sum is unknown.
@@ -208,8 +209,12 @@ impl<'a> Sides<'a> {
             return CellDisposition::Orphan;
         }
         let is_replaced = || {
-            self.theirs().any(|(their_stamp, _, it)| it.field.is_whole_key() && their_stamp > stamp)
+            self.theirs().any(|(their_stamp, _, their_cell)| {
+                their_cell.field.is_whole_key() && their_stamp > stamp
+            })
         };
+        // A write to the whole key supersedes only older cells. A later sum may include increments that the write
+        // should have removed, and a later part of a stream would survive without the rest.
         let leaves_partial_value = role::covers_older_cells(&cell.field)
             && (self.latest_sum_stamp > Some(*stamp) && self.has_unseen_cells
                 || self.latest_stream_stamp > Some(*stamp) && !is_replaced());
@@ -234,12 +239,15 @@ impl<'a> Sides<'a> {
     /// redundant.
     fn has_parts_of(&self, sum: &CellWrite) -> bool {
         let amount = |cell: &CellWrite| cell.content.value().map_or(0, role::count_sum);
-        let others = || self.only_ours.iter().map(|(.., it)| it).filter(|it| it.field != sum.field);
-        let is_part =
-            |cell: &&CellWrite| role::is_count(cell) && others().all(|it| it.field != cell.field);
-        let parts = self.only_theirs.iter().map(|(.., it)| it).filter(is_part).map(amount);
+        let our_other_cells =
+            || self.only_ours.iter().map(|(.., cell)| cell).filter(|cell| cell.field != sum.field);
+        // A count of the peer that we hold in another version was not merged into the sum.
+        let is_part = |cell: &&CellWrite| {
+            role::is_count(cell) && our_other_cells().all(|ours| ours.field != cell.field)
+        };
+        let parts = self.only_theirs.iter().map(|(.., cell)| cell).filter(is_part).map(amount);
         !self.has_unseen_cells
-            && !others().any(|it| role::covers_older_cells(&it.field))
+            && !our_other_cells().any(|cell| role::covers_older_cells(&cell.field))
             && parts.reduce(i64::wrapping_add) == Some(amount(sum))
     }
 
@@ -272,7 +280,7 @@ impl<'a> Sides<'a> {
         let Join { state, trust, .. } = self.join;
         // An expired key needs no tombstones, unless it was written again and its old TTL would hide that write.
         let is_expired = has_expired(self.theirs(), state.wall())
-            && self.only_ours.iter().all(|it| self.join.theirs.contains(it.1));
+            && self.only_ours.iter().all(|(_, dot, _)| self.join.theirs.contains(*dot));
         let needs_tombstones = trust.left_out.is_some() && !trust.is_damaged && !is_expired;
         // The cell was seen here and is gone, and nothing that is still stored here supersedes or contains it.
         let is_deleted = move |(stamp, dot, cell): &&Stamped| {

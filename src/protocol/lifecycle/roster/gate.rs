@@ -73,8 +73,10 @@ impl Roster {
             filling: gossip.awaits_full_copy(state, peer),
             rank: self.rank(state),
             entry: entry.map(|(dot, (stamp, cell))| Write::new(stamp, dot.seq, vec![cell])),
+            // What this node knows of the peer: its origin with its clearance, and its highest incarnation number.
             you: origin.map(|origin| (origin, clearance)),
-            yours,
+            yours: peer_incarnation,
+            // Placeholders for the fields about the consistency mode.
             knows: None,
             direct: false,
             start: Start::Untold,
@@ -97,7 +99,7 @@ impl Roster {
         peer: NodeId,
         peer_lamport: Lamport,
     ) -> bool {
-        let own = self.own.and_then(|dot| state.store().stamp(dot));
+        let own_stamp = self.own_entry_dot.and_then(|dot| state.store().stamp(dot));
         // An entry with an earlier epoch or counter than the peer's may lose to an entry that another member has
         // written for this node since.
         let is_outdated =

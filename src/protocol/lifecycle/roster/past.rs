@@ -26,11 +26,11 @@ impl Roster {
         };
         let (mut retained, mut past): (Vec<_>, Vec<_>) =
             self.members.keys().copied().partition(is_needed);
+        // Retired members with a data directory come first, then those without, then members that have left. Among
+        // equals, the latest entry comes first.
         past.sort_by_key(|node| {
-            Reverse((
-                self.open_origins(*node).next().map(|_| self.has_directory(*node)),
-                self.stamp(*node),
-            ))
+            let is_retired = self.open_origins(*node).next().is_some();
+            Reverse((is_retired.then(|| self.has_directory(*node)), self.stamp(*node)))
         });
         retained.extend(past.into_iter().take(PAST_MIN.max(self.actives().count() / 2)));
         retained.into_iter().collect()

@@ -78,8 +78,10 @@ impl Roster {
     /// Returns the origins in a member's entry, oldest first.
     fn listed_origins(&self, node: NodeId) -> impl Iterator<Item = Origin> {
         let past = self.declaration(node).into_iter().flat_map(|it| &it.past_origins).copied();
-        let latest = self.member(node).into_iter();
-        past.chain(latest.flat_map(|it| it.former.iter().map(|it| it.origin).chain([it.origin])))
+        let recent = self.member(node).into_iter().flat_map(|member| {
+            member.former.iter().map(|former| former.origin).chain([member.origin])
+        });
+        past.chain(recent)
     }
 
     fn ended_origins(&self, node: NodeId) -> impl Iterator<Item = Origin> {
