@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(followers(Path::Queue, Access::Write), [true, true, true, false]);
         assert_eq!(followers(Path::Queue, Access::Transaction), [false; 4]);
         let writing = InFlightTasks::default().admit(Access::Set, Path::Queue, 0).unwrap();
-        assert_eq!(writing.admit(Access::Write, Path::Queue, 1), None, "of a later hold");
+        assert_eq!(writing.admit(Access::Write, Path::Queue, 1), None, "a later lock acquisition");
         assert_eq!(writing.admit(Access::Read, Path::Read, 0), None, "a stale read");
     }
 
