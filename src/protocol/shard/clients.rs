@@ -60,14 +60,19 @@ impl Shard {
                 Some(task.read_store(self.store(), Moment { wall, ..moment }).into())
             }
             (Path::Set, Step::Operation(Operation::Text(Text::Set { key, value, .. }))) => {
-                Some(self.write(now, output, |it, out| it.set(now, key, value, moment.wall, out)))
+                Some(self.write_locally(now, output, |writer, output| {
+                    writer.set(now, key, value, moment.wall, output)
+                }))
             }
             (Path::Set | Path::Execute, _) => {
-                Some(self.write(now, output, |it, out| it.execute(now, task, moment, out)))
+                Some(self.write_locally(now, output, |writer, output| {
+                    writer.execute(now, task, moment, output)
+                }))
             }
             (Path::Queue | Path::Route, _) => {
                 self.queue(now, submission, output);
-                let (_, outcome) = self.answered().pop_if(|(of, _)| *of == token)?;
+                // The task may have been answered at once.
+                let (_, outcome) = self.answered().pop_if(|(answered, _)| *answered == token)?;
                 Some(self.with_advice(outcome))
             }
         }
@@ -85,8 +90,11 @@ impl Shard {
     ) -> Option<Outcome> {
         self.state.set_now(now);
         let wall = self.state.wall();
-        self.is_local()
-            .then(|| self.write(now, output, |it, out| it.set(now, key, value, wall, out)))
+        self.is_local().then(|| {
+            self.write_locally(now, output, |writer, output| {
+                writer.set(now, key, value, wall, output)
+            })
+        })
     }
 
     /// Executes a client's task at this replica alone.
@@ -223,7 +231,9 @@ impl Shard {
 
     /// Submits an internal step, for which no client waits.
     fn submit_internal(&mut self, now: Time, step: Step<'_>, output: &mut Output) {
-        let operation = Task::new(Context::default(), step).encode(false);
+        // The step only frees memory, so it must run even if the node is full.
+        let is_full = false;
+        let operation = Task::new(Context::default(), step).encode(is_full);
         let moment = Moment { wall: self.state.wall(), dice: 0 };
         self.feed(
             now,
@@ -243,7 +253,9 @@ impl Shard {
     /// This is like `Shard::export_cells`, for a caller that encodes the cells itself. A key is never split across
     /// calls, because restoring it depends on all its cells.
     pub fn back_up(&self, cursor: &Cursor, bytes_max: usize) -> (Vec<BackedUp>, Option<Cursor>) {
-        let (cells, next) = self.state.store().export_cells(cursor, bytes_max, false);
+        let splits_keys = false;
+        let (cells, next) = self.state.store().export_cells(cursor, bytes_max, splits_keys);
+        // Leave out the keys that a flush has hidden, and the reserved key that records the flush.
         let is_flushed = |key: &[u8]| is_marks_key(key) || self.state.store().is_flushed(key);
         let cells = cells.into_iter().filter(|kept| !is_flushed(&kept.cell.key));
         (cells.map(BackedUp).collect(), next)

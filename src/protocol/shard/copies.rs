@@ -71,8 +71,10 @@ impl Copies {
                 }
             };
             self.queried.insert(peer, (now, delay.min(RETRY_DELAY_MAX)));
+            // In strong mode, the peer may lack the write only because batching holds back its decision.
             shard.feed(now, StrongInput::SendDecisions, output);
-            let asker = DotRequester { token: self.token, awaits_yes: true };
+            // `awaits_yes` keeps the query open for the second answer.
+            let requester = DotRequester { token: self.token, awaits_yes: true };
             shard.gossip.questions.send_query(
                 &mut shard.state,
                 requester,

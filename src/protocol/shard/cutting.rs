@@ -19,15 +19,18 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<MessageSp
     if !MessageSplitter::may_have_entry_parts(frame.len()) {
         return None;
     }
-    let cut = |kind, choose: &dyn Fn(&mut MessageSplitter<'a>)| {
-        let mut cutter = MessageSplitter::new(envelope.shard, kind, frame);
-        choose(&mut cutter);
-        cutter.split_rest()
+    let split = |kind, mark_parts: &dyn Fn(&mut MessageSplitter<'a>)| {
+        let mut splitter = MessageSplitter::new(envelope.shard, kind, frame);
+        mark_parts(&mut splitter);
+        splitter.split_rest()
     };
-    let cells = |kind, writes| {
-        cut(kind, &|cutter| values(writes).for_each(|it| cutter.split_occurrence(it)))
+    let split_values = |kind, writes| {
+        split(kind, &|splitter| {
+            large_values(writes).for_each(|value| splitter.split_occurrence(value))
+        })
     };
-    let has_values = |writes| frame.len() >= VALUE_BYTES_MIN && values(writes).next().is_some();
+    let has_large_values =
+        |writes| frame.len() >= VALUE_BYTES_MIN && large_values(writes).next().is_some();
     let body = &frame[CHECKSUM_BYTES..];
     match &envelope.message {
         Message::Push { writes, .. } if has_large_values(writes) => Some(
@@ -48,16 +51,13 @@ pub(crate) fn cut<'a>(envelope: &Envelope, frame: &'a Bytes) -> Option<MessageSp
             }
             StrongMessage::Forward { calls, .. } => {
                 let splitter = split(Kind::Request, &|splitter| splitter.split_requests(body))?;
-                Some(
-                    splitter.with_subject(Subject::Requests(calls.iter().map(|it| it.0).collect())),
-                )
+                let ids = calls.iter().map(|(id, _)| *id).collect();
+                Some(splitter.with_subject(Subject::Requests(ids)))
             }
             StrongMessage::Forwarded { outcomes } => {
                 let splitter = split(Kind::Reply, &|splitter| splitter.split_replies(body))?;
-                Some(
-                    splitter
-                        .with_subject(Subject::Requests(outcomes.iter().map(|it| it.0).collect())),
-                )
+                let ids = outcomes.iter().map(|(id, _)| *id).collect();
+                Some(splitter.with_subject(Subject::Requests(ids)))
             }
             StrongMessage::Install(install) => split_values(Kind::Delta, &install.chunk.writes),
             _ => None,

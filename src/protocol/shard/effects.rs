@@ -22,10 +22,11 @@ impl Shard {
 
     fn apply_effect(&mut self, now: Time, effect: Effect, output: &mut Output) {
         match effect {
-            Effect::Handshake(peer) => self.handshake(now, peer, false, output),
+            Effect::Handshake(peer) => self.send_handshake(now, peer, output),
             Effect::RequestHandshake(peer) => self.request_handshake(now, peer, output),
             Effect::HandshakeAll => self.handshake_all(now, output),
             Effect::Resync(why, source) => _ = self.begin_resync(now, why, source, output),
+            // Without a peer's copy, a join ends the resync with the local data.
             Effect::JoinAlone => self.join(now, None, output),
             Effect::DiffersFrom(voter) => self.on_mismatch_with_voter(now, voter, output),
             Effect::Retire { node, may_return } => _ = self.retire(now, node, may_return, output),

@@ -47,14 +47,20 @@ use crate::protocol::wire::member::{Clearance, Handshake, Rank};
 use crate::protocol::wire::message::Message;
 
 impl Shard {
-    /// Sends a handshake. With `wants_reply`, the peer must reply with its own.
-    pub(crate) fn handshake(
-        &mut self,
-        now: Time,
-        peer: NodeId,
-        wants_reply: bool,
-        output: &mut Output,
-    ) {
+    /// Sends a handshake that needs no reply.
+    pub(super) fn send_handshake(&mut self, now: Time, peer: NodeId, output: &mut Output) {
+        let wants_reply = false;
+        self.handshake(now, peer, wants_reply, output);
+    }
+
+    /// Sends a handshake, to which the peer must reply with its own.
+    pub(super) fn exchange_handshakes(&mut self, now: Time, peer: NodeId, output: &mut Output) {
+        let wants_reply = true;
+        self.handshake(now, peer, wants_reply, output);
+    }
+
+    /// Sends a handshake, unless the last join's orphans are not durable yet.
+    fn handshake(&mut self, now: Time, peer: NodeId, wants_reply: bool, output: &mut Output) {
         if self.resync.is_awaiting_sync() {
             return;
         }
@@ -63,9 +69,11 @@ impl Shard {
         else {
             return;
         };
-        let (view, direct) = (self.view(), self.service() == ServiceState::Local);
-        let (knows, start) = (voters::group_info(view, peer), self.strong.switch().start(view));
-        let mut handshake = Handshake { knows, direct, start, ..handshake };
+        // Add what the peer must know about the consistency mode.
+        let (view, is_local) = (self.view(), self.service() == ServiceState::Local);
+        let (group_info, start) =
+            (voters::group_info(view, peer), self.strong.switch().start(view));
+        let mut handshake = Handshake { knows: group_info, direct: is_local, start, ..handshake };
         if self.state.fold().is_some()
             && self.gossip.peers().live(peer).is_some_and(|link| link.is_stale)
         {
@@ -78,13 +86,13 @@ impl Shard {
     /// Exchanges handshakes with all peers.
     pub(crate) fn handshake_all(&mut self, now: Time, output: &mut Output) {
         let peers: Vec<_> = self.gossip.peers().ids().collect();
-        peers.into_iter().for_each(|peer| self.handshake(now, peer, true, output));
+        peers.into_iter().for_each(|peer| self.exchange_handshakes(now, peer, output));
     }
 
     /// Asks a peer for a handshake, unless that has just been done.
     pub(crate) fn request_handshake(&mut self, now: Time, peer: NodeId, output: &mut Output) {
         if self.gossip.is_handshake_due(&self.state, now, peer) {
-            self.handshake(now, peer, true, output);
+            self.exchange_handshakes(now, peer, output);
         }
     }
 
@@ -162,8 +170,9 @@ impl Shard {
         // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers. So mark
         // its link as stale, which the reply tells it.
         let is_stale = self.state.fold().is_some_and(|it| it.is_successor_of(&handshake.digest.0));
-        if self.gossip.suspend(&mut self.state, peer, is_stale, output) || handshake.asks {
-            self.handshake(now, peer, false, output);
+        let has_changed = self.gossip.suspend(&mut self.state, peer, is_stale, output);
+        if has_changed || handshake.asks {
+            self.send_handshake(now, peer, output);
         }
     }
 
@@ -256,11 +265,12 @@ impl Shard {
         // During a mode switch, take a fold only from a member that is fenced too. Any other would not be part of the
         // switch's base.
         if theirs > ours && self.fence_admits(peer) {
-            let opened = self.ledger().opened.as_ref().map(|it| it.epoch);
+            // Apply the fold directly only if it is not from before the last switch to strong mode.
+            let last_strong_epoch = self.ledger().opened.as_ref().map(|opened| opened.epoch);
             let fold = self.state.store().fold_record(handshake.digest.0.marker());
-            if let Some(fold) =
-                fold.filter(|it| Some(it.parameters.epoch) >= opened && can_apply(&self.state, it))
-            {
+            if let Some(fold) = fold.filter(|fold| {
+                Some(fold.parameters.epoch) >= last_strong_epoch && can_apply(&self.state, fold)
+            }) {
                 self.apply_fold(now, fold, Some(peer), output);
                 handshake.asks = true;
                 return true;
@@ -269,8 +279,10 @@ impl Shard {
                 return false;
             }
         }
-        if self.gossip.suspend(&mut self.state, peer, theirs < ours, output) || handshake.asks {
-            self.handshake(now, peer, false, output);
+        let is_peer_stale = theirs < ours;
+        let has_changed = self.gossip.suspend(&mut self.state, peer, is_peer_stale, output);
+        if has_changed || handshake.asks {
+            self.send_handshake(now, peer, output);
         }
         false
     }
@@ -308,7 +320,8 @@ impl Shard {
                     && (handshake.digest.0.covers(self.state.horizon())
                         || self.roster.rank(&self.state) < handshake.rank) =>
             {
-                (!self.request_full_copy(now, peer, epoch, handshake, output)).then_some(false)
+                let has_requested = self.request_full_copy(now, peer, epoch, handshake, output);
+                if has_requested { None } else { Some(false) }
             }
             _ => Some(false),
         }
@@ -333,7 +346,7 @@ impl Shard {
         };
         self.gossip.record_holder(&self.state, peer, handshake.digest.0.dots());
         if handshake.asks || opened.must_send_clearance {
-            self.handshake(now, peer, false, output);
+            self.send_handshake(now, peer, output);
         }
         if self.state.integrity() == Integrity::Damaged && clearance == Clearance::Active {
             // A damaged replica resyncs as soon as it meets a member.
@@ -389,7 +402,7 @@ impl Shard {
         self.gossip.close(&mut self.state, peer, output);
         self.resync.choose_source(&mut self.gossip, now, peer);
         output.events.push(Event::Rebuilding { why: Distrust::Behind });
-        self.handshake(now, peer, true, output);
+        self.exchange_handshakes(now, peer, output);
         true
     }
 
@@ -455,7 +468,7 @@ impl Shard {
         {
             self.expire_late_keys(peer.vector, fold, output);
         }
-        let (need, source) = (self.resync.need(), self.gossip.source());
+        let (running_resync, source) = (self.resync.running(), self.gossip.source());
         let left_out =
             self.strong.hard_state().left_out.then_some(&self.strong.hard_state().ledger);
         let Some(plan) = self.resync.plan(&mut self.state, &mut self.gossip, left_out, peer) else {
@@ -473,17 +486,15 @@ impl Shard {
         let multi_key_guard = self.state.store().reader().begin_multi_cell_write();
         let removed_stamps = self.highest_live_stamps(&removed);
         removed.iter().for_each(|(key, dots)| self.state.remove_cells(key, dots, output));
+        let is_join = true;
         for (stamp, dot, cell) in to_merge {
             self.state.raise_lamport(stamp.lamport);
-            self.writer().merge_cells(Write::new(stamp, dot.seq, [cell]), true, output);
+            self.writer().merge_cells(Write::new(stamp, dot.seq, [cell]), is_join, output);
         }
+        // Record a conflict for each key that survives a delete or an expiry at the peer.
         self.state.count_survivors(removed_stamps, &kept, output);
-        self.state.end_join(
-            vector,
-            horizon,
-            shrinks || need.is_some_and(|it| it.is_resumed),
-            output,
-        );
+        let rewrites_journal = shrinks || running_resync.is_some_and(|resync| resync.is_resumed);
+        self.state.end_join(vector, horizon, rewrites_journal, output);
         drop(multi_key_guard);
         if !orphans.is_empty() && self.state.keeps_records() {
             // Send no handshake until the orphans are durable. After a crash, the next join would treat them as
@@ -536,8 +547,9 @@ impl Shard {
         if self.roster.active(self.state.config().node) != Some(self.state.config().origin) {
             self.enroll_self(now, output);
         }
-        if let Some(watermark) = self.expiry.adopt_claim(&self.state, source, !was_resync) {
-            self.writer().write_watermark(now, watermark, output);
+        let is_claim_relied_on = !was_resync;
+        if let Some(claim) = self.expiry.adopt_claim(&self.state, source, is_claim_relied_on) {
+            self.writer().write_watermark(now, claim, output);
         }
         self.expiry.restore_agreed(&mut self.state);
     }

@@ -62,7 +62,8 @@ impl Shard {
     /// next round.
     pub(crate) fn push_round_now(&mut self, now: Time, output: &mut Output) {
         let peer = self.peers().find(|peer| self.is_open_to(*peer));
-        if let Some(peer) = peer.filter(|_| !self.config().eager && self.exchanges().0 == 0) {
+        let (deltas_being_sent, _) = self.exchanges();
+        if let Some(peer) = peer.filter(|_| !self.config().eager && deltas_being_sent == 0) {
             self.state.set_now(now);
             self.gossip.open_round_by(Strategy::Push, &mut self.state, now, peer, output);
         }
@@ -121,7 +122,7 @@ impl Shard {
         let known = |peer| self.gossip.peers().live(peer).map(|it| it.round_trip);
         self.peers()
             .filter_map(|peer| Some((peer, current(peer)?)))
-            .filter(|it| known(it.0) != Some(it.1))
+            .filter(|(peer, round_trip)| known(*peer) != Some(*round_trip))
             .collect()
     }
 

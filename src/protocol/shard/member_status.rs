@@ -122,15 +122,12 @@ impl Shard {
     /// Whether this node has collected tombstones, has never had a peer, and shares no history with the cluster of the
     /// handshake's sender. Such a node must resync instead of imposing its horizon on that cluster.
     pub(crate) fn has_unrelated_history(&self, handshake: &Handshake) -> bool {
+        let is_unknown = |origin| self.state.context().last(origin, u64::MAX) == 0;
         !self.state.horizon().is_empty()
             && handshake.rank.members > 1
             && !handshake.filling
             && self.roster.members().all(|(node, _)| node == self.state.config().node)
-            && handshake
-                .digest
-                .0
-                .iter()
-                .all(|(origin, _)| self.state.context().last(origin, u64::MAX) == 0)
+            && handshake.digest.0.iter().all(|(origin, _)| is_unknown(origin))
     }
 
     /// The reason why start-up has not finished.

@@ -47,7 +47,8 @@ impl Shard {
             _ => self.gossip.peers().live(peer),
         };
         let Some(link) = live_link else { return false };
-        let is_synced = !self.gossip.awaits_full_copy(&self.state, peer);
+        // While this node awaits a full copy, it takes no other data from the peer.
+        let takes_data = !self.gossip.awaits_full_copy(&self.state, peer);
         match message {
             Message::Push { .. } | Message::Report { .. } => link.accepts_writes && takes_data,
             Message::Delta { round, chunk, .. } => {
@@ -105,7 +106,8 @@ impl Shard {
     pub(crate) fn enroll_self(&mut self, now: Time, output: &mut Output) -> Reply {
         self.roster.update_past_origins(&self.state);
         let member = self.roster.own_entry(&self.state);
-        self.enroll(now, self.state.config().node, member, false, output)
+        let has_backlog = false;
+        self.enroll(now, self.state.config().node, member, has_backlog, output)
     }
 
     /// Retires another member. If it `may_return`, the cluster keeps a backlog for it.
@@ -119,13 +121,8 @@ impl Shard {
         match self.roster.member(node) {
             Some(member) if member.state == State::Active && node != self.state.config().node => {
                 let member = Member { state: State::Retired, ..member.clone() };
-                self.enroll(
-                    now,
-                    node,
-                    member,
-                    may_return && self.backlog.size(&self.state) > 0,
-                    output,
-                )
+                let has_backlog = may_return && self.backlog.size(&self.state) > 0;
+                self.enroll(now, node, member, has_backlog, output)
             }
             _ => Reply::Unknown,
         }
@@ -141,7 +138,7 @@ impl Shard {
                 RosterAction::Unlisted(node) => output.events.push(Event::Unlisted { node }),
                 RosterAction::RepeatHandshake(node) => {
                     self.gossip.close(&mut self.state, node, output);
-                    self.handshake(now, node, true, output);
+                    self.exchange_handshakes(now, node, output);
                 }
                 RosterAction::Renew { after } => {
                     is_renewal_refused |= !self.renew_origin(now, after, output)
@@ -229,12 +226,15 @@ impl Shard {
         };
         // Work on a copy: the `--consistency` logic and the handshakes below must still see the old start-up stage.
         let (mut next, view) = (startup.clone(), self.startup_view());
-        if next.advance(now, self.peers(), &view) && !next.launch().is_placed {
-            let (latest, replaces) = self.predecessors(&next);
+        let has_just_joined = next.advance(now, self.peers(), &view);
+        if has_just_joined && !next.launch().is_placed {
+            let (latest, to_retire) = self.predecessors(&next);
             self.feed(now, StrongInput::Replaces(latest), output);
-            next.replace(replaces);
+            next.set_members_to_retire(to_retire);
         }
-        if self.startup.as_ref().and_then(|it| it.awaited(now, &view)) == Some(Unready::NotVoting) {
+        let awaited =
+            self.startup.as_ref().and_then(|startup| startup.awaited_condition(now, &view));
+        if awaited == Some(Unready::NotVoting) {
             // Only a voter's handshake says that a change of the voter set is complete, so ask the voters for one.
             let voters: Vec<_> = self.peers().filter(|peer| self.votes(*peer)).collect();
             voters.into_iter().for_each(|voter| self.request_handshake(now, voter, output));

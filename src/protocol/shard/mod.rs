@@ -136,8 +136,9 @@ impl Shard {
     /// An empty shard.
     pub fn new(config: Config) -> Self {
         let mut state = Replicated::empty(config);
-        let strong =
-            Strong::new(&mut state, HardState::default(), (0, Vec::new()), Orphans::default());
+        // The number of the last consensus record, and the records.
+        let empty_log = (0, Vec::new());
+        let strong = Strong::new(&mut state, HardState::default(), empty_log, Orphans::default());
         Self::recovered(state, None, strong)
     }
 
@@ -228,7 +229,7 @@ impl Shard {
         }
         match input {
             Input::Request(token, request) => {
-                let reply = self.request(now, token, request, output);
+                let reply = self.handle_request(now, token, request, output);
                 output.reply.extend(reply.map(|reply| (token, reply)));
                 if request.is_about_keys() {
                     // `finish` settles a whole batch of these at once.
@@ -261,7 +262,10 @@ impl Shard {
         output: &mut Output,
     ) -> Option<Reply> {
         Some(match request {
-            Request::Retire { node } => self.retire(now, node, true, output),
+            Request::Retire { node } => {
+                let may_return = true;
+                self.retire(now, node, may_return, output)
+            }
             Request::Leave => {
                 self.roster.leave();
                 self.enroll_self(now, output)
@@ -277,9 +281,10 @@ impl Shard {
                 if self.state.integrity().is_resyncing() { Reply::Begun } else { Reply::Nothing }
             }
             Request::Ask { peer, dot } => {
+                // Asks whether a peer holds a dot. In strong mode, first send the decisions that batching holds back.
                 self.feed(now, StrongInput::SendDecisions, output);
-                let asker = queries::DotRequester { token, awaits_yes: false };
-                self.gossip.questions.send_query(&mut self.state, asker, peer, dot, output);
+                let requester = queries::DotRequester { token, awaits_yes: false };
+                self.gossip.questions.send_query(&mut self.state, requester, peer, dot, output);
                 return None;
             }
             Request::Switch(order) => {
@@ -402,7 +407,7 @@ impl Shard {
             if self.roster.lacks_own_entry(&self.state) {
                 self.enroll_self(now, output);
             }
-            self.handshake(now, peer, true, output);
+            self.exchange_handshakes(now, peer, output);
         } else {
             self.gossip.open_first_round(&mut self.state, now, peer, output);
         }
@@ -476,7 +481,9 @@ impl Shard {
                     && digest.as_ref().is_none_or(|it| self.needs_delta(now, peer, it, output));
                 let peer_round = PeerRound { peer, round };
                 let opening = Opening { hash, fingerprint, digest, interest };
-                if self.gossip.receive_open(&mut self.state, now, peer_round, opening, output) {
+                let has_other_cells =
+                    self.gossip.receive_open(&mut self.state, now, peer_round, opening, output);
+                if has_other_cells {
                     self.on_fingerprint_mismatch(now, peer, hash, output);
                 }
             }
@@ -520,14 +527,13 @@ impl Shard {
     /// Runs the timers that are due.
     fn run_timers(&mut self, now: Time, output: &mut Output) {
         self.gossip.wake_pushes(&mut self.state, now, output);
-        self.collect(now, output);
+        self.collect_tombstones(now, output);
         self.expire(now, output);
-        self.fold(now, output);
-        if self
-            .resync
-            .sole_member_deadline(&self.state, &self.gossip, &self.roster)
-            .is_some_and(|at| at <= now)
-        {
+        self.advance_fold(now, output);
+        let resync_deadline =
+            self.resync.sole_member_deadline(&self.state, &self.gossip, &self.roster);
+        if resync_deadline.is_some_and(|deadline| deadline <= now) {
+            // No other member is left to send a copy, so end the resync with the local data.
             self.join(now, None, output);
         }
         self.switch_slow_source(now, output);

@@ -220,12 +220,14 @@ impl Shard {
 
     /// What a quorum-loss recovery would do now.
     pub(crate) fn plan_recovery(&self, to: Option<Mode>) -> Result<RecoveryPlan, RecoveryRefused> {
-        self.strong.generations().plan_recovery(self.view(), to, self.mode(), false)
+        let is_forced = false;
+        self.strong.generations().plan_recovery(self.view(), to, self.mode(), is_forced)
     }
 
     /// Plans a recovery even if this shard has a majority, as part of a partitioned cluster's recovery.
     pub(crate) fn plan_forced_recovery(&self, to: Mode) -> Result<RecoveryPlan, RecoveryRefused> {
-        self.strong.generations().plan_recovery(self.view(), Some(to), to, true)
+        let is_forced = true;
+        self.strong.generations().plan_recovery(self.view(), Some(to), to, is_forced)
     }
 
     /// The epoch in which this generation began.

@@ -181,8 +181,7 @@ impl World {
             }
             Message::Delta { chunk, .. } if self.broken_rule == BrokenRule::MarksWholeWrites => {
                 let stamps: BTreeSet<_> = chunk.writes.iter().map(|write| write.stamp).collect();
-                let written =
-                    self.written.iter().filter(|(_, written)| stamps.contains(&written.0));
+                let written = self.written.iter().filter(|(_, (stamp, ..))| stamps.contains(stamp));
                 extra_dots.extend(written.map(|(dot, _)| *dot));
             }
             Message::Delta { round, chunk, .. }
@@ -267,10 +266,12 @@ impl World {
                     continue;
                 }
                 let stored = |field: &Field| cells.get(&(key.clone(), field.clone()));
-                let own = stored(field).is_some_and(|stored| stored.0 >= *stamp);
-                let covered = stored(&Field::whole_key()).is_some_and(|whole| whole.0 > *stamp);
+                let has_version =
+                    stored(field).is_some_and(|(stored_stamp, ..)| stored_stamp >= stamp);
+                let is_superseded = stored(&Field::whole_key())
+                    .is_some_and(|(whole_key_stamp, ..)| whole_key_stamp > stamp);
                 prop_assert!(
-                    own || covered,
+                    has_version || is_superseded,
                     "{:?} has marked {dot} but has nothing in its place",
                     shard.state.config().node
                 );

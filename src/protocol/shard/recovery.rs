@@ -365,7 +365,8 @@ impl Recovery {
     ///
     /// The origin and incarnation in `config` are ignored, and derived from the records and `random` instead.
     pub fn into_shard(mut self, mut config: Config, random: u32) -> (Shard, Append) {
-        let had_data = self.restore_stashed_state();
+        let had_data_before_resync = self.restore_stashed_state();
+        let was_resyncing = had_data_before_resync.is_some();
         let incarnation = incarnation_after(
             self.begin_record.map_or(0, |begin_record| begin_record.incarnation),
             random,
@@ -391,13 +392,14 @@ impl Recovery {
         let Self { store, vector, lamport, horizon, is_damaged, mut hard_state, .. } = self;
         let recovered = Recovered { vector, horizon, lamport, is_damaged, reservation };
         let mut state = Replicated::recovered(config, store, recovered);
-        // Release 0.3.0 dropped the `left_out` flag when a resync began, so derive it again.
-        if had_data == Some(true) && holds_orphans(&state, &hard_state.ledger) {
+        // Release 0.3.0 dropped the `left_out` flag when a resync began. So derive it again: it applies if the store
+        // has a late write that cannot merge.
+        if had_data_before_resync == Some(true) && holds_orphans(&state, &hard_state.ledger) {
             hard_state.leave_out();
         }
-        let is_partial = had_data == Some(false) && state.store().has_data();
-        let need = (had_data.is_some() || hard_state.left_out)
-            .then(|| ResyncState::resumed(had_data.is_some(), is_partial));
+        let is_partial = had_data_before_resync == Some(false) && state.store().has_data();
+        let due_resync = (was_resyncing || hard_state.left_out)
+            .then(|| ResyncState::resumed(was_resyncing, is_partial));
         let log = (self.last_log_record, self.log_records);
         let strong = Strong::new(&mut state, hard_state, log, self.orphans);
         let (mut shard, mut output) =
@@ -406,8 +408,9 @@ impl Recovery {
         shard.roster.record_ended(&shard.state, self.incarnations);
         // The first start of a restored directory retires the members of the backed-up cluster.
         if shard.hard_state().lineage.has_old_roster {
+            let may_return = false;
             for node in shard.view().members_without(&[shard.config().node]) {
-                shard.retire(Time::START, node, false, &mut output);
+                shard.retire(Time::START, node, may_return, &mut output);
             }
             shard.feed(Time::START, StrongInput::RosterRenewed, &mut output);
         }
@@ -421,10 +424,8 @@ impl Recovery {
         let mut superseded = VersionVector::default();
         let fold = self.store.fold_record(self.vector.marker());
         let is_dropped = |origin| fold.as_ref().is_some_and(|it| it.drops(origin));
-        for seen in self
-            .store
-            .collect_all(|dot| Context { vector: &self.horizon, fold: fold.as_ref() }.contains(dot))
-        {
+        let collected = Context { vector: &self.horizon, fold: fold.as_ref() };
+        for seen in self.store.collect_all(|dot| collected.contains(dot)) {
             let seen = seen.without(is_dropped).unwrap_or(seen);
             superseded.merge(&hold_superseded(&seen, own, self.lamport, &mut self.vector));
         }
@@ -444,7 +445,8 @@ impl Recovery {
             hard_state.forget_slots();
             self.last_log_record += 1;
             self.log_records = Vec::new();
-            append.group(self.last_log_record, true, &[]);
+            let replaces_earlier_records = true;
+            append.group(self.last_log_record, replaces_earlier_records, &[]);
             append.hard_state(hard_state);
         }
         if !hard_state.has_initial_config() {
@@ -556,7 +558,7 @@ mod tests {
         #[test]
         fn malformed_pieces_are_refused(steps in steps(), at in any::<prop::sample::Index>(), kind in 200..=u8::MAX) {
             let (_, records) = shard_and_journal(Durability::Interval, &steps);
-            let (starts, end) = (Vec::from_iter(starts(&records)), at.index(records.len()));
+            let (starts, end) = (Vec::from_iter(record_offsets(&records)), at.index(records.len()));
             let mut unknown = records.clone();
             // A record's kind follows its length of 4 bytes.
             unknown[at.get(&starts[..starts.len() - 1]) + 4] = kind;
@@ -650,9 +652,12 @@ mod tests {
             Recovery::of(7, [append.records]).into_shard(config(Durability::Always), 2);
         assert_eq!(shard.store().tombstones(), 0);
         assert!(shard.vector().contains(superseded));
-        assert!(!shard.vector().contains(Dot { origin: Origin(7), seq: 6 }), "above every counter");
+        assert!(
+            !shard.vector().contains(Dot { origin: Origin(7), seq: 6 }),
+            "a sequence number above every Lamport counter is impossible"
+        );
         let (shard, _) = Recovery::of(7, [more.records]).into_shard(config(Durability::Always), 3);
-        assert!(shard.vector().contains(superseded), "recorded");
+        assert!(shard.vector().contains(superseded), "the first recovery has journaled the dot");
     }
 
     /// Copies of a directory that learn of the same incarnation all begin distinct incarnations above it.

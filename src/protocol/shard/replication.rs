@@ -58,13 +58,17 @@ impl Shard {
         if self.gossip.source() == Some(peer) {
             return self.receive_copy(now, peer, round, chunk, writes, output);
         }
+        // Refuse the writes that this replica takes only from the log.
         let mut refused = Log::filter_gossiped_writes(self.strong.hard_state(), &mut writes);
         let load = load_of(&writes);
+        // If this round is a repair, compare the writes with the local cells.
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
         let has_log = self.is_strong_mode();
+        // Collect the tombstones that the sender has collected already, if they would beat its cells.
         let has_collected = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
-        let is_short = chunk.is_only() && !has_log;
-        let Some(merged) = self.writer().receive(peer, Carrier::Round, writes, is_short, output)
+        // An experiment's topology may forward the writes of a single-chunk delta, like those of a push.
+        let may_forward = chunk.is_only() && !has_log;
+        let Some(merged) = self.writer().receive(peer, Carrier::Round, writes, may_forward, output)
         else {
             return;
         };
@@ -107,7 +111,7 @@ impl Shard {
             let others: Vec<_> = self.gossip.peers().ids().filter(|it| *it != peer).collect();
             for other in others {
                 self.gossip.close(&mut self.state, other, output);
-                self.handshake(now, other, true, output);
+                self.exchange_handshakes(now, other, output);
             }
         }
     }
@@ -132,9 +136,11 @@ impl Shard {
         else {
             return;
         };
+        // A replica without data merges the writes at once, and must first stop serving its partial store.
         let streamed = copy.add(&self.state, writes);
         self.publish_state();
-        self.writer().receive(peer, Carrier::Round, streamed, false, output);
+        let may_forward = false;
+        self.writer().receive(peer, Carrier::Round, streamed, may_forward, output);
         let peer_round = PeerRound { peer, round };
         let complete = self.gossip.track_chunk(&self.state, peer_round, chunk, load, count, output);
         let Some((captured, delta)) = complete else { return };

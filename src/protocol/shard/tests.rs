@@ -255,7 +255,7 @@ fn a_runaway_stamp_is_refused_and_its_sender_quarantined() {
     assert_eq!(cluster.shards[0].lamport(), Lamport(0));
     cluster.set(1, "other", "v");
     cluster.deliver();
-    assert_eq!(cluster.value(0, "other"), None, "nothing more is taken from it");
+    assert_eq!(cluster.value(0, "other"), None, "no further write of the peer is accepted");
 }
 
 #[test]
@@ -295,7 +295,8 @@ fn a_batch_pushes_only_the_last_of_consecutive_writes_to_a_key() {
 /// A cell that memory corruption removed or changed is repaired from a peer, and both nodes converge.
 #[test]
 fn corruption_is_detected_and_repaired() {
-    for (corrupted, expected) in [(None, "v"), (Some("spoilt"), "either")] {
+    // A changed value may win or lose the repair, so no value is expected then.
+    for (corrupted, expected) in [(None, Some("v")), (Some("spoilt"), None)] {
         let mut cluster = Cluster::new(2, |config| config.interval = Duration::from_secs(1));
         for key in 0..10 {
             cluster.set(key % 2, &format!("k{key}"), "v");
@@ -308,7 +309,7 @@ fn corruption_is_detected_and_repaired() {
         assert!(cluster.is_converged(), "repaired: {corrupted:?}");
         let shown: Vec<_> = (0..2).map(|index| cluster.value(index, "k3")).collect();
         assert_eq!(shown[0], shown[1]);
-        assert!(expected == "either" || shown[0].as_deref() == Some(expected), "{shown:?}");
+        assert!(expected.is_none() || shown[0].as_deref() == expected, "{shown:?}");
         let repaired = |event: &Event| matches!(event, Event::Repaired { cells: 1, .. });
         assert!(cluster.events.iter().any(repaired));
     }
@@ -370,11 +371,11 @@ fn deliver_from_peer(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<Prot
     let Shard { gossip, state, .. } = &mut cluster.shards[0];
     gossip.open_round(state, Time::START, NodeId(2), &mut output);
     let Message::Open { round, .. } = output.send[0].envelope.message else {
-        panic!("opens with something else")
+        panic!("the round does not begin with `Open`")
     };
     let before = cluster.shards[0].state.vector().clone();
     cluster.handle(0, Input::Message(NodeId(2), envelope_for(1, message(round))));
-    assert_eq!(cluster.shards[0].state.vector(), &before, "nothing is marked");
+    assert_eq!(cluster.shards[0].state.vector(), &before, "no dot is added");
     let violations = cluster.events.iter().filter_map(|event| match event {
         Event::Quarantined { why, .. } => Some(*why),
         _ => None,
@@ -401,18 +402,19 @@ fn a_vector_with_writes_of_ours_that_we_never_made_is_refused() {
     let interest = Interest { take: true, give: true };
     let digest =
         |round| Message::Digest { round, digest: Digest(vector_of(&[(1, 2)])), wish: interest };
-    assert_eq!(deliver_from_peer(digest).1, impostor);
-    assert_eq!(
-        deliver_from_peer(|round| last_chunk(round, vector_of(&[(1, 2), (2, 1)]))).1,
-        impostor
-    );
+    let (_, violations) = deliver_from_peer(digest);
+    assert_eq!(violations, impostor);
+    let (_, violations) =
+        deliver_from_peer(|round| last_chunk(round, vector_of(&[(1, 2), (2, 1)])));
+    assert_eq!(violations, impostor);
 }
 
 #[test]
 fn a_vector_with_a_number_above_every_counter_is_refused() {
     let dot = Dot { origin: Origin(9), seq: u64::MAX };
     let message = |round| last_chunk(round, vector_of(&[(9, u64::MAX)]));
-    assert_eq!(deliver_from_peer(message).1, [ProtocolViolation::Overclaim { dot }]);
+    let (_, violations) = deliver_from_peer(message);
+    assert_eq!(violations, [ProtocolViolation::Overclaim { dot }]);
 }
 
 /// The receiver of a delta with several chunks reports its progress (`Event::Filling`) until the delta ends.
@@ -486,7 +488,11 @@ fn a_quarantine_lasts_until_the_peer_is_down() {
     let impostor = |round| last_chunk(round, vector_of(&[(1, 2)]));
     let (mut cluster, _) = deliver_from_peer(impostor);
     cluster.handle(0, Input::PeerUp(NodeId(2), Duration::from_millis(2)));
-    assert_eq!(cluster.shards[0].peers().count(), 0, "another round trip changes nothing");
+    assert_eq!(
+        cluster.shards[0].peers().count(),
+        0,
+        "a new round-trip time does not end the quarantine"
+    );
     cluster.set(1, "c", "3");
     cluster.deliver();
     assert_eq!(cluster.value(0, "c"), None);
@@ -545,7 +551,8 @@ fn a_node_that_left_rejoins_only_on_request() {
     }
     assert_eq!(states(&cluster), [Some(State::Left); 3]);
     assert_eq!(cluster.shards[0].state.config().origin, origin);
-    assert_eq!(written(&cluster), last, "it says once that it leaves");
+    assert_eq!(written(&cluster), last, "the node announces its leaving only once");
+    // A node that has left does not resync either.
     let reply = cluster.handle(0, Input::Request(Token(0), Request::Rebuild));
     assert_eq!(reply, Some(Reply::Nothing));
 
@@ -575,7 +582,7 @@ fn many_peers_can_sync_one_node_concurrently() {
     assert!(cluster.shards[0].vector().is_empty());
     cluster.set_first_node_linked(true);
     cluster.deliver();
-    assert!(cluster.is_converged(), "without waiting for anything");
+    assert!(cluster.is_converged(), "no timer was needed");
     assert!(cluster.shards[0].state.counters().deltas_filled > 0);
 }
 

@@ -64,12 +64,14 @@ impl Shard {
             return;
         }
         let own = self.state.wall();
-        // A reading that came over a slow link is behind by up to the link's latency.
-        let delay = self.gossip.peers().slack.times(1, now).as_millis() as u64 / 2;
-        let others =
+        // A reading that came over a slow link is behind by up to the link's latency, half a round trip. So move each
+        // reading towards this node's clock by up to that much.
+        let latency_millis = self.gossip.peers().slack.times(1, now).as_millis() as u64 / 2;
+        let readings =
             self.roster.actives().filter_map(|(node, _)| self.strong.log().clock_of(now, node));
-        let others =
-            others.map(|read| own.clamp(read, WallTime(read.0.saturating_add(delay)))).collect();
+        let others = readings
+            .map(|reading| own.clamp(reading, WallTime(reading.0.saturating_add(latency_millis))))
+            .collect();
         self.state.update_hybrid(now, others);
     }
 
@@ -83,11 +85,12 @@ impl Shard {
         }
         // A clock may look skewed only because its readings are old, and a handshake renews them.
         if partner.needs_handshake || state.is_clock_skewed() {
-            self.handshake(now, partner.peer, true, output);
+            self.exchange_handshakes(now, partner.peer, output);
         }
         if self.state.config().roster {
+            // `uncleared` lists the peers whose links are not open both ways.
             for peer in self.gossip.uncleared(&self.state, now) {
-                self.handshake(now, peer, true, output);
+                self.exchange_handshakes(now, peer, output);
             }
         }
     }
@@ -118,8 +121,10 @@ impl Shard {
         let Self { collection, state, gossip, roster, .. } = self;
         collection.sweep(state, gossip, roster, now, output);
         if Collection::is_urgent(state) {
+            // Under memory pressure, do not wait for rounds to bring the reports.
+            let expiry_waits = false;
             for peer in gossip.peers().ids().collect::<Vec<_>>() {
-                collection.exchange_reports(state, gossip, roster, peer, false, output);
+                collection.exchange_reports(state, gossip, roster, peer, expiry_waits, output);
             }
         }
     }
@@ -151,14 +156,17 @@ impl Shard {
                         absence,
                     ))
             {
-                self.retire(now, node, true, output);
+                let may_return = true;
+                self.retire(now, node, may_return, output);
             }
         }
-        // Lowering an expiry watermark after the clocks were set back needs every awaited member.
-        let must_forget = self.state.is_full() || self.expiry.claim_is_ahead(&self.state);
-        for node in self.backlog.step(&self.state, &self.roster, must_forget) {
+        // Drop all backlogs if memory is full, or if the clocks were set back. Lowering an expiry claim then needs
+        // every member that has a backlog.
+        let must_drop_all = self.state.is_full() || self.expiry.claim_is_ahead(&self.state);
+        for node in self.backlog.step(&self.state, &self.roster, must_drop_all) {
             if let Some(member) = self.roster.member(node).filter(|_| has_majority).cloned() {
-                self.enroll(now, node, member, false, output);
+                let has_backlog = false;
+                self.enroll(now, node, member, has_backlog, output);
                 self.state.notify(Notice::Warning(format!(
                     "the backlog is full (--backlog-size): forgetting deleted and expired keys that were kept for {}. \
                      It can still return, with its own writes",
@@ -180,11 +188,13 @@ impl Shard {
             // Without tombstones, `collect_tombstones` would not retire the absent members that hold up purging.
             self.retire_absent_members(now, output);
         }
-        // An idle log's clock must pass the keys' deadlines too, or a node that is out of memory would never purge a
-        // key.
-        let first = self.state.store().first_deadline();
-        let log = self.strong.log().wall(self.strong.hard_state());
-        if log.zip(first).is_some_and(|(log, deadline)| bucket_floor(log) < deadline)
+        // The log's clock advances only with its entries. Propose an empty one until that clock has passed the first
+        // expiry time, or an idle node that is out of memory would never purge a key.
+        let first_deadline = self.state.store().first_deadline();
+        let log_time = self.strong.log().wall(self.strong.hard_state());
+        if log_time
+            .zip(first_deadline)
+            .is_some_and(|(log_time, deadline)| bucket_floor(log_time) < deadline)
             && self.service() == ServiceState::Propose
         {
             self.feed(
@@ -194,7 +204,7 @@ impl Shard {
             );
         }
         self.state.make_reportable(output);
-        let Some(stable) = self.collection.stable(&self.state, &self.roster) else { return };
+        let Some(stable) = self.collection.stable_dots(&self.state, &self.roster) else { return };
         let log = self.log_view(now);
         let cluster = ClusterView { gossip: &self.gossip, roster: &self.roster, log: &log };
         if let Some(claim) =
@@ -227,13 +237,14 @@ impl Shard {
             return;
         }
         state.make_reportable(output);
-        let stable = collection.stable(state, roster);
+        let stable = collection.stable_dots(state, roster);
         match stable
             .map_or(Step::Wait, |stable| folding.advance(state, roster, &log_dependencies, &stable))
         {
             Step::Wait => {
+                let fold_waits = true;
                 for peer in gossip.peers().ids().collect::<Vec<_>>() {
-                    collection.exchange_reports(state, gossip, roster, peer, true, output);
+                    collection.exchange_reports(state, gossip, roster, peer, fold_waits, output);
                 }
             }
             Step::Write(cell) => match self.writer().write_internal(now, [cell], output) {
@@ -259,9 +270,10 @@ impl Shard {
         self.folding.restart_pruning(now);
         self.gossip.give_up_repair();
         for peer in self.gossip.peers().ids().collect::<Vec<_>>() {
-            self.gossip.suspend(&mut self.state, peer, false, output);
+            let is_peer_stale = false;
+            self.gossip.suspend(&mut self.state, peer, is_peer_stale, output);
             if Some(peer) != answered_peer {
-                self.handshake(now, peer, true, output);
+                self.exchange_handshakes(now, peer, output);
             }
         }
     }

@@ -23,7 +23,9 @@ const EDGE_BYTES: usize = 48;
 /// Renders the first few cells of these writes as commands.
 pub(super) fn of_writes(writes: &[Write]) -> Vec<String> {
     let cells = writes.iter().flat_map(|write| &write.cells);
-    first_few(cells.filter(|it| !role::is_filler(it) && !is_probe(&it.key)).map(of_cell))
+    // A filler only uses up a dot.
+    let shown = cells.filter(|cell| !role::is_filler(cell) && !is_probe(&cell.key));
+    first_few(shown.map(of_cell))
 }
 
 /// Returns a log slot's summary, which contains no key names, and its commands.
@@ -47,7 +49,7 @@ pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
         !Task::decode(call.operation).is_ok_and(|it| it.context.database == Database::PROBES)
     });
     let commands = first_few(calls.iter().map(|call| match Task::decode(call.operation) {
-        Ok(task) => of_step(&task.step) + &database(task.context.database),
+        Ok(task) => of_step(&task.step) + &database_suffix(task.context.database),
         Err(_) if LateBatch::decode(call.operation).is_some() => {
             "(writes that missed the switch)".to_owned()
         }
@@ -61,7 +63,7 @@ pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
     }
 }
 
-fn database(database: Database) -> String {
+fn database_suffix(database: Database) -> String {
     if database == Database::DEFAULT { String::new() } else { format!(" (database {database})") }
 }
 
