@@ -24,7 +24,7 @@
 //! - `Handshake::yours`: the receiver's highest incarnation number that the sender knows.
 //! - `Distrust` is the reason for a resync. `Amnesia` means that peers hold writes of this node that it has lost.
 //! - `Event::Rebuilding` and `Event::Rebuilt` report the start of a fetch and the end of a join. The counter `rebuilds`
-//!   counts joins.
+//!   counts resyncs, and joins outside a resync.
 
 use super::Shard;
 use crate::protocol::lifecycle::folding::can_apply;

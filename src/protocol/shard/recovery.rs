@@ -215,9 +215,9 @@ impl Recovery {
             Record::End => self.shut_down_cleanly = true,
             Record::Ceiling(ceiling) => self.ceiling = self.ceiling.max(ceiling),
             Record::Counter(counter) => self.lamport = self.lamport.max(counter),
+            // A `Cell` won its merge when it was recorded, and a `Lost` cell did not.
             Record::Cell(cell) => {
                 self.mark_dots(&cell);
-                // `Cell` won its merge when it was recorded, and `Lost` did not. `Cells` comes from a snapshot.
                 self.collect_tombstones_over(&cell);
                 let RecordedCell {
                     stamp, seq, cell: CellWrite { key, field, content, seen }, ..
