@@ -14,7 +14,7 @@ pub enum MeasureError {
     /// The cluster's secret or a node's keys could not be generated.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Strong mode did not begin.
+    /// Strong mode did not begin at all nodes in time.
     #[error("after {LINKING_TIME_MAX:?} strong mode had not begun at all nodes")]
     NotOpened,
     /// The nodes did not find each other.
@@ -27,5 +27,5 @@ pub enum MeasureError {
     },
 }
 
-/// How long linking may go without progress.
+/// How long the lab waits while a cluster's nodes make no progress in connecting to each other.
 pub(in crate::lab) const LINKING_TIME_MAX: Duration = Duration::from_secs(60);

@@ -1,5 +1,6 @@
 //! Formats numbers, lists and paragraphs for reports.
 
+/// Formats a number as `short` does, and a missing number as `-`.
 pub(in crate::lab) fn number(number: Option<f64>) -> String {
     number.map_or("-".to_owned(), short)
 }
@@ -9,8 +10,9 @@ pub(in crate::lab) fn plain(number: f64) -> String {
     ((number * 1e6).round() / 1e6).to_string()
 }
 
-/// Formats a number with three significant digits, never in scientific notation.
+/// Formats a number with three significant digits, but at most three decimal places and never in scientific notation.
 pub(in crate::lab) fn short(number: f64) -> String {
+    // Each bound is the smallest value that rounds up to 100, 10 or 1.
     let places = match number.abs() {
         size if size >= 99.95 => 0,
         size if size >= 9.995 => 1,
@@ -20,7 +22,7 @@ pub(in crate::lab) fn short(number: f64) -> String {
     format!("{number:.places$}")
 }
 
-/// Formats a percentage without ever rounding it to 0 or 100.
+/// Formats a percentage. A value between 0 and 100 is never rounded to either, which would read as "none" or "all".
 pub(in crate::lab) fn share(percent: f64) -> String {
     match percent {
         ..=0.0 | 100.0.. => plain(percent),
@@ -28,7 +30,7 @@ pub(in crate::lab) fn share(percent: f64) -> String {
     }
 }
 
-/// A whole number with thousands separators.
+/// Formats a whole number with thousands separators, and a missing number as `-`.
 pub(in crate::lab) fn grouped(number: Option<f64>) -> String {
     let mut text = number.map_or("-".to_owned(), |it| format!("{it:.0}"));
     for at in (1..text.len().saturating_sub(2)).rev().step_by(3) {
@@ -37,12 +39,14 @@ pub(in crate::lab) fn grouped(number: Option<f64>) -> String {
     text
 }
 
+/// Formats a size with a decimal unit, such as `1.5 kB`.
 pub(in crate::lab) fn bytes(count: f64) -> String {
     bytesize::ByteSize(count as u64).display().si().to_string()
 }
 
 /// Formats a factor above 1: `1.04 times`, `3.6 times`, `455 times`.
 pub(in crate::lab) fn times(factor: f64) -> String {
+    // A factor near 1 gets more places, so that it does not read as `1.0 times`.
     let places = match factor {
         ..1.005 => 3,
         ..1.095 => 2,
@@ -81,9 +85,11 @@ pub(in crate::lab) fn listed(items: impl IntoIterator<Item = String>, conjunctio
     if items.is_empty() { last } else { format!("{} {conjunction} {last}", items.join(", ")) }
 }
 
-/// A paragraph, broken between words, with a final line break. Lines after the first begin with `indent`.
+/// Wraps a paragraph between words at `columns`, and ends it with a line break. The first line keeps the paragraph's
+/// own indentation, and later lines begin with `indent`.
 pub(crate) fn wrapped(paragraph: &str, indent: &str, columns: usize) -> String {
     let mut text = paragraph[..paragraph.len() - paragraph.trim_start().len()].to_owned();
+    // `separator` precedes the next word: nothing at the start, `indent` after a line break, and otherwise a space.
     let (mut column, mut gap) = (text.len(), "");
     let mut words = paragraph.split_whitespace().peekable();
     while let Some(word) = words.next() {

@@ -1,16 +1,19 @@
 //! Formats the lab's wide result tables as text.
 //!
-//! On a terminal a table has horizontal rules. If it is too wide, it is transposed and split into parts, each with as
-//! many of the rows as fit. Any other output gets plain columns without colours, so that `grep` and `awk` work on it.
+//! `fitted` formats a full table. On a terminal it has horizontal rules. If it is too wide, it is transposed and split
+//! into parts, each with as many of the rows as fit. Any other output gets plain columns without colours, so that
+//! `grep` and `awk` work on it.
+//!
+//! `compact` formats a small table without rules, for summaries.
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, TableComponent, presets};
 
 use crate::lab::format::wrapped;
 
-/// Formats a table for a terminal that is `columns` characters wide, or for a file if that is `None`.
+/// Formats a table for a terminal that is `line_width` characters wide, or for a file if that is `None`.
 ///
-/// `names` are the headers. The first `text_columns` columns hold text and the others numbers. A row may have fewer cells than
-/// there are headers.
+/// The first `text_columns` columns hold text and the others numbers. A row may have fewer cells than there are
+/// headers.
 pub(in crate::lab) fn fitted(
     names: &[&str],
     rows: &[Vec<String>],
@@ -107,8 +110,8 @@ fn transposed(names: &[&str], rows: &[Vec<String>]) -> Table {
     table
 }
 
-/// Creates an empty table, with rules only on a terminal. The columns after the first `text_columns` hold numbers and are
-/// right-aligned, as is the second column.
+/// Creates an empty table, with rules only on a terminal. The columns after the first `text_columns` hold numbers and
+/// are right-aligned. The second column is always right-aligned.
 fn plain_table(terminal: bool, names: &[&str], text_columns: usize) -> Table {
     let mut table = Table::new();
     table.load_preset(if terminal { presets::UTF8_HORIZONTAL_ONLY } else { presets::NOTHING });

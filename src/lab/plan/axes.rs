@@ -1,5 +1,8 @@
-//! The parameter lists (*axes*) that a comparison varies, and their Cartesian product. Each combination of values is a
-//! `Point`.
+//! Expands the flags of `compare` into experiments.
+//!
+//! An *axis* is a parameter that takes a list of values. A *point* (`Point`) is one experiment, with one value from
+//! each axis: `--rate 100,200 --loss 0%,5%` gives four points. An axis does not multiply the points that it cannot
+//! affect. For example, strong mode is measured with only one `--interval`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -28,41 +31,54 @@ const RUMOR_MAX: u8 = 10;
 /// The values of each axis. An empty list stands for the value in the [`CompareConfig`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Axes {
+    /// The values of `--consistency`.
     pub(crate) levels: Vec<Level>,
+    /// The values of `--strategies`.
     pub(crate) methods: Vec<Method>,
+    /// The times between two anti-entropy rounds.
     pub(crate) intervals: Vec<Duration>,
     pub(crate) fanouts: Vec<usize>,
+    /// The loads, in writes per second.
     pub(crate) rates: Vec<f64>,
     /// Packet loss rates, in per cent.
     pub(crate) losses: Vec<f64>,
+    /// The node failures.
     pub(crate) downs: Vec<Down>,
     pub(crate) topologies: Vec<Topology>,
+    /// The numbers of writes that a returning or new node has missed, and must catch up on.
     pub(crate) missed: Vec<usize>,
     pub(crate) clocks: Vec<Clock>,
     pub(crate) voters: Vec<usize>,
-    /// Whether each cluster has as many nodes as voters.
+    /// Whether each value of `voters` also sets the cluster size, so that every node votes.
     pub(crate) do_all_vote: bool,
-    /// See [`Point::keeps_clients`].
+    /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
+    /// the start.
     pub(crate) keeps_clients: bool,
+    /// External programs that are measured in place of Quorumor's nodes.
     pub(crate) programs: Vec<String>,
+    /// The values of `--workload`.
     pub(crate) mixes: Vec<Mix>,
     pub(crate) read_at: Vec<ReadAt>,
-    /// The layout to compare with the others.
+    /// The shards and replicas of `--shards`. Each point is then measured unpartitioned too.
     pub(crate) layout: Option<Layout>,
 }
 
-/// A value of `--consistency`.
+/// A value of `--consistency`: a mode, and in eventual mode what the clients additionally wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Level {
     pub(crate) mode: Consistency,
     pub(crate) guarantee: Option<Guarantee>,
 }
 
-/// A value of `--strategies`.
+/// A value of `--strategies`: how writes spread in eventual mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Method {
+    /// The kind of anti-entropy rounds, and whether writes are also pushed eagerly.
     pub(crate) spreading: Spreading,
+    /// The K of `rumor:K`. A rumor is passed to random peers, and stops with probability 1/K at each peer that already
+    /// has the write.
     pub(crate) rumor: Option<u8>,
+    /// Whether rounds are those of textbooks: all nodes start them at the same instants, with random partners.
     pub(crate) is_classic: bool,
 }
 
@@ -71,6 +87,7 @@ pub(crate) struct Method {
 pub(crate) enum Down {
     /// This many random nodes are down from the start of the load.
     Random(usize),
+    /// One given node, or the primary, fails at a given time.
     Chosen(Fault),
 }
 
@@ -97,7 +114,7 @@ impl Axes {
             || self.layout.is_some()
     }
 
-    /// An upper bound of the number of points.
+    /// Returns the product of the axes' lengths, which bounds the number of points for each compared layout.
     pub(crate) fn product(&self, config: &CompareConfig) -> usize {
         let lengths = [
             config.links.iter().map(|links| links.nodes.len()).sum(),
@@ -110,6 +127,7 @@ impl Axes {
             self.losses.len(),
             self.downs.len(),
             self.topologies.len(),
+            // Each value is measured with a returning node and with a new node.
             2 * self.missed.len(),
             self.clocks.len(),
             self.mixes.len(),
@@ -141,6 +159,7 @@ impl Axes {
                     point.conditions.rumor = method.rumor.filter(|_| !point.is_strong());
                     if method.is_classic && !point.is_strong() {
                         point.conditions.classic = true;
+                        // A classic round has one partner, unless `--fanout` says otherwise.
                         point.config.fanout.get_or_insert(1);
                     }
                     points.push(point);
@@ -150,6 +169,7 @@ impl Axes {
         self.vary_all(points)
     }
 
+    /// Expands `points`, which differ only in profile, size, mode and method, along all other axes.
     fn vary_all(&self, mut points: Vec<Point>) -> Vec<Point> {
         let (all, gossips) = (|_: &Point| true, |point: &Point| !point.is_strong());
         let is_tunable = |it: &Point| gossips(it) && it.conditions.program.is_none();
@@ -176,6 +196,7 @@ impl Axes {
             .flat_map(|joiner| self.missed.iter().map(|missed| (*joiner, *missed)))
             .collect();
         vary(&mut points, &absences, all, |it, (joiner, missed)| {
+            // The joiner is absent during the whole load, so the load is as long as the number of missed writes.
             (it.conditions.joiner, it.config.writes) = (Some(joiner), missed);
             // In strong mode the returning node joins late too, so that both kinds of joiner are non-voters beside the
             // same voters.
@@ -209,10 +230,12 @@ impl Axes {
     fn complete(&self, point: &mut Point) {
         point.keeps_clients = self.keeps_clients;
         point.has_non_voter = self.read_at.contains(&ReadAt::NonVoter);
+        // `--read-at non-voter` needs one more node. Every point gets it, so that all rows have the same cluster.
         point.configuration.nodes += usize::from(point.has_non_voter);
         point.zipf_ranks = point.conditions.has_readers().then_some(YCSB_RANKS);
         point.conditions.reads_back = self.reads_back();
         if self.reads_back() || point.conditions.has_readers() {
+            // A read tells from the value which write it has found, so all values must differ.
             point.config.value_bytes = point.config.value_bytes.max(VALUE_BYTES_DISTINCT);
         }
         if point.conditions.workload == Some(Mix::Append) {
@@ -234,7 +257,7 @@ impl Axes {
         points.into_iter().flat_map(shaped).collect()
     }
 
-    /// Returns the command that repeats the comparison, with only the flags whose names `keeps` accepts.
+    /// Returns the command that repeats the comparison, with only the flags whose names `includes_flag` accepts.
     pub(crate) fn command_line(
         &self,
         config: &CompareConfig,
@@ -264,6 +287,7 @@ impl Axes {
             ("workload", comma_separated(&self.mixes)),
             ("read-at", comma_separated(&self.read_at)),
         ];
+        // Start from the command of `config`. Where an axis has values, they replace the flag's value in that command.
         let base_command = config.command_line();
         let mut command = "quorumor compare".to_owned();
         for (name, value) in
@@ -275,6 +299,7 @@ impl Axes {
                 command += format!(" --{name} {value}").trim_end();
             }
         }
+        // The loop has emptied the lists that it used. The others belong to flags that the base command lacks.
         let rest = lists.iter().filter(|(name, list)| !list.is_empty() && keeps(name));
         command.extend(rest.map(|(name, list)| format!(" --{name} {list}")));
         command.extend(
@@ -284,6 +309,8 @@ impl Axes {
         command
     }
 
+    /// Whether each client reads its own write back at another node. The guarantees and `--read-at` are measured that
+    /// way, unless `--workload` sets the operations.
     fn reads_back(&self) -> bool {
         let has_guarantee = self.levels.iter().any(|level| level.guarantee.is_some());
         self.mixes.is_empty() && (has_guarantee || !self.read_at.is_empty())
@@ -309,11 +336,13 @@ fn program_point(
     point
 }
 
+/// Returns the values of an axis, or `defaults` if the axis is empty.
 fn or_else<T: Copy, U: Copy + Into<T>>(list: &[T], otherwise: &[U]) -> Vec<T> {
     if list.is_empty() { otherwise.iter().map(|it| (*it).into()).collect() } else { list.to_vec() }
 }
 
-/// Expands each point into one copy per value. A point for which `depends` is false gets only the first value.
+/// Replaces each point with one copy per value, and applies the value with `set`. A point for which `is_affected` is
+/// false gets only the first value.
 fn vary<T: Copy>(
     points: &mut Vec<Point>,
     values: &[T],

@@ -1,4 +1,7 @@
-//! The broadcast exercises 3a to 3e of Gossip Glomers (<https://fly.io/dist-sys/>): their clusters, loads and limits.
+//! Defines the exercises that `compare --challenge` grades a user's program on, with their clusters, loads and limits.
+//!
+//! They are the broadcast exercises 3a to 3e of Gossip Glomers (<https://fly.io/dist-sys/>), whose own test harness is
+//! Maelstrom.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,22 +23,25 @@ start = "12s"
 end = "20s"
 "#;
 
+/// The parameters of one exercise.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Challenge {
     pub(in crate::lab) name: &'static str,
     pub(in crate::lab) nodes: usize,
     /// Operations per second. Each is a broadcast or a read, with equal chance.
     pub(in crate::lab) rate: u32,
+    /// The one-way latency between two nodes.
     pub(in crate::lab) latency_ms: u32,
     pub(in crate::lab) has_partitions: bool,
     /// How long the clients issue operations.
     pub(in crate::lab) load: Duration,
     /// The pause between the load and the final read of each node.
     pub(in crate::lab) recovery: Duration,
+    /// The efficiency limits, which only 3d and 3e have.
     pub(in crate::lab) limits: Option<Limits>,
 }
 
-/// The limits that a solution must stay below.
+/// The limits that a solution must stay below. The two times limit how long reads still miss a broadcast value.
 #[derive(Debug, Clone, Copy, serde::Serialize)]
 pub(in crate::lab) struct Limits {
     pub(in crate::lab) messages_per_operation: u64,
@@ -43,6 +49,7 @@ pub(in crate::lab) struct Limits {
     pub(in crate::lab) max_ms: u64,
 }
 
+/// Exercise 3b, from which the others are derived.
 const SMALL: Challenge = Challenge {
     name: "3b",
     nodes: 5,
@@ -77,6 +84,7 @@ impl Challenge {
         self.limits.map(|_| Self { has_partitions: true, limits: None, ..*self })
     }
 
+    /// Returns the exercise's network as a profile.
     pub(crate) fn profile(&self) -> Profile {
         let text = format!(
             "description = 'Gossip Glomers'\nnodes = {}\n[default]\nlatency = '{}ms'\n{}",

@@ -5,9 +5,9 @@
 //! `eager+push-pull` is eager push over push-pull rounds (a node's default), and `push-pull` is those rounds alone. In
 //! JSON they are two fields, `strategy` and `eager`.
 //!
-//! A *configuration* is one point of the product consistency × strategy × profile × nodes. It is run one or more times,
-//! each *run* with its own seed. All configurations of a comparison share those seeds, so that run 2 of one faces the
-//! same load as run 2 of another.
+//! A *configuration* is one combination of consistency mode, strategy, network profile and cluster size. It is run one
+//! or more times, each *run* with its own seed. All configurations of a comparison share those seeds, so that run 2 of
+//! one faces the same load as run 2 of another.
 //!
 //! Invariant: a [`CompareConfig`] and the program's version fully determine a comparison, and
 //! [`CompareConfig::command_line`] turns it back into the command that repeats it.
@@ -199,8 +199,10 @@ impl CompareConfig {
         command
     }
 
-    /// Returns the flag that reproduces the cluster sizes. Sizes that differ between profiles need no `--nodes`: they
-    /// came from the profiles, and will again.
+    /// Returns the flag that reproduces the cluster sizes: `--nodes` if all profiles have the same sizes.
+    ///
+    /// Otherwise each profile has its own size or the default sizes, and will have them again without `--nodes`. Only
+    /// `--quick` must then be repeated, because it changes the defaults.
     fn nodes_flag(&self) -> String {
         let own = |links: &Links| links.profile.nodes().map(|nodes| vec![nodes]);
         let assumed = self.links.iter().find(|links| own(links).as_ref() != Some(&links.nodes));

@@ -1,7 +1,10 @@
-//! The named workloads, and the skewed choice of their keys.
+//! The workloads of `compare --workload` (*mixes* of reads and writes), and the skewed choice of their keys.
 //!
 //! `ycsb-a`, `ycsb-b` and `ycsb-c` follow Cooper et al. 2010, "Benchmarking Cloud Serving Systems with YCSB", table 2.
 //! A record here is one string of 100 bytes by default, where YCSB's has 10 such fields.
+//!
+//! Keys are chosen as in YCSB: a popularity *rank* is drawn from a Zipf distribution, and hashed onto a key. There are
+//! far more ranks than keys, so each key gets the weight of many ranks.
 
 use std::fmt;
 
@@ -19,6 +22,7 @@ const ZIPF_EXPONENT: f64 = 0.99;
 /// How many ranks YCSB draws from, whatever the number of keys.
 pub(super) const YCSB_RANKS: f64 = 1e10;
 
+/// `Zipf` hashes at least this many of the most popular ranks one by one, and spreads the others evenly.
 const HASHED_RANKS_MIN: usize = 10_000;
 
 /// A value of `--workload`.
@@ -54,8 +58,10 @@ impl Mix {
         }
     }
 
-    /// Turns the planned `SET`s of a workload into this mix's writes and reads, each numbered from 0. The share of
-    /// reads is exact, so that all runs have the same number of writes.
+    /// Turns the planned `SET`s of a workload into this mix's operations. Returns `[writes, reads]`, each in order of
+    /// time and numbered from 0. `ranks` is as in `Zipf::new`.
+    ///
+    /// The share of reads is exact, so that all runs have the same number of writes.
     pub(in crate::lab) fn plan_operations(
         self,
         workload: &Workload,
@@ -65,6 +71,7 @@ impl Mix {
         let (zipf, mut writes) = (Zipf::new(workload.keys, ranks), workload.plan());
         for operation in &mut writes {
             match self {
+                // One node appends to one key.
                 Self::Append => (operation.node, operation.key) = (0, 0),
                 _ => operation.key = zipf.sample(&mut rng),
             }
@@ -105,6 +112,7 @@ impl Zipf {
             let integral =
                 |rank: f64| (rank + 0.5).powf(1.0 - ZIPF_EXPONENT) / (1.0 - ZIPF_EXPONENT);
             weights.fill((integral(ranks) - integral(hashed as f64)) / keys as f64);
+            // A generator with a fixed seed serves as the hash from ranks to keys.
             let mut hash = fastrand::Rng::with_seed(0);
             (1..=hashed).for_each(|rank| weights[hash.usize(..keys)] += weight(rank));
         }
@@ -112,6 +120,7 @@ impl Zipf {
         Self { cumulative_weights: weights }
     }
 
+    /// Draws a key number.
     pub(crate) fn sample(&self, rng: &mut fastrand::Rng) -> usize {
         let drawn = rng.f64() * self.cumulative_weights.last().unwrap_or(&0.0);
         self.cumulative_weights.partition_point(|sum| *sum < drawn)

@@ -1,5 +1,5 @@
-//! Plans a comparison: the parameter lists (*axes*), each combination of their values (a *point*), and the writes of a
-//! run, generated from a seed.
+//! Plans a comparison: the parameters that take lists of values (*axes*), each combination of their values (a *point*),
+//! and the writes of a run, generated from a seed.
 
 pub(crate) mod axes;
 pub(crate) mod challenge;

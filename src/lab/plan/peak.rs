@@ -1,5 +1,8 @@
 //! Plans a peak throughput measurement (`compare --peak`): the clusters and their requests. Both depend only on the
 //! flags.
+//!
+//! The requests are encoded in advance as a *sequence* of Redis pipelines, each for one node. The clients repeat that
+//! sequence until the time is up.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,7 +23,8 @@ const SEQUENCE_BYTES_MAX: usize = 256 << 20;
 
 const PIPELINE_REQUESTS_MAX: usize = 16;
 
-/// A client reads only after it has sent a whole pipeline, so that must fit into a socket's buffer.
+/// The most bytes of values in one pipeline. A client reads replies only after it has sent a whole pipeline, so the
+/// pipeline must fit into a socket's buffer.
 const PIPELINE_BYTES_MAX: usize = 32 << 10;
 
 /// The cluster and workload of one report row.
@@ -30,6 +34,7 @@ pub(crate) struct Setup {
     pub(crate) workload: Mix,
     pub(crate) layout: Shape,
     pub(crate) nodes: usize,
+    /// The `--threads` of each node.
     pub(crate) threads: usize,
 }
 
@@ -38,7 +43,7 @@ pub(crate) struct Setup {
 pub(crate) struct Load {
     pub(crate) keys: usize,
     pub(crate) value_bytes: usize,
-    /// The length of the sequence that clients repeat.
+    /// The number of requests in the sequence that clients repeat.
     pub(crate) requests: usize,
     pub(crate) seed: u64,
     pub(crate) duration: Duration,
@@ -46,14 +51,15 @@ pub(crate) struct Load {
     pub(crate) deadline: Duration,
 }
 
-/// The nodes that hold each key.
+/// Which nodes hold each key, so that clients send each request straight to a replica.
 pub(in crate::lab) struct Routes {
+    /// `None` for an unpartitioned cluster, which has one shard.
     pub(in crate::lab) layout: Option<Layout>,
     /// The node numbers of each shard's replicas.
     pub(in crate::lab) replicas: Vec<Vec<usize>>,
 }
 
-/// Encoded requests that are sent to a node at once.
+/// Encoded requests that are sent to one node in a single write.
 #[derive(Debug, Default)]
 pub(in crate::lab) struct Pipeline {
     pub(in crate::lab) node: usize,
@@ -65,7 +71,8 @@ pub(in crate::lab) struct Pipeline {
     pub(in crate::lab) writes: usize,
 }
 
-/// Returns each (layout, cluster size) pair in which the cluster has enough nodes for the layout's replicas.
+/// Returns the clusters to measure, as (layout, number of nodes), grouped by kind of layout. A layout is skipped at a
+/// size with fewer nodes than replicas.
 pub(crate) fn clusters(layout: Option<Layout>, sizes: &[usize]) -> Vec<(Shape, usize)> {
     let mut all = Vec::new();
     for &nodes in sizes {
@@ -86,7 +93,7 @@ impl fmt::Display for Setup {
 }
 
 impl Pipeline {
-    /// The requests, with large values that differ at each call.
+    /// Returns the bytes to send. Each large value gets a new random tail at each call.
     pub(in crate::lab) fn bytes(&self) -> Cow<'_, [u8]> {
         let mut bytes = Cow::from(&self.bytes);
         self.large_ends.iter().for_each(|end| fastrand::fill(&mut bytes.to_mut()[end - 16..*end]));
@@ -95,7 +102,7 @@ impl Pipeline {
 }
 
 impl Routes {
-    /// A random replica of the key.
+    /// Returns the node number of a random replica of the key.
     pub(in crate::lab) fn choose(&self, key: &str, rng: &mut fastrand::Rng) -> usize {
         let shard = self.layout.map_or(0, |it| usize::from(it.shard_of(key.as_bytes()).0));
         self.replicas[shard][rng.usize(..self.replicas[shard].len())]
@@ -108,7 +115,7 @@ impl Load {
         self.encode(routes, (0..self.keys).map(|key| (key, false)))
     }
 
-    /// The requests that clients repeat.
+    /// Returns the pipelines that clients repeat during the load.
     pub(in crate::lab) fn sequence(&self, routes: &Routes, workload: Mix) -> Vec<Pipeline> {
         let (keys, mut rng) =
             (Zipf::new(self.keys, Some(YCSB_RANKS)), fastrand::Rng::with_seed(self.seed).fork());
@@ -117,8 +124,10 @@ impl Load {
         self.encode(routes, iter::repeat_with(draw).take(length))
     }
 
-    /// Encodes (key, is read) requests as pipelines. All nodes share one sequence, which preserves the keys' skew: a
-    /// node with cold keys cannot run ahead.
+    /// Encodes (key number, is read) requests as pipelines, each for one node.
+    ///
+    /// The pipelines of all nodes form one sequence, which preserves the keys' skew. With a sequence per node, a node
+    /// with rarely used keys could run ahead of the others.
     fn encode(
         &self,
         routes: &Routes,
@@ -191,10 +200,12 @@ mod tests {
             writes += pipeline.writes;
         }
         assert!(writes.abs_diff(5_000) < 300, "{writes}");
-        // YCSB's weights sum to 26.469. The first 10,000 ranks are hashed, and the rest spreads evenly.
+        // Compute the weight by which the lower shard's two keys exceed the upper shard's, as `Zipf::new` would: the
+        // first 10,000 ranks are hashed, and the rest spreads evenly. YCSB's weights sum to 26.469.
         let mut hash = fastrand::Rng::with_seed(0);
         let weights = (1..=10_000).map(|rank| f64::from(rank).powf(-0.99));
         let excess: f64 = weights.map(|it| if hash.usize(..4) < 2 { it } else { -it }).sum();
+        // Node 1 holds both shards and gets half of all requests. Nodes 0 and 2 each get half of one shard's requests.
         let lower = (25_000.0 * (1.0 + excess / 26.469)) as usize;
         for (count, expected) in requests.into_iter().zip([lower, 50_000, 50_000 - lower]) {
             assert!(count.abs_diff(expected) < 600, "{requests:?}");

@@ -1,5 +1,8 @@
-//! A *point*: the full description of one experiment, with one value for each parameter of a comparison. The drivers
-//! for real, simulated and attached (already running) clusters all take it.
+//! Defines a *point*: the full description of one experiment, with one value for each parameter that `compare` can
+//! vary. Runs on real, simulated and attached (already running) clusters all take a `Point`.
+//!
+//! Its parameters are spread over three types. `CompareConfig` has the load, `Configuration` the mode, strategy,
+//! network profile and cluster size, and `Conditions` the optional rest, such as failures.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,14 +27,16 @@ use crate::text::printable;
 /// The profile name that stands for an attached cluster's own network.
 pub(in crate::lab) const ATTACHED: &str = "attached";
 
-/// One experiment: a value for every axis.
+/// One experiment.
 #[derive(Debug, Clone)]
 pub(crate) struct Point {
     /// The workload, interval and fan-out. Its lists of modes, strategies and links are not used.
     pub(crate) config: CompareConfig,
+    /// The mode, strategy, network profile and cluster size.
     pub(crate) configuration: Configuration,
+    /// The kind of clock that stamps writes.
     pub(crate) clock: Clock,
-    /// Present only if layouts are compared.
+    /// The numbers of shards and replicas. Present only if layouts are compared.
     pub(crate) shape: Option<Shape>,
     pub(crate) conditions: Conditions,
     /// Whether each write has its own key. Some experiments need that, because an overwritten write need not spread or
@@ -41,9 +46,10 @@ pub(crate) struct Point {
     pub(in crate::lab) has_non_voter: bool,
     /// Whether the last node joins after the others have formed the cluster, and so does not vote.
     pub(in crate::lab) has_late_joiner: bool,
-    /// Whether a node that is going to fail has clients until it does. In an attached run, the user causes the failure.
+    /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
+    /// the start. In an attached run, the user causes the failure.
     pub(in crate::lab) keeps_clients: bool,
-    /// The number of Zipf ranks that a YCSB workload hashes onto its keys.
+    /// The number of popularity ranks that a YCSB workload hashes onto its keys; see `mix`.
     pub(in crate::lab) zipf_ranks: Option<f64>,
 }
 
@@ -51,6 +57,7 @@ pub(crate) struct Point {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Conditions {
+    /// Which nodes gossip with each other.
     pub(crate) topology: Topology,
     /// Replaces the loss of the profile's links.
     pub(crate) loss_percent: Option<f64>,
@@ -58,6 +65,7 @@ pub(crate) struct Conditions {
     pub(crate) down: usize,
     /// The K of `rumor:K`, if writes spread by rumor mongering.
     pub(crate) rumor: Option<u8>,
+    /// What a client of eventual mode additionally waits for.
     pub(crate) guarantee: Option<Guarantee>,
     /// Whether each client reads its write at another peer.
     pub(crate) reads_back: bool,
@@ -67,19 +75,22 @@ pub(crate) struct Conditions {
     pub(crate) store: Option<String>,
     /// Whether rounds are synchronous: all nodes start them together, each with as many random partners as the fan-out.
     pub(crate) classic: bool,
-    /// The explicit faults in the syntax of `--down`, separated by spaces.
+    /// The scheduled node failures in the syntax of `--down`, separated by spaces, such as `primary@1s 2@500ms+2s`.
     pub(crate) faults: Option<String>,
     /// The value of `--voters`, in strong mode.
     pub(crate) voters_wanted: Option<usize>,
     /// The shell command that runs in place of each node.
     pub(crate) program: Option<String>,
+    /// The value of `--workload`. Without it, every operation is a `SET` of a uniformly chosen key.
     pub(crate) workload: Option<Mix>,
-    /// Always [`ReadAt::Local`] in eventual mode.
+    /// The value of `--read-at`: the role of the node that serves reads. In eventual mode any value becomes
+    /// [`ReadAt::Local`].
     pub(crate) read_at: Option<ReadAt>,
 }
 
 impl Conditions {
-    /// Returns these conditions in the notation of 0.4.0, which called node 0 `primary`.
+    /// Returns these conditions as release 0.4.0 stored them, to find matching rows in its reports. That release wrote
+    /// a failure of node 0 as `primary`.
     pub(in crate::lab) fn as_of_0_4(&self) -> Self {
         let named = |it: Fault| Fault { node: it.node.filter(|node| *node > 0), ..it }.to_string();
         let faults: Vec<_> = self.chosen_faults().into_iter().map(named).collect();
@@ -101,11 +112,13 @@ impl Conditions {
         self.has_readers() || self.read_at.is_some()
     }
 
-    /// Whether gossip depends on the fan-out.
+    /// Whether the fan-out has any effect: it sets the partners of a classic round, and the recipients of an eager push
+    /// in a full mesh without rumors.
     pub(in crate::lab) fn has_fanout(&self, is_eager: bool) -> bool {
         self.classic || is_eager && self.rumor.is_none() && self.topology == Topology::Mesh
     }
 
+    /// Parses the scheduled node failures in `faults`.
     pub(crate) fn chosen_faults(&self) -> Vec<Fault> {
         self.faults.iter().flat_map(|all| all.split(' ')).filter_map(|it| it.parse().ok()).collect()
     }
@@ -121,15 +134,18 @@ pub(crate) enum Guarantee {
     Majority,
 }
 
+/// The kind of node that misses the load and then catches up, with `--missed`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Joiner {
-    /// It restarts with its data directory.
+    /// A member that restarts with its data directory.
     Returning,
+    /// A node that joins without any data.
     New,
 }
 
 impl Point {
+    /// Creates a point with default conditions, except for the topology and node failures that the profile sets.
     pub(crate) fn new(config: &CompareConfig, configuration: &Configuration) -> Self {
         let topology = match configuration.consistency {
             Consistency::Eventual => Topology::of(&configuration.profile),
@@ -166,7 +182,7 @@ impl Point {
             || self.has_manual_failure()
     }
 
-    /// Whether it is an attached run in which the user makes a node fail.
+    /// Whether this is a run on an attached cluster in which the user makes a node fail.
     pub(in crate::lab) fn has_manual_failure(&self) -> bool {
         self.keeps_clients && self.configuration.profile.name() == ATTACHED
     }
@@ -175,6 +191,7 @@ impl Point {
         self.configuration.consistency == Consistency::Strong
     }
 
+    /// Returns the shards and replicas of a partitioned cluster, or `None` for an unpartitioned one.
     pub(in crate::lab) fn layout(&self) -> Option<Layout> {
         self.shape.and_then(Shape::layout)
     }
@@ -184,6 +201,7 @@ impl Point {
         self.configuration.nodes - usize::from(self.has_late_joiner)
     }
 
+    /// Returns the number of voters that the cluster is asked to have in strong mode.
     pub(in crate::lab) fn voters(&self) -> usize {
         self.voter_candidates().min(self.conditions.voters_wanted.unwrap_or(VOTERS_DEFAULT))
     }
@@ -193,23 +211,27 @@ impl Point {
         self.initial_nodes() - usize::from(self.has_non_voter)
     }
 
-    /// Whether the experiment reads at a backup but has none. An even number of voters is rounded down.
+    /// Whether the experiment reads at a backup but has none. That is so with fewer than three voters, because an even
+    /// number of voters is rounded down.
     pub(crate) fn lacks_backup(&self) -> bool {
         self.conditions.read_at == Some(ReadAt::Backup)
             && self.layout().map_or(self.voters(), Layout::replicas) < 3
     }
 
+    /// Returns which nodes gossip with each other, or `None` for a full mesh.
     pub(in crate::lab) fn graph(&self) -> Option<Graph> {
         self.conditions.topology.graph(self.configuration.nodes, &self.configuration.profile)
     }
 
-    /// The overlay for the nodes with these `ids`, by number.
+    /// Returns the nodes' settings for experimental gossip: along a graph, by rumor or in classic rounds. `ids` has
+    /// each node's id, by node number.
     pub(in crate::lab) fn overlay(&self, ids: Arc<[NodeId]>) -> Overlay {
         let (graph, rumor) = (self.graph().map(Arc::new), self.conditions.rumor);
         Overlay {
             graph,
             ids,
             rumor,
+            // In eventual mode the nodes record which peer delivered each write, for the report.
             keeps_arrivals: !self.is_strong(),
             is_classic: self.conditions.classic,
         }
@@ -223,8 +245,8 @@ impl Point {
             && self.has_disruptions()
     }
 
-    /// Estimates a simulation's overhead besides the writes, as (node pairs with their own state, roster entries in
-    /// their handshakes).
+    /// Estimates the work of a simulation that does not depend on the writes. Returns the number of node pairs for
+    /// which it keeps state, and the number of roster entries in all handshakes.
     fn pairwise_overhead(&self) -> (f64, f64) {
         let (nodes, profile) = (self.configuration.nodes as f64, &self.configuration.profile);
         let has_roster =
@@ -249,7 +271,7 @@ impl Point {
         Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
     }
 
-    /// A rough estimate of the memory that one run takes.
+    /// Roughly estimates the memory that one run takes.
     pub(crate) fn expected_bytes(&self) -> u64 {
         let (CompareConfig { writes, keys, value_bytes, .. }, (pairs, entries)) =
             (&self.config, self.pairwise_overhead());

@@ -1,4 +1,4 @@
-//! The layouts that can be compared: replicated, partitioned, and both. Each is one more row of a report.
+//! The ways to place keys on nodes that `compare --shards` measures side by side, each as a row of the report.
 
 use std::fmt;
 
@@ -6,12 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::server::Layout;
 
-/// One of the compared layouts.
+/// One of the compared layouts. Unlike `Layout`, it can also describe an unpartitioned cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shape {
     #[serde(rename = "name")]
     pub(in crate::lab) scheme: Scheme,
     pub(in crate::lab) shards: usize,
+    /// The number of nodes that hold each shard.
     pub(in crate::lab) replicas: usize,
 }
 
@@ -19,13 +20,17 @@ pub(crate) struct Shape {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(in crate::lab) enum Scheme {
+    /// One shard, with a copy on every node.
     Replicated,
+    /// Several shards, with one copy each.
     Partitioned,
+    /// Several shards, with several copies each.
     Both,
 }
 
 impl Shape {
-    /// Returns the layouts to compare for `wanted` on `nodes` nodes. With one replica, `Both` is left out.
+    /// Returns the layouts to compare on `nodes` nodes, if the user asks for `wanted`. With one replica, `Both` would
+    /// equal `Partitioned` and is left out.
     pub(crate) fn compared(wanted: Layout, nodes: usize) -> Vec<Self> {
         let (shards, replicas) = (wanted.shards(), wanted.replicas());
         let mut shapes = vec![

@@ -100,6 +100,7 @@ impl Workload {
         let mut instants: Vec<u64> = match self.arrivals {
             Arrivals::Poisson => (0..self.writes).map(|_| rng.u64(..length)).collect(),
             Arrivals::Even => (0..self.writes as u128)
+                // Each write lies in the middle of its own step: at (index + 1/2) / writes of the length.
                 .map(|index| u128::from(length) * (2 * index + 1) / (2 * self.writes as u128))
                 .map(|instant| u64::try_from(instant).expect("below the length"))
                 .collect(),

@@ -1,7 +1,14 @@
-//! `compare --attach`: measures a running cluster through one of its members, the coordinator.
+//! `compare --attach`: measures a cluster that is already running.
 //!
-//! The coordinator only relays commands and provides the reference clock; `server::measure` is the nodes' side. All
-//! runs in the cluster's current mode come first, so the mode changes at most once and back.
+//! This process talks to one member, the *coordinator*, which only forwards commands to the others and provides the
+//! reference clock. The *peers* are all members that answer, the coordinator included. They issue the load themselves,
+//! on *probe keys* that exist only for the measurement; `server::measure` is their side.
+//!
+//! The comparison opens a *session* at each peer, with a lease. When the session is closed or its lease expires, the
+//! peer deletes the probe keys and restores its settings and the cluster's mode.
+//!
+//! A *point* is one combination of the compared parameters, and is measured in one or more *runs*. The points in the
+//! cluster's current mode come first, so the mode changes at most once and back.
 
 mod clock;
 mod disks;
@@ -36,7 +43,8 @@ use session::Session;
 use slowest::Delays;
 use watch::DropoutMonitor;
 
-/// The most writes and keys of a run. A node's limit leaves room for late writes of the previous run.
+/// The most writes and keys of a run. It is half of a node's limit, to leave room for writes of the previous run that
+/// arrive late.
 const WRITES_MAX: usize = OPERATIONS_MAX / 2;
 
 const NOT_UPGRADED: &str = "The cluster is below wire level 26, so clients can see the probe keys, and writes are \
@@ -45,11 +53,12 @@ const NOT_UPGRADED: &str = "The cluster is below wire level 26, so clients can s
 const EQUAL_VALUES: &str = "The cluster is below wire level 28. Nodes before 0.9.0 write one value again and again, which \
     travels only once, so these times and bytes may be far too low.";
 
-/// Sends requests to the members through the coordinator's `Node::call_all`.
+/// Calls the members of a cluster through the coordinator's `Node::call_all`.
 pub(crate) trait Relay {
+    /// Sends each request to its member, and returns the responses in the same order.
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError>;
 
-    /// The state of each of these members that answers.
+    /// Returns a snapshot of each member's state, or `None` for a member that does not answer.
     async fn snapshots(&self, nodes: &[NodeId]) -> Result<Vec<Option<Snapshot>>, AttachError> {
         let requests = nodes.iter().map(|it| (*it, Request::Cluster(member::Command::Snapshot)));
         let responses = self.call_all(requests.collect()).await?.each.into_iter();
@@ -98,7 +107,7 @@ pub(crate) enum AttachError {
 pub(crate) enum Update<'a> {
     /// Something that the operator should know now.
     Notice(&'a str),
-    /// A run begins.
+    /// A run of `point` begins. `total` is the number of runs in the whole comparison.
     Run { point: &'a Point, total: usize },
 }
 
@@ -109,6 +118,7 @@ pub(crate) struct Attached<'a> {
     pub(crate) config: &'a CompareConfig,
     /// The parameters to vary. For an empty list, the cluster keeps its own setting.
     pub(crate) axes: &'a Axes,
+    /// Receives the progress updates.
     pub(crate) report: &'a (dyn Fn(Update<'_>) + Sync),
 }
 
@@ -150,6 +160,7 @@ impl Attached<'_> {
                 measurements,
             ),
         }
+        // If both failed, the unrestored cluster is the error to return, and the other error becomes a note.
         if let (Err(error), Err(AttachError::NotRestored)) = (&result, &closed) {
             self.announce(format!("Stopped early: {error}."), measurements);
             return closed;
@@ -157,7 +168,8 @@ impl Attached<'_> {
         result.and(closed)
     }
 
-    /// Finds the peers and the coordinator's settings, without changing anything.
+    /// Finds the peers, and checks that the comparison can run on them, without changing anything. Returns the session,
+    /// which is not open yet, and the coordinator's description of the cluster.
     async fn survey<'r, R: Relay>(
         &self,
         relay: &'r R,
@@ -224,6 +236,7 @@ impl Attached<'_> {
         measurements: &mut Measurements,
     ) -> Result<(), AttachError> {
         let Structure { layout, fewest_replicas, .. } = cluster.structure.unwrap_or_default();
+        // `question` is the named comparison that the user asked for, as in `compare failover`.
         if measurements.question.as_deref() == Some("failover") {
             let refuse = |why: &str| Err(AttachError::Refused(why.to_owned()));
             if self.points(cluster, session.names().len()).len() * self.config.runs > 1 {
@@ -245,6 +258,8 @@ impl Attached<'_> {
             && !self.switches_mode(cluster)
         {
             return Err(AttachError::NoGossip);
+        // Level 28 (release 0.9.0) added the timing of reads, and a different value for each write. Equal values
+        // distort a run only from `VALUE_BYTES_MIN` on, the size from which nodes deduplicate them.
         } else if session.level < LEVEL_28 && !self.axes.read_at.is_empty() {
             return Err(AttachError::Refused(
                 "timing reads needs wire level 28: finish the upgrade".to_owned(),
@@ -285,6 +300,7 @@ impl Attached<'_> {
         Ok(())
     }
 
+    /// Opens the session and performs all runs of all points, switching the cluster's mode and strategy as needed.
     async fn run_all<R: Relay>(
         &self,
         session: &Session<'_, R>,
@@ -369,8 +385,8 @@ impl Attached<'_> {
         Ok(())
     }
 
-    /// Measures one run while it watches for dropouts. Fails if most peers drop out, if an expected failure does not
-    /// happen, or if a peer has left `mode_and_epoch`.
+    /// Measures one run while it watches for peers that drop out. Fails if most peers drop out, if an expected failure
+    /// does not happen, or if a peer's mode and epoch no longer equal `mode_and_epoch`.
     async fn run_once<R: Relay>(
         &self,
         runner: &Runner<'_, R>,
@@ -399,6 +415,7 @@ impl Attached<'_> {
         }
         let disks = Disks::read(session).await?.since(&before);
         if session.ready().await?.values().any(|it| (it.mode, it.epoch) != mode_and_epoch) {
+            // Someone else has switched the mode, so the session must not undo that when it ends.
             session.request_all(|_| Command::KeepMode).await?;
             return Err(AttachError::ModeChanged);
         }
@@ -406,10 +423,12 @@ impl Attached<'_> {
         Ok(run)
     }
 
+    /// Returns the points to measure on `nodes` peers. A parameter that the user does not vary has the cluster's value.
     fn points(&self, cluster: &Description, nodes: usize) -> Vec<Point> {
         let mut points = self.axes.points(&self.config_for(cluster, nodes));
         for point in &mut points {
-            // Disable read-back: a signal from the writer to a reader would be no faster than the write itself.
+            // No client reads its own write back at another peer. The writer would have to signal the reader, and that
+            // signal is no faster than the write itself.
             (point.clock, point.conditions.reads_back) = (cluster.clock, false);
             if self.axes.topologies.is_empty() && !point.is_strong() {
                 point.conditions.topology = cluster.structure.unwrap_or_default().topology;
@@ -418,7 +437,8 @@ impl Attached<'_> {
         points
     }
 
-    /// What the nodes must change for `point`, beyond the strategy.
+    /// Returns the settings, besides the strategy, that the nodes must override for `point`, or `None` if there are
+    /// none.
     fn variation<R: Relay>(
         &self,
         point: &Point,
@@ -431,6 +451,8 @@ impl Attached<'_> {
             interval: self.axes.intervals.first().map(|_| point.config.interval),
             fanout: self.axes.fanouts.first().and(point.config.fanout),
             overlay: has_overlay.then(|| point.overlay(session.ids().into())),
+            // With `--consistency majority`, a write waits for copies on half of the replicas, which with the writer's
+            // own make a majority.
             copies: point
                 .conditions
                 .guarantee
@@ -440,6 +462,7 @@ impl Attached<'_> {
         (is_needed || variation.copies > 0).then_some(variation)
     }
 
+    /// Returns the user's workload with the cluster's own mode, size and gossip settings.
     fn config_for(&self, cluster: &Description, nodes: usize) -> CompareConfig {
         let (strategy, eager) = cluster.spreading;
         let profile = Profile::parse(ATTACHED, "description = 'The links of a running cluster'");
@@ -454,6 +477,7 @@ impl Attached<'_> {
         }
     }
 
+    /// Whether any requested mode differs from the cluster's current one.
     fn switches_mode(&self, cluster: &Description) -> bool {
         self.axes.levels.iter().any(|it| it.mode != consistency(cluster.mode))
     }
@@ -470,6 +494,7 @@ impl Attached<'_> {
     }
 }
 
+/// Waits for `stop`, then fails. Racing this against another future makes that future interruptible.
 async fn interrupt<T>(stop: impl Future<Output = ()>) -> Result<T, AttachError> {
     stop.await;
     Err(AttachError::Interrupted)

@@ -1,4 +1,8 @@
-//! The clients of a run: the load, each write with its waits and its read, and the probes for stale reads.
+//! The clients of a `compare` run on real or simulated nodes in this process.
+//!
+//! Each planned operation of the *load* is its own client, and starts on time whether or not earlier ones have
+//! finished. A writer may then wait for copies, and read its write back at another node. After the load, separate
+//! *probes* can measure stale reads: each writes a fresh key, and reads it at another node after a short delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,33 +25,35 @@ use crate::lock::Mutex;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::stamp::Stamp;
 
-/// Probes per run, and the time between two.
+/// The number of probes in a run, and the time between their starts.
 const PROBES: u32 = 120;
 const PROBE_SPACING: Duration = Duration::from_millis(2);
 
-/// Delays from acknowledgement to read. Half are 0, where a stale read is most likely.
+/// The delays from a probe's acknowledgement to its read, used in turn. Half are 0, where a stale read is most likely.
 const PROBE_DELAYS_MS: [u64; 6] = [100, 10, 1, 0, 0, 0];
 
 /// How long the last probe may take; enough for round trips of a second.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An answered read of the load.
+/// An answered read of the load: a writer's read of its own write, or a read of a YCSB workload.
 pub(in crate::lab) struct ReadBack {
-    /// The stamp of the write that it should see: the client's own, or else the key's highest acknowledged one.
+    /// The stamp of the write that the read should see: the client's own, or else the key's highest acknowledged stamp.
     pub(in crate::lab) expected: Option<Stamp>,
     pub(in crate::lab) took: Duration,
     /// Whether the read, and the client's write if any, each took at most [`AVAILABLE_WITHIN`].
     pub(in crate::lab) is_in_time: bool,
-    /// The write of the load whose value was read.
+    /// The number of the write whose value the read returned. `None` if there was no value, or one from before the
+    /// load.
     pub(in crate::lab) found: Option<usize>,
 }
 
+/// What all clients of a run share. Nodes are identified by their numbers in the `testbed`.
 pub(in crate::lab) struct Clients<'a, B> {
     pub(in crate::lab) testbed: &'a B,
     pub(in crate::lab) point: &'a Point,
     pub(in crate::lab) run_state: &'a RunState,
     pub(in crate::lab) placement: &'a Placement,
-    /// The highest acknowledged stamp of each key.
+    /// The highest acknowledged stamp of each key, by key number. It is kept only for workloads with readers.
     pub(in crate::lab) latest: Mutex<BTreeMap<usize, Stamp>>,
 }
 
@@ -95,6 +101,7 @@ impl<B: Testbed> Clients<'_, B> {
         let keys: BTreeSet<_> = plan.iter().chain(reads).map(|it| it.key).collect();
         let times = (0..).map(|at| Duration::from_secs_f64(f64::from(at) / workload.rate));
         let count = keys.len();
+        // These values are numbered after the load's writes, so that a read cannot mistake them for one.
         let set = |key| async move {
             self.testbed.set(0, &key_name(key), &workload.value(plan.len() + key)).await
         };
@@ -115,7 +122,8 @@ impl<B: Testbed> Clients<'_, B> {
         open_loop(self.testbed, keys.collect(), set, config.deadline).await;
     }
 
-    /// Writes fresh keys and reads each at another node. A read without an answer is left out: it is not stale.
+    /// Runs the probes: writes fresh keys, and reads each at another node. A read without an answer is left out,
+    /// because it has returned nothing stale.
     pub(in crate::lab) async fn probe(&self) -> Vec<Read> {
         let (testbed, nodes) = (self.testbed, &self.testbed.running());
         let count = if nodes.len() < 2 { 0 } else { PROBES };
@@ -142,6 +150,8 @@ impl<B: Testbed> Clients<'_, B> {
         .await
     }
 
+    /// A client that writes, and records the write's times. If the point asks for it, the client then reads the key at
+    /// another node, and returns that read.
     async fn client(&self, write: PlannedWrite, outages: &Outages) -> Option<ReadBack> {
         let Self { testbed, point, run_state, placement, .. } = *self;
         let key = key_name(write.key);
@@ -154,6 +164,7 @@ impl<B: Testbed> Clients<'_, B> {
         };
         let replicas = &placement.shards.get(usize::from(written.shard.0))?.replicas;
         if point.conditions.guarantee == Some(Guarantee::Majority) && replicas.len() > 1 {
+            // With the writer's own copy, half of the replicas make a majority.
             testbed.wait_copies(write.node, written, replicas.len() / 2, replicas).await;
         }
         let acked = run_state.elapsed(testbed.now());
@@ -198,8 +209,8 @@ impl<B: Testbed> Clients<'_, B> {
         Some(ReadBack { expected, took, is_in_time: took <= AVAILABLE_WITHIN, found })
     }
 
-    /// Reads a key. Returns `None` without an answer, and otherwise the number of the load's write that it found, if
-    /// any.
+    /// Reads a key. Returns `None` if the read was refused. Otherwise returns the number of the write whose value it
+    /// found, which is `None` unless that write belongs to the load.
     async fn read(&self, node: usize, key: &[u8]) -> Option<Option<usize>> {
         let value = match self.point.conditions.read_at {
             Some(ReadAt::Local) => self.testbed.get_locally(node, key).await?,
@@ -208,7 +219,8 @@ impl<B: Testbed> Clients<'_, B> {
         Some(value.and_then(|it| write_number(&it)).filter(|it| *it < self.run_state.plan.len()))
     }
 
-    /// A random node with this role for the client's key: if possible one that stays up, and not the client's own.
+    /// Returns a random node with this role for the client's key: if possible one that stays up, and then one other
+    /// than the client's own node.
     fn node_with(&self, role: ReadAt, client: PlannedWrite, outages: &Outages) -> Option<usize> {
         let shard = self.point.layout().unwrap_or(Layout::ONE).shard_of(&key_name(client.key));
         let shard = self.placement.shards.get(usize::from(shard.0))?;
@@ -221,13 +233,15 @@ impl<B: Testbed> Clients<'_, B> {
         self.point.conditions.workload == Some(Mix::Append)
     }
 
+    /// Returns a generator that depends only on the run's seed and on `client`, so that no choice depends on the order
+    /// in which clients run.
     fn rng(&self, client: usize) -> fastrand::Rng {
         fastrand::Rng::with_seed(self.run_state.workload.seed.rotate_left(32) ^ client as u64)
     }
 }
 
-/// Starts each client at its scheduled time, whether or not earlier ones have finished. Returns the results that arrive
-/// within `timeout` of the last start.
+/// Starts each client at its scheduled time, whether or not earlier ones have finished. `start` makes a client's future
+/// from its argument. Returns the results that arrive no later than `timeout` after the last start.
 async fn open_loop<A, T, F: Future<Output = Option<T>>>(
     testbed: &impl Testbed,
     clients: Vec<(Duration, A)>,
@@ -236,6 +250,7 @@ async fn open_loop<A, T, F: Future<Output = Option<T>>>(
 ) -> Vec<T> {
     let (began, mut running, mut results) = (testbed.now(), FuturesUnordered::new(), Vec::new());
     for (at, client) in clients {
+        // Keep polling the running clients until the next one is due.
         let serve = async {
             finish(&mut running, &mut results).await;
             future::pending().await

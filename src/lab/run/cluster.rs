@@ -1,5 +1,5 @@
-//! Real nodes for a run: a whole cluster in this process, over real QUIC links on the loopback interface, shaped by a
-//! profile.
+//! Real nodes for a run of `compare`: a whole cluster in this process, over real QUIC links on the loopback interface.
+//! A network profile adds latency, loss and partitions to those links.
 //!
 //! All nodes share one clock, so instants at different nodes can be compared. They also share the machine's cores and
 //! one executor thread: what is measured at small scale is the protocol and the stack under it, and at large scale also
@@ -43,11 +43,11 @@ use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
 
 pub use crate::lab::error::MeasureError;
 
-/// This budget, divided by the number of links, limits concurrent handshakes: to 2 at 100 nodes, and 33 at 25. All
+/// This budget, divided by the number of link ends, limits concurrent handshakes: to 2 at 100 nodes, and 33 at 25. All
 /// nodes share one network thread, and a burst that delays it makes them suspect each other.
 const HANDSHAKE_BUDGET: usize = 20_000;
 
-/// How long the failure detector gossips after linking, per member.
+/// How long the failure detector still gossips after linking, for each node of the cluster.
 const SETTLING_TIME_PER_NODE: Duration = Duration::from_millis(40);
 
 /// How long linked nodes may take to agree on the roster before the load begins anyway.
@@ -90,12 +90,14 @@ pub(crate) async fn measure_point(
             testbed.launch(node).await?;
         }
         let mut run = driver::measure(&testbed, point, &testbed.run_state).await?;
+        // Record how closely the emulation kept to the profile's delays.
         let emulations = testbed.all().into_iter().filter_map(|it| it.config().emulation.clone());
         run.detail.measures.record_delays(emulations.flat_map(|it| it.delays()));
         Ok(run)
     });
     let stopped = async {
         stop.await;
+        // Let a start or stop that is under way finish, so that `close` finds every node.
         drop(testbed.changing.lock().await);
         Err(RunError::Interrupted)
     };
@@ -106,6 +108,7 @@ pub(crate) async fn measure_point(
 
 /// Forwards one node's events to the run's recorder.
 struct Observer {
+    /// The node's number in the testbed.
     number: usize,
     run_state: Arc<RunState>,
 }
@@ -120,21 +123,26 @@ impl Recording for Observer {
     }
 }
 
+/// The cluster of one run. Nodes are identified by their index in `nodes`.
 struct RealTestbed<'a> {
     point: &'a Point,
     run_state: Arc<RunState>,
+    /// The instant from which all nodes count their time.
     epoch: Instant,
     secret: Secret,
     identities: Vec<NodeIdentity>,
+    /// The settings for gossip along a graph, by rumor or in classic rounds.
     overlay: Overlay,
+    /// `None` for a node that is stopped, silenced or not started yet.
     nodes: Vec<Mutex<Option<Node>>>,
-    /// The silenced nodes, each with its traffic counters at the time that it was silenced.
+    /// The silenced nodes, which still run but are cut off from the network. Each has its traffic counters from the
+    /// moment that it was silenced.
     silent: Mutex<BTreeMap<usize, (Node, Sent)>>,
-    /// The node that is number 0 in the profile.
+    /// The node that has number 0 in the profile. It swaps numbers with the testbed's node 0.
     first: Mutex<usize>,
-    /// Holds the data directories, if a node will be started later.
+    /// Holds the data directories. Nodes have them only if one joins or returns after the load.
     folder: Option<TempDir>,
-    /// Held while a node starts or stops, because it may then write files although it is not in `nodes`.
+    /// Held while a node starts or stops, because that node may then write files although it is not in `nodes`.
     changing: async_lock::Mutex<()>,
 }
 
@@ -171,7 +179,7 @@ impl<'a> RealTestbed<'a> {
         value_in(self.node(node)?.requests().submit(client, &task).await.answer.ok()?)
     }
 
-    /// Starts a node, without links.
+    /// Starts a node, without links, and adds it to `nodes`.
     async fn launch(&self, number: usize) -> Result<Node, MeasureError> {
         let Point { config, configuration, clock, conditions, .. } = self.point;
         let (seed, layout) = (self.run_state.workload.seed, self.point.layout());
@@ -214,7 +222,7 @@ impl<'a> RealTestbed<'a> {
         Ok(node)
     }
 
-    /// Gives every node's link emulation the profile number of each peer's address.
+    /// Tells each running node's link emulation its own number in the profile, and the number of each peer's address.
     fn assign_profile_numbers(&self) {
         let mut numbers: Vec<usize> = (0..self.size()).collect();
         numbers.swap(0, *self.first.lock());
@@ -243,6 +251,7 @@ impl<'a> RealTestbed<'a> {
     }
 }
 
+// `[Node]` implements `Hosts` too, so each method views its node as a slice of one, or of none if it is not running.
 impl Hosts for RealTestbed<'_> {
     fn size(&self) -> usize {
         self.nodes.len()
@@ -283,7 +292,8 @@ impl Testbed for RealTestbed<'_> {
     async fn link(&self) -> Result<(), RunError> {
         let nodes = self.all();
         self.assign_profile_numbers();
-        // Two nodes that met before they met the first could bootstrap a second control shard.
+        // In a partitioned cluster, link every node with the first before any other. Two nodes that met each other
+        // first could bootstrap a second control shard.
         for node in nodes.iter().skip(1).filter(|node| node.layout().is_some()) {
             node.dial(nodes[0].address());
             let peer =
@@ -327,6 +337,7 @@ impl Testbed for RealTestbed<'_> {
 
     async fn wait_copies(&self, node: usize, written: Written, count: usize, _: &[usize]) {
         if let Some(node) = self.node(node) {
+            // `None` means no timeout.
             node.requests().wait_copies(&[written], count, None).await;
         }
     }
@@ -337,6 +348,7 @@ impl Testbed for RealTestbed<'_> {
         }
     }
 
+    /// Moves the node between `nodes` and `silent`, and takes it off or onto the network.
     fn silence(&self, number: usize, is_silent: bool) {
         let (mut running, mut silent) = (self.nodes[number].lock(), self.silent.lock());
         let Some(node) = running.take().or_else(|| Some(silent.remove(&number)?.0)) else { return };
@@ -377,7 +389,7 @@ fn sent_by(node: &Node) -> Sent {
     node.sent().into_iter().map(|it| (it.kind, it.messages, it.bytes)).collect()
 }
 
-/// Waits until each node is linked with all others.
+/// Dials all pairs of nodes, a few at a time, and waits until each node is linked with all others.
 async fn link_all(nodes: &[Node]) -> Result<(), MeasureError> {
     let wanted = nodes.len() * nodes.len().saturating_sub(1);
     let mut dials = (0..nodes.len()).flat_map(|at| (0..at).map(move |peer| (at, peer)));

@@ -1,8 +1,9 @@
-//! Drives one `compare` run on a [`Testbed`]: forms the cluster, applies the load, waits for convergence and evaluates
-//! the result.
+//! Drives one `compare` run on a [`Testbed`], a cluster of real or simulated nodes in this process. It forms the
+//! cluster, applies the load and the scheduled failures, waits for convergence and evaluates the result.
 //!
-//! Stamps and version vectors mean something only within a shard, so each shard is evaluated on its own replicas. A
-//! cluster without a layout has one shard.
+//! The `Point` holds the experiment's parameters, and the `Placement` says which nodes hold and vote for each shard.
+//! Stamps and version vectors mean something only within a shard, so each shard is evaluated on its own replicas. An
+//! unpartitioned cluster has one shard.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +30,8 @@ use crate::lab::run::testbed::{FORMING_TIME_MAX, RunError, Testbed};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::shard::Shard;
 
-/// How long the preferred primaries may take to take over before the load begins anyway.
+/// In a partitioned cluster, how long the load waits for each shard's preferred primary to take over. It then begins
+/// anyway.
 const HANDOVER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The pause between two polls is the time waited so far divided by this, within the bounds below.
@@ -37,6 +39,7 @@ const POLL_DIVISOR: u32 = 50;
 const POLL_PAUSE_MIN: Duration = Duration::from_micros(250);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(20);
 
+/// Performs one run of `point`. The testbed's initial nodes are running, but not linked yet.
 pub(in crate::lab) async fn measure(
     testbed: &impl Testbed,
     point: &Point,
@@ -133,10 +136,12 @@ async fn form(testbed: &impl Testbed, point: &Point) -> Result<Placement, RunErr
     let placement = match poll_until(testbed, FORMING_TIME_MAX, settled).await {
         Some(placement) => placement,
         None if point.layout().is_some() => return Err(RunError::NotFormed),
-        // The verdict will say that nothing was acknowledged.
+        // A simulated run of an unpartitioned cluster cannot fail. Go on, and its verdict will say that nothing was
+        // acknowledged.
         None if point.config.simulate => Placement::unsharded(testbed),
         None => return Err(MeasureError::NotOpened.into()),
     };
+    // The first replica is the preferred primary, if it votes.
     let has_preferred_primary = |shard: &ShardNodes| {
         !shard.voters.contains(&shard.replicas[0])
             || shard.primary(testbed) == Some(shard.replicas[0])
@@ -150,7 +155,8 @@ async fn form(testbed: &impl Testbed, point: &Point) -> Result<Placement, RunErr
     Ok(placement)
 }
 
-/// Writes the keys that must exist before the load, and stops the node that will return after it.
+/// Writes the keys that must exist before the load. If a node is to miss the load and return after it, this also stops
+/// that node, which is the last one.
 async fn preload(clients: &Clients<'_, impl Testbed>) -> Result<(), RunError> {
     let Clients { testbed, point, placement, .. } = *clients;
     let (deadline, last) = (point.config.deadline, testbed.size() - 1);
@@ -165,6 +171,7 @@ async fn preload(clients: &Clients<'_, impl Testbed>) -> Result<(), RunError> {
         poll_until(testbed, deadline, || agree(testbed, placement).then_some(())).await;
         if joiner == Joiner::Returning {
             if point.has_late_joiner {
+                // The node is not one of the initial nodes, so it must first join in order to return later.
                 testbed.start(last).await?;
                 let joined = || Placement::read(testbed).filter(|it| agree(testbed, it));
                 poll_until(testbed, FORMING_TIME_MAX, joined).await.ok_or(RunError::NotLoaded)?;
@@ -175,7 +182,8 @@ async fn preload(clients: &Clients<'_, impl Testbed>) -> Result<(), RunError> {
     Ok(())
 }
 
-/// The nodes that are down from the start of the load. If the point distinguishes voters, they fail first.
+/// Returns the nodes that are down from the start of the load. If the point sets the number of voters or adds a
+/// non-voter, voters are chosen first.
 fn nodes_down(point: &Point, run_state: &RunState, placement: &Placement) -> Vec<usize> {
     let mut down = run_state.failure_order.clone();
     if point.conditions.voters_wanted.is_some() || point.has_non_voter {
@@ -212,7 +220,7 @@ pub(in crate::lab) async fn poll_until<T>(
     }
 }
 
-/// Whether the running replicas of each shard have converged.
+/// Whether the running replicas of each shard have the same writes and data, and none of them is resyncing.
 fn agree(hosts: &impl Hosts, placement: &Placement) -> bool {
     placement.shards.iter().all(|shard| {
         let summary = |it: &Shard, _| (!it.is_filling()).then(|| it.summary());
@@ -222,8 +230,10 @@ fn agree(hosts: &impl Hosts, placement: &Placement) -> bool {
     })
 }
 
-/// Removes from the run the writes that only a failed node holds. Returns how many of them were acknowledged. Strong
-/// mode promises to keep acknowledged writes, so there they stay in the run and count as lost.
+/// Removes from the run the *stranded* writes, which only a failed node holds, and the writes that a failed node never
+/// acknowledged. Returns how many of the removed writes were acknowledged.
+///
+/// Strong mode promises to keep acknowledged writes, so there they stay in the run and count as lost.
 fn drop_stranded(
     hosts: &impl Hosts,
     point: &Point,
@@ -256,7 +266,10 @@ fn drop_stranded(
     stranded
 }
 
-/// Evaluates each shard, if layouts are compared. Without shards, it stores the nodes' final states in `observed`.
+/// Evaluates each shard on its own replicas, and returns the results by shard.
+///
+/// For a partitioned cluster, `observed` gets the combined result. For an unpartitioned one it gets the nodes' final
+/// states, which `Run::new` evaluates; the returned list is then empty unless layouts are compared.
 fn evaluate_shards(
     hosts: &impl Hosts,
     point: &Point,
@@ -269,6 +282,7 @@ fn evaluate_shards(
         (0..run_state.workload.keys).map(|key| layout.shard_of(&key_name(key))).collect();
     let written: BTreeMap<_, _> =
         run_state.plan.iter().map(|it| (it.key, key_name(it.key))).collect();
+    // The final state of one shard at each node, or `None` where no running replica of it exists.
     let final_states = |holders: &ShardNodes| -> Vec<_> {
         let final_state = |shard: &Shard, _| {
             let (reader, (digest_hash, fingerprint)) = (shard.reader(), shard.summary());
@@ -296,6 +310,7 @@ fn evaluate_shards(
     by_shard
 }
 
+/// Returns how each write first came to each replica: from which node, and whether by a push or a round.
 fn routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
     let numbers: BTreeMap<_, _> =
         (0..hosts.size()).filter_map(|it| Some((hosts.id(it)?, it))).collect();
@@ -312,7 +327,7 @@ fn routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
     routes
 }
 
-/// A read is stale if it should see a write, and found none or one that lost to it.
+/// Decides whether a read was stale: it should have seen a write, and found no write or one with a lower stamp.
 fn staleness(read: &ReadBack, run_state: &RunState) -> Read {
     let is_older =
         |found| run_state.recorder.stamp(found).is_some_and(|it| Some(it) < read.expected);
@@ -322,6 +337,7 @@ fn staleness(read: &ReadBack, run_state: &RunState) -> Read {
     }
 }
 
+/// Adds the latency and availability of the load's reads to `run`.
 fn record_reads(
     reads: &[ReadBack],
     point: &Point,
@@ -344,7 +360,9 @@ fn record_reads(
     (measures.read_p50_ms, measures.read_p99_ms) = (summary.p50, summary.p99);
     let served = writers_served + reads.iter().filter(|read| read.is_in_time).count();
     let clients = result.writes + run_state.reads.len();
+    // A "pair" is a client's write and read. A client that makes only one of them counts as a pair too.
     measures.pairs_available_percent = Some(rounded(100.0 * served as f64 / clients.max(1) as f64));
+    // The remaining figures belong to the experiments that are about reads.
     if !point.conditions.counts_reads() {
         return;
     }
@@ -354,12 +372,14 @@ fn record_reads(
     if result.writes == 0 {
         (result.messages_per_write, result.bytes_per_write) = (f64::NAN, f64::NAN);
     }
+    // Without failures or cuts, an unanswered read is as bad as an unacknowledged write.
     if unanswered > 0 && !point.may_refuse() {
         result.verdict = result.verdict.max(Verdict::Unacknowledged);
     }
 }
 
-/// Starts the last node, and measures until it is a full member that holds what the others do.
+/// Starts the last node, which has missed the load. Records the time and the traffic until it is a full member that
+/// holds what the others do.
 async fn catch_up(testbed: &impl Testbed, point: &Point, run: &mut Run) -> Result<(), RunError> {
     let bytes = || Traffic::of(testbed.sent(), point.is_strong()).bytes;
     let before = bytes();

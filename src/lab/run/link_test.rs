@@ -1,8 +1,13 @@
-//! `link test`: measures the network of a running cluster through one member.
+//! `quorumor link test`: measures the network of a running cluster. All commands travel through one member, the
+//! *coordinator*.
 //!
-//! 1. All pairs exchange single packets, for round trip and loss.
-//! 2. The nearest members find the fastest among them, the *hub*. Each member's rate is measured against it, both ways.
-//! 3. Two transfers that have no port in common run at once. If they slow each other, their members share a medium.
+//! 1. All pairs of members exchange single packets, which gives each pair's round trip and loss.
+//! 2. Of the five members with the shortest round trips, the fastest becomes the *hub*. Each member's rate is measured
+//!    against the hub, in both directions.
+//! 3. One member sends to the hub while the hub sends to another. On a full-duplex switch these transfers do not
+//!    compete. If they slow each other, the two members share a *medium*, such as Wi-Fi, and count as wireless.
+//!
+//! Two measurements would disturb each other, so the test reserves the members with a lease that it keeps renewing.
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +33,7 @@ use crate::text::{distinguish, printable};
 const PINGS: usize = 15_000;
 const PAIR_PINGS_MAX: usize = 200;
 
-/// The time between two packets in the whole cluster: under 1 Mbit/s with their echoes.
+/// The time between two pings in the whole cluster. With their echoes they use under 1 Mbit/s.
 const PING_PAUSE: Duration = Duration::from_millis(2);
 
 /// One transfer lasts this time divided by the number of members, within the bounds below.
@@ -38,15 +43,15 @@ const TRANSFER_TIME_MAX: Duration = Duration::from_millis(700);
 
 const HUB_CANDIDATES: usize = 5;
 
-/// Two concurrent transfers share a medium if the fractions of their solo rates sum to less than this. The sum is 2.0
-/// on a switch, and 1.0 on one medium.
+/// Two concurrent transfers share a medium if their rates, each as a fraction of its rate alone, sum to less than this.
+/// The sum is 2.0 on a switch, and 1.0 on one medium.
 const SHARED_BELOW: f64 = 1.4;
 
-/// A transfer has slowed down if it reaches less than this fraction of its solo rate.
+/// A transfer has slowed down if it reaches less than this fraction of its rate alone.
 const SLOWED_BELOW: f64 = 0.9;
 
-/// The hub may be wireless too if a transfer between two wireless members exceeds this fraction of the rate to the
-/// hub. With a wired hub, the fraction is 0.5.
+/// The hub may be wireless too if a transfer between two wireless members exceeds this fraction of the rate to the hub.
+/// With a wired hub the fraction is 0.5, because such a transfer crosses the air twice, and one to the hub only once.
 const WIRELESS_HUB_ABOVE: f64 = 0.75;
 
 /// The highest rate that is tested for a shared medium. Faster transfers may slow each other in the hub's CPU.
@@ -59,18 +64,23 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Sends the commands of one test.
 struct Caller<'a, R> {
     relay: &'a R,
+    /// A random number, by which the members tell this test's reservation from another's.
     id: u64,
 }
 
+/// A test in progress.
 struct LinkTest<'a, R> {
     caller: &'a Caller<'a, R>,
+    /// Tells the user which step is running.
     progress: &'a (dyn Fn(&str) + Sync),
     names: BTreeMap<NodeId, String>,
-    /// Each pair's path, stored under both orders of the pair.
+    /// The round trip and loss of each pair with a direct link, stored under both orders of the pair.
     paths: BTreeMap<(NodeId, NodeId), Path>,
+    /// The results so far.
     network: Network,
 }
 
+/// Measures the network of the cluster that `coordinator` belongs to.
 pub(crate) async fn measure(
     relay: &impl Relay,
     coordinator: NodeId,
@@ -95,6 +105,8 @@ pub(crate) async fn measure(
 }
 
 impl<R: Relay> Caller<'_, R> {
+    /// Sends each command to its member. Returns the outcomes in the same order, with `None` for a member that does not
+    /// answer. A refusal is an error.
     async fn request(
         &self,
         commands: Vec<(NodeId, Command)>,
@@ -113,7 +125,8 @@ impl<R: Relay> Caller<'_, R> {
         self.request(nodes.iter().map(|it| (*it, Command::Reserve(time))).collect()).await.map(drop)
     }
 
-    /// Renews the reservation until an error occurs. A silent member does not delay the next renewal.
+    /// Renews the reservation until an error occurs. A renewal that still waits for a silent member is abandoned when
+    /// the next one is due.
     async fn keep_reserved<T>(&self, nodes: &[NodeId]) -> Result<T, AttachError> {
         Timer::after(RENEWAL_INTERVAL).await;
         loop {
@@ -131,6 +144,7 @@ impl<R: Relay> Caller<'_, R> {
 }
 
 impl<R: Relay> LinkTest<'_, R> {
+    /// Performs the three steps of the test.
     async fn run(
         mut self,
         coordinator: NodeId,
@@ -167,7 +181,8 @@ impl<R: Relay> LinkTest<'_, R> {
         Ok(Network { members, medium_mbit, ..self.network })
     }
 
-    /// Returns the members that can take part, sorted by name.
+    /// Learns the members' names, and returns the members that can take part, sorted by name. Notes why the others
+    /// cannot.
     async fn find_members(&mut self, coordinator: NodeId) -> Result<Vec<NodeId>, AttachError> {
         let answers = self
             .caller
@@ -181,6 +196,7 @@ impl<R: Relay> LinkTest<'_, R> {
         distinguish(self.names.iter_mut().map(|(id, name)| (*id, name)));
         self.names.entry(coordinator).or_insert_with(|| coordinator.to_string());
         let mut participants = Vec::new();
+        // `levels` has the wire level of each member that the coordinator reaches. The test's commands need level 28.
         for (id, name) in &self.names {
             match levels.iter().find(|it| it.0 == *id) {
                 Some((_, LEVEL_28..)) => participants.push(*id),
@@ -197,6 +213,7 @@ impl<R: Relay> LinkTest<'_, R> {
         Ok(participants)
     }
 
+    /// Measures the round trip and loss of each pair of `nodes`, and stores them in `paths` and `network`.
     async fn ping(&mut self, nodes: &[NodeId]) -> Result<(), AttachError> {
         (self.progress)("round trips and loss");
         let size = nodes.len();
@@ -255,7 +272,8 @@ impl<R: Relay> LinkTest<'_, R> {
         })
     }
 
-    /// Runs transfers at once, each from a sender to a receiver. Returns the rate in Mbit/s of each that succeeds.
+    /// Runs one transfer for each (sender, receiver) in `flows`, all at once and for at least `time`. Returns the rate
+    /// in Mbit/s of each transfer that succeeds. A pair without a direct link is skipped.
     async fn rates(
         &self,
         flows: &[(NodeId, NodeId)],
@@ -279,8 +297,8 @@ impl<R: Relay> LinkTest<'_, R> {
         })))
     }
 
-    /// Returns the summed rate of concurrent transfers. Failed ones are omitted, so that one partner's failure does not
-    /// count against the hub.
+    /// Returns the summed rate of concurrent transfers, or `None` if all fail. Failed transfers are omitted, so that
+    /// one partner's failure does not count against the hub.
     async fn total(&self, flows: &[(NodeId, NodeId)]) -> Result<Option<f64>, AttachError> {
         let rates = self.rates(flows, self.transfer_time()).await?;
         Ok(rates.into_iter().reduce(|sum, it| sum + it).map(rounded))
@@ -290,6 +308,8 @@ impl<R: Relay> LinkTest<'_, R> {
         (TRANSFERS_TIME / self.names.len() as u32).clamp(TRANSFER_TIME_MIN, TRANSFER_TIME_MAX)
     }
 
+    /// Runs a short transfer between each pair of the candidates `nodes`, and returns the one whose rates have the
+    /// greatest sum.
     async fn find_hub(&self, nodes: &[NodeId]) -> Result<NodeId, AttachError> {
         (self.progress)("looking for the fastest member");
         let mut sums = vec![0.0; nodes.len()];
@@ -308,8 +328,8 @@ impl<R: Relay> LinkTest<'_, R> {
             .unwrap_or(0)])
     }
 
-    /// Measures each member's rates against the hub. The hub is measured against several members at once, since it may
-    /// be faster than each.
+    /// Measures each member's send and receive rates against the hub. The hub itself is measured against several
+    /// members at once, since it may be faster than each of them. `members` are sorted by round trip.
     async fn measure_rates(
         &self,
         hub: NodeId,
@@ -318,6 +338,7 @@ impl<R: Relay> LinkTest<'_, R> {
         let nearest = Vec::from_iter(members.iter().map(|it| it.0));
         for (at, (node, member)) in members.iter_mut().enumerate() {
             (self.progress)(&format!("rates of {} ({} of {})", member.name, at + 1, nearest.len()));
+            // A member without a direct link to the hub is measured against the first member that it has a link to.
             let linked = [&hub]
                 .into_iter()
                 .chain(&nearest)
@@ -398,8 +419,11 @@ impl<R: Relay> LinkTest<'_, R> {
         self.find_lossy_medium(hub, members).await
     }
 
-    /// Detects a lossy medium, which two transfers may fail to saturate. The hub sends to several members while they
-    /// send to it.
+    /// Detects a lossy medium, which two transfers may fail to saturate, because loss slows each of them. Returns its
+    /// rate in Mbit/s, and marks all members but the hub as wireless.
+    ///
+    /// The hub sends to several members while they send to it. A full-duplex link then carries the sum of the hub's
+    /// send and receive rates, but a medium only about one of them.
     async fn find_lossy_medium(
         &self,
         hub: NodeId,
@@ -423,6 +447,7 @@ impl<R: Relay> LinkTest<'_, R> {
     }
 }
 
+/// Derives a pair's path from the echoes of `packets` pings. An error is a phrase that follows the pair's names.
 fn path_of(echoes: Echoes, packets: u16) -> Result<Path, &'static str> {
     let times = match echoes {
         Echoes::NoLink => return Err("have no link"),

@@ -1,7 +1,11 @@
 //! Runs one `Point` (one combination of a comparison's parameters), and records what happens to each write.
 //!
-//! `driver` and `clients` use a `testbed` of real or simulated nodes. `attached` measures peers that already run,
-//! `outside` other stores, and `program` nodes that the user wrote.
+//! `driver` and `clients` run it on a `testbed` in this process, whose nodes are real (`cluster`) or `simulated`.
+//! `attached` measures a cluster that already runs, `outside` other stores that speak the Redis protocol, and `program`
+//! nodes that the user wrote.
+//!
+//! Two other measurements live here too: `peak` finds the highest throughput, and `link_test` measures a cluster's
+//! network.
 
 pub(crate) mod attached;
 pub(super) mod clients;

@@ -1,4 +1,5 @@
-//! The plan of a run in this process, and what its nodes report during it.
+//! The shared state of one `compare` run on nodes in this process: its planned operations, and the events that the
+//! nodes report during it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,25 +16,29 @@ use crate::protocol::version::VersionVector;
 
 /// The state of one run, shared by the driver, the clients and the nodes' observers.
 pub(in crate::lab) struct RunState {
+    /// The run's number, from 0.
     pub(in crate::lab) run: usize,
     pub(in crate::lab) workload: Workload,
     /// The planned writes. None is issued at a node that `--down` stops.
     pub(in crate::lab) plan: Vec<PlannedWrite>,
     /// The planned reads of a mixed workload.
     pub(in crate::lab) reads: Vec<PlannedWrite>,
-    /// The nodes in the order in which `--down` stops them.
+    /// The nodes in a random order. `--down N` stops the first N.
     pub(in crate::lab) failure_order: Vec<usize>,
     pub(in crate::lab) recorder: Recorder,
-    /// The writes that lost to a concurrent one, by key number and stamp: stamps repeat across shards.
+    /// The writes that lost to a concurrent one, by key number and stamp. A stamp alone is not unique across shards.
     losers: Mutex<BTreeSet<(Option<usize>, Stamp)>>,
     /// When the load began.
     start: Mutex<Time>,
 }
 
 impl RunState {
+    /// Plans run number `run` of `point`.
     pub(in crate::lab) fn new(point: &Point, run: usize) -> Self {
         let (nodes, has_joiner) = (point.configuration.nodes, point.conditions.joiner.is_some());
+        // A node that joins after the load is the last one, and gets no writes. Nor do the nodes that are down.
         let mut writers: Vec<_> = (0..nodes - usize::from(has_joiner)).collect();
+        // The complement of the seed keeps this order independent of the load, which uses the seed itself.
         fastrand::Rng::with_seed(!point.config.run_seed(run)).shuffle(&mut writers);
         let failure_order = writers.clone();
         writers.drain(..point.conditions.down);
@@ -44,6 +49,7 @@ impl RunState {
             None => [workload.plan(), Vec::new()],
         };
         for write in plan.iter_mut().chain(&mut reads) {
+            // The workload has numbered only the writers. Convert that to the node's own number.
             write.node = writers[write.node];
             if point.has_distinct_keys {
                 (write.key, workload.keys) = (write.index, workload.writes);
@@ -62,18 +68,22 @@ impl RunState {
         }
     }
 
+    /// Records that the load begins.
     pub(in crate::lab) fn begin(&self, now: Time) {
         *self.start.lock() = now;
     }
 
+    /// Returns how many writes have lost a conflict.
     pub(in crate::lab) fn conflicts(&self) -> u64 {
         self.losers.lock().len() as u64
     }
 
+    /// Returns the time since the load began.
     pub(in crate::lab) fn elapsed(&self, now: Time) -> Duration {
         now.since(*self.start.lock())
     }
 
+    /// Records that `node` has this version vector for `shard`, which shows the writes that have reached it.
     pub(in crate::lab) fn observe_vector(
         &self,
         node: usize,
@@ -84,6 +94,7 @@ impl RunState {
         self.recorder.record_vector(node, shard, vector, self.elapsed(now));
     }
 
+    /// Records a node's event, if it reports a visible write of the load or a conflict.
     pub(in crate::lab) fn observe(&self, node: usize, now: Time, event: &Event) {
         match event {
             Event::Visible { key, stamp, .. } => {

@@ -1,4 +1,8 @@
-//! Injects the scheduled node failures of a `compare` run.
+//! Injects the scheduled node failures (`Fault`s) of a `compare` run. A failed node is cut off from the network, and
+//! may return later.
+//!
+//! A fault names either a node, or whichever node is the primary when it starts. Clients must know in advance which
+//! nodes to avoid, so the *victim* of such a fault is first predicted, and corrected when the fault starts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,10 +13,10 @@ use crate::lab::run::testbed::Testbed;
 use crate::lock::Mutex;
 use crate::protocol::profile::Fault;
 
-/// Each fault with the node that it hits, by the testbed's numbers.
+/// Each fault with its victim's number in the testbed.
 pub(in crate::lab) struct Outages(Mutex<Vec<(usize, Fault)>>);
 
-/// Predicts the node that each fault hits, assuming that the primary is always the first of `replicas` that is up.
+/// Predicts the victim of each fault, assuming that the primary is always the first of `replicas` that is up.
 pub(crate) fn victims(mut faults: Vec<Fault>, replicas: &[usize]) -> Vec<(usize, Fault)> {
     faults.sort_by_key(|it| (it.start, it.node.is_none()));
     let mut hit = Vec::new();
@@ -29,8 +33,8 @@ fn is_down(faults: &[(usize, Fault)], node: usize, at: Duration) -> bool {
 }
 
 impl Outages {
-    /// Resolves the point's faults. `nodes` maps profile numbers to testbed numbers. The nodes in `down` stay down for
-    /// the whole run.
+    /// Schedules the point's faults. `testbed_numbers` maps each node's number in the profile to its number in the
+    /// testbed. The nodes in `down` stay down for the whole run.
     pub(in crate::lab) fn new(
         point: &Point,
         nodes: &[usize],

@@ -1,4 +1,5 @@
-//! Measures any set of Redis-protocol servers from outside: SET at the first, poll with GET at the others.
+//! `compare --against`: measures replication in any set of Redis-protocol servers, as a client. It writes with `SET` at
+//! the first server, and polls the others with `GET` until each write appears.
 //!
 //! Polling needs no change to a server's configuration. Each write has a key of its own under a random prefix. The
 //! keys are deleted after the run, and have a TTL in case it is interrupted.
@@ -26,25 +27,28 @@ use crate::protocol::stamp::{Epoch, Lamport, Stamp};
 use crate::server::rpc::probe::{key_name, key_prefix};
 use crate::text::printable;
 
-/// The fewest connections to the first server. A distant server gets more. If more writes are due than there are
-/// connections, the report shows issue lag.
+/// The bounds on the number of connections to the first server. A distant server gets more than the minimum. If more
+/// writes are due than there are connections, the report shows that they were issued late.
 pub(in crate::lab) const WRITERS_MIN: usize = 16;
 const WRITERS_MAX: usize = 512;
 
-/// The most keys of one poll, and the pause between two polls.
+/// The most keys that one pipeline polls or deletes.
 const POLLED_MAX: usize = 256;
+/// The pause between two polls of one server.
 const POLL_PAUSE: Duration = Duration::from_micros(100);
 
+/// The timeout for connecting, and for each read and write on a connection.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the keys outlive the planned end of a run.
 const TTL_MARGIN: Duration = Duration::from_secs(600);
 
-/// Each key is written once, so one stamp serves all.
+/// The stamp that is recorded for every write to a system without Quorumor's stamps. Each key is written once, so one
+/// stamp serves all.
 pub(in crate::lab) const STAMP: Stamp =
     Stamp { epoch: Epoch(0), lamport: Lamport(1), origin: Origin(1) };
 
-/// A named set of servers, of which the first takes the writes.
+/// A value of `--against`: a named set of servers, of which the first takes the writes.
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
     pub(crate) name: String,
@@ -53,7 +57,7 @@ pub(crate) struct Store {
     pub(crate) redacted_urls: Vec<String>,
 }
 
-/// Errors never quote a URL, which may hold a password.
+/// Parses `NAME=URL,URL,…`. Errors never quote a URL, which may hold a password.
 impl FromStr for Store {
     type Err = String;
 
@@ -96,7 +100,8 @@ impl FromStr for Store {
 }
 
 impl Store {
-    /// The experiment with the workload of `config`.
+    /// Returns the experiment that measures this store with the workload of `config`. Its mode, strategy and profile
+    /// are placeholders.
     pub(crate) fn point(&self, config: &CompareConfig) -> Point {
         let profile = Profile::parse("outside", "description = 'The links of other servers'");
         let configuration = Configuration {
@@ -133,17 +138,20 @@ impl Store {
         };
         let sightings = trial.run(writers, readers);
         let seconds = trial.start.elapsed().as_secs_f64();
+        // Delete the keys even if the run has failed.
         let cleaned = trial.clean_up();
         let run = trial.evaluate(run, &sightings?, seconds);
         cleaned.map(|()| run)
     }
 
-    /// Opens enough connections for bursts of twice the `rate`.
+    /// Opens enough connections to the first server for bursts of twice the `rate`. A connection carries one write at a
+    /// time, so their number grows with the round trip.
     fn connect_writers(&self, rate: f64) -> Result<Vec<Connection>, String> {
         let (mut first, began) = (self.connect(0)?, Instant::now());
-        // Measure the round trip. An error reply does that too, and the first write will report the error.
+        // Time one round trip. An error reply serves as well, and the first write will report that error.
         let _ = cmd("PING").exec(&mut first);
         let in_flight = (2.0 * rate * began.elapsed().as_secs_f64()) as usize;
+        // Connect from `WRITERS_MIN` threads at once.
         let each = (WRITERS_MIN + in_flight).min(WRITERS_MAX) / WRITERS_MIN;
         thread::scope(|scope| {
             let connect = || (0..each).map(|_| self.connect(0)).collect::<Vec<_>>();
@@ -159,6 +167,7 @@ impl Store {
         connection.map_err(|error| self.failed(server, &error))
     }
 
+    /// Returns a message that names the server and says what to do.
     fn failed(&self, server: usize, error: &RedisError) -> String {
         let advice = match error.code() {
             Some("READONLY") => "name the server that takes writes first",
@@ -172,32 +181,36 @@ impl Store {
     }
 }
 
-/// The results of polling one server for one write.
+/// The results of polling one server for one write. Times count from the start of the run.
 #[derive(Clone, Copy, Default)]
 struct Sighting {
     /// The start of the last poll that missed the write.
     missed: Option<Duration>,
-    /// When a poll returned the write, and how much earlier it may have arrived.
+    /// When a poll first returned the write, and the timing error: how much earlier the write may have arrived.
     seen: Option<(Duration, Duration)>,
 }
 
+/// The state that the writing and polling threads of one run share.
 struct Trial<'a> {
     store: &'a Store,
     point: &'a Point,
     workload: Workload,
     plan: Vec<PlannedWrite>,
+    /// The random prefix of this run's keys.
     prefix: String,
     recorder: Recorder,
+    /// When each write was acknowledged.
     acks: Vec<OnceLock<Duration>>,
-    /// The next write to issue.
+    /// The index in `plan` of the next write to issue. Each writing thread takes its writes from here.
     next: AtomicUsize,
     start: Instant,
-    /// When polling ends, once all writes have been made.
+    /// When polling ends. It is set once all writes have been made.
     end: OnceLock<Instant>,
 }
 
 impl Trial<'_> {
-    /// Issues the writes and polls for them. Returns the sightings of each write, for each server but the first.
+    /// Issues the writes and polls for them, with one thread for each connection. Returns the sightings of each write,
+    /// for each server but the first.
     fn run(
         &self,
         writers: Vec<Connection>,
@@ -225,6 +238,8 @@ impl Trial<'_> {
         })
     }
 
+    /// Issues planned writes on one connection until none is left. Sends each write's number and issue time to the
+    /// `readers`, so that they begin to poll for it.
     fn write(
         &self,
         mut connection: Connection,
@@ -250,6 +265,7 @@ impl Trial<'_> {
         Ok(())
     }
 
+    /// Polls one server for each write that arrives on `issued`, until it has returned them all or polling ends.
     fn poll(
         &self,
         server: usize,
@@ -289,6 +305,7 @@ impl Trial<'_> {
         Ok(sightings)
     }
 
+    /// Deletes the run's keys at the first server.
     fn clean_up(&self) -> Result<(), String> {
         let mut connection = self.store.connect(0)?;
         self.plan.chunks(POLLED_MAX).try_for_each(|writes| {
@@ -304,6 +321,8 @@ impl Trial<'_> {
         key_name(&self.prefix, write)
     }
 
+    /// Feeds the acknowledgements and sightings into the recorder, and evaluates the run like any other. A write
+    /// reaches the first server when it is acknowledged.
     fn evaluate(&self, run: usize, sightings: &[Vec<Sighting>], seconds: f64) -> Run {
         let empty_state = NodeEnd {
             stamps: vec![None; self.plan.len()],
@@ -337,6 +356,7 @@ impl Trial<'_> {
         let observed = Observed { final_states, costs, peers, ..Observed::default() };
         let mut run = Run::new(self.point, run, &self.recorder, observed);
         run.detail.measures.record_resolution(gaps);
+        // A client cannot see the servers' replication traffic.
         (run.result.messages_per_write, run.result.bytes_per_write) = (f64::NAN, f64::NAN);
         run
     }

@@ -34,6 +34,7 @@ pub fn in_order<T: Send>(
             scope.spawn(|| work(done));
         }
         drop(done);
+        // A result that arrives before those of earlier jobs waits in `out_of_order`.
         let (mut early, mut wanted) = (BTreeMap::new(), 0);
         for (number, result) in results {
             early.insert(number, result);

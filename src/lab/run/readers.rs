@@ -1,11 +1,11 @@
-//! Chooses the node that serves a read with `--read-at`.
+//! Finds the nodes that may serve a read of `compare --read-at`, by their present role in the key's shard.
 
 use crate::lab::plan::read_at::ReadAt;
 use crate::lab::results::hosts::Hosts;
 use crate::lab::results::placement::ShardNodes;
 
-/// The running nodes that have the role now. During a failover, the backups stand in for the primary. A local read in a
-/// shard without backups goes to any replica.
+/// Returns the running nodes that have `role` in `shard` now. During a failover, the backups stand in for the primary.
+/// A `Local` read goes to a backup, or to any replica if the shard has no backups.
 pub(super) fn with_role(hosts: &impl Hosts, shard: &ShardNodes, role: ReadAt) -> Vec<usize> {
     let role_of = |node| {
         let status = hosts.with_shard(node, shard.id, |it, _| it.strong_status());

@@ -1,5 +1,8 @@
-//! Simulated nodes for a run: the same clients, protocol and evaluation as on real nodes, in virtual time. Time
-//! advances only while every client waits.
+//! Simulated nodes for a run of `compare --simulate`: the same clients, protocol and evaluation as on real nodes, in
+//! virtual time.
+//!
+//! The driver and its clients are one future, which `measure_point` polls by hand. While every client waits, it steps
+//! the simulated cluster (the `Rig`) until a step wakes a client. So time advances only while every client waits.
 //!
 //! Processing takes no time here, so in eventual mode an acknowledgement is immediate, and what is measured is the
 //! protocol over the links. The same seed gives the same numbers on every machine.
@@ -44,6 +47,7 @@ pub fn measure(config: &CompareConfig, configuration: &Configuration, run: usize
         .result
 }
 
+/// Performs run number `run` of `point`.
 pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> {
     let run_state = RunState::new(point, run);
     let state = State {
@@ -68,8 +72,10 @@ pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> 
     }
 }
 
+/// Creates the simulated cluster for `point`.
 fn rig(point: &Point, seed: u64) -> Rig {
     let Point { config, configuration, .. } = point;
+    // The cluster starts in strong mode, and never leaves it (`is_judged`).
     let strong = StrongSettings { starts: true, voters: point.voters(), is_judged: true };
     let experiment = Experiment {
         nodes: configuration.nodes,
@@ -83,6 +89,7 @@ fn rig(point: &Point, seed: u64) -> Rig {
             roster: point.is_strong() || point.shape.is_some(),
             ..Settings::default()
         },
+        // The driver's clients issue the writes.
         writes: Vec::new(),
         deadline: config.deadline,
         seed,
@@ -91,6 +98,8 @@ fn rig(point: &Point, seed: u64) -> Rig {
         clock: point.clock,
         layout: point.layout(),
         overlay: point.overlay((0..configuration.nodes).map(Rig::id).collect()),
+        // This sends some reads as if they followed the same client's writes, which would distort a measurement of
+        // reads.
         orders_some_reads: !point.conditions.counts_reads(),
         initial_members: point.initial_nodes(),
         restarts: point.conditions.joiner.is_some(),
@@ -99,6 +108,7 @@ fn rig(point: &Point, seed: u64) -> Rig {
     Rig::new(&experiment, extras)
 }
 
+/// A waker that only records that it was woken.
 #[derive(Default)]
 struct Woken(AtomicBool);
 
@@ -108,31 +118,36 @@ impl Wake for Woken {
     }
 }
 
-/// What a client waits for. Times sort first.
+/// What a client waits for. `Time` sorts first, so the first key of `State::waiting` is the earliest timer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Awaited {
     Time(Time),
+    /// The reply to a command, or a peer's answer to the queries of a `WAIT`.
     Reply(Token),
     /// Any step at this node.
     Node(usize),
 }
 
-/// The answer to a command, with its write; `None` if it was refused.
+/// The answer to a command, with the stamp and dot of its write if it made one; `None` if it was refused.
 type Reply = Option<(Answer, Option<(Stamp, Dot)>)>;
 
+/// The simulated cluster, and the clients that wait for it.
 struct State {
     rig: Rig,
     layout: Layout,
-    /// The last number given to a request or a wait.
+    /// The last id given to a request or a wait.
     last_number: u64,
+    /// The waker of each wait, by what it waits for and its id.
     waiting: BTreeMap<(Awaited, u64), Waker>,
+    /// The replies that their clients have not taken yet.
     replies: BTreeMap<Token, Reply>,
-    /// Each open `WAIT`.
+    /// The progress of each `WAIT` that is under way.
     copies: BTreeMap<Token, Copies>,
 }
 
 impl State {
-    /// Makes one step, or advances to the first timer.
+    /// Performs the cluster's next step. If none is due before the clients' earliest timer, advances the time to that
+    /// timer and fires it.
     fn advance(&mut self, run_state: &RunState) {
         let Some(&(Awaited::Time(end), _)) = self.waiting.keys().next() else {
             unreachable!("every wait of the driver has a deadline");
@@ -166,6 +181,7 @@ impl State {
     }
 }
 
+/// Removes and wakes all waits for `awaited`.
 fn wake(waiting: &mut BTreeMap<(Awaited, u64), Waker>, awaited: Awaited) {
     waiting
         .extract_if((awaited, 0)..=(awaited, u64::MAX), |_, _| true)
@@ -185,6 +201,7 @@ impl Simulated<'_> {
         state.last_number
     }
 
+    /// Waits until `check` returns a value. It is called again whenever `awaited` happens.
     async fn wait<T>(&self, awaited: Awaited, check: impl Fn(&mut State) -> Option<T>) -> T {
         let number = self.next_number();
         let poll = |context: &mut Context<'_>| {
@@ -205,11 +222,13 @@ impl Simulated<'_> {
         state.process_output(self.run_state, node);
     }
 
+    /// Sends the write command `name` with a key and a value. Returns `None` if it was refused.
     async fn write(&self, node: usize, name: &[u8], key: &[u8], value: &[u8]) -> Option<Written> {
         let (stamp, dot) = self.request(node, &[name, key, value]).await?.1?;
         Some(Written { shard: self.state.borrow().layout.shard_of(key), stamp, dot })
     }
 
+    /// Sends a command to a node, and waits for its reply.
     async fn request(&self, node: usize, arguments: &[&[u8]]) -> Reply {
         let token = Token(self.next_number());
         self.act(node, |rig| rig.submit(node, token, arguments));
@@ -277,13 +296,15 @@ impl Testbed for Simulated<'_> {
         self.write(node, b"APPEND", key, value).await
     }
 
-    /// Queries the peers as a server does. At a node that lacks the shard, a round trip to a replica is added.
+    /// Queries the peers as a server does, until `count` of them have confirmed the write. If `node` does not hold the
+    /// write, a replica that does sends the queries, and a round trip to that replica is added.
     async fn wait_copies(&self, node: usize, written: Written, count: usize, replicas: &[usize]) {
         let is_holder = |it: &&usize| {
             self.with_shard(**it, written.shard, |shard, _| shard.holds(written.dot)) == Some(true)
         };
         let querying_node = *[node].iter().chain(replicas).find(is_holder).unwrap_or(&replicas[0]);
         let (token, mut is_enough) = (Token(self.next_number()), false);
+        // Each pass sends the queries that are due, and waits for enough answers or the time to retry.
         while !is_enough {
             {
                 let state = &mut *self.state.borrow_mut();

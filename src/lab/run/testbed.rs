@@ -1,4 +1,5 @@
-//! What an experiment needs of a cluster in this process, whether its nodes are real or simulated.
+//! The `Testbed` trait: what a `compare` run needs from a cluster in this process, whether its nodes are real or
+//! simulated.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ pub(crate) enum RunError {
     Interrupted,
 }
 
-/// The value in the answer to a `GET`; `None` if it was refused.
+/// Extracts the value from the answer to a `GET`. Returns `Some(None)` for a missing key, and `None` for an error.
 pub(super) fn value_in(answer: Answer) -> Option<Option<Vec<u8>>> {
     match answer {
         Answer::Bulk(value) => Some(Some(value)),
@@ -38,7 +39,8 @@ pub(super) fn value_in(answer: Answer) -> Option<Option<Vec<u8>>> {
     }
 }
 
-/// A cluster to run an experiment on. Requests give `None` if they are refused, and have no time limit.
+/// A cluster to run an experiment on, with nodes numbered from 0. Requests return `None` if they are refused, and have
+/// no time limit.
 pub(in crate::lab) trait Testbed: Hosts {
     fn now(&self) -> Time;
 
@@ -47,23 +49,25 @@ pub(in crate::lab) trait Testbed: Hosts {
     /// Waits until the initial nodes are linked with each other.
     async fn link(&self) -> Result<(), RunError>;
 
-    /// Starts the profile's schedule. Node `first` becomes the profile's node 0.
+    /// Starts the network profile's schedule of partitions. Node `first` becomes the profile's node 0.
     fn begin(&self, first: usize);
 
+    /// `SET`. Returns the write's shard, stamp and dot.
     async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written>;
 
+    /// `GET`. Returns `Some(None)` for a missing key.
     async fn get(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>>;
 
     /// `GET` at a replica, after `READONLY`.
     async fn get_locally(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>>;
 
-    /// `APPEND`, as with `--conditional-writes local`.
+    /// `APPEND`, decided by the node's own copy of the value, as with `--conditional-writes local`.
     async fn append(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written>;
 
     /// `WAIT` at `node` for `count` further copies among these `replicas`.
     async fn wait_copies(&self, node: usize, written: Written, count: usize, replicas: &[usize]);
 
-    /// `QUORUMOR.WAITFOR` at a replica.
+    /// `QUORUMOR.WAITFOR` at a replica: waits until `node` holds the write.
     async fn wait_visible(&self, node: usize, written: Written);
 
     /// Cuts a node off without warning, or reconnects it. A silenced node does not count as running.
@@ -72,10 +76,10 @@ pub(in crate::lab) trait Testbed: Hosts {
     /// Shuts a node down cleanly. It keeps its data.
     async fn stop(&self, node: usize);
 
-    /// Starts a node, and returns as it dials the others.
+    /// Starts a node, and returns once it has begun to dial the others.
     async fn start(&self, node: usize) -> Result<(), RunError>;
 
-    /// The kinds of messages that the nodes have sent, with their number and bytes.
+    /// Returns (kind, messages, bytes) for the messages that the nodes have sent. A kind may appear more than once.
     fn sent(&self) -> Vec<(&'static str, u64, u64)>;
 
     async fn sleep(&self, time: Duration) {

@@ -1,14 +1,16 @@
-//! Translates a peer's monotonic clock to the coordinating member's.
+//! Converts between a peer's monotonic clock and that of the *coordinator*, the member through which `compare --attach`
+//! measures. Times at different machines can then be compared.
 //!
-//! No message arrives before it is sent, so the fastest request and the fastest response enclose the
-//! offset. The midpoint is exact on a symmetric link, and wrong by at most half the minimum round trip on
-//! any link (Cristian 1989). Times here are seconds.
+//! The *offset* is the peer's clock minus the coordinator's. No message arrives before it is sent, so each request
+//! gives an upper bound of the offset, and each response a lower bound. The fastest ones give the tightest bounds.
+//! Their midpoint is exact on a symmetric link, and wrong by at most half the minimum round trip on any link (Cristian
+//! 1989).
 
 use std::time::Duration;
 
 use crate::server::rpc::Timing;
 
-/// The interval that contains a peer's clock minus the coordinator's.
+/// The interval that contains a peer's clock minus the coordinator's. All fields are in seconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Offset {
     low: f64,
@@ -24,19 +26,23 @@ impl Offset {
         Self { low, high: at - caller.0.as_secs_f64(), at }
     }
 
+    /// Intersects the interval with that of a later call.
     pub(super) fn narrow(&mut self, other: Self) {
         *self = Self { low: self.low.max(other.low), high: self.high.min(other.high), ..other };
     }
 
+    /// Returns the most by which the estimate can be wrong: half the interval.
     pub(super) fn error(self) -> Duration {
         duration((self.high - self.low).abs() / 2.0)
     }
 
+    /// Converts a time on the coordinator's clock to the peer's clock.
     pub(super) fn to_peer(self, time: Duration) -> Duration {
         duration(time.as_secs_f64() + self.estimate())
     }
 
-    /// Interpolates between this estimate and a later one, which cancels constant drift.
+    /// Converts a time on the peer's clock to the coordinator's clock. The offset is interpolated between this estimate
+    /// and a `later` one, which cancels constant drift.
     pub(super) fn to_coordinator(self, later: Self, time: Duration) -> Duration {
         let time = time.as_secs_f64();
         let share = ((time - self.at) / (later.at - self.at).max(f64::EPSILON)).clamp(0.0, 1.0);

@@ -1,7 +1,8 @@
-//! Times the peers' disk syncs during a run, and warns if they dominate write latency.
+//! Reports how long the peers' disk syncs took during a run of `compare --attach`, and warns if they dominate write
+//! latency.
 //!
-//! The journals time their own syncs, so measuring adds none. A majority decides a strong write, so the median peer
-//! counts.
+//! Each journal already times its own syncs, so measuring causes no extra ones. A strong write waits only for a
+//! majority, so the run's sync time is that of the median peer and not of the slowest.
 
 use super::session::{ByPeer, Session};
 use super::{AttachError, Relay};
@@ -11,6 +12,7 @@ use crate::lab::results::finished::Run;
 use crate::lab::results::statistics::milliseconds;
 use crate::server::rpc::probe::{Command, Outcome, Syncs};
 
+/// The beginning of the warning.
 const SLOW_DISK: &str = "the disk decides the times";
 
 /// The shortest sync time that causes a warning. A faster sync takes no longer than the rest of a write.
@@ -22,7 +24,7 @@ const SYNCS_PER_STRONG_WRITE: f64 = 4.0;
 /// With `--durability always`, a write waits for the running sync and for its own.
 const SYNCS_PER_EVENTUAL_WRITE: f64 = 2.0;
 
-/// The syncs of each live peer. Empty below wire level 26.
+/// The number and total time of each live peer's syncs. Empty below wire level 26, where nodes do not report them.
 #[derive(Default)]
 pub(super) struct Disks(ByPeer<Syncs>);
 
@@ -30,6 +32,7 @@ impl Disks {
     /// Reads each node's totals since its start.
     pub(super) async fn read<R: Relay>(session: &Session<'_, R>) -> Result<Self, AttachError> {
         let mut all = Self::default();
+        // The command for syncs came with the same wire level as the reporting of dots.
         if session.reports_dots() {
             for (peer, (outcome, _)) in session.request_all(|_| Command::Syncs).await? {
                 if let Outcome::Syncs(syncs) = outcome {
@@ -40,6 +43,8 @@ impl Disks {
         Ok(all)
     }
 
+    /// Returns the syncs between the `earlier` reading and this one. A peer whose totals went down has restarted, and
+    /// is left out.
     pub(super) fn since(&self, earlier: &Self) -> Self {
         let difference = |(peer, now): (&usize, &Syncs)| {
             let before = earlier.0.get(peer)?;
@@ -67,7 +72,7 @@ impl Disks {
         }
     }
 
-    /// Names the slowest disk; `None` if no peer has synced.
+    /// Returns a sentence that names the peer with the slowest disk, or `None` if no peer has synced.
     pub(super) fn describe(&self, names: &[String]) -> Option<String> {
         let (slowest, peer) = self.means_ms(|_| true).pop().filter(|it| it.0 > 0.0)?;
         let median = self.median_ms(|_| true).map(|it| format!(" (median peer: {} ms)", short(it)));
@@ -75,6 +80,7 @@ impl Disks {
         Some(format!("A disk sync took {slowest} ms at {}, the slowest{median}.", names[peer]))
     }
 
+    /// Returns the median of `means_ms`, or `None` if that is 0.
     fn median_ms(&self, include: fn(&Syncs) -> bool) -> Option<f64> {
         let means = self.means_ms(include);
         means.get(means.len() / 2).map(|it| it.0).filter(|it| *it > 0.0)
@@ -101,7 +107,8 @@ mod tests {
     use crate::lab::results::result::tests::sample_run;
     use crate::lab::summary::row::Row;
 
-    /// Peers that made 10 syncs of these lengths, after 5 of a second each.
+    /// Returns three peers that each made 10 syncs of the given length. Before the run each made 5 syncs of a second,
+    /// which `since` must remove.
     fn disks(micros: [u64; 3], is_always: bool) -> Disks {
         let after = |more: u64| {
             let time = |each| Duration::from_micros(5_000_000 + more * each);

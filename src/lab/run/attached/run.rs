@@ -1,5 +1,13 @@
-//! One run of `compare --attach`: a phase of writes measures convergence and cost, then a second phase measures stale
-//! reads.
+//! Performs one run of `compare --attach`, on a cluster that is already running.
+//!
+//! The run has one or two *phases*. In a phase, each peer gets a schedule of operations (*steps*), executes it on its
+//! own clock, and records what it sees. The records are then collected, and converted to the clock of the
+//! *coordinator*, the member through which this process reaches the peers.
+//!
+//! 1. The *load phase* issues the planned writes, and measures convergence and cost.
+//! 2. The *read phase*, if needed, writes fresh keys and reads them at other peers, to measure stale reads.
+//!
+//! Peers are identified by their numbers in the `Session`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -36,12 +44,15 @@ const READS_PER_WRITE: usize = 4;
 /// Time for the start command to reach the coordinator.
 const START_MARGIN: Duration = Duration::from_millis(150);
 
+/// Performs the runs of one point (one combination of the compared parameters).
 pub(super) struct Runner<'a, R> {
     pub(super) session: &'a Session<'a, R>,
     pub(super) point: &'a Point,
-    /// `None` leaves each node its own strategy.
+    /// The gossip strategy. With `None`, each node keeps its own.
     pub(super) spreading: Option<Spreading>,
+    /// The other settings that the nodes override during a phase.
     pub(super) variation: Option<Variation>,
+    /// `None` for an unpartitioned cluster.
     pub(super) layout: Option<Layout>,
 }
 
@@ -55,17 +66,19 @@ struct Phase {
     clock_error: Duration,
 }
 
-/// The dots of a phase's writes, and when they reached each peer. Empty below wire level 26.
+/// The dots of a phase's writes, and when they reached each peer. Empty for a phase with reads, and below wire level
+/// 26, where nodes do not report dots.
 #[derive(Default)]
 struct Arrivals {
     writes: Vec<ProbeWrite>,
-    /// Write numbers and times.
+    /// For each peer, the number of each write that reached it, with the time.
     received: ByPeer<Vec<(usize, Duration)>>,
     /// How many writes lost a conflict.
     conflicts: Option<usize>,
 }
 
 impl<R: Relay> Runner<'_, R> {
+    /// Performs run number `run`, and adds the time that each write took to each peer to `delays`.
     pub(super) async fn run(&self, run: usize, delays: &mut Delays) -> Result<Run, AttachError> {
         let mut offsets = self.session.offsets().await?;
         let (live, peers) = (self.session.live(), self.session.names());
@@ -149,7 +162,10 @@ impl<R: Relay> Runner<'_, R> {
         (plan, steps)
     }
 
-    /// Feeds the peers' records into `recorder`, and returns each peer's final state and the routes of the writes.
+    /// Feeds the peers' records into `recorder`. Returns each peer's final state, and the *routes*: from which peer
+    /// each write first came to each other peer.
+    ///
+    /// The records come from other machines, so entries whose write or key number is out of range are ignored.
     fn replay(
         &self,
         load: &Phase,
@@ -191,6 +207,7 @@ impl<R: Relay> Runner<'_, R> {
         (final_states, routes)
     }
 
+    /// Fetches how long each read of the read phase took, and records the latencies and the phase's `costs` in `run`.
     async fn record_read_waits(
         &self,
         steps: &[(usize, Step)],
@@ -215,14 +232,14 @@ impl<R: Relay> Runner<'_, R> {
         Ok(())
     }
 
-    /// Whether any peer has the role that the point reads at.
+    /// Whether any peer has the role that `--read-at` names, for any key of the read phase.
     pub(super) async fn has_reader(&self) -> Result<bool, AttachError> {
         let states = self.session.snapshots(&self.session.live()).await?;
         Ok((0..READ_KEYS)
             .any(|key| !self.readers(&states, self.point.config.keys + key).is_empty()))
     }
 
-    /// The peers that may read a key.
+    /// Returns the peers that have the role of `--read-at` in the key's shard, or all peers without that flag.
     fn readers(&self, states: &ByPeer<Snapshot>, key: usize) -> Vec<usize> {
         let (ids, shard) =
             (self.session.ids(), self.layout.map(|it| it.shard_of(&self.session.key(key))));
@@ -244,7 +261,7 @@ impl<R: Relay> Runner<'_, R> {
         states.iter().filter(has_role).map(|it| *it.0).collect()
     }
 
-    /// Evaluates each shard on the peers that serve it.
+    /// Evaluates each shard on the peers that serve it, and combines the results.
     fn evaluate_shards(&self, layout: Layout, recorder: &Recorder, load: &Phase) -> Measured {
         let owners: Vec<_> = (0..self.point.config.keys)
             .map(|key| layout.shard_of(&self.session.key(key)))
@@ -262,8 +279,12 @@ impl<R: Relay> Runner<'_, R> {
         recorder.combine(&layout.ids().map(evaluate).collect::<Vec<_>>())
     }
 
-    /// Repeats the first writes, each followed by reads at other peers up to `read_window` after its expected
-    /// acknowledgement. Reads are scheduled because a signal from the writer is no faster than the write.
+    /// Plans the read phase. It repeats the first `writes` of the load on fresh keys, each followed by reads at other
+    /// peers.
+    ///
+    /// A reader cannot wait for the real acknowledgement, because a signal from the writer is no faster than the write.
+    /// So the write is expected to take as long as it did in the `load` phase, and each read is scheduled up to
+    /// `read_window` after that.
     fn plan_reads(
         &self,
         writes: &[(usize, Step)],
@@ -306,7 +327,8 @@ impl<R: Relay> Runner<'_, R> {
         steps
     }
 
-    /// Runs the steps, each at its peer, and replaces `offsets` with estimates taken afterwards.
+    /// Runs one phase: each of the `steps` at its peer. Then replaces the clock `offsets` with estimates taken
+    /// afterwards.
     async fn phase(
         &self,
         steps: &[(usize, Step)],
@@ -345,6 +367,8 @@ impl<R: Relay> Runner<'_, R> {
         let earlier = std::mem::replace(offsets, session.offsets().await?);
         let clock_error =
             to_coordinator_times(&mut records, &mut arrivals, &earlier, offsets, start);
+        // Count conflicts by stamp only if `await_dots` has not counted them by key and stamp, which is exact across
+        // shards.
         let losers: BTreeSet<_> = records.values().flat_map(|it| &it.losers).collect();
         let conflicts = arrivals.conflicts.unwrap_or(losers.len()) as u64;
         let costs = Costs { messages, bytes, conflicts, seconds };
@@ -375,7 +399,7 @@ impl<R: Relay> Runner<'_, R> {
     }
 
     /// Waits until every replica has the dots of all acknowledged writes, or the deadline passes. Peers can agree on
-    /// the keys before that, because a write that loses changes nothing.
+    /// the keys before that, because a write that loses a conflict changes no key.
     async fn await_dots(&self, deadline: Instant) -> Result<Arrivals, AttachError> {
         let writes = self.writes().await?.own;
         let mut received = ByPeer::new();
@@ -413,7 +437,8 @@ impl<R: Relay> Runner<'_, R> {
         Ok(all)
     }
 
-    /// Sends a command to the peers in batches that fit one request and response, given `items` entries per peer.
+    /// Sends a command to the peers, a few at a time, so that the coordinator's combined request and response stay
+    /// small enough. Each peer's part has up to `entries_per_peer` entries.
     async fn request_in_batches(
         &self,
         peers: &[usize],
@@ -428,6 +453,7 @@ impl<R: Relay> Runner<'_, R> {
         Ok(all)
     }
 
+    /// Fetches every live peer's records of a phase with this many `steps`.
     async fn collect(&self, steps: usize) -> Result<ByPeer<Records>, AttachError> {
         // With a variation, peers also record each write's route, which doubles their records.
         let weight = 1 + usize::from(self.variation.is_some());
@@ -469,11 +495,12 @@ fn to_coordinator_times(
 }
 
 impl Phase {
+    /// Returns when each write was acknowledged, by write number.
     fn acks(&self) -> BTreeMap<usize, Duration> {
         self.records.values().flat_map(|it| &it.acked).map(|(write, _, at)| (*write, *at)).collect()
     }
 
-    /// The reads that began after their write was acknowledged.
+    /// Returns the reads that began after their write was acknowledged, each with the time since then.
     fn reads(&self) -> Vec<Read> {
         let acks = self.acks();
         let reads = self.records.values().flat_map(|it| &it.reads);

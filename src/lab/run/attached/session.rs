@@ -1,4 +1,11 @@
 //! The client side of a `compare --attach` session: sends commands to the peers and tracks which still respond.
+//!
+//! All commands travel through one member, the *coordinator*. The *peers* are the members that answered at the start,
+//! the coordinator included, and are identified by number. The other members are *absent*. A peer that stops answering
+//! later has *dropped out*, and the rest are *live*.
+//!
+//! Each peer holds its side of the session on a lease, which `keep_alive` renews. If the lease expires, the peer undoes
+//! the session's changes by itself.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,7 +24,7 @@ use crate::server::rpc::probe::{
 use crate::server::rpc::{Request, Response, Timing};
 use crate::text::printable;
 
-/// Round trips per offset estimate.
+/// The number of round trips from which a clock offset is estimated.
 const CLOCK_SAMPLES: usize = 10;
 
 /// How long the peers may take to become ready, or to clean up.
@@ -35,16 +42,19 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Values by peer number.
 pub(super) type ByPeer<T> = BTreeMap<usize, T>;
 
+/// A peer's answer to a command, with the call's timestamps. `None` if the peer did not answer.
 type Answer = Option<(Result<Outcome, Refusal>, Timing)>;
 
+/// One comparison's connection to the peers.
 pub(super) struct Session<'a, R> {
     relay: &'a R,
+    /// A random number, by which the peers tell sessions apart.
     id: u64,
-    /// The coordinator is number 0.
+    /// The id and name of each peer, by peer number. The coordinator comes first.
     peers: Vec<(NodeId, String)>,
     /// Members that did not respond at the start.
     absent: Vec<(NodeId, String)>,
-    /// Peers that no longer take part, and why.
+    /// The peers that have dropped out, each with a sentence that says why.
     lost: Mutex<ByPeer<String>>,
     /// The cluster's wire level, or 0 if the coordinator is too old to report it.
     pub(super) level: u8,
@@ -53,11 +63,12 @@ pub(super) struct Session<'a, R> {
 }
 
 impl<'a, R: Relay> Session<'a, R> {
-    /// Finds the members that respond. Changes nothing.
+    /// Finds the members that respond, and the cluster's wire level. Changes nothing in the cluster.
     pub(super) async fn discover(relay: &'a R, coordinator: NodeId) -> Result<Self, AttachError> {
         let (id, peers) = (fastrand::u64(..), vec![(coordinator, "the attached node".to_owned())]);
         let (absent, lost, now) = Default::default();
         let mut session = Self { relay, id, peers, absent, lost, level: 0, now };
+        // At first the coordinator is the only peer. Its description lists all members.
         let members = session.ready().await?.into_values().flat_map(|it| it.members);
         session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
         crate::text::distinguish(session.peers.iter_mut().map(|(id, name)| (*id, name)));
@@ -74,8 +85,8 @@ impl<'a, R: Relay> Session<'a, R> {
         Ok(session)
     }
 
-    /// Repeats discovery until the absent members return or appear to be down, so that a switch may leave them out.
-    /// Fails if one of them has a link to another peer, but still none to the coordinator.
+    /// Repeats discovery until the absent members return or appear to be down, so that a mode switch may leave them
+    /// out. Fails if an absent member has a link to another peer, but still none to the coordinator.
     pub(super) async fn await_absent(mut self) -> Result<Self, AttachError> {
         let began = self.now();
         while !self.absent.is_empty() {
@@ -96,7 +107,8 @@ impl<'a, R: Relay> Session<'a, R> {
         Ok(self)
     }
 
-    /// The names of an absent member that the coordinator has no link to, and of a peer that has one.
+    /// Finds an absent member that has a link to some peer but none to the coordinator. Returns the member's name and
+    /// that peer's.
     async fn reached_by_others(&self) -> Result<Option<(&str, &str)>, AttachError> {
         let snapshots = self.snapshots(&self.live()).await?;
         Ok(self.absent.iter().find_map(|(id, name)| {
@@ -106,19 +118,21 @@ impl<'a, R: Relay> Session<'a, R> {
         }))
     }
 
-    /// Whether the nodes are recent enough to hide the probe keys and to report when dots arrive.
+    /// Whether the nodes are recent enough to report when each write's dot arrives. The same wire level lets them hide
+    /// the measurement's keys from clients, and report their disk syncs.
     pub(super) fn reports_dots(&self) -> bool {
         self.level >= LEVEL_26
     }
 
-    /// The states of those peers that answer.
+    /// Returns a snapshot of the state of each of these peers that answers.
     pub(super) async fn snapshots(&self, peers: &[usize]) -> Result<ByPeer<Snapshot>, AttachError> {
         let nodes = Vec::from_iter(peers.iter().map(|it| self.peers[*it].0));
         let states = peers.iter().zip(self.relay.snapshots(&nodes).await?);
         Ok(states.filter_map(|(peer, state)| Some((*peer, state?))).collect())
     }
 
-    /// Leaves a peer out from now on. Fails for the coordinator.
+    /// Records that a peer has dropped out, so that it gets no further work. Fails for the coordinator, without which
+    /// no peer can be reached.
     pub(super) fn drop_peer(&self, peer: usize, why: &str) -> Result<(), AttachError> {
         let loss = format!("{} dropped out: {why}.", self.peers[peer].1);
         if peer == 0 {
@@ -140,7 +154,7 @@ impl<'a, R: Relay> Session<'a, R> {
         self.peers.iter().map(|(id, _)| *id).collect()
     }
 
-    /// The name of probe key number `key`.
+    /// Returns the name of the measurement's key number `key`. It contains the session's id, so it is no user's key.
     pub(super) fn key(&self, key: usize) -> Vec<u8> {
         key_name(&key_prefix(self.id), key)
     }
@@ -154,10 +168,12 @@ impl<'a, R: Relay> Session<'a, R> {
         self.lost.lock().values().cloned().collect()
     }
 
+    /// Returns the time on the coordinator's clock at its last response.
     pub(super) fn now(&self) -> Duration {
         *self.now.lock()
     }
 
+    /// Sends each of `peers` its command, and returns the answers without acting on silence or refusals.
     async fn send(
         &self,
         peers: &[usize],
@@ -174,7 +190,8 @@ impl<'a, R: Relay> Session<'a, R> {
         Ok(peers.iter().copied().zip(answers).collect())
     }
 
-    /// Sends commands. A peer that is silent or has lost the session is left out from then on.
+    /// Sends each of `peers` its command, and returns the outcomes. A peer that is silent or no longer has the session
+    /// drops out. Any other refusal is an error.
     pub(super) async fn request(
         &self,
         peers: &[usize],
@@ -197,6 +214,7 @@ impl<'a, R: Relay> Session<'a, R> {
         Ok(outcomes)
     }
 
+    /// Like `request`, for all live peers.
     pub(super) async fn request_all(
         &self,
         command: impl Fn(usize) -> Command,
@@ -204,7 +222,7 @@ impl<'a, R: Relay> Session<'a, R> {
         self.request(&self.live(), command).await
     }
 
-    /// Waits until all live peers serve clients in the same epoch.
+    /// Waits until all live peers serve clients in the same epoch, and returns their descriptions.
     pub(super) async fn ready(&self) -> Result<ByPeer<Description>, AttachError> {
         let deadline = Instant::now() + SETTLE_TIME;
         loop {
@@ -226,6 +244,8 @@ impl<'a, R: Relay> Session<'a, R> {
         }
     }
 
+    /// Estimates each live peer's clock offset from the timestamps of some calls. `Renew` serves as a command without
+    /// other effects.
     pub(super) async fn offsets(&self) -> Result<ByPeer<Offset>, AttachError> {
         let mut offsets = ByPeer::new();
         for _ in 0..CLOCK_SAMPLES {
@@ -237,8 +257,8 @@ impl<'a, R: Relay> Session<'a, R> {
         Ok(offsets)
     }
 
-    /// Renews the leases until the coordinator fails. Lost peers are included, so that one that
-    /// restarts does not clean up in the middle of a run.
+    /// Renews the leases until a call through the coordinator fails. Peers that have dropped out are included, so that
+    /// a peer that restarts does not undo the session in the middle of a run.
     pub(super) async fn keep_alive(&self) -> Result<(), AttachError> {
         let all: Vec<_> = (0..self.peers.len()).collect();
         loop {
@@ -275,7 +295,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// A mock cluster of members 0 to 2. Member 2 gets its links to the other two at the times in `linked_at`.
+    /// A mock cluster of members 0 to 2, in which each call takes a third of a second. Member 2 gets its links to
+    /// members 0 and 1 at the times in `linked_at`.
     struct Lan {
         linked_at: [Duration; 2],
         now: Mutex<Duration>,
@@ -302,6 +323,7 @@ mod tests {
                     Response::Cluster(Ok(CommandOutput::Snapshot(snapshot)))
                 }
             };
+            // Calls go through member 0, so member 2 answers only once those two are linked.
             (node.0 < 2 || has_link(0)).then_some(response)
         }
     }
@@ -316,6 +338,7 @@ mod tests {
         }
     }
 
+    /// Returns how many members a mode switch would leave out, or why it is refused.
     fn absent(linked_at: [Duration; 2]) -> Result<usize, String> {
         let lan = Lan { linked_at, now: Mutex::default() };
         let session = async { Session::discover(&lan, NodeId(0)).await?.await_absent().await };

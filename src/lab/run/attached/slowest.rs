@@ -1,4 +1,5 @@
-//! Finds the peer and the link whose median time from a write's issue to its arrival is clearly the longest.
+//! Finds the slowest peer and link of a running cluster, for the report of `compare --attach`: those whose median time
+//! from a write's issue to its arrival is clearly the longest.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,18 +7,19 @@ use std::time::Duration;
 use super::session::ByPeer;
 use crate::lab::results::record::History;
 
-/// Enough for a steady median.
+/// The most delays that are kept per link, which is enough for a steady median.
 const SAMPLES_PER_LINK_MAX: usize = 1_000;
 
-/// A median is clearly the slowest if it exceeds the next one times this factor by more than `CLEAR_TIME`.
+/// A median is clearly the slowest if it exceeds `CLEAR_FACTOR` times the next one, plus `CLEAR_MARGIN`.
 const CLEAR_FACTOR: f64 = 1.5;
 const CLEAR_TIME: Duration = Duration::from_millis(1);
 
-/// Delays by writer and receiver, over the runs of one configuration.
+/// The times from a write's issue to its arrival, by (writer, receiver), over the runs of one configuration.
 #[derive(Default)]
 pub(super) struct Delays(BTreeMap<(usize, usize), Vec<Duration>>);
 
 impl Delays {
+    /// Adds the delays of one run.
     pub(super) fn add(&mut self, history: &History) {
         for (peer, arrivals) in &history.visible {
             for (write, arrived) in history.writes.iter().zip(arrivals) {

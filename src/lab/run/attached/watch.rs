@@ -1,4 +1,7 @@
-//! Watches from the coordinator which peers drop out of a run, and how soon they catch up.
+//! Watches which peers drop out of a run of `compare --attach`, and how soon they catch up after they return.
+//!
+//! It polls the *coordinator*, the member through which the measurement runs. A peer has dropped out when the
+//! coordinator has no link to it. It has caught up when it holds every write that the other peers held at its return.
 
 use std::time::{Duration, Instant};
 
@@ -13,23 +16,30 @@ use crate::protocol::operation::Mode;
 use crate::protocol::version::VersionVector;
 use crate::server::rpc::member::Snapshot;
 
-/// The poll interval while no peer is absent. A silent peer loses its link only after about 2 s.
+/// The poll interval while no peer is absent or catching up. It can be long, because a silent peer loses its link only
+/// after about 2 s.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Records the dropouts of one run.
 pub(super) struct DropoutMonitor<'a, R> {
     session: &'a Session<'a, R>,
-    /// The peers at the start, and those of them that were the primary of a shard.
+    /// The numbers of the peers that were live at the start.
     peers: Vec<usize>,
+    /// Those of `peers` that were the primary of a shard at the start.
     primaries: Vec<usize>,
+    /// The latest absence of each peer that has dropped out.
     absences: ByPeer<Absence>,
 }
 
+/// One period in which a peer had no link to the coordinator, and its recovery.
 struct Absence {
     /// The time of the last poll at which the peer had no link.
     last_unlinked: Instant,
+    /// The time of the first such poll.
     began: Instant,
-    /// The other peers' states when it returned, which it must catch up with.
+    /// The other peers' states when this peer returned, which it must catch up with. `None` until it returns.
     targets: Option<Vec<Snapshot>>,
+    /// The time from `last_unlinked` until the peer had caught up. `None` until then.
     catch_up: Option<Duration>,
 }
 
@@ -66,7 +76,8 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
         )
     }
 
-    /// Polls until an error occurs. With `leaves_out`, a peer that drops out takes no further part in the run.
+    /// Polls until an error occurs, so the caller races it against the run. With `excludes_dropouts`, a peer that drops
+    /// out gets no further work in the session.
     pub(super) async fn run<T>(
         &mut self,
         leaves_out: bool,
@@ -99,11 +110,13 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
                     session.drop_peer(peer, "its link ended")?;
                 }
             }
+            // Check the peers that have returned, but have not caught up yet.
             for (peer, absence) in self
                 .absences
                 .iter_mut()
                 .filter(|(peer, it)| linked.contains(peer) && it.catch_up.is_none())
             {
+                // The first poll after the return asks all linked peers, and their states become the targets.
                 let queried = if absence.targets.is_none() { &linked[..] } else { &[*peer] };
                 let mut all = session.snapshots(queried).await?;
                 let held = all.remove(peer);
@@ -116,6 +129,7 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
         }
     }
 
+    /// Returns the report's record of each peer that lost its link or was dropped from the session.
     pub(super) fn dropouts(&self) -> Vec<Dropout> {
         let (names, live) = (self.session.names(), self.session.live());
         let gone =
@@ -131,6 +145,7 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
     }
 }
 
+/// Whether `node`, by its own `snapshot`, is the primary of any shard in strong mode, the control shard included.
 fn is_primary(node: NodeId, snapshot: &Snapshot) -> bool {
     let shards = snapshot.replicas.values().map(|it| (it.mode, it.primary));
     shards.chain([(snapshot.mode, snapshot.primary)]).any(|it| it == (Mode::Strong, Some(node)))

@@ -5,10 +5,14 @@ use crate::lock::Mutex;
 use crate::server::rpc::probe::Description;
 use crate::server::rpc::{Responses, Timing};
 
+/// One member, with the properties of its own link to the switch or access point.
 #[derive(Clone, Copy)]
 struct Machine {
+    /// The rate in each direction.
     mbit: f64,
+    /// The one-way delay.
     delay_ms: f64,
+    /// The probability that a packet is lost on this link.
     loss: f64,
     is_wireless: bool,
     /// The machine stops responding after this time.
@@ -21,19 +25,23 @@ const WIRED: Machine =
 /// The rate of the access point.
 const MEDIUM_MBIT: f64 = 30.0;
 
+/// A mock cluster that computes its answers from the `machines`. A member's id is its index there.
 struct Lan {
     machines: Vec<Machine>,
     /// Two machines whose link takes 30 ms longer.
     detour: Option<[usize; 2]>,
+    /// The virtual time that the commands have taken so far.
     elapsed: Mutex<Duration>,
 }
 
 impl Lan {
+    /// Creates `size` machines: wired ones, followed by `last`.
     fn new(size: usize, last: &[Machine]) -> Self {
         let machines = [&vec![WIRED; size - last.len()], last].concat();
         Self { machines, detour: None, elapsed: Mutex::default() }
     }
 
+    /// Runs the link test through member 0, and returns its report as one line.
     fn test(&self) -> Result<String, AttachError> {
         let network = future::block_on(measure(self, NodeId(0), &|_| ()))?;
         Ok(Vec::from_iter(network.text(80).split_whitespace()).join(" "))
@@ -43,7 +51,7 @@ impl Lan {
         *self.elapsed.lock() <= self.machines[node.0 as usize].lifetime
     }
 
-    /// Returns a transfer's rate: an equal share of its bottleneck.
+    /// Returns the rate in Mbit/s of one of the concurrent `flows`: an equal share of its bottleneck.
     fn rate(&self, (from, to): (usize, usize), flows: &[(usize, usize)]) -> f64 {
         let crossings = |it: &(usize, usize)| {
             [it.0, it.1].iter().filter(|at| self.machines[**at].is_wireless).count()
@@ -54,6 +62,7 @@ impl Lan {
         sent.min(received).min(if crossings(&(from, to)) > 0 { air } else { f64::MAX })
     }
 
+    /// Returns the echoes of `count` pings between two machines. Each ping crosses both machines' links twice.
     fn echoes(&self, one: usize, other: usize, count: u16) -> Echoes {
         let [a, b] = [one, other].map(|it| self.machines[it]);
         let detour = if self.detour == Some([one.min(other), one.max(other)]) { 30.0 } else { 0.0 };
@@ -62,7 +71,7 @@ impl Lan {
         Echoes::Direct(vec![time; returned.round() as usize])
     }
 
-    /// The outcome, and how long the command takes.
+    /// Executes a command at `member`. Returns the outcome, and how long the command takes.
     fn serve(&self, at: usize, command: &Command, flows: &[(usize, usize)]) -> (Outcome, Duration) {
         let ids = || (0..self.machines.len() as u128).map(NodeId);
         let outcome = match command {
@@ -107,6 +116,7 @@ impl Relay for Lan {
             let timing = Timing { caller: Default::default(), callee: Default::default() };
             self.is_up(*node).then_some((Response::Probe(Ok(outcome)), timing))
         }));
+        // The commands of one call run concurrently.
         *self.elapsed.lock() += longest;
         Ok(Responses { each, now: Duration::ZERO })
     }
@@ -135,6 +145,7 @@ fn each_kind_of_weak_part_is_named_among_few_and_many_members() {
                 report.contains(&expected) && !report.contains("differs"),
                 "{expected}: {report}"
             );
+            // Only the three laptops share a medium.
             assert_eq!(report.contains("slow each other"), machines.len() == 3, "{report}");
             assert!(*lan.elapsed.lock() < Duration::from_secs(time_max), "{expected}");
         }
@@ -153,6 +164,7 @@ fn a_member_that_drops_out_is_named_and_no_other() {
         assert!(report.contains("Not measured: m4 dropped out."), "{report}");
         assert_eq!(report.matches("Not measured").count(), 1, "{report}");
     }
+    // The fastest member becomes the hub. If it leaves, the whole test fails.
     let slow = Machine { mbit: 10.0, ..WIRED };
     let error = Lan::new(3, &[slow, slow, leaving(1e3, 4)]).test().unwrap_err().to_string();
     assert!(error.starts_with("m2 dropped out"), "{error}");

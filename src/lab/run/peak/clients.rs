@@ -1,4 +1,6 @@
-//! Closed-loop clients. They replay encoded requests and skip the replies' values, to leave the CPU to the nodes.
+//! The Redis clients of `compare --peak`. They are closed-loop: a connection sends its next pipeline once the previous
+//! one is answered. To leave the CPU to the nodes, they replay requests that were encoded in advance, and skip the
+//! values in replies.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Write};
@@ -10,16 +12,20 @@ use crate::lab::plan::peak::Pipeline;
 /// A node that does not reply for this long has failed, because a running node refuses a held request after 5 s.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Connections to each node, in the order of their next use.
+/// One client thread's connections to each node, by node number. A node's connections are used in turn.
 pub(super) struct Client(Vec<VecDeque<Connection>>);
 
+/// A blocking connection with at most one pipeline in flight.
 pub(super) struct Connection {
     stream: BufReader<TcpStream>,
+    /// The number of replies that have not been read yet.
     unanswered: usize,
+    /// The first line of the last reply.
     line: String,
 }
 
 impl Client {
+    /// Opens this many `connections` to each of the `nodes`.
     pub(super) fn connect(nodes: &[SocketAddr], connections: usize) -> Result<Self, String> {
         let open = |(node, address): (usize, &SocketAddr)| {
             (0..connections).map(|_| Connection::open(*address).map_err(failed(node))).collect()
@@ -27,7 +33,8 @@ impl Client {
         nodes.iter().enumerate().map(open).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Keeps one pipeline in flight on each connection. Returns the reads and the writes, once all have succeeded.
+    /// Sends the pipelines, keeping one in flight on each connection. Returns the numbers of reads and of writes, once
+    /// all have succeeded.
     pub(super) fn replay<'a>(
         &mut self,
         pipelines: impl Iterator<Item = &'a Pipeline>,
@@ -53,7 +60,8 @@ impl Connection {
         Ok(Self { stream: BufReader::new(connect(address)?), unanswered: 0, line: String::new() })
     }
 
-    /// Writes `key`, and returns the time until `peers` replicas had confirmed it, unless `deadline` came first.
+    /// Times the convergence of one write: sets `key`, and returns the time until `peers` other replicas had confirmed
+    /// it. Returns `None` if `deadline` came first.
     pub(super) fn probe(
         &mut self,
         key: &str,
@@ -70,6 +78,7 @@ impl Connection {
         Ok((self.line == format!(":{peers}\r\n")).then(|| issued.elapsed()))
     }
 
+    /// Waits for the replies to the previous pipeline, then sends the next, which has this many `requests`.
     fn send(&mut self, bytes: &[u8], requests: usize) -> io::Result<()> {
         self.await_replies()?;
         self.unanswered = requests;
@@ -116,11 +125,12 @@ pub(super) fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
+/// Returns the name of the node with this number: `n1` for node 0.
 pub(super) fn name(node: usize) -> String {
     format!("n{}", node + 1)
 }
 
-/// Turns an error into a message that names the node.
+/// Returns a function that turns an error into a message that names the node.
 pub(super) fn failed(node: usize) -> impl Fn(io::Error) -> String {
     move |error| match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {

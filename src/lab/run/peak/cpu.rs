@@ -1,5 +1,5 @@
-//! Measures the CPU time of the nodes' busiest thread, and of other processes, during a `--peak` run. Only Linux
-//! reports it.
+//! Measures CPU time during a `compare --peak` run: that of the nodes' busiest thread, which limits their throughput,
+//! and that of other processes, which disturb the run. Only Linux reports these times.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,17 @@ use crate::system;
 
 /// CPU times since the processes and the machine started, in ns.
 pub(super) struct Reading {
-    /// For each node: the process's CPU time, and each live thread's running and waiting time.
+    /// For each node: the process's CPU time, and by thread id the time that each live thread has run and has waited
+    /// for a core.
     nodes: Vec<(u64, BTreeMap<u64, [u64; 2]>)>,
     /// The CPU time of this process, which runs the clients.
     clients: u64,
-    /// The busy time of all cores, and all their time.
+    /// The busy time and the total time of all cores together.
     machine: [u64; 2],
 }
 
 impl Reading {
+    /// Reads the times of the nodes with these process ids. Returns `None` if the system does not report them.
     pub(super) fn take(nodes: impl Iterator<Item = u32>) -> Option<Self> {
         let node = |id| Some((system::process_nanos(id)?, system::thread_nanos(id)));
         Some(Self {
@@ -25,8 +27,10 @@ impl Reading {
         })
     }
 
-    /// Returns the CPU time of the busiest thread since `before`. A node's threads that started or ended meanwhile
-    /// count as one, because its watchdog replaces one with the next.
+    /// Returns the CPU time that the busiest thread of any node has used since `before`, or `None` if that is zero.
+    ///
+    /// A node's threads that started or ended meanwhile count as one thread, because the node's watchdog replaces a
+    /// thread with a new one that continues its work.
     pub(super) fn busiest_seconds(&self, before: &Self) -> Option<f64> {
         let mut busiest = 0;
         for ((total, threads), (earlier, earlier_threads)) in self.nodes.iter().zip(&before.nodes) {
@@ -39,7 +43,8 @@ impl Reading {
         (busiest > 0).then(|| busiest as f64 / 1e9)
     }
 
-    /// The share of all cores that neither nodes nor clients could use.
+    /// Returns the percentage of all cores' time since `before` that went to processes other than the nodes and
+    /// clients.
     pub(super) fn others_percent(&self, before: &Self) -> Option<f64> {
         let own = |it: &Self| it.clients + it.nodes.iter().map(|it| it.0).sum::<u64>();
         let others = (self.machine[0] + own(before)).saturating_sub(before.machine[0] + own(self));
@@ -52,7 +57,8 @@ impl Reading {
 mod tests {
     use super::*;
 
-    /// All times are in seconds.
+    /// Returns a reading of one node with this `total` CPU time, and these (id, CPU time) `threads`. All times are in
+    /// seconds.
     fn reading(total: u64, threads: &[(u64, u64)], machine: [u64; 2]) -> Reading {
         let nanos = |it| it * 1_000_000_000;
         let threads = threads.iter().map(|(id, ran)| (*id, [nanos(*ran), 0])).collect();

@@ -1,7 +1,10 @@
-//! One run of `--peak`: start the nodes, write every key, apply the load, and wait until the replicas are equal.
+//! One run of `compare --peak`, which measures the highest throughput: start the nodes, write every key, apply the
+//! load, and wait until the replicas are equal.
 //!
-//! Nodes on one machine share its cores, so more of them cannot be faster there. They run as processes, and the CPU time
-//! of the busiest thread gives a projection for a core per thread. `tests/bench/projection.py` checks that projection.
+//! Nodes on one machine share its cores, so adding nodes cannot make the cluster faster there. The run therefore also
+//! *projects* the throughput that the cluster would reach with a core for each thread: the operations divided by the
+//! CPU time of the busiest thread. The nodes run as separate processes, so that their CPU time is known.
+//! `tests/bench/projection.py` checks that projection.
 
 mod clients;
 mod cpu;
@@ -23,18 +26,22 @@ use crate::lab::results::statistics::{Samples, Summary};
 /// The number of connections to each node. It is divisible by the usual thread counts, so all threads get equal shares.
 const CONNECTIONS: usize = 48;
 
-/// Clients get up to half of the cores, and a number of threads that divides the connections.
+/// The possible numbers of client threads, each a divisor of `CONNECTIONS`. A run uses the first that takes at most
+/// half of the cores.
 const CLIENT_THREADS: [usize; 6] = [8, 6, 4, 3, 2, 1];
 
-/// The number of writes whose convergence is timed. Each has its own thread, so that a slow one delays no other.
+/// The number of *probes*: extra writes, spread evenly over the load, whose convergence is timed. Each has its own
+/// thread, so that a slow one delays no other.
 const PROBES: u32 = 40;
 
-/// What the clients saw.
+/// What the clients measured during the load.
 struct Served {
     reads: usize,
     writes: usize,
     duration: Duration,
+    /// When the last reply to the load arrived.
     ended: Instant,
+    /// How long the probes took to reach all replicas.
     convergence_ms: Summary,
 }
 
@@ -46,9 +53,11 @@ pub(in crate::lab) fn cores() -> usize {
 pub(crate) fn measure(setup: Setup, load: &Load, folder: &Path) -> Result<Run, String> {
     let mut nodes = Nodes::new(folder).map_err(|error| format!("cannot start nodes: {error}"))?;
     let run = nodes.start(&setup).and_then(|routes| measure_on(&nodes, &routes, setup, load));
+    // If a node has crashed, report that instead of the error that it caused.
     nodes.check_running().and(run)
 }
 
+/// Performs the run on nodes that have started.
 fn measure_on(nodes: &Nodes, routes: &Routes, setup: Setup, load: &Load) -> Result<Run, String> {
     let addresses = nodes.redis_addresses();
     Client::connect(&addresses, 1)?.replay(load.initial(routes).iter())?;
@@ -58,7 +67,7 @@ fn measure_on(nodes: &Nodes, routes: &Routes, setup: Setup, load: &Load) -> Resu
     let before = Reading::take(nodes.ids());
     let Served { reads, writes, duration, ended, convergence_ms } =
         apply(&addresses, routes, setup, load)?;
-    // Replication that lags behind the load is part of its cost.
+    // Replication that lags behind the load is part of its cost, so read the CPU times only after it has finished.
     let replicas_equal = nodes.agree_by(ended + load.deadline)?;
     let cpu = Reading::take(nodes.ids()).zip(before);
     let busiest_thread_seconds = cpu.as_ref().and_then(|(now, before)| now.busiest_seconds(before));
@@ -77,6 +86,7 @@ fn measure_on(nodes: &Nodes, routes: &Routes, setup: Setup, load: &Load) -> Resu
     })
 }
 
+/// Replays the requests from several threads for the load's duration, and meanwhile runs the probes.
 fn apply(
     nodes: &[SocketAddr],
     routes: &Routes,

@@ -1,4 +1,5 @@
-//! A cluster of `quorumor node` processes on loopback, in memory. They end with this process, however it ends.
+//! Starts and queries the cluster of a `compare --peak` run: `quorumor node` processes on loopback, without disks. They
+//! end with this process, however it ends.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -22,6 +23,7 @@ use crate::system::ProcessGroup;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The nodes' processes and addresses, by node number.
 pub(super) struct Nodes {
     group: ProcessGroup,
     folder: PathBuf,
@@ -29,7 +31,7 @@ pub(super) struct Nodes {
     addresses: Vec<Addresses>,
 }
 
-/// A node's ready file.
+/// The contents of a node's `--ready-file`, which the node writes once it listens.
 #[derive(Deserialize)]
 struct Addresses {
     listen: SocketAddr,
@@ -44,8 +46,9 @@ impl Nodes {
         Ok(Self { group, folder, processes: Vec::new(), addresses: Vec::new() })
     }
 
-    /// Starts the nodes, and waits until all serve and no shard moves.
+    /// Starts the nodes, and waits until all serve and no shard moves. Returns which nodes hold each shard.
     pub(super) fn start(&mut self, setup: &Setup) -> Result<Routes, String> {
+        // Start one node at a time, because each is given the addresses of those before it.
         for node in 0..setup.nodes {
             self.spawn(setup, &name(node))
                 .map_err(|error| format!("cannot start a node: {error}"))?;
@@ -96,7 +99,7 @@ impl Nodes {
         self.processes.iter().map(Child::id)
     }
 
-    /// Fails if a node has ended, with the last line of its error output.
+    /// Fails if a node's process has ended. The error includes the last line of that node's error output.
     pub(super) fn check_running(&mut self) -> Result<(), String> {
         for (node, process) in self.processes.iter_mut().enumerate() {
             if let Ok(Some(status)) = process.try_wait() {
@@ -121,7 +124,7 @@ impl Nodes {
             flags += &format!(" --voters {}", nodes.min(VOTERS_DEFAULT));
         }
         let mut command = self.group.command(env::current_exe()?);
-        // The user's environment could make the node join a real cluster.
+        // Settings in the user's environment could make the node join a real cluster, so remove them.
         for (variable, _) in env::vars_os() {
             if variable.to_string_lossy().to_uppercase().starts_with("QUORUMOR_") {
                 command.env_remove(variable);
@@ -130,11 +133,13 @@ impl Nodes {
         command.args(flags.split(' ')).current_dir(&self.folder).env("RUST_LOG", "error");
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let process = command.stderr(File::create(self.folder.join(name))?).spawn()?;
+        // Keep the process even if it cannot join the group, so that `drop` kills it.
         let adopted = self.group.adopt(process.id());
         self.processes.push(process);
         adopted
     }
 
+    /// Polls until `poll` returns a value. Fails if a node ends first, or if that takes too long.
     fn await_start<T>(&mut self, poll: impl Fn(&Self) -> Option<T>) -> Result<T, String> {
         let start = Instant::now();
         while start.elapsed() < LINKING_TIME_MAX {
@@ -149,6 +154,7 @@ impl Nodes {
         ))
     }
 
+    /// Returns the node numbers of each shard's replicas, or `None` until all nodes have joined and no shard moves.
     fn settled_replicas(&self) -> Option<Vec<Vec<usize>>> {
         let size = self.addresses.len();
         let status = self.get(0, "/shards").ok().filter(ShardsStatus::is_settled)?;
@@ -162,6 +168,7 @@ impl Nodes {
         })
     }
 
+    /// Requests `path` from a node's HTTP listener, and parses the body as JSON.
     fn get<T: DeserializeOwned>(&self, node: usize, path: &str) -> io::Result<T> {
         let address = self.addresses[node].http;
         let (mut stream, mut response) = (connect(address)?, String::new());
@@ -174,7 +181,7 @@ impl Nodes {
 impl Drop for Nodes {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            // It may have ended already.
+            // Ignore errors, because the process may have ended already.
             let _ = process.kill().and_then(|()| process.wait());
         }
     }

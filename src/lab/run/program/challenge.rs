@@ -1,7 +1,9 @@
-//! The clients of `--challenge`, which act as Maelstrom's do.
+//! The clients of `compare --challenge`, which grades a user's program on a Gossip Glomers exercise. They act as the
+//! clients of Maelstrom, that exercise's own test harness, do.
 //!
-//! Each node has one client, which makes one operation at a time. There is no extra polling: the reads are part of the
-//! load.
+//! Each node has one client, which makes one operation at a time: it broadcasts a new value, or reads all values that
+//! the node has. There is no extra polling. After the load and a pause, a final read at each node shows which values
+//! were lost.
 
 use std::time::Duration;
 
@@ -22,6 +24,7 @@ const SET_UP_TIME_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy)]
 enum Operation {
+    /// A broadcast of this value.
     Broadcast(usize),
     Read,
     FinalRead,
@@ -29,9 +32,11 @@ enum Operation {
 
 struct Clients<'a> {
     requests: Requests<'a, Operation>,
+    /// The operations and their results, from which the run is graded.
     history: History,
 }
 
+/// Performs one run of `challenge` on the nodes behind `network`.
 pub(super) async fn run(
     challenge: &Challenge,
     topology: Topology,
@@ -60,6 +65,7 @@ pub(super) async fn run(
 }
 
 impl Clients<'_> {
+    /// Starts random operations at random idle nodes, at the challenge's rate, until its load ends.
     async fn load(&mut self, challenge: &Challenge, mut rng: fastrand::Rng) -> Result<(), Failure> {
         let mut due = Duration::ZERO;
         while due < challenge.load {
@@ -67,17 +73,20 @@ impl Clients<'_> {
             let is_free = |node: &usize| self.requests.open().all(|it| it.node != *node);
             let free: Vec<_> = (0..challenge.nodes).filter(is_free).collect();
             let Some(node) = rng.choice(free) else {
+                // All clients are busy. Wait for a reply, and continue the schedule from then.
                 self.step(challenge.load).await?;
                 due = self.requests.network.now();
                 continue;
             };
             if rng.bool() {
+                // This counts the broadcast, and returns the next unused value.
                 let value = self.history.broadcast();
                 let body = json!({ "message": value });
                 self.requests.send(Operation::Broadcast(value), "broadcast", node, body);
             } else {
                 self.read(Operation::Read, node);
             }
+            // The gaps are uniform from zero to twice their mean, which is 1 / rate.
             due += Duration::from_secs_f64(2.0 * rng.f64() / f64::from(challenge.rate));
         }
         Ok(())
@@ -88,6 +97,7 @@ impl Clients<'_> {
         self.requests.send(operation, "read", node, json!({}));
     }
 
+    /// Handles replies until `time`.
     async fn wait_until(&mut self, time: Duration) -> Result<(), Failure> {
         while self.requests.network.now() < time {
             self.step(time).await?;
@@ -95,7 +105,8 @@ impl Clients<'_> {
         Ok(())
     }
 
-    /// Handles the next reply if it arrives by `until`. Only a final read has to succeed.
+    /// Handles the next reply or timeout if it comes by `until`. Only a final read has to succeed: any other operation
+    /// that times out or gets an error is ignored.
     async fn step(&mut self, until: Duration) -> Result<(), Failure> {
         let Some((request, reply)) = self.requests.next(until).await? else { return Ok(()) };
         let (now, is_final) =

@@ -1,4 +1,5 @@
-//! The clients of `compare --program`: they broadcast the planned writes, and poll each node for their arrival.
+//! The clients of `compare --program`, which measures a user's own node program. They send each planned write to a node
+//! as a `broadcast`, and poll every node with `read` to learn when the write arrives there.
 //!
 //! The load pauses while a node is overloaded, and resumes slowly. Otherwise a program that resends after a timeout
 //! adds to its own backlog, and never recovers.
@@ -17,20 +18,21 @@ use crate::lab::results::finished::Run;
 use crate::lab::results::result::Costs;
 use crate::lab::results::saturation::LoadMeter;
 
-/// The pause between two polls of a node is this times the cluster size. It also grows with the number of values that a
-/// read returns.
+/// The pause between two polls of a node is this times the cluster size, so that the total rate of polls does not grow
+/// with the cluster.
 const POLL_PAUSE: Duration = Duration::from_micros(400);
+/// What each value in the last reply adds to `POLL_PAUSE`, because a read returns all values.
 const POLL_PAUSE_PER_VALUE: Duration = Duration::from_nanos(600);
 
-/// About how many writes of a run are read at another node as soon as they are acknowledged.
+/// About how many writes of a run get a *probe*: a read at another node as soon as the write is acknowledged.
 const PROBES: usize = 200;
 
 /// The shortest reply timeout. It applies if `--deadline` is shorter.
 const TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
-/// A node is overloaded if it keeps a read waiting this long. If it has printed nothing for `SILENCE_MAX`, it counts as
-/// blocked instead.
+/// A node is overloaded if it keeps a read waiting this long.
 const BACKLOG_MAX: Duration = Duration::from_millis(100);
+/// A node that has printed nothing for this long is blocked and not overloaded, so the load does not wait for it.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The minimum gap between two writes doubles after each overload pause, within these bounds, and shrinks with each
@@ -42,19 +44,25 @@ const SPACING_DECAY: f64 = 0.95;
 /// The pause between two polls of a node is at least this many times its last response time.
 const POLL_PAUSE_FACTOR: u32 = 3;
 
+/// The advice in messages about nodes that are too slow.
 const REMEDY: &str = "lower --rate or --nodes, or raise --deadline";
 
+/// Why a request was sent.
 #[derive(Clone, Copy)]
 enum Purpose {
+    /// The write with this number.
     Broadcast(usize),
+    /// A read that finds out which writes the node has.
     Poll,
     /// A read that is stale if it lacks this write.
     Probe(usize),
 }
 
+/// The state of polling one node.
 #[derive(Clone, Copy, Default)]
 struct Polling {
     is_in_flight: bool,
+    /// When the next poll is due.
     next: Duration,
     /// When the last successful poll was sent.
     succeeded: Duration,
@@ -62,16 +70,20 @@ struct Polling {
     failing_since: Option<Duration>,
 }
 
+/// The clients of one run. All times count from the start of the load.
 pub(super) struct Clients<'a> {
     point: &'a Point,
     requests: Requests<'a, Purpose>,
+    /// What the replies have shown so far.
     readings: Readings,
+    /// By node number.
     polling: Vec<Polling>,
-    /// For how long the load has waited for overloaded nodes.
+    /// By how much the load is behind its plan, because it has waited for overloaded nodes.
     paused: Duration,
 }
 
 impl<'a> Clients<'a> {
+    /// Sets up the nodes behind `network`, and performs run number `run_index` of `point`.
     pub(super) async fn run(
         point: &'a Point,
         number: usize,
@@ -93,12 +105,13 @@ impl<'a> Clients<'a> {
         clients.load(&plan).await?;
         let (end, load) = (clients.now(), meter.read());
         let costs = Costs { seconds: end.as_secs_f64(), ..clients.requests.network.costs };
-        // A node may have dropped a value since it was last polled.
+        // A node may have dropped a value since it was last polled, so poll each node once more after the end.
         while clients.polling.iter().any(|it| it.succeeded < end) || clients.awaits_acks() {
             clients.step(Duration::MAX, |it, node| it.polling[node].succeeded < end).await?;
         }
         let mut run = clients.readings.into_run(point, number, costs);
         run.detail.busy_percent = load.map(|it| it.busy_percent);
+        // Times by distance in the graph are meaningless if the program ignored the topology.
         if graph.is_some_and(|it| !clients.requests.network.respects_topology(&it)) {
             (run.detail.measures.hops_p50_ms, run.detail.measures.hops_max_ms) = (None, None);
         }
@@ -119,6 +132,8 @@ impl<'a> Clients<'a> {
     /// Issues the writes, and waits until all nodes have them or the deadline has passed.
     async fn load(&mut self, plan: &[PlannedWrite]) -> Result<(), Failure> {
         let is_behind = |it: &Self, node| it.readings.is_behind(node);
+        // `spacing` is the minimum gap between two writes, and `last_write` the time at which the previous one was due
+        // or, after a pause, issued.
         let (mut spacing, mut last) = (Duration::ZERO, Duration::ZERO);
         for write in plan {
             let due = (write.at + self.paused).max(last + spacing);
@@ -146,8 +161,8 @@ impl<'a> Clients<'a> {
         Ok(())
     }
 
-    /// Whether a read that was already overdue at `time` is still unanswered. Later reads do not count, so every pause
-    /// ends.
+    /// Whether a read that was already overdue at `time` is still unanswered, at a node that is not blocked. Reads that
+    /// became overdue later do not count, so every pause ends.
     fn is_overloaded_since(&self, time: Duration) -> bool {
         let mut old = self.requests.open().take_while(|it| it.sent + BACKLOG_MAX < time);
         old.any(|it| it.kind == "read" && self.requests.network.silence(it.node) < SILENCE_MAX)
@@ -157,7 +172,8 @@ impl<'a> Clients<'a> {
         self.requests.open().any(|it| matches!(it.purpose, Purpose::Broadcast(_)))
     }
 
-    /// Polls the nodes that are due, and handles the next reply if it arrives by `until`.
+    /// Polls each node that is due and for which `needs_poll` is true. Then handles the next reply or timeout, if it
+    /// comes by `until` and before the next poll is due.
     async fn step(
         &mut self,
         until: Duration,
@@ -204,6 +220,8 @@ impl<'a> Clients<'a> {
             }
             Purpose::Probe(_) if is_error => {}
             Purpose::Probe(write) => self.readings.probed(write, request.values(reply)?),
+            // Retry a poll that gets an error, until the errors have lasted for the timeout. After that, `values` in
+            // the next arm fails the run.
             Purpose::Poll
                 if is_error
                     && now < *polling.failing_since.get_or_insert(now) + self.requests.timeout =>

@@ -1,4 +1,4 @@
-//! Turns the value of `--program` into a shell command.
+//! Turns the value of `compare --program`, which is a file or a command, into the shell command that starts one node.
 
 use std::env;
 use std::fs::File;
@@ -11,11 +11,12 @@ use crate::system::advice::{PYTHON, quoted};
 const INTERPRETERS: [(&str, &[&str]); 4] =
     [("py", PYTHON), ("js", &["node"]), ("rb", &["ruby"]), ("sh", &["sh"])];
 
+/// How much of a file is read in search of a `#!` line.
 const FIRST_LINE_BYTES_MAX: u64 = 256;
 
-/// The command that runs the file of this name, if there is one. Any other value is a command already.
+/// Returns the command that runs `program` if that names a file, and otherwise `program` itself.
 ///
-/// A script needs no permission to execute, which submitted files seldom keep.
+/// A script is passed to its interpreter, because files that students submit often lose their permission to execute.
 pub(super) fn of(program: &str) -> String {
     let path = Path::new(".").join(program);
     if !path.is_file() {

@@ -1,9 +1,14 @@
-//! Measures a user's own node, which speaks the protocol and the broadcast workload of Maelstrom.
+//! Measures a node program that the user wrote, for `compare --program` and `compare --challenge`.
 //!
-//! `clients` makes the requests, `network` carries them and the nodes' messages to the `processes`, and `readings`
-//! turns the replies into the per-write records that every other run has. `challenge` has the clients of `--challenge`.
-//! Both kinds of client track their open requests with `requests`. `envelope` finds the lines that Maelstrom would
-//! reject.
+//! The program speaks the protocol of Maelstrom, the test harness of Gossip Glomers: one JSON message per line, on its
+//! standard input and output. Clients `broadcast` values to a node, and `read` all values that a node has. The nodes
+//! pass the values on to each other.
+//!
+//! - `command` and `processes` start one process per node, and `network` carries all messages between them.
+//! - `clients` has the clients of `--program`. `readings` turns their replies into the per-write records that every
+//!   other run has.
+//! - `challenge` has the clients of `--challenge`. `envelope` finds the lines that Maelstrom would reject.
+//! - `requests` matches replies with the requests of both kinds of client.
 
 mod challenge;
 mod clients;
@@ -47,12 +52,14 @@ pub(crate) async fn grade(
 ) -> Grade {
     let mut grade =
         Grade::of(challenge, program, attempt(program, challenge, topology, seed).await);
+    // The run with partitions takes place only if the first run finished, and so has figures.
     if let Some(second) = challenge.second_run().filter(|_| grade.figures.is_some()) {
         grade.add_partitions(attempt(program, &second, topology, seed).await);
     }
     grade
 }
 
+/// Performs one run of a challenge on new processes. An error says what a node did wrong.
 async fn attempt(
     program: &str,
     challenge: &Challenge,
@@ -92,6 +99,7 @@ mod tests {
                 Challenge { load, recovery, nodes: 5, rate: 40, ..name.parse().unwrap() };
             block_on(grade(example, &challenge, Topology::Line, 1))
         };
+        // The second run of 3e has partitions, and the example never resends what they drop.
         let (connected, cut) = (grade("3b", 1), grade("3e", 3));
         assert_eq!(
             (connected.verdict, cut.verdict),

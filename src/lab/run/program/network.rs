@@ -1,5 +1,7 @@
-//! Routes the messages of a user's program. Messages between nodes cross the profile's emulated links, and those to and
-//! from clients arrive at once.
+//! Routes the messages of a user's node program, which speaks Maelstrom's protocol of JSON lines. Messages between
+//! nodes cross the emulated links of a network profile. Messages to and from clients arrive at once.
+//!
+//! Nodes are named `n0`, `n1` and so on. Each has one client, whose number is one higher: `c1` belongs to `n0`.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,9 +26,10 @@ const BUFFERED_BYTES_MAX: usize = 32 << 20;
 /// The nodes count as flooding once their replies exceed the requests by this many.
 const STRAY_REPLIES_MAX: u64 = 200_000;
 
-/// The loop yields after this many lines, so that other tasks and Ctrl-C are handled.
+/// `next_reply` yields after this many lines, so that other tasks and Ctrl-C are handled.
 const LINES_PER_YIELD: u64 = 64;
 
+/// A message as a node prints it. `src` and `body` are passed on as they are.
 #[derive(Deserialize)]
 #[serde(expecting = "an object with src, dest and body")]
 struct Envelope<'a> {
@@ -38,35 +41,42 @@ struct Envelope<'a> {
     body: &'a RawValue,
 }
 
-/// A message to a client. Client `c1` belongs to node `n0`, and so on.
+/// A message to a client.
 pub(super) struct Reply {
+    /// The number in the client's name.
     pub(super) client: usize,
+    /// Whether the message has a string as its `src`.
     pub(super) has_src: bool,
     pub(super) body: Value,
 }
 
+/// The network between the nodes' processes and their clients. Times count from `start`.
 pub(super) struct Network<'a> {
     processes: &'a mut Processes,
     nodes: usize,
     start: Instant,
-    /// By sender and receiver. Empty until the load begins.
+    /// The link of each ordered pair, at index `sender * nodes + receiver`. Empty until the load begins.
     links: Vec<LinkState>,
+    /// The limiter of each node's total send rate, if the profile has one.
     ports: Vec<Option<LinkState>>,
+    /// The limiters of the shared medium and of the nodes' receive rates.
     bottlenecks: SharedBottlenecks,
     rng: fastrand::Rng,
     /// The messages in flight as (receiver, line), keyed by arrival time and id.
     in_flight: BTreeMap<(Duration, u64), (usize, String)>,
     in_flight_bytes: usize,
+    /// The `id` of the last line that was formatted for a node.
     last_id: u64,
     lines: u64,
+    /// How many more replies the nodes may send before they count as flooding. Each request adds one.
     replies_left: u64,
-    /// The messages between nodes, with the bytes of their bodies.
+    /// The number of messages between nodes, and the bytes of their bodies.
     pub(super) costs: Costs,
-    /// The senders and receivers of those messages.
+    /// Each (sender, receiver) of those messages.
     pairs: BTreeSet<(usize, usize)>,
-    /// Whether lines are also checked as Maelstrom does.
+    /// Whether each line is also checked against Maelstrom's stricter rules.
     pub(super) is_strict: bool,
-    /// The error in the first line that Maelstrom would reject.
+    /// What is wrong with the first line that Maelstrom would reject.
     pub(super) mistake: Option<String>,
 }
 
@@ -110,6 +120,7 @@ impl<'a> Network<'a> {
         self.nodes
     }
 
+    /// Returns for how long the node has printed no line.
     pub(super) fn silence(&self, node: usize) -> Duration {
         self.processes.silence(node)
     }
@@ -121,6 +132,7 @@ impl<'a> Network<'a> {
 
     /// Sends a node a request of its client, and returns the `msg_id`.
     pub(super) fn request(&mut self, node: usize, mut body: Value) -> u64 {
+        // The `msg_id` is the id that `format_line` is about to give the message.
         body["msg_id"] = (self.last_id + 1).into();
         let line = self.line(format_args!("\"c{}\"", node + 1), node, body);
         self.processes.send(node, &line);
@@ -155,6 +167,8 @@ impl<'a> Network<'a> {
         }
     }
 
+    /// Fails if the nodes send far too many messages or replies. The node that has printed the most lines gets the
+    /// blame.
     fn check_flood(&self) -> Result<(), Failure> {
         let problem = if self.in_flight_bytes + self.processes.queued_bytes() > BUFFERED_BYTES_MAX {
             format!(
@@ -169,7 +183,8 @@ impl<'a> Network<'a> {
         Err(Failure { node: self.processes.most_verbose_node(), problem })
     }
 
-    /// Puts a message for a node on its link. A message for a client is returned instead.
+    /// Handles one line of node `from`. A message for a node is put on its link, and a message for a client is
+    /// returned. An error continues a sentence that begins with the sender's name.
     fn route(&mut self, from: usize, line: &[u8]) -> Result<Option<Reply>, String> {
         if self.is_strict && self.mistake.is_none() {
             let flaw = envelope::flaw(line, self.nodes);
@@ -208,6 +223,7 @@ impl<'a> Network<'a> {
         self.pairs.insert((from, to));
         self.costs.messages += 1;
         self.costs.bytes += bytes as u64;
+        // A message arrives at once if there is no link: before the load begins, and from a node to itself.
         let fate = match self.links.get_mut(from * self.nodes + to).filter(|_| from != to) {
             Some(link) => {
                 let [medium, downlink] = self.bottlenecks.hops(from, Some(to), now);
@@ -217,6 +233,7 @@ impl<'a> Network<'a> {
             None => Fate::Deliver { after: Duration::ZERO, again: None },
         };
         if let Fate::Deliver { after, again } = fate {
+            // `again` is the delay of a duplicate, if the link makes one.
             for delay in [after].into_iter().chain(again) {
                 let line = self.line(src, to, body);
                 self.in_flight_bytes += line.len();
@@ -232,6 +249,7 @@ impl<'a> Network<'a> {
         format!("{{\"id\":{},\"src\":{src},\"dest\":\"n{to}\",\"body\":{body}}}\n", self.last_id)
     }
 
+    /// Passes the messages whose arrival time has come to their nodes.
     fn deliver(&mut self) {
         let now = self.now();
         while let Some(first) = self.in_flight.first_entry().filter(|it| it.key().0 <= now) {

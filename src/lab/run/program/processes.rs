@@ -18,9 +18,11 @@ use futures_util::stream::SelectAll;
 use crate::system::ProcessGroup;
 use crate::text::printable;
 
-/// How much of a standard error is kept, and how much of a line is shown.
+/// How many bytes at the end of a node's standard error are kept.
 const LOG_BYTES_MAX: usize = 2_048;
+/// How many lines of that are shown after a failure.
 const LOG_LINES_MAX: usize = 12;
+/// How much of a line of output is shown in a message.
 const SHOWN_BYTES_MAX: usize = 200;
 
 /// How long a node that has failed may take to finish its standard error and exit.
@@ -33,33 +35,42 @@ pub(super) struct Failure {
     pub(super) problem: String,
 }
 
+/// The beginning of a line whose newline has yet to come. The stream that reads it shares it with `explain`.
 type Unfinished = std::sync::Arc<crate::lock::Mutex<Vec<u8>>>;
 
+/// The merged output of all nodes, as (node number, bytes).
 type Chunks = SelectAll<stream::Boxed<(usize, Vec<u8>)>>;
 
+/// The processes of all nodes, by node number.
 pub(super) struct Processes {
     // Declared first and so dropped first: the processes are killed before they see their pipes close.
     _group: ProcessGroup,
     all: Vec<Process>,
-    /// An empty line stands for the end of an output.
+    /// The lines of standard output, each with its newline. An item without any bytes means that a node's output has
+    /// ended.
     lines: Chunks,
+    /// The chunks of standard error.
     logs: Chunks,
     line_bytes_max: usize,
 }
 
+/// One node's process.
 struct Process {
     child: Child,
     input: ChildStdin,
+    /// The input that the pipe has not accepted yet.
     unwritten: VecDeque<u8>,
+    /// The end of its standard error.
     log: Vec<u8>,
     lines: u64,
+    /// The beginning of the last line that it printed.
     last_line: Vec<u8>,
-    /// The beginning of a line whose newline has yet to come.
     unfinished: Unfinished,
     printed: Instant,
 }
 
 impl Processes {
+    /// Runs `command` in a shell, once for each node. A line of `line_bytes_max` bytes is a failure.
     pub(super) fn start(command: &str, nodes: usize, line_bytes_max: usize) -> io::Result<Self> {
         let (group, mut all) = (ProcessGroup::new()?, Vec::new());
         let (mut lines, mut logs) = (Chunks::new(), Chunks::new());
@@ -96,6 +107,7 @@ impl Processes {
         self.all[node].unwritten.extend(line.as_bytes());
     }
 
+    /// Returns the bytes of input that wait to be written to the nodes.
     pub(super) fn queued_bytes(&self) -> usize {
         self.all.iter().map(|it| it.unwritten.len()).sum()
     }
@@ -110,7 +122,8 @@ impl Processes {
         (0..self.all.len()).max_by_key(|node| self.all[*node].lines).unwrap_or(0)
     }
 
-    /// The next line of any node. Dropping the future loses nothing.
+    /// Returns the next line of any node, with that node's number. While it waits, it writes queued input and reads the
+    /// standard errors. Dropping the future loses nothing.
     pub(super) async fn next_line(&mut self) -> Result<(usize, Vec<u8>), Failure> {
         let next = poll_fn(|context| {
             self.all.iter_mut().for_each(|it| it.write(context));
@@ -126,6 +139,7 @@ impl Processes {
         }
         self.all[node].lines += 1;
         self.all[node].printed = Instant::now();
+        // Keep one byte more than is shown, so that `excerpt` can tell that the line was longer.
         line[..line.len().min(SHOWN_BYTES_MAX + 1)].clone_into(&mut self.all[node].last_line);
         if line.len() >= self.line_bytes_max {
             let problem = format!(
@@ -181,6 +195,7 @@ impl Processes {
 }
 
 impl Process {
+    /// Writes as much queued input as the pipe accepts without blocking.
     fn write(&mut self, context: &mut Context<'_>) {
         while !self.unwritten.is_empty() {
             match Pin::new(&mut self.input).poll_write(context, self.unwritten.as_slices().0) {
@@ -194,12 +209,14 @@ impl Process {
     }
 }
 
-/// The beginning of a program's text, safe to print.
+/// Returns the beginning of a program's text, safe to print.
 pub(super) fn excerpt(text: &[u8]) -> String {
     let shown = String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES_MAX)]);
     printable(shown.trim_end()) + if text.len() > SHOWN_BYTES_MAX { "..." } else { "" }
 }
 
+/// Returns the stream of lines in a node's `pipe`. A line is cut off at `bytes_max`. At the end of the pipe the stream
+/// yields any partial line, and then empty items for ever.
 fn lines_of(
     node: usize,
     pipe: impl AsyncRead + Unpin + Send + 'static,
@@ -228,6 +245,7 @@ fn lines_of(
     ))
 }
 
+/// Returns the stream of whatever can be read from a node's `pipe`.
 fn chunks_of(
     node: usize,
     pipe: impl AsyncRead + Unpin + Send + 'static,

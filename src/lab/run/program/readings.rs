@@ -1,5 +1,8 @@
-//! Derives a run's results from a program's replies: when each write arrived at each node, and which values were lost
-//! or returned without having been broadcast ("invented").
+//! Derives the results of a `compare --program` run from the replies of the user's node program.
+//!
+//! Each write broadcasts its own number as a value. A *poll* reads all values that a node has. The polls show when each
+//! write arrived at each node, which values were lost, and which were *invented*: returned without having been
+//! broadcast.
 
 use std::time::Duration;
 
@@ -16,27 +19,33 @@ use crate::lab::results::staleness::Read;
 use crate::lab::run::outside::STAMP;
 use crate::text::counted;
 
-/// The most nodes that a finding names.
+/// The most nodes that one message about a problem names.
 const NAMED_MAX: usize = 15;
 
-/// The observations of one run. Each write's value is its number.
+/// The observations of one run. Times count from the start of the load.
 pub(super) struct Readings {
     recorder: Recorder,
-    /// When and where each write so far was issued.
+    /// When and at which node each write so far was issued, by write number.
     issued: Vec<(Duration, usize)>,
     nodes: Vec<Node>,
-    /// For each arrival, by how much it may be timed late.
+    /// For each arrival, the time since the previous poll or the write's issue, which bounds the measurement error.
     gaps: Vec<Duration>,
+    /// The reads that were sent to another node as soon as a write was acknowledged, and whether each missed it.
     probes: Vec<Read>,
+    /// A description of the first broadcast that was not acknowledged.
     first_failure: Option<String>,
 }
 
+/// What the polls of one node have shown.
 #[derive(Clone, Default)]
 struct Node {
-    /// When its last answered poll was sent, and which writes that returned.
+    /// When its last answered poll was sent.
     polled: Duration,
+    /// By write number, whether that poll returned the write.
     holds: Vec<bool>,
+    /// By write number, whether any poll has returned the write.
     has_held: Vec<bool>,
+    /// The first invented value that the node returned.
     invented: Option<String>,
 }
 
@@ -79,6 +88,8 @@ impl Readings {
         self.probes.push(Read { after: Duration::ZERO, stale });
     }
 
+    /// Records that a poll of a node, which was `sent` earlier, has returned `values`. A write arrives when a poll
+    /// first returns it.
     pub(super) fn polled(
         &mut self,
         number: usize,
@@ -107,13 +118,14 @@ impl Readings {
         self.nodes[node].holds[..self.issued.len()].iter().rev().any(|it| !it)
     }
 
-    /// The acknowledged writes that some node lacks, the latest first.
+    /// Returns the acknowledged writes that some node's last poll lacked, the latest first.
     pub(super) fn missing(&self) -> impl Iterator<Item = usize> {
         (0..self.issued.len()).rev().filter(|write| {
             self.nodes.iter().any(|it| !it.holds[*write]) && self.recorder.stamp(*write).is_some()
         })
     }
 
+    /// Evaluates the run. Each node that has invented a value counts as diverged.
     pub(super) fn into_run(self, point: &Point, number: usize, costs: Costs) -> Run {
         let final_state = |node: &Node| {
             Some(NodeEnd {
@@ -141,6 +153,7 @@ impl Readings {
         run
     }
 
+    /// Returns a message for each kind of problem that occurred: lost values, invented values and failed broadcasts.
     fn findings(&self) -> Vec<String> {
         let lost = self.missing().last().map(|write| {
             let (at, writer) = self.issued[write];
@@ -153,6 +166,7 @@ impl Readings {
         [lost, invented, self.first_failure.clone()].into_iter().flatten().collect()
     }
 
+    /// Lists the names of the nodes for which `is_named` is true.
     fn names(&self, is_named: impl Fn(&Node) -> bool) -> String {
         let nodes = self.nodes.iter().enumerate().filter(|(_, it)| is_named(it));
         let names: Vec<_> = nodes.map(|(at, _)| format!("n{at}")).collect();

@@ -1,4 +1,8 @@
-//! Matches the replies of a program's nodes with the clients' requests, and says why a reply is missing or wrong.
+//! Matches the replies of a user's node program with the clients' requests, and says why a reply is missing or wrong.
+//!
+//! The messages are those of Maelstrom, the test harness of Gossip Glomers. A request has a `type` and a `msg_id`. Its
+//! reply has the type with `_ok` appended, or `error`, and that id as `in_reply_to`. Replies that are usable here but
+//! that Maelstrom would reject are noted, so that `compare --challenge` can report them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,15 +13,17 @@ use super::network::{Network, Reply};
 use super::processes::{Failure, excerpt};
 use crate::protocol::profile::topology::Graph;
 
-/// An open request. `T` is the client's own context for it.
+/// A request that was sent to a node. `T` is the client's own context for it.
 #[derive(Clone, Copy)]
 pub(super) struct Request<T> {
     pub(super) purpose: T,
+    /// The message's `type`, such as `read`.
     pub(super) kind: &'static str,
     pub(super) node: usize,
     pub(super) sent: Duration,
 }
 
+/// The requests of all clients of a run.
 pub(super) struct Requests<'a, T> {
     pub(super) network: Network<'a>,
     /// How long a node may take to answer.
@@ -28,8 +34,9 @@ pub(super) struct Requests<'a, T> {
     open: BTreeMap<u64, Request<T>>,
     /// The kinds of request that some node has answered.
     answered: BTreeSet<&'static str>,
-    /// The addresses, numbers and unknown fields that Maelstrom would reject, once for each kind of request.
+    /// The wrong addresses and numbers in replies, with the latest for each kind of request. They fail a challenge.
     pub(super) mistakes: BTreeMap<&'static str, String>,
+    /// Likewise the unknown or missing fields in replies, which a challenge only warns of.
     pub(super) warnings: BTreeMap<&'static str, String>,
 }
 
@@ -51,6 +58,7 @@ impl<'a, T> Requests<'a, T> {
         };
         let topology: BTreeMap<_, _> =
             nodes.clone().map(|it| (&names[it], neighbours(it))).collect();
+        // These requests need no context, so they have their own `Requests`, whose results are carried over.
         let mut first = Requests::new(network, timeout, remedy);
         first
             .request_all("init", |node| json!({ "node_id": names[node], "node_ids": names }))
@@ -79,12 +87,14 @@ impl<'a, T> Requests<'a, T> {
         self.open.values()
     }
 
-    /// Returns the next request that is answered or times out by `until`, with its reply if there is one.
+    /// Waits until `until` at most for one request to be answered or to time out. Returns that request, with its reply
+    /// if there is one. May also return `None` early, after a reply that matches no request.
     pub(super) async fn next(
         &mut self,
         until: Duration,
     ) -> Result<Option<(Request<T>, Option<Value>)>, Failure> {
         let now = self.network.now();
+        // The oldest request times out first.
         let expiry = self.open().next().map_or(now, |it| it.sent) + self.timeout;
         if now >= expiry {
             return Ok(self.open.pop_first().map(|(_, request)| (request, None)));
@@ -135,6 +145,7 @@ impl<'a, T> Requests<'a, T> {
 }
 
 impl Requests<'_, ()> {
+    /// Sends a request to every node, and fails unless all succeed.
     async fn request_all(
         &mut self,
         kind: &'static str,
@@ -160,12 +171,13 @@ impl<T> Request<T> {
         Err(self.wrong(reply, &format!("the type {expected}")))
     }
 
-    /// The values of a successful read.
+    /// Returns the values in the reply to a read. Fails for any reply but a well-formed `read_ok`.
     pub(super) fn values<'a>(&self, reply: &'a Value) -> Result<&'a [Value], Failure> {
         self.check(reply)?;
         match reply.get("messages") {
             Some(Value::Array(values)) => Ok(values),
-            // Go prints an empty slice as null, or leaves it out. A list under another name is a mistake.
+            // Go prints an empty slice as null, or leaves it out, so both count as no values. But if the reply has a
+            // list under another name, the program has misnamed the field.
             Some(Value::Null) | None
                 if reply.as_object().is_some_and(|it| !it.values().any(Value::is_array)) =>
             {
@@ -218,7 +230,8 @@ pub(super) fn is_error(reply: &Value) -> bool {
     reply["type"] == "error"
 }
 
-/// The number of the write that a read returned. Some languages print every number with a fraction.
+/// Parses a value that a read returned as the number of a write. `2.0` counts as 2, because some languages print every
+/// number with a fraction.
 pub(super) fn write_number(value: &Value) -> Option<usize> {
     value.as_f64().filter(|it| *it >= 0.0 && it.fract() == 0.0).map(|it| it as usize)
 }
