@@ -15,12 +15,16 @@
 //! - **A ping carries the suspected incarnation.** The reply refutes it with a greater incarnation, which gossip
 //!   spreads to nodes that cannot reach the peer.
 //! - **Any frame is a sign of life** ([`MembershipInput::Heard`]), not only SWIM's.
-//! - **A slow link gets more time.** Its slack, which grows with the round trip (see `slack`), is added to its
-//!   timeouts.
+//! - **A slow link gets more time.** Its *slack*, an allowance that grows with the round trip (`model::slack`), is
+//!   added to its timeouts.
 //! - **Time in which the node itself did not run does not count** (see `clock`).
 //! - **A node that receives from no peer suspects its own link first** (see `health`).
 //!
 //! A node's SWIM identity is its id and a *renewal* number, which rises when the node restarts or was declared dead.
+//! Within one identity, SWIM's *incarnation* number rises each time that the node refutes a suspicion.
+//!
+//! There are two kinds of time. Parameters named `now` are the caller's real time, which also dates the reported
+//! states. All timeouts use `Membership::local_now`, which omits the time in which this node did not run.
 //!
 //! Invariants: a datagram can change only the SWIM state of a third node, and only under an identity that the third
 //! node has sent us itself. So a lying peer can trigger pings, but cannot mark a node as down, invent members or take
@@ -144,11 +148,14 @@ pub struct MembershipCounters {
 /// The failure detector of one node.
 pub struct Membership {
     me: NodeId,
+    /// Converts the caller's time to `local_now`.
     clock: Clock,
+    /// Whether this node's own link seems to work.
     health: LocalHealth,
     now: Time,
     swim: Swim,
     peers: BTreeMap<NodeId, Peer>,
+    /// When this node next announces itself to the linked peers that SWIM does not count as members.
     announce_at: Time,
     counters: MembershipCounters,
 }
@@ -256,8 +263,8 @@ impl Membership {
             self.counters.suspected += 1;
             output.events.push(MembershipEvent::Suspected(node));
         }
-        // The peer may have left, or only the link may have failed. If it is alive, it can refute through any node that
-        // reaches it.
+        // The peer may have left, or only the link may have failed. So merely suspect it: if it is alive, it can refute
+        // that through any node that reaches it.
         let identity = peer.renewal.map(|renewal| Identity { node, renewal });
         if let Some(identity) = identity {
             self.swim.suspect(identity, self.now);
@@ -265,6 +272,8 @@ impl Membership {
         self.resize();
     }
 
+    /// Records that a packet arrived from a peer `ago` before now, in real time, and reports the peer if that makes it
+    /// alive.
     fn on_traffic(
         &mut self,
         from: NodeId,
@@ -280,6 +289,7 @@ impl Membership {
         }
     }
 
+    /// Handles a datagram of the failure detector. A well-formed one also counts as a sign of life.
     fn on_datagram(
         &mut self,
         from: NodeId,
@@ -329,8 +339,8 @@ impl Membership {
         self.on_traffic(from, Duration::ZERO, now, output);
     }
 
-    /// Raises this node's renewal number above `theirs`, under which peers know it. That is needed if its clock was set
-    /// back.
+    /// Raises this node's renewal number above `theirs`, under which a peer knows this node. That is needed if this
+    /// machine's clock was set back between two runs.
     fn raise_renewal_above(&mut self, theirs: u64) {
         let ours = self.swim.incarnation().renewal;
         if theirs > ours && theirs - ours <= RENEWAL_JUMP_MAX {
@@ -418,7 +428,8 @@ impl Membership {
         }
     }
 
-    /// Returns the next linked node in the ring of ids, skipping nodes that recently refuted our suspicion.
+    /// Returns the neighbour to watch: the next linked node in the ring of ids, skipping nodes that recently refuted
+    /// our suspicion.
     fn neighbour(&self) -> Option<NodeId> {
         let after = self.peers.range(self.me..);
         let mut ring = after.chain(self.peers.range(..self.me));
@@ -432,12 +443,14 @@ impl Membership {
         }
         for (identity, view) in self.swim.members() {
             let Some(peer) = self.peers.get_mut(&identity.node) else { continue };
+            // SWIM's view counts only if it is about the peer's current identity, or if that is not known yet.
             if peer.renewal == Some(identity.renewal) || peer.renewal.is_none() {
                 peer.update_from_swim(identity.renewal, view, self.now, WATCH_BACKOFF);
             }
         }
     }
 
+    /// Sends the datagrams that SWIM has queued, except to peers without a link.
     fn flush(&mut self, output: &mut MembershipOutput) {
         for (to, bytes) in self.swim.take_sends() {
             if self.peers.get(&to).is_some_and(|peer| peer.linked) {
@@ -452,7 +465,7 @@ impl Membership {
         output.send.push((to, bytes));
     }
 
-    /// Returns the earliest pending deadline.
+    /// Returns the earliest pending deadline, on the local clock.
     fn due(&self) -> Option<Time> {
         if self.peers.is_empty() {
             return None;
@@ -469,6 +482,8 @@ impl Membership {
             // An unlinked peer that SWIM reports alive needs no timer until that changes.
             let vouched = peer.swim.is_some_and(|view| view.state == foca::State::Alive);
             let down_at = since + peer.grace_period() + UNLINKED_AFTER * timeout_factor;
+            // Wake first when the silence may start a roll call (see `health`). After that, wake when the peer may be
+            // declared down, and then at every ping interval.
             let health_check_at = Some(since + SUSPECT_AFTER).filter(|at| *at > self.now);
             (!vouched).then(|| health_check_at.unwrap_or(down_at.max(self.now + PING_INTERVAL)))
         });

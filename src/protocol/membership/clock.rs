@@ -1,10 +1,13 @@
-//! The failure detector's clock, which advances only while the node runs.
+//! The failure detector's *local clock*, which advances only while the node runs.
 //!
 //! A process that was stopped or starved of processor time wakes to find that every deadline has passed, and would
 //! suspect all its peers. So between two calls this clock advances by at most the intended sleep, plus a small
 //! tolerance. A node that woke late first processes the messages that arrived meanwhile ([`GRACE`]), and then uses
 //! longer timeouts for a while ([`Clock::timeout_factor`]). This is the local health multiplier of Lifeguard (Dadgar,
 //! Phillips, Currey 2018, section 4.A), here called *strain*.
+//!
+//! In a large cluster that shows signs of overload, the clock also runs slower for a while, which lengthens all
+//! timeouts and spaces out the pings.
 
 use std::time::Duration;
 
@@ -30,20 +33,23 @@ const SLOWDOWN: u32 = 8;
 /// How long the slowdown lasts after the last sign of overload, in real time.
 const SLOWDOWN_TIME: Duration = Duration::from_secs(10);
 
-/// Converts real time into the time during which this node ran.
+/// Converts real time into local time: the time during which this node ran.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
     /// The end of the slowdown, in real time.
     slow_until: Time,
+    /// The real time at the last `advance`.
     real: Time,
+    /// The local time at that moment.
     own: Time,
     /// The requested wake-up, in real time.
     wake: Option<Time>,
-    /// No deadline is checked before this time.
+    /// No deadline is checked before this local time.
     grace_until: Time,
     /// Whether deadlines have been checked since the last grace period.
     has_checked: bool,
     strain: u32,
+    /// When `strain` last rose, or was due to fall, in local time.
     strain_changed: Time,
     late: u64,
 }
@@ -53,7 +59,7 @@ impl Clock {
         Self { real: now, has_checked: true, ..Self::default() }
     }
 
-    /// Advances to the real time `now`, and returns the node's own time.
+    /// Advances to the real time `now`, and returns the local time.
     pub(super) fn advance(&mut self, now: Time) -> Time {
         let gap = now.since(self.real);
         let intended = self.wake.map_or(gap, |wake| wake.since(self.real));
@@ -96,7 +102,8 @@ impl Clock {
         may_check
     }
 
-    /// Converts `due` from the node's own time to real time, and records the result as the requested wake-up.
+    /// Converts the deadline `due` from local time to real time, and records the result as the requested wake-up. A
+    /// deadline within a grace period moves to its end.
     pub(super) fn schedule_wake(&mut self, due: Option<Time>) -> Option<Time> {
         self.wake =
             due.map(|due| self.real + due.max(self.grace_until).since(self.own) * self.slowdown());

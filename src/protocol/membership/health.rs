@@ -31,8 +31,8 @@ pub(super) struct LocalHealth {
     roll_call_start: Option<Time>,
     /// When the roll call's pings are repeated.
     ping_at: Option<Time>,
-    /// Timeouts are extended until this time. The extension outlasts the first answer, because the other peers need
-    /// time to answer or to reconnect.
+    /// Timeouts are extended until this time. The extension outlasts the first answer to the roll call, because the
+    /// other peers need time to answer or to reconnect.
     extended_until: Time,
 }
 
@@ -40,6 +40,7 @@ impl LocalHealth {
     /// Starts, evaluates or ends a roll call. Returns the peers to ping now.
     pub(super) fn check(&mut self, peers: &BTreeMap<NodeId, Peer>, now: Time) -> Vec<NodeId> {
         let last_seen = peers.values().map(|peer| peer.last_seen).max().unwrap_or(now);
+        // A packet from any peer ends the roll call.
         self.roll_call_start.take_if(|began| last_seen >= *began);
         // Skip peers that have long been silent, such as those that only other nodes reach. They say nothing about the
         // current state of this node's link.
@@ -64,6 +65,7 @@ impl LocalHealth {
         }
         self.roll_call_start.get_or_insert(now);
         self.ping_at = Some(now + PING_INTERVAL);
+        // The failure detector already pings the silent peers.
         let others = recent_peers.filter(|(_, peer)| peer.linked && peer.silent_since.is_none());
         others.map(|(node, _)| *node).take(ROLL_CALL_PEERS_MAX).collect()
     }

@@ -25,22 +25,26 @@ pub enum PeerState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SwimView {
     pub(super) state: State,
+    /// SWIM's counter, which the peer raises to refute a suspicion.
     pub(super) incarnation: u16,
 }
 
 impl SwimView {
+    /// Whether SWIM counts the peer as a member: alive or suspected, but not down.
     pub(super) fn is_active(self) -> bool {
         self.state != State::Down
     }
 }
 
-/// One peer, as this node sees it. All times except `since` are on the failure detector's local clock.
+/// One peer, as this node sees it. All times except `since` are on the failure detector's local clock, which omits the
+/// time in which this node did not run.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) linked: bool,
     /// Whether the peer has been reported as up.
     pub(super) reported_up: bool,
-    /// The renewal number of the peer's current SWIM identity, as reported by the peer itself.
+    /// The renewal number of the peer's current SWIM identity, as reported by the peer itself. It rises when the peer
+    /// restarts or was declared dead.
     pub(super) renewal: Option<u64>,
     pub(super) state: PeerState,
     /// When the peer entered `state`, on the caller's clock.
@@ -51,17 +55,21 @@ pub(super) struct Peer {
     pub(super) silent_since: Option<Time>,
     /// Extra time to answer, granted because the link is slow.
     pub(super) slack: Duration,
+    /// When the next ping is due, while the peer is silent.
     pub(super) ping_at: Time,
-    /// The peer is not monitored before this time, because it has refuted this node's suspicion through other nodes.
+    /// Until this time, the peer is not chosen as the neighbour that this node watches. It has refuted this node's
+    /// suspicion through other nodes, so only our link to it is at fault.
     pub(super) paused_until: Time,
     /// Whether this node raised the current suspicion.
     pub(super) raised_suspicion: bool,
+    /// `None` while SWIM does not know the peer.
     pub(super) swim: Option<SwimView>,
     /// When SWIM began to suspect it.
     swim_suspects_since: Option<Time>,
 }
 
 impl Peer {
+    /// Creates a peer without a link. `now` is the local time, and `since` the same moment on the caller's clock.
     pub(super) fn new(now: Time, since: Time) -> Self {
         Self {
             linked: false,
@@ -89,6 +97,7 @@ impl Peer {
         self.raised_suspicion = false;
     }
 
+    /// Records that the link is gone. The peer counts as silent from now on.
     pub(super) fn unlink(&mut self, now: Time) {
         self.linked = false;
         self.silent_since = Some(now);
@@ -97,6 +106,7 @@ impl Peer {
     /// Records a packet that arrived `ago` before `now`. Returns whether it is recent enough to show that the peer is
     /// alive.
     pub(super) fn on_packet(&mut self, now: Time, ago: Duration) -> bool {
+        // This is `now - ago`, but no earlier than the clock's start.
         let at = Time::from_nanos(now.since(Time::START + ago).as_nanos() as u64);
         self.last_seen = self.last_seen.max(at);
         if self.silent_since.is_some_and(|since| since > at) {
@@ -120,7 +130,8 @@ impl Peer {
         }
     }
 
-    /// Changes the slack. A lower slack does not apply to time that has already passed.
+    /// Changes the slack. A lower slack does not apply to time that has already passed, so the start of the silence
+    /// moves forward by the difference.
     pub(super) fn set_slack(&mut self, now: Time, slack: Duration) {
         let reduction = std::mem::replace(&mut self.slack, slack).saturating_sub(slack);
         self.silent_since = self.silent_since.map(|since| (since + reduction).min(now));
@@ -131,8 +142,7 @@ impl Peer {
         self.silent_since.map_or(Duration::ZERO, |since| now.since(since + self.grace_period()))
     }
 
-    /// Returns the grace period for a slow link. It is longer without a link, because reconnecting takes several round
-    /// trips.
+    /// Returns how much silence is excused because the link is slow.
     pub(super) fn grace_period(&self) -> Duration {
         if self.linked { self.slack } else { 3 * self.slack }
     }
@@ -143,8 +153,8 @@ impl Peer {
         Some(Incarnation { renewal: self.renewal?, incarnation: view.incarnation })
     }
 
-    /// Updates the peer from its state in SWIM. If the peer refutes this node's suspicion but is still silent here,
-    /// monitoring pauses for `pause`.
+    /// Updates the peer from its state in SWIM, and starts pinging it if SWIM doubts that it is alive. If the peer
+    /// refutes this node's suspicion but is still silent here, it is not watched for `watch_backoff`.
     pub(super) fn update_from_swim(
         &mut self,
         renewal: u64,
@@ -179,7 +189,8 @@ impl Peer {
         }
     }
 
-    /// Whether SWIM considers the peer down, or has suspected it for long enough that it could have refuted.
+    /// Whether SWIM does not know the peer, considers it down, or has suspected it for long enough that it could have
+    /// refuted.
     pub(super) fn is_down_in_swim(&self, now: Time, refute_timeout: Duration) -> bool {
         match self.swim.map(|view| view.state) {
             None | Some(State::Down) => true,

@@ -3,6 +3,9 @@
 //! The wrapper keeps foca's timers, collects its outgoing packets, and feeds it what the failure detector learned by
 //! other means: that a member is suspect, down or alive. It gossips only while updates are pending, not at a fixed
 //! interval, so an idle cluster sends no gossip.
+//!
+//! A member's identity has a *renewal* number, which rises when it restarts or rejoins after being declared down.
+//! Within one identity, its *incarnation* rises each time that it refutes a suspicion.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,8 +19,9 @@ use super::wire::{DATAGRAM_BYTES_MAX, Identity, Incarnation, NODE_IDS_BYTES, Swi
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
-/// How often SWIM probes a random member. Neighbour monitoring detects a failure sooner. These probes also detect that
-/// a member and its monitor have both failed, and whether other nodes reach a member that this node cannot.
+/// How often SWIM probes a random member. The failure detector's own pings, from each node to one neighbour, notice a
+/// failure sooner. SWIM's probes also detect that a member and the node that pings it have both failed, and whether
+/// other nodes reach a member that this node cannot.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 /// The timeout of a direct probe, after which indirect probes are sent. It exceeds the round trip of any link profile.
 const PROBE_ROUND_TRIP: Duration = Duration::from_millis(400);
@@ -61,6 +65,7 @@ struct Actions {
     timers: Vec<(Timer<Identity>, Duration)>,
     /// This node's incarnation in the last packet sent. foca exposes it in no other way.
     incarnation: Option<u16>,
+    /// How many times this node has taken a new renewal number.
     renewals: u64,
 }
 
@@ -92,11 +97,16 @@ pub(super) struct Swim {
     /// Keyed by due time, kind and a sequence number. foca requires simultaneous timers to fire in order of kind.
     timers: BTreeMap<(Time, u8, u64), Timer<Identity>>,
     timer_seq: u64,
+    /// When pending updates are next gossiped, if there are any.
     gossip_at: Option<Time>,
+    /// This node's incarnation.
     incarnation: u16,
+    /// Whether foca has been called since the last `take_changed`.
     changed: bool,
+    /// The cluster size that foca is configured for.
     members: usize,
-    /// The factor by which foca's timers are lengthened, because foca cannot change its probe times while it runs.
+    /// The factor by which foca's timers are lengthened for slow links. The wrapper applies it, because foca cannot
+    /// change its probe times while it runs.
     stretch: u32,
 }
 
@@ -204,8 +214,8 @@ impl Swim {
     pub(super) fn refute(&mut self, suspected: Incarnation, now: Time) {
         let current = self.incarnation();
         if suspected.renewal == current.renewal && suspected.incarnation >= current.incarnation {
-            // foca increments the incarnation, but shows that only in its next packet, and it may have no member to
-            // send one to.
+            // Tell foca that this node is suspected, which makes it increment the incarnation. foca shows that only in
+            // its next packet, and may have no member to send one to, so increment our copy here.
             self.incarnation = suspected.incarnation.saturating_add(1);
             let me = *self.foca.identity();
             self.apply(Member::new(me, suspected.incarnation, State::Suspect), now);
@@ -222,7 +232,7 @@ impl Swim {
         self.schedule_timers(now);
     }
 
-    /// Scales the number of times that an update is retransmitted to the number of members.
+    /// Tells foca the number of members, because it retransmits each update more often in a larger cluster.
     pub(super) fn resize(&mut self, members: usize) {
         if members != self.members {
             self.members = members;
@@ -230,7 +240,8 @@ impl Swim {
         }
     }
 
-    /// Stretches probes and suspicions, pending ones included, so that a link with this slack answers in time.
+    /// Lengthens the timers of probes and suspicions, pending ones included, for a link that needs `slack` of extra
+    /// time to answer.
     pub(super) fn set_slack(&mut self, slack: Duration, now: Time) {
         let stretch = 1 + slack.div_duration_f32(PROBE_ROUND_TRIP).ceil() as u32;
         let former = std::mem::replace(&mut self.stretch, stretch);
@@ -249,7 +260,8 @@ impl Swim {
         self.schedule_timers(now);
     }
 
-    /// Schedules the timers that foca requested, and a gossip round if updates are pending.
+    /// Must follow each call that makes foca act. Schedules the timers that foca requested, and a gossip round if
+    /// updates are pending. Also notes that members' states and this node's incarnation may have changed.
     fn schedule_timers(&mut self, now: Time) {
         self.changed = true;
         if let Some(incarnation) = self.actions.incarnation.take() {
@@ -274,6 +286,7 @@ impl Swim {
     }
 }
 
+/// Whether a timer is part of waiting for a member's answer, and must therefore be longer on slow links.
 fn awaits_answer(timer: &Timer<Identity>) -> bool {
     !matches!(timer, Timer::RemoveDown(_))
 }

@@ -1,9 +1,10 @@
 //! Encodes and decodes the failure detector's datagrams.
 //!
-//! A datagram is either foca's (SWIM's probes, acks and gossip) or one of our own two: a [`DecodedDatagram::Ping`], which
-//! checks that a peer is alive, and its [`DecodedDatagram::Pong`]. All numbers are big-endian and of fixed length, so a SWIM
-//! ping is 22 bytes. The sender's and receiver's ids are not sent, because the link has authenticated both. foca needs
-//! them in its packets, so [`decode_datagram`] prepends them and [`to_wire`] strips them.
+//! A datagram is either one of foca, the SWIM library (probes, acks and gossip), or one of our own two: a
+//! [`DecodedDatagram::Ping`], which checks that a peer is alive, and its [`DecodedDatagram::Pong`]. All numbers are
+//! big-endian and of fixed length, so a SWIM ping is 22 bytes. The sender's and receiver's ids are not sent, because
+//! the link has authenticated both. foca needs them in its packets, so [`decode_datagram`] prepends them and
+//! [`to_wire`] strips them.
 //!
 //! ```text
 //! foca  kind 0..=10 · renewal u64 · incarnation u16 · receiver's renewal u64 · by kind
@@ -52,7 +53,8 @@ impl foca::Identity for Identity {
     }
 }
 
-/// A member's renewal and SWIM incarnation numbers, as carried by a ping or pong.
+/// A member's renewal and SWIM incarnation numbers, as carried by a ping or pong. The member raises its incarnation to
+/// refute a suspicion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Incarnation {
     pub(super) renewal: u64,
@@ -80,6 +82,7 @@ pub(super) enum DecodedDatagram {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Packet {
     bytes: Vec<u8>,
+    /// Whether a count of updates, which may be zero, followed the header.
     has_updates: bool,
 }
 
