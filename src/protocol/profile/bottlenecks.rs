@@ -1,21 +1,25 @@
-//! Emulates the bottlenecks that several senders share: the medium, such as Wi-Fi, and each node's downlink.
+//! Emulates the bottlenecks that several senders share in a network profile: the *medium*, such as Wi-Fi, and each
+//! node's *downlink*, which limits its total receive rate. Each bottleneck is a `LinkState` that only limits the rate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{LinkState, Nodes, Ports, Profile};
 
-/// A bottleneck on a packet's path: its rate limiter if it has one, the time on its clock, and how many times the
-/// packet crosses it.
+/// A bottleneck on a packet's path, as (its rate limiter if it has one, the present time on that limiter's clock, how
+/// many times the packet crosses it).
 pub(crate) type BottleneckHop<'a> = (Option<&'a mut LinkState>, Duration, usize);
 
 /// The rate limiters of the medium and of the downlinks.
 #[derive(Debug, Default)]
 pub(crate) struct SharedBottlenecks {
     medium: Option<LinkState>,
+    /// The nodes that use the medium. With `None`, every packet crosses the medium once.
     wireless: Option<Nodes>,
     rates: Ports,
+    /// The limiter of each limited downlink, by node number. It is created for the first packet.
     downlinks: BTreeMap<usize, LinkState>,
+    /// The longest that a packet may wait at a limiter before it is dropped.
     queue: Duration,
 }
 
@@ -31,7 +35,8 @@ impl SharedBottlenecks {
         }
     }
 
-    /// Returns how many times a packet crosses the medium. An unknown receiver counts as wired.
+    /// Returns how many times a packet crosses the medium: once for each wireless end. An unknown receiver counts as
+    /// wired.
     pub(crate) fn crossings(&self, from: usize, to: Option<usize>) -> usize {
         let ends = [from].into_iter().chain(to);
         self.wireless.as_ref().map_or(1, |nodes| ends.filter(|it| nodes.contains(*it)).count())

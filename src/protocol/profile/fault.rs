@@ -1,5 +1,8 @@
 //! A scheduled node failure in a `compare` run. The node stops communicating, and still has its in-memory state if it
 //! returns.
+//!
+//! It is written as `NODE@START` or `NODE@START+LENGTH`, such as `primary@1s` or `n3@500ms+2s`. The node is `primary`,
+//! a name counted from `n1`, or a bare number counted from 0.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,8 +10,10 @@ use std::time::Duration;
 
 use humantime::{format_duration, parse_duration};
 
+/// The latest start, and the longest length.
 const TIME_MAX: Duration = Duration::from_secs(3_600);
 
+/// The failure of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     /// The node's number in the profile, where the first primary is 0. `None` means the node that is primary at that
@@ -21,10 +26,12 @@ pub(crate) struct Fault {
 }
 
 impl Fault {
+    /// Returns when the node comes back, or `None` if it never does.
     pub(crate) fn end(self) -> Option<Duration> {
         Some(self.start + self.length?)
     }
 
+    /// Whether the node is down at this time.
     pub(crate) fn covers(self, at: Duration) -> bool {
         self.start <= at && self.end().is_none_or(|end| at < end)
     }
@@ -34,6 +41,7 @@ impl Fault {
         let (who, when) = text.split_once('@')?;
         let node = match who.trim().strip_prefix(['n', 'N']) {
             _ if who.trim().eq_ignore_ascii_case("primary") => None,
+            // `n1` is node 0.
             Some(name) => Some(name.parse::<usize>().ok()?.checked_sub(1)?),
             None => Some(who.trim().parse().ok()?),
         };
@@ -56,7 +64,7 @@ impl FromStr for Fault {
     }
 }
 
-/// The alternate form names the node as charts do.
+/// Writes the node as a bare number. The alternate form (`{:#}`) uses its name instead, such as `n1`, as charts do.
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = |it| format_duration(it).to_string().replace(' ', "");

@@ -1,4 +1,6 @@
-//! Parses a profile's TOML strictly: every key must be known, and every value must have its unit and be in range.
+//! Parses a network profile's TOML strictly: every key must be known, and every value must have its unit and be in
+//! range. The parent module describes the format. Here the types named `…Text` hold a table or value as written, and
+//! `ProfileValidator` checks and converts them.
 //!
 //! serde rejects unknown keys and lists the known ones. The value types here ([`Time`], [`Percent`], [`Rate`],
 //! [`NodesText`]) reject a malformed value with an example of a valid one, and the TOML parser adds the line number and
@@ -37,9 +39,10 @@ const BANDWIDTH_MAX: u64 = 125_000_000_000;
 const NODES_MAX: usize = 10_000;
 /// The most tables of one kind, because a link lookup scans them all.
 const TABLES_MAX: usize = 1_000;
-/// Bounds the sets of nodes to about 100 MB.
+/// The most entries in all sets of nodes together, with groups expanded. It bounds their memory to about 100 MB.
 const RANGES_MAX: usize = 4_000_000;
 
+/// A whole profile.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct FileText {
@@ -47,9 +50,11 @@ struct FileText {
     nodes: Option<usize>,
     medium: Option<Rate>,
     wireless: Option<NodesText>,
+    /// The default send rate of a node, over all its links. `ports` has the exceptions.
     port: Option<Rate>,
     #[serde(default)]
     ports: BTreeMap<String, Rate>,
+    /// The receive rates of nodes, over all their links.
     #[serde(default)]
     downlinks: BTreeMap<String, Rate>,
     #[serde(default, deserialize_with = "faults")]
@@ -68,6 +73,7 @@ struct FileText {
     partition: Vec<PartitionText>,
 }
 
+/// The `[default]` table, or the same keys of a `[[link]]` table.
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 struct LinkText {
@@ -80,8 +86,8 @@ struct LinkText {
     queue: Option<Time>,
 }
 
-// The keys of a link are repeated rather than flattened: serde's `flatten` cannot be combined with
-// `deny_unknown_fields`, and refusing unknown keys is worth more than seven lines.
+/// A `[[link]]` table. It repeats the keys of `LinkText`, because serde's `flatten` cannot be combined with
+/// `deny_unknown_fields`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct OverrideText {
@@ -98,6 +104,7 @@ struct OverrideText {
     queue: Option<Time>,
 }
 
+/// A `[[partition]]` table.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PartitionText {
@@ -120,6 +127,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         problem: error.to_string().trim_end().to_owned(),
     };
     let file: FileText = toml::from_str(text).map_err(syntax)?;
+    // Parse the text again as plain TOML, for a hash that ignores comments, formatting and the description.
     let mut keys: toml::Table = toml::from_str(text).map_err(syntax)?;
     keys.remove("description");
     let validator = ProfileValidator { profile: name, ranges: std::cell::Cell::new(0) };
@@ -199,7 +207,8 @@ fn check_sizes(file: &FileText, validator: &ProfileValidator<'_>) -> Result<(), 
     Ok(())
 }
 
-/// Validates values that depend on other keys. It holds the profile's name for error messages.
+/// Converts the parts of a profile, and validates the values that depend on other keys. It holds the profile's name for
+/// error messages.
 struct ProfileValidator<'a> {
     profile: &'a str,
     /// The number of entries in all node sets so far, with groups expanded.
@@ -207,6 +216,7 @@ struct ProfileValidator<'a> {
 }
 
 impl ProfileValidator<'_> {
+    /// Builds the error for the value of `key`.
     fn refuse(&self, key: impl Into<String>, problem: impl Into<String>) -> ProfileError {
         ProfileError::Value {
             profile: self.profile.to_owned(),
@@ -215,6 +225,7 @@ impl ProfileValidator<'_> {
         }
     }
 
+    /// Inverts the `[addresses]` table into a map from address to node number.
     fn addresses(
         &self,
         texts: &BTreeMap<String, SocketAddr>,
@@ -251,6 +262,7 @@ impl ProfileValidator<'_> {
         Ok(groups)
     }
 
+    /// Resolves a set of nodes, expanding the names of `groups`. `key` is for error messages.
     fn nodes(&self, key: &str, text: &NodesText, groups: &Groups) -> Result<Nodes, ProfileError> {
         let mut ranges = Vec::new();
         for selector in &text.0 {
@@ -290,6 +302,7 @@ impl ProfileValidator<'_> {
         Ok(link)
     }
 
+    /// Returns the link parameters that a table sets.
     fn change(&self, table: &str, text: &LinkText) -> Result<LinkChange, ProfileError> {
         let time = |key: &str, time: Option<Time>| match time {
             Some(Time(time)) if time > LATENCY_MAX => Err(self.refuse(
@@ -392,6 +405,7 @@ impl ProfileValidator<'_> {
         Ok(Partition { between, cut })
     }
 
+    /// Converts a partition's schedule: when it starts, how long it lasts, and how often it repeats.
     fn cut(&self, table: &str, text: &PartitionText) -> Result<Cut, ProfileError> {
         let start = text.start.0;
         let length = match (text.end, text.length) {
@@ -415,7 +429,7 @@ impl ProfileValidator<'_> {
 }
 
 impl NodeRange {
-    /// A set of nodes that needs no `[groups]` table: `3`, `0-4`, `5-`, `even`, `odd`, `*`.
+    /// Parses a set of nodes that needs no `[groups]` table: `3`, `0-4`, `5-`, `even`, `odd`, `*`.
     pub(super) fn parse(selector: &str) -> Option<Self> {
         match selector {
             "*" => return Some(Self::Span { first: 0, last: usize::MAX }),
@@ -450,6 +464,7 @@ struct Rate(Option<NonZeroU64>);
 /// A set of nodes as written: ranges and group names, not yet resolved.
 struct NodesText(Vec<String>);
 
+/// Deserializes `down`, which is one node failure or a list of them.
 fn faults<'de, D: Deserializer<'de>>(source: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a fault such as \"primary@1s\", or a list of them")]

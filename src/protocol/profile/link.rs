@@ -138,6 +138,7 @@ impl Link {
 }
 
 impl Fate {
+    /// Returns this fate for a packet that has waited for `wait` before it reached the link.
     pub(crate) fn delayed(self, wait: Duration) -> Self {
         match self {
             Self::Deliver { after, again } => {
@@ -167,7 +168,8 @@ impl LinkState {
         Self { link, free_at: Duration::ZERO, last_arrival: Duration::ZERO }
     }
 
-    /// A wire that only limits the rate.
+    /// Creates a rate limiter: a link without latency or loss, which drops a packet that would wait longer than
+    /// `queue`.
     pub(super) fn wire(rate: NonZeroU64, queue: Duration) -> Self {
         Self::new(Arc::new(Link { bandwidth: Some(rate), queue, ..Link::default() }))
     }
@@ -177,8 +179,9 @@ impl LinkState {
         &self.link
     }
 
-    /// [`Self::fate`] for a packet that first waits for its turn on shared `wires`: its sender's port, the medium, and
-    /// its receiver's port. The slowest decides.
+    /// Like [`Self::fate`], for a packet that must first pass shared bottlenecks: its sender's uplink, the medium, and
+    /// its receiver's downlink. The packet queues at all of them at once, so it waits as long as the slowest takes. Any
+    /// of them may drop it.
     pub(crate) fn fate_via<'a>(
         &mut self,
         wires: impl IntoIterator<Item = super::bottlenecks::BottleneckHop<'a>>,
@@ -187,6 +190,7 @@ impl LinkState {
         rng: &mut fastrand::Rng,
     ) -> Fate {
         let mut wait = Duration::ZERO;
+        // Each limiter has its own clock. A packet that crosses it twice counts as twice as long.
         for (wire, now, crossings) in wires {
             let Some(wire) = wire.filter(|_| crossings > 0) else { continue };
             let fate = wire.fate(now, crossings * bytes, rng);

@@ -95,13 +95,17 @@ pub struct Profile {
     default: Arc<Link>,
     overrides: Vec<Override>,
     partitions: Vec<Partition>,
+    /// The gossip topology; empty for a full mesh.
     edges: Vec<Ends>,
     /// The bytes per second that all links share.
     pub(crate) medium: Option<std::num::NonZeroU64>,
     /// The nodes behind an access point. `None` puts every packet on the medium once.
     wireless: Option<Nodes>,
+    /// Each node's send rate, over all its links.
     pub(crate) ports: Ports,
+    /// Each node's receive rate, over all its links.
     downlinks: Ports,
+    /// The scheduled node failures of the key `down`.
     pub(crate) faults: Vec<Fault>,
 }
 
@@ -141,6 +145,7 @@ pub enum ProfileError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Nodes(Vec<NodeRange>);
 
+/// One entry of a set of nodes. A `Span` includes both ends; `last` is `usize::MAX` if it is open, as in `5-`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NodeRange {
     Span { first: usize, last: usize },
@@ -175,6 +180,7 @@ struct LinkChange {
     queue: Option<Duration>,
 }
 
+/// A `[[partition]]` table: which links are cut, and when.
 #[derive(Clone, Debug)]
 struct Partition {
     between: Between,
@@ -236,6 +242,7 @@ impl Profile {
         &self.addresses
     }
 
+    /// Returns the schedule of each partition.
     pub(crate) fn cuts(&self) -> impl Iterator<Item = Cut> {
         self.partitions.iter().map(|partition| partition.cut)
     }
@@ -297,7 +304,7 @@ impl Profile {
         self.ports.rate(node).map(|rate| LinkState::wire(rate, self.default.queue))
     }
 
-    /// The highest node that an edge, link, port or partition names.
+    /// Returns the highest node number that an edge, link, send rate or partition names.
     pub(crate) fn highest_node(&self) -> Option<usize> {
         let cut = self.partitions.iter().map(|it| match &it.between {
             Between::Groups(groups) => groups.iter().filter_map(Nodes::highest_node).max(),
@@ -307,7 +314,7 @@ impl Profile {
         ends.map(Ends::highest_node).chain(cut).chain([self.ports.highest_node()]).max()?
     }
 
-    /// Returns the latency of all links, unless an override sets another.
+    /// Returns the latency that all links have, or `None` if any override sets a latency.
     pub(crate) fn common_latency(&self) -> Option<Duration> {
         self.overrides.iter().all(|it| it.change.latency.is_none()).then_some(self.default.latency)
     }
@@ -323,6 +330,7 @@ impl Profile {
 }
 
 impl Nodes {
+    /// Returns the highest number that is written in the set. For an open range, that is its start.
     fn highest_node(&self) -> Option<usize> {
         let named = self.0.iter().filter_map(|range| match *range {
             NodeRange::Span { first, last: usize::MAX } => Some(first),
@@ -346,6 +354,7 @@ impl Ends {
         self.from.highest_node().max(self.to.highest_node())
     }
 
+    /// Whether the direction from node `from` to node `to` is selected.
     fn contains(&self, from: usize, to: usize) -> bool {
         let forward = self.from.contains(from) && self.to.contains(to);
         let back = self.from.contains(to) && self.to.contains(from);

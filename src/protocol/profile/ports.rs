@@ -1,13 +1,16 @@
-//! The rate at which each node of a profile sends or receives, over all its links.
+//! The total rate at which each node of a network profile sends or receives, over all its links. A *port* is that one
+//! direction of a node's network interface, not a UDP port.
 
 use std::num::NonZeroU64;
 
 use super::Nodes;
 
-/// Rates in bytes per second. `None` is unlimited.
+/// The rates of one direction, in bytes per second. `None` is unlimited.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ports {
+    /// The rate of the nodes that `named` does not cover.
     pub(super) default: Option<NonZeroU64>,
+    /// The sets of nodes that have a rate of their own.
     pub(super) named: Vec<(Nodes, Option<NonZeroU64>)>,
 }
 
@@ -18,10 +21,12 @@ impl Ports {
         rates.min_by_key(|rate| rate.unwrap_or(NonZeroU64::MAX)).unwrap_or(self.default)
     }
 
+    /// Returns the lowest rate of any entry, or `None` if all are unlimited.
     pub(crate) fn lowest(&self) -> Option<NonZeroU64> {
         self.named.iter().filter_map(|(_, rate)| *rate).chain(self.default).min()
     }
 
+    /// Returns the highest node number that an entry names.
     pub(super) fn highest_node(&self) -> Option<usize> {
         self.named.iter().filter_map(|(nodes, _)| nodes.highest_node()).max()
     }

@@ -1,4 +1,5 @@
-//! Which nodes gossip with each other. Links exist between all nodes whatever the topology.
+//! Gossip topologies for experiments: which nodes gossip with each other. Links exist between all nodes whatever the
+//! topology.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -12,6 +13,7 @@ use super::Profile;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Topology {
+    /// Every node gossips with every other.
     #[default]
     Mesh,
     Line,
@@ -70,6 +72,7 @@ impl Topology {
     /// Builds the graph for this many nodes. Returns `None` for the mesh.
     pub(crate) fn graph(self, nodes: usize, profile: &Profile) -> Option<Graph> {
         let width = grid_width(nodes);
+        // Whether two nodes are neighbours, given their numbers in ascending order.
         let is_edge = |low: usize, high: usize| match self {
             Self::Mesh => true,
             Self::Line => low + 1 == high,
@@ -91,6 +94,7 @@ impl Topology {
     /// Rejects a disconnected graph, in which some node would never get a write, and an edge to a node that does not
     /// exist.
     pub(crate) fn check(self, nodes: usize, profile: &Profile) -> Result<(), String> {
+        // A profile may be run with fewer nodes than it is written for.
         let size = nodes.max(profile.nodes.unwrap_or(0));
         let last = profile.edges.iter().filter_map(|it| it.highest_node()).max();
         if let Some(node) = last.filter(|it| self == Self::Profile && *it >= size) {
@@ -128,7 +132,7 @@ impl Graph {
         all.flat_map(|(low, all)| all.iter().filter(move |it| **it > low).map(move |it| (low, *it)))
     }
 
-    /// The length of the shortest path from one node to each.
+    /// Returns the length of the shortest path from one node to each, or `None` for a node that it cannot reach.
     pub(crate) fn hops(&self, from: usize) -> Vec<Option<usize>> {
         let (mut hops, mut queue) =
             (vec![None; self.neighbours.len()], VecDeque::from([(from, 0)]));
