@@ -33,8 +33,8 @@ pub(in crate::lab) fn share(percent: f64) -> String {
 /// Formats a whole number with thousands separators, and a missing number as `-`.
 pub(in crate::lab) fn grouped(number: Option<f64>) -> String {
     let mut text = number.map_or("-".to_owned(), |it| format!("{it:.0}"));
-    for at in (1..text.len().saturating_sub(2)).rev().step_by(3) {
-        text.insert(at, ',');
+    for position in (1..text.len().saturating_sub(2)).rev().step_by(3) {
+        text.insert(position, ',');
     }
     text
 }
@@ -90,20 +90,21 @@ pub(in crate::lab) fn listed(items: impl IntoIterator<Item = String>, conjunctio
 pub(crate) fn wrapped(paragraph: &str, indent: &str, columns: usize) -> String {
     let mut text = paragraph[..paragraph.len() - paragraph.trim_start().len()].to_owned();
     // `separator` precedes the next word: nothing at the start, `indent` after a line break, and otherwise a space.
-    let (mut column, mut gap) = (text.len(), "");
+    let (mut column, mut separator) = (text.len(), "");
     let mut words = paragraph.split_whitespace().peekable();
     while let Some(word) = words.next() {
         // A unit stays with its number.
-        let unit = words
-            .next_if(|it| matches!(it.trim_end_matches([')', ',', ';', '.']), "%" | "ms" | "s"));
+        let unit = words.next_if(|next| {
+            matches!(next.trim_end_matches([')', ',', ';', '.']), "%" | "ms" | "s")
+        });
         let word = unit.map_or(word.to_owned(), |unit| format!("{word} {unit}"));
         let length = word.chars().count();
-        if !gap.is_empty() && column + 1 + length > columns {
+        if !separator.is_empty() && column + 1 + length > columns {
             text.push('\n');
-            (column, gap) = (0, indent);
+            (column, separator) = (0, indent);
         }
-        text.extend([gap, &word]);
-        (column, gap) = (column + gap.len() + length, " ");
+        text.extend([separator, &word]);
+        (column, separator) = (column + separator.len() + length, " ");
     }
     text + "\n"
 }

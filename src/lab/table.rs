@@ -15,31 +15,31 @@ use crate::lab::format::wrapped;
 /// The first `text_columns` columns hold text and the others numbers. A row may have fewer cells than there are
 /// headers.
 pub(in crate::lab) fn fitted(
-    names: &[&str],
+    headers: &[&str],
     rows: &[Vec<String>],
     text_columns: usize,
-    columns: Option<usize>,
+    line_width: Option<usize>,
 ) -> String {
-    let mut table = plain_table(columns.is_some(), names, text_columns);
-    rows.iter().for_each(|row| add_row(&mut table, row.clone(), names.len()));
-    let fits = |table: &Table| columns.is_none_or(|columns| width(table) <= columns);
+    let mut table = empty_table(line_width.is_some(), headers, text_columns);
+    rows.iter().for_each(|row| add_row(&mut table, row.clone(), headers.len()));
+    let fits = |table: &Table| line_width.is_none_or(|line_width| width(table) <= line_width);
     if fits(&table) {
         return table.trim_fmt();
     }
     let all_parts_fit =
-        |count: &usize| rows.chunks(*count).all(|part| fits(&transposed(names, part)));
+        |count: &usize| rows.chunks(*count).all(|part| fits(&transposed(headers, part)));
     let rows_per_part = (1..=rows.len()).rev().find(all_parts_fit).unwrap_or(1);
-    let parts = rows.chunks(rows_per_part).map(|part| transposed(names, part).trim_fmt());
+    let parts = rows.chunks(rows_per_part).map(|part| transposed(headers, part).trim_fmt());
     parts.collect::<Vec<_>>().join("\n\n")
 }
 
-/// Formats a table without rules, at most `columns` characters wide. Each row is a name and one cell per title.
+/// Formats a table without rules, at most `line_width` characters wide. Each row is a name and one cell per title.
 ///
 /// Titles take two lines. Columns that do not fit continue in a further table.
 pub(in crate::lab) fn compact(
     titles: &[&str],
     rows: &[(String, Vec<String>)],
-    columns: usize,
+    line_width: usize,
 ) -> String {
     let names: Vec<_> = ["", ""].into_iter().chain(rows.iter().map(|it| it.0.as_str())).collect();
     let mut parts: Vec<Vec<String>> = Vec::new();
@@ -50,21 +50,21 @@ pub(in crate::lab) fn compact(
             halves.into_iter().chain(rows.iter().map(|it| it.1[at].as_str())).collect();
         let width = widest(&cells) + 2;
         let cells = cells.iter().map(|cell| format!("{cell:>width$}"));
-        match parts.last_mut().filter(|lines| widest(lines) + width + 2 <= columns) {
+        match parts.last_mut().filter(|lines| widest(lines) + width + 2 <= line_width) {
             Some(lines) => lines.iter_mut().zip(cells).for_each(|(line, cell)| *line += &cell),
             None => parts.push(cells.collect()),
         }
     }
     let width = widest(&names);
     let lines = parts.iter().flat_map(|lines| names.iter().zip(lines));
-    lines.map(|(name, cells)| line(name, width, cells, columns)).collect()
+    lines.map(|(name, cells)| line(name, width, cells, line_width)).collect()
 }
 
 /// Formats one row: its name, padded to `width`, and its cells. A name that does not fit goes on the line above.
-pub(super) fn line(name: &str, width: usize, cells: &str, columns: usize) -> String {
-    let width = width.min(columns.saturating_sub(2 + cells.chars().count()));
+pub(super) fn line(name: &str, width: usize, cells: &str, line_width: usize) -> String {
+    let width = width.min(line_width.saturating_sub(2 + cells.chars().count()));
     if name.chars().count() > width {
-        wrapped(&format!("  {name}"), "    ", columns) + &line("", width, cells, columns)
+        wrapped(&format!("  {name}"), "    ", line_width) + &line("", width, cells, line_width)
     } else {
         format!("  {name:width$}{cells}").trim_end().to_owned() + "\n"
     }
@@ -79,8 +79,8 @@ fn width(table: &Table) -> usize {
     table.to_string().lines().map(|line| line.chars().count()).max().unwrap_or(0)
 }
 
-/// Builds the transposed table, with one column for each of `rows`, for a terminal that is too narrow for all `names`.
-fn transposed(names: &[&str], rows: &[Vec<String>]) -> Table {
+/// Builds the transposed table, with one column for each of `rows`, for a terminal that is too narrow for all `headers`.
+fn transposed(headers: &[&str], rows: &[Vec<String>]) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_HORIZONTAL_ONLY);
     // Keep the rule below the header, and remove those between rows.
@@ -93,16 +93,16 @@ fn transposed(names: &[&str], rows: &[Vec<String>]) -> Table {
         table.remove_style(line);
     }
     table.set_content_arrangement(ContentArrangement::Disabled);
-    let mut group = "";
-    for (at, name) in names.iter().enumerate() {
+    let mut metric = "";
+    for (index, name) in headers.iter().enumerate() {
         // Only the p50 header names the metric. Repeat that name for p90, p99 and max.
-        group = name.strip_suffix(" p50").unwrap_or(group);
-        let is_bare = matches!(*name, "p90" | "p99" | "max");
-        let name = if is_bare { format!("{group} {name}") } else { (*name).to_owned() };
-        let values = rows.iter().map(|row| row.get(at).map_or("", String::as_str));
+        metric = name.strip_suffix(" p50").unwrap_or(metric);
+        let lacks_metric = matches!(*name, "p90" | "p99" | "max");
+        let name = if lacks_metric { format!("{metric} {name}") } else { (*name).to_owned() };
+        let values = rows.iter().map(|row| row.get(index).map_or("", String::as_str));
         let values = values.map(|value| Cell::new(value).set_alignment(CellAlignment::Right));
         let cells = std::iter::once(Cell::new(name)).chain(values);
-        match at {
+        match index {
             0 => table.set_header(cells),
             _ => table.add_row(cells),
         };
@@ -112,14 +112,18 @@ fn transposed(names: &[&str], rows: &[Vec<String>]) -> Table {
 
 /// Creates an empty table, with rules only on a terminal. The columns after the first `text_columns` hold numbers and
 /// are right-aligned. The second column is always right-aligned.
-fn plain_table(terminal: bool, names: &[&str], text_columns: usize) -> Table {
+fn empty_table(is_terminal: bool, headers: &[&str], text_columns: usize) -> Table {
     let mut table = Table::new();
-    table.load_preset(if terminal { presets::UTF8_HORIZONTAL_ONLY } else { presets::NOTHING });
+    table.load_preset(if is_terminal { presets::UTF8_HORIZONTAL_ONLY } else { presets::NOTHING });
     table.set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(names);
+    table.set_header(headers);
     for (column, index) in table.column_iter_mut().zip(0..) {
-        let right = index == 1 || index >= text_columns;
-        column.set_cell_alignment(if right { CellAlignment::Right } else { CellAlignment::Left });
+        let is_right_aligned = index == 1 || index >= text_columns;
+        column.set_cell_alignment(if is_right_aligned {
+            CellAlignment::Right
+        } else {
+            CellAlignment::Left
+        });
     }
     table
 }

@@ -133,13 +133,13 @@ impl Axes {
             self.mixes.len(),
             self.read_at.len(),
         ];
-        lengths.into_iter().fold(1, |product: usize, length| product.saturating_mul(length.max(1)))
+        lengths.into_iter().fold(1, |count: usize, length| count.saturating_mul(length.max(1)))
     }
 
     /// Returns all points. An axis that does not affect a point contributes only its first value.
     pub(crate) fn points(&self, config: &CompareConfig) -> Vec<Point> {
-        let levels = or_else(&self.levels, &config.consistency);
-        let methods = or_else(&self.methods, &config.strategies);
+        let levels = values_or_defaults(&self.levels, &config.consistency);
+        let methods = values_or_defaults(&self.methods, &config.strategies);
         let mut points = Vec::new();
         for (links, nodes) in
             config.links.iter().flat_map(|it| it.nodes.iter().map(move |nodes| (it, *nodes)))
@@ -166,17 +166,17 @@ impl Axes {
                 }
             }
         }
-        self.vary_all(points)
+        self.expand_other_axes(points)
     }
 
     /// Expands `points`, which differ only in profile, size, mode and method, along all other axes.
-    fn vary_all(&self, mut points: Vec<Point>) -> Vec<Point> {
+    fn expand_other_axes(&self, mut points: Vec<Point>) -> Vec<Point> {
         let (all, gossips) = (|_: &Point| true, |point: &Point| !point.is_strong());
         let is_tunable = |it: &Point| gossips(it) && it.conditions.program.is_none();
         let fans_out = |it: &Point| {
             is_tunable(it) && it.conditions.has_fanout(it.configuration.spreading.eager)
         };
-        vary(
+        expand(
             &mut points,
             &self.voters,
             |it| it.is_strong() || self.do_all_vote,
@@ -187,47 +187,53 @@ impl Axes {
                 }
             },
         );
-        vary(&mut points, &self.topologies, gossips, |it, topology| {
-            it.conditions.topology = if it.is_strong() { Topology::Mesh } else { topology };
+        expand(&mut points, &self.topologies, gossips, |point, topology| {
+            point.conditions.topology = if point.is_strong() { Topology::Mesh } else { topology };
         });
         let joiners = [Joiner::Returning, Joiner::New];
         let absences: Vec<_> = joiners
             .iter()
             .flat_map(|joiner| self.missed.iter().map(|missed| (*joiner, *missed)))
             .collect();
-        vary(&mut points, &absences, all, |it, (joiner, missed)| {
+        expand(&mut points, &absences, always, |point, (joiner, missed)| {
             // The joiner is absent during the whole load, so the load is as long as the number of missed writes.
-            (it.conditions.joiner, it.config.writes) = (Some(joiner), missed);
+            (point.conditions.joiner, point.config.writes) = (Some(joiner), missed);
             // In strong mode the returning node joins late too, so that both kinds of joiner are non-voters beside the
             // same voters.
-            it.has_late_joiner = joiner == Joiner::New || it.is_strong() && self.layout.is_none();
+            point.has_late_joiner =
+                joiner == Joiner::New || point.is_strong() && self.layout.is_none();
         });
-        vary(&mut points, &self.intervals, is_tunable, |it, interval| {
-            it.config.interval = interval
+        expand(&mut points, &self.intervals, uses_our_gossip, |point, interval| {
+            point.config.interval = interval
         });
-        vary(&mut points, &self.fanouts, fans_out, |it, fanout| it.config.fanout = Some(fanout));
-        vary(&mut points, &self.rates, all, |it, rate| it.config.rate = rate);
-        vary(&mut points, &self.losses, all, |it, loss| {
-            it.conditions.loss_percent = Some(loss);
-            it.configuration.profile = Arc::new(it.configuration.profile.with_loss(loss / 100.0));
+        expand(&mut points, &self.fanouts, uses_fanout, |point, fanout| {
+            point.config.fanout = Some(fanout)
         });
-        vary(&mut points, &self.downs, all, |it, down| match down {
-            Down::Random(count) => it.conditions.down = count,
-            Down::Chosen(fault) => it.add_fault(fault),
+        expand(&mut points, &self.rates, always, |point, rate| point.config.rate = rate);
+        expand(&mut points, &self.losses, always, |point, loss| {
+            point.conditions.loss_percent = Some(loss);
+            point.configuration.profile =
+                Arc::new(point.configuration.profile.with_loss(loss / 100.0));
         });
-        vary(&mut points, &self.clocks, is_tunable, |it, clock| it.clock = clock);
-        vary(&mut points, &self.mixes, all, |it, mix| it.conditions.workload = Some(mix));
-        vary(&mut points, &self.read_at, Point::is_strong, |it, place| {
-            it.conditions.read_at = Some(if it.is_strong() { place } else { ReadAt::Local });
+        expand(&mut points, &self.downs, always, |point, down| match down {
+            Down::Random(count) => point.conditions.down = count,
+            Down::Chosen(fault) => point.add_fault(fault),
+        });
+        expand(&mut points, &self.clocks, uses_our_gossip, |point, clock| point.clock = clock);
+        expand(&mut points, &self.mixes, always, |point, mix| {
+            point.conditions.workload = Some(mix)
+        });
+        expand(&mut points, &self.read_at, Point::is_strong, |point, place| {
+            point.conditions.read_at = Some(if point.is_strong() { place } else { ReadAt::Local });
         });
         for point in &mut points {
-            self.complete(point);
+            self.set_derived_parameters(point);
         }
-        self.vary_layouts(points)
+        self.expand_layouts(points)
     }
 
     /// Sets the parameters that follow from the axes and from the values that the point has on them.
-    fn complete(&self, point: &mut Point) {
+    fn set_derived_parameters(&self, point: &mut Point) {
         point.keeps_clients = self.keeps_clients;
         point.has_non_voter = self.read_at.contains(&ReadAt::NonVoter);
         // `--read-at non-voter` needs one more node. Every point gets it, so that all rows have the same cluster.
@@ -248,7 +254,7 @@ impl Axes {
     }
 
     /// With `--shards`, replaces each point with one for each layout that is compared.
-    fn vary_layouts(&self, points: Vec<Point>) -> Vec<Point> {
+    fn expand_layouts(&self, points: Vec<Point>) -> Vec<Point> {
         let Some(layout) = self.layout else { return points };
         let shaped = |point: Point| {
             let shapes = Shape::compared(layout, point.configuration.nodes).into_iter();
@@ -261,7 +267,7 @@ impl Axes {
     pub(crate) fn command_line(
         &self,
         config: &CompareConfig,
-        keeps: impl Fn(&str) -> bool,
+        includes_flag: impl Fn(&str) -> bool,
     ) -> String {
         let clocks = if self.clocks == [Clock::default()] { &[][..] } else { &self.clocks };
         let mut lists = [
@@ -291,17 +297,18 @@ impl Axes {
         let base_command = config.command_line();
         let mut command = "quorumor compare".to_owned();
         for (name, value) in
-            base_command.split(" --").skip(1).map(|it| it.split_once(' ').unwrap_or((it, "")))
+            base_command.split(" --").skip(1).map(|flag| flag.split_once(' ').unwrap_or((flag, "")))
         {
             let list = lists.iter_mut().find(|(flag, list)| *flag == name && !list.is_empty());
             let value = list.map_or(value.to_owned(), |(_, list)| std::mem::take(list));
-            if keeps(name) && !(name == "nodes" && self.do_all_vote) {
+            if includes_flag(name) && !(name == "nodes" && self.do_all_vote) {
                 command += format!(" --{name} {value}").trim_end();
             }
         }
         // The loop has emptied the lists that it used. The others belong to flags that the base command lacks.
-        let rest = lists.iter().filter(|(name, list)| !list.is_empty() && keeps(name));
-        command.extend(rest.map(|(name, list)| format!(" --{name} {list}")));
+        let unused_lists =
+            lists.iter().filter(|(name, list)| !list.is_empty() && includes_flag(name));
+        command.extend(unused_lists.map(|(name, list)| format!(" --{name} {list}")));
         command.extend(
             self.programs.iter().map(|it| format!(" --program {}", quoted(&printable(it)))),
         );
@@ -337,23 +344,23 @@ fn program_point(
 }
 
 /// Returns the values of an axis, or `defaults` if the axis is empty.
-fn or_else<T: Copy, U: Copy + Into<T>>(list: &[T], otherwise: &[U]) -> Vec<T> {
-    if list.is_empty() { otherwise.iter().map(|it| (*it).into()).collect() } else { list.to_vec() }
+fn values_or_defaults<T: Copy, U: Copy + Into<T>>(list: &[T], defaults: &[U]) -> Vec<T> {
+    if list.is_empty() { defaults.iter().map(|it| (*it).into()).collect() } else { list.to_vec() }
 }
 
 /// Replaces each point with one copy per value, and applies the value with `set`. A point for which `is_affected` is
 /// false gets only the first value.
-fn vary<T: Copy>(
+fn expand<T: Copy>(
     points: &mut Vec<Point>,
     values: &[T],
-    depends: impl Fn(&Point) -> bool,
+    is_affected: impl Fn(&Point) -> bool,
     set: impl Fn(&mut Point, T),
 ) {
     if values.is_empty() {
         return;
     }
     for point in std::mem::take(points) {
-        for value in &values[..if depends(&point) { values.len() } else { 1 }] {
+        for value in &values[..if is_affected(&point) { values.len() } else { 1 }] {
             let mut point = point.clone();
             set(&mut point, *value);
             points.push(point);

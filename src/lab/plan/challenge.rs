@@ -50,7 +50,7 @@ pub(in crate::lab) struct Limits {
 }
 
 /// Exercise 3b, from which the others are derived.
-const SMALL: Challenge = Challenge {
+const BASIC_EXERCISE: Challenge = Challenge {
     name: "3b",
     nodes: 5,
     rate: 10,
@@ -61,16 +61,26 @@ const SMALL: Challenge = Challenge {
     limits: None,
 };
 
-const fn efficient(name: &'static str, limits: Limits) -> Challenge {
-    Challenge { name, nodes: 25, rate: 100, latency_ms: 100, limits: Some(limits), ..SMALL }
+const fn efficiency_exercise(name: &'static str, limits: Limits) -> Challenge {
+    Challenge {
+        name,
+        nodes: 25,
+        rate: 100,
+        latency_ms: 100,
+        limits: Some(limits),
+        ..BASIC_EXERCISE
+    }
 }
 
 const ALL: [Challenge; 5] = [
-    Challenge { name: "3a", nodes: 1, ..SMALL },
-    SMALL,
-    Challenge { name: "3c", has_partitions: true, ..SMALL },
-    efficient("3d", Limits { messages_per_operation: 30, median_ms: 400, max_ms: 600 }),
-    efficient("3e", Limits { messages_per_operation: 20, median_ms: 1_000, max_ms: 2_000 }),
+    Challenge { name: "3a", nodes: 1, ..BASIC_EXERCISE },
+    BASIC_EXERCISE,
+    Challenge { name: "3c", has_partitions: true, ..BASIC_EXERCISE },
+    efficiency_exercise("3d", Limits { messages_per_operation: 30, median_ms: 400, max_ms: 600 }),
+    efficiency_exercise(
+        "3e",
+        Limits { messages_per_operation: 20, median_ms: 1_000, max_ms: 2_000 },
+    ),
 ];
 
 impl Challenge {

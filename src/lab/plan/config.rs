@@ -126,10 +126,10 @@ impl CompareConfig {
         let mut configurations = Vec::new();
         for links in &self.links {
             for nodes in &links.nodes {
-                for (at, spreading) in self.strategies.iter().enumerate() {
+                for (strategy_index, spreading) in self.strategies.iter().enumerate() {
                     for consistency in &self.consistency {
                         // Voters get strong writes from the log and not by gossip, so one strategy is enough.
-                        if *consistency == Consistency::Strong && at > 0 {
+                        if *consistency == Consistency::Strong && strategy_index > 0 {
                             continue;
                         }
                         configurations.push(Configuration {
@@ -204,13 +204,14 @@ impl CompareConfig {
     /// Otherwise each profile has its own size or the default sizes, and will have them again without `--nodes`. Only
     /// `--quick` must then be repeated, because it changes the defaults.
     fn nodes_flag(&self) -> String {
-        let own = |links: &Links| links.profile.nodes().map(|nodes| vec![nodes]);
-        let assumed = self.links.iter().find(|links| own(links).as_ref() != Some(&links.nodes));
-        let first = self.links.first().map_or(&[][..], |links| &links.nodes);
-        if self.links.iter().all(|links| links.nodes == first) {
-            format!(" --nodes {}", comma_separated(first))
+        let profile_size = |links: &Links| links.profile.nodes().map(|nodes| vec![nodes]);
+        let with_default_sizes =
+            self.links.iter().find(|links| profile_size(links).as_ref() != Some(&links.nodes));
+        let first_sizes = self.links.first().map_or(&[][..], |links| &links.nodes);
+        if self.links.iter().all(|links| links.nodes == first_sizes) {
+            format!(" --nodes {}", comma_separated(first_sizes))
         } else {
-            let quick = assumed.is_some_and(|links| links.nodes == NODES_QUICK);
+            let quick = with_default_sizes.is_some_and(|links| links.nodes == NODES_QUICK);
             if quick { " --quick".to_owned() } else { String::new() }
         }
     }

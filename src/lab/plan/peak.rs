@@ -66,7 +66,7 @@ pub(in crate::lab) struct Pipeline {
     bytes: Vec<u8>,
     /// The end offsets of large values in `bytes`. Nodes transfer a repeated large value only once, so each send must
     /// alter these values.
-    large_ends: Vec<usize>,
+    large_value_ends: Vec<usize>,
     pub(in crate::lab) reads: usize,
     pub(in crate::lab) writes: usize,
 }
@@ -96,14 +96,16 @@ impl Pipeline {
     /// Returns the bytes to send. Each large value gets a new random tail at each call.
     pub(in crate::lab) fn bytes(&self) -> Cow<'_, [u8]> {
         let mut bytes = Cow::from(&self.bytes);
-        self.large_ends.iter().for_each(|end| fastrand::fill(&mut bytes.to_mut()[end - 16..*end]));
+        self.large_value_ends
+            .iter()
+            .for_each(|end| fastrand::fill(&mut bytes.to_mut()[end - 16..*end]));
         bytes
     }
 }
 
 impl Routes {
     /// Returns the node number of a random replica of the key.
-    pub(in crate::lab) fn choose(&self, key: &str, rng: &mut fastrand::Rng) -> usize {
+    pub(in crate::lab) fn random_replica(&self, key: &str, rng: &mut fastrand::Rng) -> usize {
         let shard = self.layout.map_or(0, |it| usize::from(it.shard_of(key.as_bytes()).0));
         self.replicas[shard][rng.usize(..self.replicas[shard].len())]
     }
@@ -111,7 +113,7 @@ impl Routes {
 
 impl Load {
     /// Returns the pipelines that write each key once.
-    pub(in crate::lab) fn initial(&self, routes: &Routes) -> Vec<Pipeline> {
+    pub(in crate::lab) fn preload_pipelines(&self, routes: &Routes) -> Vec<Pipeline> {
         self.encode(routes, (0..self.keys).map(|key| (key, false)))
     }
 
@@ -133,13 +135,14 @@ impl Load {
         routes: &Routes,
         requests: impl Iterator<Item = (usize, bool)>,
     ) -> Vec<Pipeline> {
-        let depth = (PIPELINE_BYTES_MAX / self.value_bytes.max(1)).clamp(1, PIPELINE_REQUESTS_MAX);
+        let requests_per_pipeline =
+            (PIPELINE_BYTES_MAX / self.value_bytes.max(1)).clamp(1, PIPELINE_REQUESTS_MAX);
         let (mut rng, mut value) = (fastrand::Rng::with_seed(self.seed), vec![0; self.value_bytes]);
-        let (mut all, mut open) = (Vec::new(), BTreeMap::<_, Pipeline>::new());
+        let (mut pipelines, mut unfinished) = (Vec::new(), BTreeMap::<_, Pipeline>::new());
         for (key, is_read) in requests {
             let key = format!("key:{key}");
-            let node = routes.choose(&key, &mut rng);
-            let pipeline = open.entry(node).or_default();
+            let node = routes.random_replica(&key, &mut rng);
+            let pipeline = unfinished.entry(node).or_default();
             pipeline.node = node;
             if is_read {
                 pipeline.bytes.extend(redis::Cmd::get(&key).get_packed_command());
@@ -148,16 +151,16 @@ impl Load {
                 rng.fill(&mut value);
                 pipeline.bytes.extend(redis::Cmd::set(&key, &value).get_packed_command());
                 pipeline
-                    .large_ends
+                    .large_value_ends
                     .extend((value.len() >= VALUE_BYTES_MIN).then_some(pipeline.bytes.len() - 2));
                 pipeline.writes += 1;
             }
-            if pipeline.reads + pipeline.writes == depth {
-                all.extend(open.remove(&node));
+            if pipeline.reads + pipeline.writes == requests_per_pipeline {
+                pipelines.extend(unfinished.remove(&node));
             }
         }
-        all.extend(open.into_values());
-        all
+        pipelines.extend(unfinished.into_values());
+        pipelines
     }
 }
 
@@ -166,10 +169,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replayed_large_value_differs_and_keeps_its_frame() {
+    fn a_resent_large_value_differs_but_keeps_its_resp_framing() {
         let (duration, deadline) = Default::default();
         let load = Load { keys: 1, value_bytes: 10_000, requests: 1, seed: 1, duration, deadline };
-        let pipeline = &load.initial(&Routes { layout: None, replicas: vec![vec![0]] })[0];
+        let pipeline =
+            &load.preload_pipelines(&Routes { layout: None, replicas: vec![vec![0]] })[0];
         let (one, other) = (pipeline.bytes(), pipeline.bytes());
         assert!(one != other && one[..100] == other[..100] && one.ends_with(b"\r\n"));
     }

@@ -77,7 +77,7 @@ impl Workload {
     pub fn plan(&self) -> Vec<PlannedWrite> {
         assert!(self.nodes > 0 && self.keys > 0 && self.rate > 0.0, "checked by the caller");
         let mut rng = fastrand::Rng::with_seed(self.seed);
-        self.instants(&mut rng)
+        self.issue_times(&mut rng)
             .into_iter()
             .enumerate()
             .map(|(index, at)| PlannedWrite {
@@ -95,9 +95,9 @@ impl Workload {
     }
 
     /// Returns the writes' issue times, sorted.
-    fn instants(&self, rng: &mut fastrand::Rng) -> Vec<Duration> {
+    fn issue_times(&self, rng: &mut fastrand::Rng) -> Vec<Duration> {
         let length = u64::try_from(self.length().as_nanos()).unwrap_or(u64::MAX).max(1);
-        let mut instants: Vec<u64> = match self.arrivals {
+        let mut issue_times: Vec<u64> = match self.arrivals {
             Arrivals::Poisson => (0..self.writes).map(|_| rng.u64(..length)).collect(),
             Arrivals::Even => (0..self.writes as u128)
                 // Each write lies in the middle of its own step: at (index + 1/2) / writes of the length.
@@ -105,8 +105,8 @@ impl Workload {
                 .map(|instant| u64::try_from(instant).expect("below the length"))
                 .collect(),
         };
-        instants.sort_unstable();
-        instants.into_iter().map(Duration::from_nanos).collect()
+        issue_times.sort_unstable();
+        issue_times.into_iter().map(Duration::from_nanos).collect()
     }
 }
 

@@ -47,10 +47,10 @@ use watch::DropoutMonitor;
 /// arrive late.
 const WRITES_MAX: usize = OPERATIONS_MAX / 2;
 
-const NOT_UPGRADED: &str = "The cluster is below wire level 26, so clients can see the probe keys, and writes are \
+const OLD_WIRE_LEVEL_WARNING: &str = "The cluster is below wire level 26, so clients can see the probe keys, and writes are \
     timed by their stamps. Finish the upgrade to change that.";
 
-const EQUAL_VALUES: &str = "The cluster is below wire level 28. Nodes before 0.9.0 write one value again and again, which \
+const EQUAL_VALUES_WARNING: &str = "The cluster is below wire level 28. Nodes before 0.9.0 write one value again and again, which \
     travels only once, so these times and bytes may be far too low.";
 
 /// Calls the members of a cluster through the coordinator's `Node::call_all`.
@@ -60,12 +60,13 @@ pub(crate) trait Relay {
 
     /// Returns a snapshot of each member's state, or `None` for a member that does not answer.
     async fn snapshots(&self, nodes: &[NodeId]) -> Result<Vec<Option<Snapshot>>, AttachError> {
-        let requests = nodes.iter().map(|it| (*it, Request::Cluster(member::Command::Snapshot)));
+        let requests =
+            nodes.iter().map(|node| (*node, Request::Cluster(member::Command::Snapshot)));
         let responses = self.call_all(requests.collect()).await?.each.into_iter();
         Ok(Vec::from_iter(responses.map(|response| match response?.0 {
             Response::Cluster(Ok(
-                CommandOutput::Snapshot(it) | CommandOutput::MeasuredSnapshot(it, _),
-            )) => Some(*it),
+                CommandOutput::Snapshot(snapshot) | CommandOutput::MeasuredSnapshot(snapshot, _),
+            )) => Some(*snapshot),
             _ => None,
         })))
     }
@@ -127,7 +128,7 @@ impl Attached<'_> {
     /// after an error.
     pub(crate) async fn measure(
         &self,
-        relay: &impl Relay,
+        rpc: &impl Relay,
         stop: impl Future<Output = ()>,
         measurements: &mut Measurements,
     ) -> Result<(), AttachError> {
@@ -137,10 +138,10 @@ impl Attached<'_> {
             return Err(AttachError::TooLarge);
         }
         let mut stop = std::pin::pin!(stop);
-        let survey = Box::pin(self.survey(relay, measurements));
-        let (session, cluster) = future::or(interrupt(&mut stop), survey).await?;
+        let inspect_cluster = Box::pin(self.inspect_cluster(rpc, measurements));
+        let (session, cluster) = future::or(fail_on_stop(&mut stop), inspect_cluster).await?;
         let runs = Box::pin(self.run_all(&session, &cluster, measurements));
-        let result = future::or(interrupt(stop), future::or(runs, session.keep_alive())).await;
+        let result = future::or(fail_on_stop(stop), future::or(runs, session.keep_alive())).await;
         measurements.notes.extend(session.dropout_messages());
         let closed = session.close().await;
         match &closed {
@@ -170,27 +171,27 @@ impl Attached<'_> {
 
     /// Finds the peers, and checks that the comparison can run on them, without changing anything. Returns the session,
     /// which is not open yet, and the coordinator's description of the cluster.
-    async fn survey<'r, R: Relay>(
+    async fn inspect_cluster<'r, R: Relay>(
         &self,
-        relay: &'r R,
+        rpc: &'r R,
         measurements: &mut Measurements,
     ) -> Result<(Session<'r, R>, Description), AttachError> {
-        let mut session = Session::discover(relay, self.coordinator).await?;
-        let mut others = session.ready().await?;
+        let mut session = Session::discover(rpc, self.coordinator).await?;
+        let mut others = session.await_ready().await?;
         if !session.absent().is_empty() && others.get(&0).is_some_and(|it| self.switches_mode(it)) {
             self.notify("Waiting a few seconds for the members that do not answer.");
             session = session.await_absent().await?;
-            others = session.ready().await?;
+            others = session.await_ready().await?;
         }
         let Some(cluster) = others.remove(&0).filter(|_| !others.is_empty()) else {
             let why = "the node reaches no peer: start another and check `quorumor members`";
             return Err(AttachError::Refused(why.to_owned()));
         };
         self.check_shards(&cluster, measurements)?;
-        self.check_question(&session, &cluster, measurements)?;
+        self.check_experiment(&session, &cluster, measurements)?;
         self.announce_absent(&session, &cluster, measurements)?;
         if !session.reports_dots() {
-            self.announce(NOT_UPGRADED.to_owned(), measurements);
+            self.announce(OLD_WIRE_LEVEL_WARNING.to_owned(), measurements);
         }
         let (names, gossip) =
             (session.names(), |it: &Description| (it.spreading, it.interval, it.fanout));
@@ -229,7 +230,7 @@ impl Attached<'_> {
     }
 
     /// Refuses an experiment that the flags or the cluster's mode, layout or wire level rule out.
-    fn check_question<R: Relay>(
+    fn check_experiment<R: Relay>(
         &self,
         session: &Session<'_, R>,
         cluster: &Description,
@@ -265,7 +266,7 @@ impl Attached<'_> {
                 "timing reads needs wire level 28: finish the upgrade".to_owned(),
             ));
         } else if session.level < LEVEL_28 && self.config.value_bytes >= VALUE_BYTES_MIN {
-            self.announce(EQUAL_VALUES.to_owned(), measurements);
+            self.announce(EQUAL_VALUES_WARNING.to_owned(), measurements);
         }
         Ok(())
     }
@@ -318,12 +319,18 @@ impl Attached<'_> {
                 mode = if point.is_strong() { Mode::Strong } else { Mode::Eventual };
                 self.notify(&format!("Switching the cluster to {mode} mode."));
                 session.request(&[0], |_| Command::Switch).await?;
-                epoch = session.ready().await?.values().map(|it| it.epoch).max().unwrap_or(epoch);
+                epoch = session
+                    .await_ready()
+                    .await?
+                    .values()
+                    .map(|peer| peer.epoch)
+                    .max()
+                    .unwrap_or(epoch);
             }
-            let wanted =
+            let method =
                 Method { rumor: point.conditions.rumor, ..point.configuration.spreading.into() };
-            if !self.axes.methods.is_empty() && spreading.replace(wanted) != Some(wanted) {
-                self.notify(&format!("Switching the cluster to strategy {wanted}."));
+            if !self.axes.methods.is_empty() && current_method.replace(method) != Some(method) {
+                self.notify(&format!("Switching the cluster to strategy {method}."));
             }
             let layout = cluster.structure.and_then(|it| it.layout);
             let layout = layout.and_then(|(shards, replicas)| Layout::new(shards, replicas).ok());
@@ -335,13 +342,12 @@ impl Attached<'_> {
                 variation,
                 layout,
             };
-            if let Some(place) = point.conditions.read_at
+            if let Some(role) = point.conditions.read_at
                 && !runner.has_reader().await?
             {
-                measurements.notes.push(format!(
-                    "Nothing was read {}, as no peer has that role.",
-                    place.phrase()
-                ));
+                measurements
+                    .notes
+                    .push(format!("Nothing was read {}, as no peer has that role.", role.phrase()));
                 continue;
             }
             if let Some(interval) = runner.variation.as_ref().and_then(|it| it.interval) {
@@ -355,7 +361,7 @@ impl Attached<'_> {
             }
             let slowest = delays.describe(&session.names()).filter(|_| !self.axes.is_focused());
             let name =
-                if self.axes.methods.len() > 1 { format!(" with {wanted}") } else { String::new() };
+                if self.axes.methods.len() > 1 { format!(" with {method}") } else { String::new() };
             measurements.notes.extend(slowest.map(|it| format!("In {mode} mode{name}: {it}.")));
         }
         let disks = Disks::read(session).await?.since(&disks_at_start);
@@ -413,8 +419,13 @@ impl Attached<'_> {
         } else if point.keeps_clients && run.detail.dropouts.is_empty() {
             return Err(AttachError::NoFailure);
         }
-        let disks = Disks::read(session).await?.since(&before);
-        if session.ready().await?.values().any(|it| (it.mode, it.epoch) != mode_and_epoch) {
+        let disks = Disks::read(session).await?.since(&disks_before);
+        if session
+            .await_ready()
+            .await?
+            .values()
+            .any(|peer| (peer.mode, peer.epoch) != mode_and_epoch)
+        {
             // Someone else has switched the mode, so the session must not undo that when it ends.
             session.request_all(|_| Command::KeepMode).await?;
             return Err(AttachError::ModeChanged);
@@ -479,7 +490,7 @@ impl Attached<'_> {
 
     /// Whether any requested mode differs from the cluster's current one.
     fn switches_mode(&self, cluster: &Description) -> bool {
-        self.axes.levels.iter().any(|it| it.mode != consistency(cluster.mode))
+        self.axes.levels.iter().any(|level| level.mode != to_consistency(cluster.mode))
     }
 
     /// Shows a message now, and also saves it in the report.
@@ -495,12 +506,12 @@ impl Attached<'_> {
 }
 
 /// Waits for `stop`, then fails. Racing this against another future makes that future interruptible.
-async fn interrupt<T>(stop: impl Future<Output = ()>) -> Result<T, AttachError> {
+async fn fail_on_stop<T>(stop: impl Future<Output = ()>) -> Result<T, AttachError> {
     stop.await;
     Err(AttachError::Interrupted)
 }
 
-fn consistency(mode: Mode) -> Consistency {
+fn to_consistency(mode: Mode) -> Consistency {
     match mode {
         Mode::Eventual => Consistency::Eventual,
         Mode::Strong => Consistency::Strong,

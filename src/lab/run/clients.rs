@@ -36,7 +36,7 @@ const PROBE_DELAYS_MS: [u64; 6] = [100, 10, 1, 0, 0, 0];
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An answered read of the load: a writer's read of its own write, or a read of a YCSB workload.
-pub(in crate::lab) struct ReadBack {
+pub(in crate::lab) struct AnsweredRead {
     /// The stamp of the write that the read should see: the client's own, or else the key's highest acknowledged stamp.
     pub(in crate::lab) expected: Option<Stamp>,
     pub(in crate::lab) took: Duration,
@@ -54,13 +54,13 @@ pub(in crate::lab) struct Clients<'a, B> {
     pub(in crate::lab) run_state: &'a RunState,
     pub(in crate::lab) placement: &'a Placement,
     /// The highest acknowledged stamp of each key, by key number. It is kept only for workloads with readers.
-    pub(in crate::lab) latest: Mutex<BTreeMap<usize, Stamp>>,
+    pub(in crate::lab) latest_acked: Mutex<BTreeMap<usize, Stamp>>,
 }
 
 impl<B: Testbed> Clients<'_, B> {
     /// Issues the planned operations, and waits for their clients until the deadline. Clients of a node that is
     /// scheduled to fail use another node, unless the point has `keeps_clients`.
-    pub(in crate::lab) async fn load(&self, outages: &Outages) -> Vec<ReadBack> {
+    pub(in crate::lab) async fn load(&self, outages: &Outages) -> Vec<AnsweredRead> {
         let reassign = |write: PlannedWrite| {
             if (self.point.keeps_clients || outages.stays_up(write.node))
                 && self.testbed.id(write.node).is_some()
@@ -96,10 +96,10 @@ impl<B: Testbed> Clients<'_, B> {
     }
 
     /// Gives each key of the load a first value. Returns whether all were acknowledged.
-    pub(in crate::lab) async fn store_keys(&self) -> bool {
+    pub(in crate::lab) async fn store_load_keys(&self) -> bool {
         let RunState { plan, reads, workload, .. } = self.run_state;
         let keys: BTreeSet<_> = plan.iter().chain(reads).map(|it| it.key).collect();
-        let times = (0..).map(|at| Duration::from_secs_f64(f64::from(at) / workload.rate));
+        let times = (0..).map(|index| Duration::from_secs_f64(f64::from(index) / workload.rate));
         let count = keys.len();
         // These values are numbered after the load's writes, so that a read cannot mistake them for one.
         let set = |key| async move {
@@ -110,7 +110,7 @@ impl<B: Testbed> Clients<'_, B> {
     }
 
     /// Gives the cluster `--keys` keys that the load does not touch.
-    pub(in crate::lab) async fn preload(&self) {
+    pub(in crate::lab) async fn store_background_keys(&self) {
         let (config, RunState { workload, plan, .. }) = (&self.point.config, self.run_state);
         let keys =
             (0..config.keys).map(|key| (Duration::from_secs_f64(key as f64 / config.rate), key));
@@ -124,7 +124,7 @@ impl<B: Testbed> Clients<'_, B> {
 
     /// Runs the probes: writes fresh keys, and reads each at another node. A read without an answer is left out,
     /// because it has returned nothing stale.
-    pub(in crate::lab) async fn probe(&self) -> Vec<Read> {
+    pub(in crate::lab) async fn probe_stale_reads(&self) -> Vec<Read> {
         let (testbed, nodes) = (self.testbed, &self.testbed.running());
         let count = if nodes.len() < 2 { 0 } else { PROBES };
         let probe = |number: u32| async move {
@@ -143,7 +143,7 @@ impl<B: Testbed> Clients<'_, B> {
         };
         open_loop(
             testbed,
-            (0..count).map(|it| (PROBE_SPACING * it, it)).collect(),
+            (0..count).map(|number| (PROBE_SPACING * number, number)).collect(),
             probe,
             PROBE_TIMEOUT,
         )
@@ -152,12 +152,14 @@ impl<B: Testbed> Clients<'_, B> {
 
     /// A client that writes, and records the write's times. If the point asks for it, the client then reads the key at
     /// another node, and returns that read.
-    async fn client(&self, write: PlannedWrite, outages: &Outages) -> Option<ReadBack> {
+    async fn run_writer(&self, write: PlannedWrite, outages: &Outages) -> Option<AnsweredRead> {
         let Self { testbed, point, run_state, placement, .. } = *self;
         let key = key_name(write.key);
-        let value = (!self.appends()).then(|| run_state.workload.value(write.index));
+        let value = (!self.is_append_workload()).then(|| run_state.workload.value(write.index));
         let issued = run_state.elapsed(testbed.now());
-        run_state.recorder.amend(write.index, |it| (it.planned, it.issued) = (write, Some(issued)));
+        run_state
+            .recorder
+            .amend(write.index, |trace| (trace.planned, trace.issued) = (write, Some(issued)));
         let written = match value {
             Some(value) => testbed.set(write.node, &key, &value).await?,
             None => testbed.append(write.node, &key, APPENDED).await?,
@@ -169,44 +171,48 @@ impl<B: Testbed> Clients<'_, B> {
         }
         let acked = run_state.elapsed(testbed.now());
         run_state.recorder.acked(write.index, written.stamp, acked);
-        run_state.recorder.amend(write.index, |it| it.dot = Some((written.shard, written.dot)));
+        run_state
+            .recorder
+            .amend(write.index, |trace| trace.dot = Some((written.shard, written.dot)));
         if point.conditions.has_readers() {
-            let mut latest = self.latest.lock();
-            let stamp = latest.entry(write.key).or_insert(written.stamp);
+            let mut latest_acked = self.latest_acked.lock();
+            let stamp = latest_acked.entry(write.key).or_insert(written.stamp);
             *stamp = written.stamp.max(*stamp);
         }
         if !point.conditions.reads_back {
             return None;
         }
-        let others = replicas
-            .iter()
-            .copied()
-            .filter(|it| *it != write.node && testbed.id(*it).is_some() && outages.stays_up(*it));
+        let other_replicas = replicas.iter().copied().filter(|node| {
+            *node != write.node && testbed.id(*node).is_some() && outages.stays_up(*node)
+        });
         let reader = match point.conditions.read_at {
-            Some(role) => self.node_with(role, write, outages)?,
-            None => self.rng(write.index).choice(others.collect::<Vec<_>>()).unwrap_or(write.node),
+            Some(role) => self.node_with_role(role, write, outages)?,
+            None => self
+                .rng(write.index)
+                .choice(other_replicas.collect::<Vec<_>>())
+                .unwrap_or(write.node),
         };
         if point.conditions.guarantee == Some(Guarantee::Session) {
             testbed.wait_visible(reader, written).await;
         }
         let found = self.read(reader, &key).await?;
         let took = run_state.elapsed(testbed.now()).saturating_sub(acked);
-        run_state.recorder.amend(write.index, |it| it.read = Some(took));
+        run_state.recorder.amend(write.index, |trace| trace.read = Some(took));
         let is_in_time = took.max(acked.saturating_sub(issued)) <= AVAILABLE_WITHIN;
-        Some(ReadBack { expected: Some(written.stamp), took, is_in_time, found })
+        Some(AnsweredRead { expected: Some(written.stamp), took, is_in_time, found })
     }
 
     /// A client that only reads.
-    async fn reader(&self, read: PlannedWrite, outages: &Outages) -> Option<ReadBack> {
+    async fn run_reader(&self, read: PlannedWrite, outages: &Outages) -> Option<AnsweredRead> {
         let node = match self.point.conditions.read_at {
-            Some(role) => self.node_with(role, read, outages)?,
+            Some(role) => self.node_with_role(role, read, outages)?,
             None => read.node,
         };
-        let expected = self.latest.lock().get(&read.key).copied();
+        let expected = self.latest_acked.lock().get(&read.key).copied();
         let began = self.testbed.now();
         let found = self.read(node, &key_name(read.key)).await?;
         let took = self.testbed.now().since(began);
-        Some(ReadBack { expected, took, is_in_time: took <= AVAILABLE_WITHIN, found })
+        Some(AnsweredRead { expected, took, is_in_time: took <= AVAILABLE_WITHIN, found })
     }
 
     /// Reads a key. Returns `None` if the read was refused. Otherwise returns the number of the write whose value it
@@ -221,7 +227,12 @@ impl<B: Testbed> Clients<'_, B> {
 
     /// Returns a random node with this role for the client's key: if possible one that stays up, and then one other
     /// than the client's own node.
-    fn node_with(&self, role: ReadAt, client: PlannedWrite, outages: &Outages) -> Option<usize> {
+    fn node_with_role(
+        &self,
+        role: ReadAt,
+        client: PlannedWrite,
+        outages: &Outages,
+    ) -> Option<usize> {
         let shard = self.point.layout().unwrap_or(Layout::ONE).shard_of(&key_name(client.key));
         let shard = self.placement.shards.get(usize::from(shard.0))?;
         let mut nodes = readers::with_role(self.testbed, shard, role);
@@ -229,7 +240,7 @@ impl<B: Testbed> Clients<'_, B> {
         nodes.into_iter().min_by_key(|node| (!outages.stays_up(*node), *node == client.node))
     }
 
-    fn appends(&self) -> bool {
+    fn is_append_workload(&self) -> bool {
         self.point.conditions.workload == Some(Mix::Append)
     }
 
@@ -251,18 +262,18 @@ async fn open_loop<A, T, F: Future<Output = Option<T>>>(
     let (began, mut running, mut results) = (testbed.now(), FuturesUnordered::new(), Vec::new());
     for (at, client) in clients {
         // Keep polling the running clients until the next one is due.
-        let serve = async {
-            finish(&mut running, &mut results).await;
+        let drive_running = async {
+            drive_to_completion(&mut running, &mut results).await;
             future::pending().await
         };
-        future::or(serve, testbed.sleep_until(began + at)).await;
+        future::or(drive_running, testbed.sleep_until(began + at)).await;
         running.push(start(client));
     }
-    future::or(finish(&mut running, &mut results), testbed.sleep(timeout)).await;
+    future::or(drive_to_completion(&mut running, &mut results), testbed.sleep(timeout)).await;
     results
 }
 
-async fn finish<T>(
+async fn drive_to_completion<T>(
     running: &mut FuturesUnordered<impl Future<Output = Option<T>>>,
     results: &mut Vec<T>,
 ) {

@@ -91,14 +91,15 @@ pub(crate) async fn measure_point(
         }
         let mut run = driver::measure(&testbed, point, &testbed.run_state).await?;
         // Record how closely the emulation kept to the profile's delays.
-        let emulations = testbed.all().into_iter().filter_map(|it| it.config().emulation.clone());
-        run.detail.measures.record_delays(emulations.flat_map(|it| it.delays()));
+        let emulations =
+            testbed.running_nodes().into_iter().filter_map(|node| node.config().emulation.clone());
+        run.detail.measures.record_delays(emulations.flat_map(|emulation| emulation.delays()));
         Ok(run)
     });
     let stopped = async {
         stop.await;
         // Let a start or stop that is under way finish, so that `close` finds every node.
-        drop(testbed.changing.lock().await);
+        drop(testbed.start_stop_lock.lock().await);
         Err(RunError::Interrupted)
     };
     let measured = future::or(stopped, measured).await;
@@ -128,7 +129,7 @@ struct RealTestbed<'a> {
     point: &'a Point,
     run_state: Arc<RunState>,
     /// The instant from which all nodes count their time.
-    epoch: Instant,
+    clock_zero: Instant,
     secret: Secret,
     identities: Vec<NodeIdentity>,
     /// The settings for gossip along a graph, by rumor or in classic rounds.
@@ -139,11 +140,11 @@ struct RealTestbed<'a> {
     /// moment that it was silenced.
     silent: Mutex<BTreeMap<usize, (Node, Sent)>>,
     /// The node that has number 0 in the profile. It swaps numbers with the testbed's node 0.
-    first: Mutex<usize>,
+    profile_node_zero: Mutex<usize>,
     /// Holds the data directories. Nodes have them only if one joins or returns after the load.
     folder: Option<TempDir>,
     /// Held while a node starts or stops, because that node may then write files although it is not in `nodes`.
-    changing: async_lock::Mutex<()>,
+    start_stop_lock: async_lock::Mutex<()>,
 }
 
 impl<'a> RealTestbed<'a> {
@@ -154,14 +155,14 @@ impl<'a> RealTestbed<'a> {
         Ok(Self {
             point,
             run_state,
-            epoch: Instant::now(),
+            clock_zero: Instant::now(),
             secret: Secret::ephemeral().map_err(MeasureError::from)?,
             overlay: point.overlay(identities.iter().map(NodeIdentity::node_id).collect()),
             nodes: identities.iter().map(|_| Mutex::default()).collect(),
             identities,
             silent: Mutex::default(),
-            first: Mutex::default(),
-            changing: async_lock::Mutex::default(),
+            profile_node_zero: Mutex::default(),
+            start_stop_lock: async_lock::Mutex::default(),
             folder: point.conditions.joiner.map(|_| tempfile::tempdir()).transpose()?,
         })
     }
@@ -170,7 +171,7 @@ impl<'a> RealTestbed<'a> {
         self.nodes.get(node)?.lock().clone()
     }
 
-    fn all(&self) -> Vec<Node> {
+    fn running_nodes(&self) -> Vec<Node> {
         (0..self.size()).filter_map(|node| self.node(node)).collect()
     }
 
@@ -183,26 +184,28 @@ impl<'a> RealTestbed<'a> {
     async fn launch(&self, number: usize) -> Result<Node, MeasureError> {
         let Point { config, configuration, clock, conditions, .. } = self.point;
         let (seed, layout) = (self.run_state.workload.seed, self.point.layout());
-        let mut node = NodeConfig::new(format!("n{}", number + 1), self.identities[number].clone());
-        node.secret = Some(self.secret.clone());
+        let mut node_config =
+            NodeConfig::new(format!("n{}", number + 1), self.identities[number].clone());
+        node_config.secret = Some(self.secret.clone());
         if self.point.is_strong() {
-            (node.consistency, node.voters) = (Mode::Strong, self.point.voters());
+            (node_config.consistency, node_config.voters) = (Mode::Strong, self.point.voters());
         }
         // Only the first node of a partitioned cluster may bootstrap it alone.
-        node.expects_peers = layout.is_some() && number > 0 || number >= self.point.initial_nodes();
-        node.strategy = configuration.spreading.strategy;
-        node.eager = configuration.spreading.eager;
-        node.interval = config.interval;
-        node.fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
-        node.seed = Some(seed);
-        node.trace = true;
+        node_config.expects_peers =
+            layout.is_some() && number > 0 || number >= self.point.initial_nodes();
+        node_config.strategy = configuration.spreading.strategy;
+        node_config.eager = configuration.spreading.eager;
+        node_config.interval = config.interval;
+        node_config.fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
+        node_config.seed = Some(seed);
+        node_config.trace = true;
         let first = self.node(0).and_then(|it| it.config().emulation.clone());
-        node.emulation = Some(
+        node_config.emulation = Some(
             Emulation::new((*configuration.profile).clone(), number, seed)
                 .sharing_medium_with(first.as_ref()),
         );
-        node.storage =
-            self.folder.as_ref().map(|it| StorageConfig::new(it.path().join(&node.name)));
+        node_config.storage =
+            self.folder.as_ref().map(|it| StorageConfig::new(it.path().join(&node_config.name)));
         let options = StartOptions {
             epoch: Some(self.epoch),
             clock: *clock,
@@ -212,7 +215,7 @@ impl<'a> RealTestbed<'a> {
             allow_faults: conditions.down > 0 || conditions.faults.is_some(),
             ..StartOptions::default()
         };
-        let _changing = self.changing.lock().await;
+        let _starting = self.start_stop_lock.lock().await;
         let node = Node::start_with(node, options).await?;
         node.host().record_with(Some(Arc::new(Observer {
             number,
@@ -225,7 +228,7 @@ impl<'a> RealTestbed<'a> {
     /// Tells each running node's link emulation its own number in the profile, and the number of each peer's address.
     fn assign_profile_numbers(&self) {
         let mut numbers: Vec<usize> = (0..self.size()).collect();
-        numbers.swap(0, *self.first.lock());
+        numbers.swap(0, *self.profile_node_zero.lock());
         let nodes: Vec<_> =
             (0..self.size()).filter_map(|it| Some((numbers[it], self.node(it)?))).collect();
         for (own, emulation) in
@@ -240,7 +243,7 @@ impl<'a> RealTestbed<'a> {
 
     /// Stops all nodes concurrently, because each waits briefly to notify its peers.
     async fn close(&self) {
-        let mut nodes = self.all();
+        let mut nodes = self.running_nodes();
         nodes.extend(self.silent.lock().values().map(|(node, _)| node.clone()));
         let mut closing: Vec<_> = nodes.iter().map(|node| Box::pin(node.close())).collect();
         poll_fn(|context| {
@@ -277,12 +280,12 @@ impl Hosts for RealTestbed<'_> {
 
 impl Testbed for RealTestbed<'_> {
     fn now(&self) -> Time {
-        Time::START + self.epoch.elapsed()
+        Time::START + self.clock_zero.elapsed()
     }
 
     async fn sleep_until(&self, at: Time) {
         if at > self.now() {
-            Timer::at(self.epoch + at.since(Time::START)).await;
+            Timer::at(self.clock_zero + at.since(Time::START)).await;
         } else {
             // Let other tasks run even when the load is behind schedule.
             future::yield_now().await;
@@ -290,7 +293,7 @@ impl Testbed for RealTestbed<'_> {
     }
 
     async fn link(&self) -> Result<(), RunError> {
-        let nodes = self.all();
+        let nodes = self.running_nodes();
         self.assign_profile_numbers();
         // In a partitioned cluster, link every node with the first before any other. Two nodes that met each other
         // first could bootstrap a second control shard.
@@ -313,7 +316,10 @@ impl Testbed for RealTestbed<'_> {
         *self.first.lock() = first;
         self.assign_profile_numbers();
         let now = Instant::now();
-        self.all().iter().flat_map(|node| &node.config().emulation).for_each(|it| it.begin(now));
+        self.running_nodes()
+            .iter()
+            .flat_map(|node| &node.config().emulation)
+            .for_each(|it| it.begin(now));
     }
 
     async fn set(&self, node: usize, key: &[u8], value: &[u8]) -> Option<Written> {
@@ -361,7 +367,7 @@ impl Testbed for RealTestbed<'_> {
     }
 
     async fn stop(&self, node: usize) {
-        let _changing = self.changing.lock().await;
+        let _stopping = self.start_stop_lock.lock().await;
         let node = self.nodes[node].lock().take();
         if let Some(node) = node {
             node.close().await;
@@ -369,14 +375,14 @@ impl Testbed for RealTestbed<'_> {
     }
 
     async fn start(&self, node: usize) -> Result<(), RunError> {
-        let (others, node) = (self.all(), self.launch(node).await?);
+        let (others, node) = (self.running_nodes(), self.launch(node).await?);
         self.assign_profile_numbers();
         others.iter().for_each(|other| node.dial(other.address()));
         Ok(())
     }
 
     fn sent(&self) -> Sent {
-        let mut sent: Sent = self.all().iter().flat_map(sent_by).collect();
+        let mut sent: Sent = self.running_nodes().iter().flat_map(sent_by).collect();
         sent.extend(self.silent.lock().values().flat_map(|(_, sent)| sent));
         sent
     }

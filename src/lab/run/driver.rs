@@ -23,7 +23,7 @@ use crate::lab::results::saturation::LoadMeter;
 use crate::lab::results::staleness::Read;
 use crate::lab::results::statistics::{Samples, milliseconds};
 use crate::lab::results::traffic::Traffic;
-use crate::lab::run::clients::{Clients, ReadBack};
+use crate::lab::run::clients::{AnsweredRead, Clients};
 use crate::lab::run::observations::RunState;
 use crate::lab::run::outages::Outages;
 use crate::lab::run::testbed::{FORMING_TIME_MAX, RunError, Testbed};
@@ -46,7 +46,7 @@ pub(in crate::lab) async fn measure(
     run_state: &RunState,
 ) -> Result<Run, RunError> {
     let deadline = point.config.deadline;
-    let placement = form(testbed, point).await?;
+    let placement = form_cluster(testbed, point).await?;
     let clients =
         Clients { testbed, point, run_state, placement: &placement, latest: Default::default() };
     preload(&clients).await?;
@@ -64,7 +64,7 @@ pub(in crate::lab) async fn measure(
     run_state.begin(testbed.now());
     let (reads_back, voters_down) =
         future::zip(clients.load(&outages), outages.apply(testbed, &placement)).await;
-    poll_until(testbed, deadline, || agree(testbed, &placement).then_some(())).await;
+    poll_until(testbed, deadline, || replicas_agree(testbed, &placement).then_some(())).await;
     let (seconds, sent) = (run_state.elapsed(testbed.now()).as_secs_f64(), traffic().since(before));
     let load = meter.and_then(|meter| meter.read());
 
@@ -83,8 +83,9 @@ pub(in crate::lab) async fn measure(
         routes: routes(testbed, &placement),
         ..Observed::default()
     };
-    let stranded =
-        point.keeps_clients.then(|| drop_stranded(testbed, point, run_state, &placement, &outages));
+    let stranded = point
+        .keeps_clients
+        .then(|| drop_stranded_writes(testbed, point, run_state, &placement, &outages));
     let by_shard = evaluate_shards(testbed, point, run_state, &placement, &mut observed);
     let memory = placement.memory_bytes(testbed);
     let mut counted = placement.clone();
@@ -120,13 +121,13 @@ pub(in crate::lab) async fn measure(
         record_reads(&reads_back, point, run_state, costs, &mut run);
     }
     if point.conditions.joiner.is_some() {
-        catch_up(testbed, point, &mut run).await?;
+        measure_catch_up(testbed, point, &mut run).await?;
     }
     Ok(run)
 }
 
 /// Links the nodes and waits until every shard is placed and takes requests.
-async fn form(testbed: &impl Testbed, point: &Point) -> Result<Placement, RunError> {
+async fn form_cluster(testbed: &impl Testbed, point: &Point) -> Result<Placement, RunError> {
     testbed.link().await?;
     let is_in_mode = |shard: &ShardNodes| {
         shard.voters.is_empty() != point.is_strong()
@@ -157,26 +158,28 @@ async fn form(testbed: &impl Testbed, point: &Point) -> Result<Placement, RunErr
 
 /// Writes the keys that must exist before the load. If a node is to miss the load and return after it, this also stops
 /// that node, which is the last one.
-async fn preload(clients: &Clients<'_, impl Testbed>) -> Result<(), RunError> {
+async fn prepare_for_load(clients: &Clients<'_, impl Testbed>) -> Result<(), RunError> {
     let Clients { testbed, point, placement, .. } = *clients;
-    let (deadline, last) = (point.config.deadline, testbed.size() - 1);
+    let (deadline, last_node) = (point.config.deadline, testbed.size() - 1);
     if point.conditions.workload.is_some() {
-        clients.store_keys().await.then_some(()).ok_or(RunError::NotLoaded)?;
-        let agreed =
-            poll_until(testbed, FORMING_TIME_MAX, || agree(testbed, placement).then_some(())).await;
+        clients.store_load_keys().await.then_some(()).ok_or(RunError::NotLoaded)?;
+        let agreed = poll_until(testbed, FORMING_TIME_MAX, || {
+            replicas_agree(testbed, placement).then_some(())
+        })
+        .await;
         agreed.ok_or(RunError::NotLoaded)?;
     }
     if let Some(joiner) = point.conditions.joiner {
-        clients.preload().await;
-        poll_until(testbed, deadline, || agree(testbed, placement).then_some(())).await;
+        clients.store_background_keys().await;
+        poll_until(testbed, deadline, || replicas_agree(testbed, placement).then_some(())).await;
         if joiner == Joiner::Returning {
             if point.has_late_joiner {
                 // The node is not one of the initial nodes, so it must first join in order to return later.
-                testbed.start(last).await?;
-                let joined = || Placement::read(testbed).filter(|it| agree(testbed, it));
+                testbed.start(last_node).await?;
+                let joined = || Placement::read(testbed).filter(|it| replicas_agree(testbed, it));
                 poll_until(testbed, FORMING_TIME_MAX, joined).await.ok_or(RunError::NotLoaded)?;
             }
-            testbed.stop(last).await;
+            testbed.stop(last_node).await;
         }
     }
     Ok(())
@@ -221,7 +224,7 @@ pub(in crate::lab) async fn poll_until<T>(
 }
 
 /// Whether the running replicas of each shard have the same writes and data, and none of them is resyncing.
-fn agree(hosts: &impl Hosts, placement: &Placement) -> bool {
+fn replicas_agree(hosts: &impl Hosts, placement: &Placement) -> bool {
     placement.shards.iter().all(|shard| {
         let summary = |it: &Shard, _| (!it.is_filling()).then(|| it.summary());
         let mut all =
@@ -234,7 +237,7 @@ fn agree(hosts: &impl Hosts, placement: &Placement) -> bool {
 /// acknowledged. Returns how many of the removed writes were acknowledged.
 ///
 /// Strong mode promises to keep acknowledged writes, so there they stay in the run and count as lost.
-fn drop_stranded(
+fn drop_stranded_writes(
     hosts: &impl Hosts,
     point: &Point,
     run_state: &RunState,
@@ -260,7 +263,7 @@ fn drop_stranded(
             stranded += usize::from(write.acked.is_some());
             run_state
                 .recorder
-                .amend(write.planned.index, |it| (it.issued, it.acked) = (None, None));
+                .amend(write.planned.index, |trace| (trace.issued, trace.acked) = (None, None));
         }
     }
     stranded
@@ -278,16 +281,18 @@ fn evaluate_shards(
     observed: &mut Observed,
 ) -> Vec<Measured> {
     let layout = point.layout().unwrap_or(Layout::ONE);
-    let owners: Vec<_> =
+    let shard_of_key: Vec<_> =
         (0..run_state.workload.keys).map(|key| layout.shard_of(&key_name(key))).collect();
-    let written: BTreeMap<_, _> =
+    let written_keys: BTreeMap<_, _> =
         run_state.plan.iter().map(|it| (it.key, key_name(it.key))).collect();
     // The final state of one shard at each node, or `None` where no running replica of it exists.
     let final_states = |holders: &ShardNodes| -> Vec<_> {
         let final_state = |shard: &Shard, _| {
             let (reader, (digest_hash, fingerprint)) = (shard.reader(), shard.summary());
-            let mut stamps = vec![None; owners.len()];
-            for (key, name) in written.iter().filter(|(key, _)| owners[**key] == holders.id) {
+            let mut stamps = vec![None; shard_of_key.len()];
+            for (key, name) in
+                written_keys.iter().filter(|(key, _)| shard_of_key[**key] == holders.id)
+            {
                 stamps[*key] = reader.stamp(name).map(|it| it.0);
             }
             NodeEnd { stamps, digest_hash, fingerprint }
@@ -303,7 +308,7 @@ fn evaluate_shards(
             .collect();
     }
     let evaluate = |shard: &ShardNodes| {
-        run_state.recorder.finish_keys(&final_states(shard), |key| owners[key] == shard.id)
+        run_state.recorder.finish_keys(&final_states(shard), |key| shard_of_key[key] == shard.id)
     };
     let by_shard: Vec<_> = placement.shards.iter().map(evaluate).collect();
     observed.by_shard = Some(run_state.recorder.combine(&by_shard));
@@ -311,9 +316,9 @@ fn evaluate_shards(
 }
 
 /// Returns how each write first came to each replica: from which node, and whether by a push or a round.
-fn routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
+fn collect_routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
     let numbers: BTreeMap<_, _> =
-        (0..hosts.size()).filter_map(|it| Some((hosts.id(it)?, it))).collect();
+        (0..hosts.size()).filter_map(|node| Some((hosts.id(node)?, node))).collect();
     let mut routes = Vec::new();
     for (shard, node) in
         placement.shards.iter().flat_map(|it| it.replicas.iter().map(|node| (it.id, *node)))
@@ -328,9 +333,9 @@ fn routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
 }
 
 /// Decides whether a read was stale: it should have seen a write, and found no write or one with a lower stamp.
-fn staleness(read: &ReadBack, run_state: &RunState) -> Read {
+fn check_staleness(read: &AnsweredRead, run_state: &RunState) -> Read {
     let is_older =
-        |found| run_state.recorder.stamp(found).is_some_and(|it| Some(it) < read.expected);
+        |found| run_state.recorder.stamp(found).is_some_and(|stamp| Some(stamp) < read.expected);
     Read {
         after: Duration::ZERO,
         stale: read.expected.is_some() && read.found.is_none_or(is_older),
@@ -339,7 +344,7 @@ fn staleness(read: &ReadBack, run_state: &RunState) -> Read {
 
 /// Adds the latency and availability of the load's reads to `run`.
 fn record_reads(
-    reads: &[ReadBack],
+    reads: &[AnsweredRead],
     point: &Point,
     run_state: &RunState,
     costs: Costs,
@@ -355,7 +360,7 @@ fn record_reads(
     } else {
         (run_state.reads.len(), run.traces.iter().filter(is_in_time).count())
     };
-    let unanswered = issued.saturating_sub(reads.len());
+    let unanswered = reads_issued.saturating_sub(reads.len());
     let summary = Samples::new(reads.iter().map(|read| read.took).collect(), unanswered).summary();
     (measures.read_p50_ms, measures.read_p99_ms) = (summary.p50, summary.p99);
     let served = writers_served + reads.iter().filter(|read| read.is_in_time).count();
@@ -366,9 +371,9 @@ fn record_reads(
     if !point.conditions.counts_reads() {
         return;
     }
-    (measures.reads, measures.reads_unanswered) = (Some(issued), Some(unanswered));
+    (measures.reads, measures.reads_unanswered) = (Some(reads_issued), Some(unanswered));
     measures.messages_per_operation =
-        Some(rounded(costs.messages as f64 / (result.writes + issued).max(1) as f64));
+        Some(rounded(costs.messages as f64 / (result.writes + reads_issued).max(1) as f64));
     if result.writes == 0 {
         (result.messages_per_write, result.bytes_per_write) = (f64::NAN, f64::NAN);
     }
@@ -380,13 +385,19 @@ fn record_reads(
 
 /// Starts the last node, which has missed the load. Records the time and the traffic until it is a full member that
 /// holds what the others do.
-async fn catch_up(testbed: &impl Testbed, point: &Point, run: &mut Run) -> Result<(), RunError> {
+async fn measure_catch_up(
+    testbed: &impl Testbed,
+    point: &Point,
+    run: &mut Run,
+) -> Result<(), RunError> {
     let bytes = || Traffic::of(testbed.sent(), point.is_strong()).bytes;
     let before = bytes();
     testbed.start(testbed.size() - 1).await?;
     let began = testbed.now();
     let agreed = || {
-        Placement::read(testbed).filter(|it| agree(testbed, it)).map(|_| testbed.now().since(began))
+        Placement::read(testbed)
+            .filter(|it| replicas_agree(testbed, it))
+            .map(|_| testbed.now().since(began))
     };
     let (took, measures) =
         (poll_until(testbed, point.config.deadline, agreed).await, &mut run.detail.measures);

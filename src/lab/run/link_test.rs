@@ -63,7 +63,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the commands of one test.
 struct Caller<'a, R> {
-    relay: &'a R,
+    rpc: &'a R,
     /// A random number, by which the members tell this test's reservation from another's.
     id: u64,
 }
@@ -82,15 +82,15 @@ struct LinkTest<'a, R> {
 
 /// Measures the network of the cluster that `coordinator` belongs to.
 pub(crate) async fn measure(
-    relay: &impl Relay,
+    rpc: &impl Relay,
     coordinator: NodeId,
     progress: &(dyn Fn(&str) + Sync),
 ) -> Result<Network, AttachError> {
     let (caller, (names, paths, network)) =
-        (&Caller { relay, id: fastrand::u64(..) }, Default::default());
+        (&Caller { rpc, id: fastrand::u64(..) }, Default::default());
     let mut test = LinkTest { caller, progress, names, paths, network };
     let participants = test.find_members(coordinator).await?;
-    let result = async {
+    let reserve_and_run = async {
         caller.reserve(&participants, RESERVATION).await?;
         future::or(
             Box::pin(test.run(coordinator, &participants)),
@@ -111,8 +111,9 @@ impl<R: Relay> Caller<'_, R> {
         &self,
         commands: Vec<(NodeId, Command)>,
     ) -> Result<Vec<Option<Outcome>>, AttachError> {
-        let requests = commands.into_iter().map(|(node, it)| (node, Request::Probe(self.id, it)));
-        let responses = self.relay.call_all(requests.collect()).await?.each.into_iter();
+        let requests =
+            commands.into_iter().map(|(node, command)| (node, Request::Probe(self.id, command)));
+        let responses = self.rpc.call_all(requests.collect()).await?.each.into_iter();
         Result::from_iter(responses.map(|response| match response {
             Some((Response::Probe(result), _)) => {
                 result.map(Some).map_err(|why| AttachError::Refused(why.to_string()))
@@ -122,7 +123,9 @@ impl<R: Relay> Caller<'_, R> {
     }
 
     async fn reserve(&self, nodes: &[NodeId], time: Duration) -> Result<(), AttachError> {
-        self.request(nodes.iter().map(|it| (*it, Command::Reserve(time))).collect()).await.map(drop)
+        self.request(nodes.iter().map(|node| (*node, Command::Reserve(time))).collect())
+            .await
+            .map(drop)
     }
 
     /// Renews the reservation until an error occurs. A renewal that still waits for a silent member is abandoned when
@@ -150,7 +153,7 @@ impl<R: Relay> LinkTest<'_, R> {
         coordinator: NodeId,
         participants: &[NodeId],
     ) -> Result<Network, AttachError> {
-        self.ping(participants).await?;
+        self.ping_all_pairs(participants).await?;
         let mut members =
             Vec::from_iter(participants.iter().filter_map(|it| Some((*it, self.member(*it)?))));
         members.sort_by(|one, other| one.1.round_trip_ms.total_cmp(&other.1.round_trip_ms));
@@ -174,7 +177,7 @@ impl<R: Relay> LinkTest<'_, R> {
                 self.network.unmeasured.push(format!("A transfer with {} failed.", member.name));
             }
         }
-        let state = self.caller.relay.snapshots(&[coordinator]).await?.pop().flatten();
+        let state = self.caller.rpc.snapshots(&[coordinator]).await?.pop().flatten();
         let primary = state.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
         members.sort_by_key(|it| Some(it.0) != primary);
         let members = members.into_iter().map(|it| it.1).collect();
@@ -209,12 +212,12 @@ impl<R: Relay> LinkTest<'_, R> {
                 None => self.network.unmeasured.push(format!("{name} is unreachable.")),
             }
         }
-        participants.sort_by_key(|it| &self.names[it]);
+        participants.sort_by_key(|node| &self.names[node]);
         Ok(participants)
     }
 
     /// Measures the round trip and loss of each pair of `nodes`, and stores them in `paths` and `network`.
-    async fn ping(&mut self, nodes: &[NodeId]) -> Result<(), AttachError> {
+    async fn ping_all_pairs(&mut self, nodes: &[NodeId]) -> Result<(), AttachError> {
         (self.progress)("round trips and loss");
         let size = nodes.len();
         let count = (2 * PINGS / (size * size)).clamp(3, PAIR_PINGS_MAX) as u16;
@@ -242,7 +245,7 @@ impl<R: Relay> LinkTest<'_, R> {
             {
                 let mut names = [nodes[at], peer].map(|it| self.names[&it].clone());
                 names.sort_unstable();
-                match path_of(echoes, count) {
+                match summarize_echoes(echoes, count) {
                     Ok(path) => {
                         self.paths.extend([((nodes[at], peer), path), ((peer, nodes[at]), path)]);
                         self.network.pairs.push(Pair { names, path });
@@ -274,7 +277,7 @@ impl<R: Relay> LinkTest<'_, R> {
 
     /// Runs one transfer for each (sender, receiver) in `flows`, all at once and for at least `time`. Returns the rate
     /// in Mbit/s of each transfer that succeeds. A pair without a direct link is skipped.
-    async fn rates(
+    async fn run_transfers(
         &self,
         flows: &[(NodeId, NodeId)],
         time: Duration,
@@ -299,7 +302,7 @@ impl<R: Relay> LinkTest<'_, R> {
 
     /// Returns the summed rate of concurrent transfers, or `None` if all fail. Failed transfers are omitted, so that
     /// one partner's failure does not count against the hub.
-    async fn total(&self, flows: &[(NodeId, NodeId)]) -> Result<Option<f64>, AttachError> {
+    async fn total_rate(&self, flows: &[(NodeId, NodeId)]) -> Result<Option<f64>, AttachError> {
         let rates = self.rates(flows, self.transfer_time()).await?;
         Ok(rates.into_iter().reduce(|sum, it| sum + it).map(rounded))
     }
@@ -336,19 +339,26 @@ impl<R: Relay> LinkTest<'_, R> {
         members: &mut [(NodeId, Member)],
     ) -> Result<(), AttachError> {
         let nearest = Vec::from_iter(members.iter().map(|it| it.0));
-        for (at, (node, member)) in members.iter_mut().enumerate() {
-            (self.progress)(&format!("rates of {} ({} of {})", member.name, at + 1, nearest.len()));
+        for (index, (node, member)) in members.iter_mut().enumerate() {
+            (self.progress)(&format!(
+                "rates of {} ({} of {})",
+                member.name,
+                index + 1,
+                nearest_first.len()
+            ));
             // A member without a direct link to the hub is measured against the first member that it has a link to.
             let linked = [&hub]
                 .into_iter()
-                .chain(&nearest)
-                .filter(|it| self.paths.contains_key(&(*node, **it)));
+                .chain(&nearest_first)
+                .filter(|partner| self.paths.contains_key(&(*node, **partner)));
             let partners =
                 Vec::from_iter(linked.take(if *node == hub { HUB_CANDIDATES } else { 1 }));
-            member.sends_mbit =
-                self.total(&Vec::from_iter(partners.iter().map(|it| (*node, **it)))).await?;
-            member.receives_mbit =
-                self.total(&Vec::from_iter(partners.iter().map(|it| (**it, *node)))).await?;
+            member.sends_mbit = self
+                .total_rate(&Vec::from_iter(partners.iter().map(|partner| (*node, **partner))))
+                .await?;
+            member.receives_mbit = self
+                .total_rate(&Vec::from_iter(partners.iter().map(|partner| (**partner, *node))))
+                .await?;
             if member.sends_mbit.and(member.receives_mbit).is_none() {
                 self.check_hub(hub).await?;
             }
@@ -406,7 +416,7 @@ impl<R: Relay> LinkTest<'_, R> {
             let Some(rate) = median(sharing.iter().map(|(_, rate)| *rate)) else { continue };
             // Between two wireless members, a packet is on the air twice.
             let (partner, _) = sharing[0];
-            let direct_rate = self.total(&[(*anchor, partner)]).await?;
+            let direct_rate = self.total_rate(&[(*anchor, partner)]).await?;
             let all_others_share = sharing.len() + 2 == members.len();
             let is_hub_wireless =
                 direct_rate > Some(WIRELESS_HUB_ABOVE * sends) && all_others_share;
@@ -439,7 +449,7 @@ impl<R: Relay> LinkTest<'_, R> {
         let partners =
             members.iter().filter(|it| self.paths.contains_key(&(hub, it.0))).take(HUB_CANDIDATES);
         let flows = Vec::from_iter(partners.flat_map(|it| [(hub, it.0), (it.0, hub)]));
-        let all = self.rates(&flows, self.transfer_time()).await?;
+        let all = self.run_transfers(&flows, self.transfer_time()).await?;
         let medium = Some(rounded(all.iter().sum()))
             .filter(|it| all.len() == flows.len() && *it < SHARED_BELOW * sends.midpoint(receives));
         members.iter_mut().for_each(|(node, it)| it.wireless = medium.is_some() && *node != hub);
@@ -448,7 +458,7 @@ impl<R: Relay> LinkTest<'_, R> {
 }
 
 /// Derives a pair's path from the echoes of `packets` pings. An error is a phrase that follows the pair's names.
-fn path_of(echoes: Echoes, packets: u16) -> Result<Path, &'static str> {
+fn summarize_echoes(echoes: Echoes, packets: u16) -> Result<Path, &'static str> {
     let times = match echoes {
         Echoes::NoLink => return Err("have no link"),
         Echoes::Relayed => return Err("are linked only through a relay"),

@@ -37,7 +37,7 @@ impl Outages {
     /// testbed. The nodes in `down` stay down for the whole run.
     pub(in crate::lab) fn new(
         point: &Point,
-        nodes: &[usize],
+        testbed_numbers: &[usize],
         placement: &Placement,
         down: &[usize],
     ) -> Self {

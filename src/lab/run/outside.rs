@@ -33,7 +33,7 @@ pub(in crate::lab) const WRITERS_MIN: usize = 16;
 const WRITERS_MAX: usize = 512;
 
 /// The most keys that one pipeline polls or deletes.
-const POLLED_MAX: usize = 256;
+const PIPELINE_KEYS_MAX: usize = 256;
 /// The pause between two polls of one server.
 const POLL_PAUSE: Duration = Duration::from_micros(100);
 
@@ -45,7 +45,7 @@ const TTL_MARGIN: Duration = Duration::from_secs(600);
 
 /// The stamp that is recorded for every write to a system without Quorumor's stamps. Each key is written once, so one
 /// stamp serves all.
-pub(in crate::lab) const STAMP: Stamp =
+pub(in crate::lab) const PLACEHOLDER_STAMP: Stamp =
     Stamp { epoch: Epoch(0), lamport: Lamport(1), origin: Origin(1) };
 
 /// A value of `--against`: a named set of servers, of which the first takes the writes.
@@ -73,9 +73,10 @@ impl FromStr for Store {
         let mut addresses = Vec::new();
         for url in urls.split(',').map(str::trim) {
             let url =
-                redis::parse_redis_url(url).filter(|it| it.query().or(it.fragment()).is_none());
-            let mut url =
-                url.filter(|it| matches!(it.scheme(), "redis" | "rediss")).ok_or_else(expected)?;
+                redis::parse_redis_url(url).filter(|url| url.query().or(url.fragment()).is_none());
+            let mut url = url
+                .filter(|url| matches!(url.scheme(), "redis" | "rediss"))
+                .ok_or_else(expected)?;
             servers.push(Client::open(url.clone()).map_err(|_| expected())?);
             // A name that does not resolve is reported later, when connecting.
             let own = url.socket_addrs(|| Some(6379)).unwrap_or_default();
@@ -84,7 +85,7 @@ impl FromStr for Store {
                     "--against names the server {twice} twice, which measures no replication: list each server of a store once"
                 ));
             }
-            addresses.extend(own);
+            addresses.extend(resolved);
             // `redis-cli` treats a user name without a password as the password, so hide that too.
             let hidden = match url.password() {
                 Some(_) => url.set_password(Some("PASSWORD")),
@@ -122,25 +123,26 @@ impl Store {
         let plan: Vec<_> =
             workload.plan().into_iter().map(|it| PlannedWrite { key: it.index, ..it }).collect();
         let writers = self.connect_writers(point.config.rate)?;
-        let readers =
-            (1..self.servers.len()).map(|it| self.connect(it)).collect::<Result<Vec<_>, _>>()?;
-        let trial = Trial {
+        let readers = (1..self.servers.len())
+            .map(|server| self.connect(server))
+            .collect::<Result<Vec<_>, _>>()?;
+        let run_state = RunState {
             store: self,
             point,
             recorder: Recorder::new(self.servers.len(), &plan),
-            acks: plan.iter().map(|_| OnceLock::new()).collect(),
+            ack_times: plan.iter().map(|_| OnceLock::new()).collect(),
             workload,
             plan,
             prefix: key_prefix(fastrand::u64(..)),
-            next: AtomicUsize::new(0),
+            next_write: AtomicUsize::new(0),
             start: Instant::now(),
-            end: OnceLock::new(),
+            polling_end: OnceLock::new(),
         };
-        let sightings = trial.run(writers, readers);
-        let seconds = trial.start.elapsed().as_secs_f64();
+        let sightings = run_state.run(writers, readers);
+        let seconds = run_state.start.elapsed().as_secs_f64();
         // Delete the keys even if the run has failed.
-        let cleaned = trial.clean_up();
-        let run = trial.evaluate(run, &sightings?, seconds);
+        let cleaned = run_state.clean_up();
+        let run = run_state.evaluate(run, &sightings?, seconds);
         cleaned.map(|()| run)
     }
 
@@ -152,9 +154,10 @@ impl Store {
         let _ = cmd("PING").exec(&mut first);
         let in_flight = (2.0 * rate * began.elapsed().as_secs_f64()) as usize;
         // Connect from `WRITERS_MIN` threads at once.
-        let each = (WRITERS_MIN + in_flight).min(WRITERS_MAX) / WRITERS_MIN;
+        let connections_per_thread = (WRITERS_MIN + in_flight).min(WRITERS_MAX) / WRITERS_MIN;
         thread::scope(|scope| {
-            let connect = || (0..each).map(|_| self.connect(0)).collect::<Vec<_>>();
+            let connect =
+                || (0..connections_per_thread).map(|_| self.connect(0)).collect::<Vec<_>>();
             let threads: Vec<_> = (0..WRITERS_MIN).map(|_| scope.spawn(connect)).collect();
             threads.into_iter().flat_map(|it| it.join().expect("no panic")).collect()
         })
@@ -164,11 +167,11 @@ impl Store {
         let connection = self.servers[server].get_connection_with_timeout(TIMEOUT).and_then(|it| {
             it.set_read_timeout(Some(TIMEOUT)).and(it.set_write_timeout(Some(TIMEOUT))).map(|()| it)
         });
-        connection.map_err(|error| self.failed(server, &error))
+        connection.map_err(|error| self.describe_error(server, &error))
     }
 
     /// Returns a message that names the server and says what to do.
-    fn failed(&self, server: usize, error: &RedisError) -> String {
+    fn describe_error(&self, server: usize, error: &RedisError) -> String {
         let advice = match error.code() {
             Some("READONLY") => "name the server that takes writes first",
             Some("MOVED" | "ASK") => {
@@ -185,13 +188,13 @@ impl Store {
 #[derive(Clone, Copy, Default)]
 struct Sighting {
     /// The start of the last poll that missed the write.
-    missed: Option<Duration>,
+    last_miss: Option<Duration>,
     /// When a poll first returned the write, and the timing error: how much earlier the write may have arrived.
     seen: Option<(Duration, Duration)>,
 }
 
 /// The state that the writing and polling threads of one run share.
-struct Trial<'a> {
+struct RunState<'a> {
     store: &'a Store,
     point: &'a Point,
     workload: Workload,
@@ -200,15 +203,15 @@ struct Trial<'a> {
     prefix: String,
     recorder: Recorder,
     /// When each write was acknowledged.
-    acks: Vec<OnceLock<Duration>>,
+    ack_times: Vec<OnceLock<Duration>>,
     /// The index in `plan` of the next write to issue. Each writing thread takes its writes from here.
-    next: AtomicUsize,
+    next_write: AtomicUsize,
     start: Instant,
     /// When polling ends. It is set once all writes have been made.
-    end: OnceLock<Instant>,
+    polling_end: OnceLock<Instant>,
 }
 
-impl Trial<'_> {
+impl RunState<'_> {
     /// Issues the writes and polls for them, with one thread for each connection. Returns the sightings of each write,
     /// for each server but the first.
     fn run(
@@ -221,32 +224,33 @@ impl Trial<'_> {
             for (server, connection) in (1..).zip(readers) {
                 let (sender, issued) = mpsc::channel();
                 senders.push(sender);
-                polling.push(scope.spawn(move || self.poll(server, connection, &issued)));
+                polling.push(scope.spawn(move || self.poll_server(server, connection, &issued)));
             }
-            let start = |connection| {
+            let spawn_writer = |connection| {
                 let senders = senders.clone();
-                scope.spawn(move || self.write(connection, &senders))
+                scope.spawn(move || self.issue_writes(connection, &senders))
             };
-            let writing: Vec<_> = writers.into_iter().map(start).collect();
+            let writing: Vec<_> = writers.into_iter().map(spawn_writer).collect();
             drop(senders);
             let written: Vec<_> =
-                writing.into_iter().map(|it| it.join().expect("no panic")).collect();
+                writing.into_iter().map(|thread| thread.join().expect("no panic")).collect();
             let written: Result<(), _> = written.into_iter().collect();
             let timeout = if written.is_ok() { self.point.config.deadline } else { Duration::ZERO };
-            self.end.get_or_init(|| Instant::now() + timeout);
-            written.and(polling.into_iter().map(|it| it.join().expect("no panic")).collect())
+            self.polling_end.get_or_init(|| Instant::now() + timeout);
+            written
+                .and(polling.into_iter().map(|thread| thread.join().expect("no panic")).collect())
         })
     }
 
     /// Issues planned writes on one connection until none is left. Sends each write's number and issue time to the
     /// `readers`, so that they begin to poll for it.
-    fn write(
+    fn issue_writes(
         &self,
         mut connection: Connection,
         readers: &[Sender<(usize, Duration)>],
     ) -> Result<(), String> {
         let ttl = self.point.config.issuing() + self.point.config.deadline + TTL_MARGIN;
-        while let Some(write) = self.plan.get(self.next.fetch_add(1, Ordering::Relaxed)) {
+        while let Some(write) = self.plan.get(self.next_write.fetch_add(1, Ordering::Relaxed)) {
             let mut set = cmd("SET");
             set.arg(self.key(write.index))
                 .arg(self.workload.value(write.index))
@@ -259,14 +263,14 @@ impl Trial<'_> {
             readers
                 .iter()
                 .for_each(|reader| reader.send((write.index, issued)).unwrap_or_default());
-            set.exec(&mut connection).map_err(|error| self.store.failed(0, &error))?;
-            self.acks[write.index].get_or_init(|| self.start.elapsed());
+            set.exec(&mut connection).map_err(|error| self.store.describe_error(0, &error))?;
+            self.ack_times[write.index].get_or_init(|| self.start.elapsed());
         }
         Ok(())
     }
 
     /// Polls one server for each write that arrives on `issued`, until it has returned them all or polling ends.
-    fn poll(
+    fn poll_server(
         &self,
         server: usize,
         mut connection: Connection,
@@ -282,22 +286,25 @@ impl Trial<'_> {
                 thread::sleep(POLL_PAUSE);
             }
             pending.extend(issued.try_iter());
-            let (polled, mut gets) =
-                (pending.drain(..pending.len().min(POLLED_MAX)).collect::<Vec<_>>(), redis::pipe());
+            let (polled, mut gets) = (
+                pending.drain(..pending.len().min(PIPELINE_KEYS_MAX)).collect::<Vec<_>>(),
+                redis::pipe(),
+            );
             for (write, _) in &polled {
                 gets.get(self.key(*write));
             }
             let began = self.start.elapsed();
-            let values: Vec<Option<Vec<u8>>> =
-                gets.query(&mut connection).map_err(|error| self.store.failed(server, &error))?;
+            let values: Vec<Option<Vec<u8>>> = gets
+                .query(&mut connection)
+                .map_err(|error| self.store.describe_error(server, &error))?;
             let now = self.start.elapsed();
             for ((write, issued), value) in polled.into_iter().zip(values) {
                 let sighting = &mut sightings[write];
                 if value.is_some() {
                     sighting.seen =
-                        Some((now, now.saturating_sub(sighting.missed.unwrap_or(issued))));
+                        Some((now, now.saturating_sub(sighting.last_miss.unwrap_or(issued))));
                 } else {
-                    sighting.missed = Some(began);
+                    sighting.last_miss = Some(began);
                     pending.push_back((write, issued));
                 }
             }
@@ -308,12 +315,12 @@ impl Trial<'_> {
     /// Deletes the run's keys at the first server.
     fn clean_up(&self) -> Result<(), String> {
         let mut connection = self.store.connect(0)?;
-        self.plan.chunks(POLLED_MAX).try_for_each(|writes| {
+        self.plan.chunks(PIPELINE_KEYS_MAX).try_for_each(|writes| {
             let mut deletions = redis::pipe();
             for write in writes {
                 deletions.del(self.key(write.index));
             }
-            deletions.exec(&mut connection).map_err(|error| self.store.failed(0, &error))
+            deletions.exec(&mut connection).map_err(|error| self.store.describe_error(0, &error))
         })
     }
 
@@ -329,19 +336,20 @@ impl Trial<'_> {
             digest_hash: <_>::default(),
             fingerprint: <_>::default(),
         };
-        let (mut final_states, mut gaps) = (vec![empty_state; 1 + sightings.len()], Vec::new());
+        let (mut final_states, mut timing_errors) =
+            (vec![empty_state; 1 + sightings.len()], Vec::new());
         for (write, acked) in
-            self.acks.iter().enumerate().filter_map(|(write, at)| Some((write, *at.get()?)))
+            self.ack_times.iter().enumerate().filter_map(|(write, at)| Some((write, *at.get()?)))
         {
-            self.recorder.acked(write, STAMP, acked);
-            self.recorder.seen(0, write, STAMP, acked);
-            final_states[0].stamps[write] = Some(STAMP);
+            self.recorder.acked(write, PLACEHOLDER_STAMP, acked);
+            self.recorder.seen(0, write, PLACEHOLDER_STAMP, acked);
+            final_states[0].stamps[write] = Some(PLACEHOLDER_STAMP);
             for (server, sighting) in (1..).zip(sightings).map(|(server, all)| (server, all[write]))
             {
-                if let Some((at, gap)) = sighting.seen {
-                    self.recorder.seen(server, write, STAMP, at);
-                    final_states[server].stamps[write] = Some(STAMP);
-                    gaps.push(gap);
+                if let Some((at, timing_error)) = sighting.seen {
+                    self.recorder.seen(server, write, PLACEHOLDER_STAMP, at);
+                    final_states[server].stamps[write] = Some(PLACEHOLDER_STAMP);
+                    timing_errors.push(timing_error);
                 }
             }
         }
@@ -355,7 +363,7 @@ impl Trial<'_> {
             (final_states.into_iter().map(Some).collect(), Costs { seconds, ..Costs::default() });
         let observed = Observed { final_states, costs, peers, ..Observed::default() };
         let mut run = Run::new(self.point, run, &self.recorder, observed);
-        run.detail.measures.record_resolution(gaps);
+        run.detail.measures.record_resolution(timing_errors);
         // A client cannot see the servers' replication traffic.
         (run.result.messages_per_write, run.result.bytes_per_write) = (f64::NAN, f64::NAN);
         run

@@ -35,11 +35,11 @@ pub fn in_order<T: Send>(
         }
         drop(done);
         // A result that arrives before those of earlier jobs waits in `out_of_order`.
-        let (mut early, mut wanted) = (BTreeMap::new(), 0);
+        let (mut out_of_order, mut next_to_deliver) = (BTreeMap::new(), 0);
         for (number, result) in results {
-            early.insert(number, result);
-            while let Some(result) = early.remove(&wanted) {
-                wanted += 1;
+            out_of_order.insert(number, result);
+            while let Some(result) = out_of_order.remove(&next_to_deliver) {
+                next_to_deliver += 1;
                 if each(result).is_break() {
                     return;
                 }

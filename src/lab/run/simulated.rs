@@ -53,13 +53,13 @@ pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> 
     let state = State {
         rig: rig(point, run_state.workload.seed),
         layout: point.layout().unwrap_or(Layout::ONE),
-        last_number: 0,
+        last_id: 0,
         waiting: BTreeMap::new(),
         replies: BTreeMap::new(),
         copies: BTreeMap::new(),
     };
-    let testbed = Simulated { point, run_state: &run_state, state: RefCell::new(state) };
-    let woken = Arc::new(Woken::default());
+    let testbed = SimulatedTestbed { point, run_state: &run_state, state: RefCell::new(state) };
+    let woken = Arc::new(WokenFlag::default());
     let (waker, mut measured) =
         (Waker::from(Arc::clone(&woken)), Box::pin(driver::measure(&testbed, point, &run_state)));
     loop {
@@ -73,7 +73,7 @@ pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> 
 }
 
 /// Creates the simulated cluster for `point`.
-fn rig(point: &Point, seed: u64) -> Rig {
+fn build_rig(point: &Point, seed: u64) -> Rig {
     let Point { config, configuration, .. } = point;
     // The cluster starts in strong mode, and never leaves it (`is_judged`).
     let strong = StrongSettings { starts: true, voters: point.voters(), is_judged: true };
@@ -94,7 +94,7 @@ fn rig(point: &Point, seed: u64) -> Rig {
         deadline: config.deadline,
         seed,
     };
-    let extras = RigOptions {
+    let options = RigOptions {
         clock: point.clock,
         layout: point.layout(),
         overlay: point.overlay((0..configuration.nodes).map(Rig::id).collect()),
@@ -105,14 +105,14 @@ fn rig(point: &Point, seed: u64) -> Rig {
         restarts: point.conditions.joiner.is_some(),
         decides_locally: point.conditions.workload == Some(Mix::Append),
     };
-    Rig::new(&experiment, extras)
+    Rig::new(&experiment, options)
 }
 
 /// A waker that only records that it was woken.
 #[derive(Default)]
-struct Woken(AtomicBool);
+struct WokenFlag(AtomicBool);
 
-impl Wake for Woken {
+impl Wake for WokenFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -136,7 +136,7 @@ struct State {
     rig: Rig,
     layout: Layout,
     /// The last id given to a request or a wait.
-    last_number: u64,
+    last_id: u64,
     /// The waker of each wait, by what it waits for and its id.
     waiting: BTreeMap<(Awaited, u64), Waker>,
     /// The replies that their clients have not taken yet.
@@ -154,7 +154,7 @@ impl State {
         };
         match self.rig.step(end) {
             Some(node) => self.process_output(run_state, node),
-            None => wake(&mut self.waiting, Awaited::Time(end)),
+            None => wake_waiters(&mut self.waiting, Awaited::Time(end)),
         }
     }
 
@@ -170,44 +170,44 @@ impl State {
             RigOutput::Event(node, event) => run_state.observe(node, now, event),
             RigOutput::Reply(token, reply) => {
                 self.replies.insert(token, reply);
-                wake(&mut self.waiting, Awaited::Reply(token));
+                wake_waiters(&mut self.waiting, Awaited::Reply(token));
             }
             RigOutput::Answer(token, answer) => {
                 self.copies.entry(token).and_modify(|it| it.on_reply(answer));
-                wake(&mut self.waiting, Awaited::Reply(token));
+                wake_waiters(&mut self.waiting, Awaited::Reply(token));
             }
         });
-        wake(&mut self.waiting, Awaited::Node(node));
+        wake_waiters(&mut self.waiting, Awaited::Node(node));
     }
 }
 
 /// Removes and wakes all waits for `awaited`.
-fn wake(waiting: &mut BTreeMap<(Awaited, u64), Waker>, awaited: Awaited) {
+fn wake_waiters(waiting: &mut BTreeMap<(Awaited, u64), Waker>, awaited: Awaited) {
     waiting
         .extract_if((awaited, 0)..=(awaited, u64::MAX), |_, _| true)
-        .for_each(|(_, it)| it.wake());
+        .for_each(|(_, waker)| waker.wake());
 }
 
-struct Simulated<'a> {
+struct SimulatedTestbed<'a> {
     point: &'a Point,
     run_state: &'a RunState,
     state: RefCell<State>,
 }
 
-impl Simulated<'_> {
-    fn next_number(&self) -> u64 {
+impl SimulatedTestbed<'_> {
+    fn next_id(&self) -> u64 {
         let mut state = self.state.borrow_mut();
-        state.last_number += 1;
-        state.last_number
+        state.last_id += 1;
+        state.last_id
     }
 
     /// Waits until `check` returns a value. It is called again whenever `awaited` happens.
     async fn wait<T>(&self, awaited: Awaited, check: impl Fn(&mut State) -> Option<T>) -> T {
-        let number = self.next_number();
+        let id = self.next_id();
         let poll = |context: &mut Context<'_>| {
             let mut state = self.state.borrow_mut();
             let Some(found) = check(&mut state) else {
-                state.waiting.insert((awaited, number), context.waker().clone());
+                state.waiting.insert((awaited, id), context.waker().clone());
                 return Poll::Pending;
             };
             Poll::Ready(found)
@@ -230,13 +230,13 @@ impl Simulated<'_> {
 
     /// Sends a command to a node, and waits for its reply.
     async fn request(&self, node: usize, arguments: &[&[u8]]) -> Reply {
-        let token = Token(self.next_number());
+        let token = Token(self.next_id());
         self.act(node, |rig| rig.submit(node, token, arguments));
         self.wait(Awaited::Reply(token), |state| state.replies.remove(&token)).await
     }
 }
 
-impl Hosts for Simulated<'_> {
+impl Hosts for SimulatedTestbed<'_> {
     fn size(&self) -> usize {
         self.point.configuration.nodes
     }
@@ -260,7 +260,7 @@ impl Hosts for Simulated<'_> {
     }
 }
 
-impl Testbed for Simulated<'_> {
+impl Testbed for SimulatedTestbed<'_> {
     fn now(&self) -> Time {
         self.state.borrow().rig.now()
     }
@@ -299,11 +299,12 @@ impl Testbed for Simulated<'_> {
     /// Queries the peers as a server does, until `count` of them have confirmed the write. If `node` does not hold the
     /// write, a replica that does sends the queries, and a round trip to that replica is added.
     async fn wait_copies(&self, node: usize, written: Written, count: usize, replicas: &[usize]) {
-        let is_holder = |it: &&usize| {
-            self.with_shard(**it, written.shard, |shard, _| shard.holds(written.dot)) == Some(true)
+        let is_holder = |candidate: &&usize| {
+            self.with_shard(**candidate, written.shard, |shard, _| shard.holds(written.dot))
+                == Some(true)
         };
         let querying_node = *[node].iter().chain(replicas).find(is_holder).unwrap_or(&replicas[0]);
-        let (token, mut is_enough) = (Token(self.next_number()), false);
+        let (token, mut is_enough) = (Token(self.next_id()), false);
         // Each pass sends the queries that are due, and waits for enough answers or the time to retry.
         while !is_enough {
             {
@@ -313,18 +314,19 @@ impl Testbed for Simulated<'_> {
                 state.rig.request_copies(querying_node, written.shard, copies);
                 state.process_output(self.run_state, querying_node);
             }
-            let enough =
+            let has_enough =
                 |state: &mut State| (state.copies[&token].confirmed() >= count).then_some(true);
-            let late = async {
+            let retry_is_due = async {
                 self.sleep(RETRY_DELAY_MIN).await;
                 false
             };
-            is_enough = future::or(self.wait(Awaited::Reply(token), enough), late).await;
+            is_enough =
+                future::or(self.wait(Awaited::Reply(token), has_enough), retry_is_due).await;
         }
         self.state.borrow_mut().copies.remove(&token);
-        let trip = (querying_node != node)
+        let round_trip = (querying_node != node)
             .then(|| self.state.borrow_mut().rig.round_trip(node, querying_node));
-        self.sleep(trip.unwrap_or(Duration::ZERO)).await;
+        self.sleep(round_trip.unwrap_or(Duration::ZERO)).await;
     }
 
     async fn wait_visible(&self, node: usize, Written { shard, dot, .. }: Written) {

@@ -74,14 +74,14 @@ mod tests {
     }
 
     #[test]
-    fn the_fastest_trip_in_each_direction_counts() {
+    fn the_fastest_trip_in_each_direction_sets_the_bounds() {
         let mut offset = call(0, 300, 4, 90);
         offset.narrow(call(200, 300, 50, 4));
         assert_eq!((offset.to_peer(seconds(1)), offset.error()), (seconds(301), seconds(4)));
     }
 
     #[test]
-    fn a_one_sided_delay_reaches_the_bound() {
+    fn a_delay_in_one_direction_causes_the_full_error() {
         let offset = call(0, 300, 8, 0);
         assert_eq!((offset.to_peer(seconds(0)), offset.error()), (seconds(304), seconds(4)));
     }

@@ -13,7 +13,7 @@ use crate::lab::results::statistics::milliseconds;
 use crate::server::rpc::probe::{Command, Outcome, Syncs};
 
 /// The beginning of the warning.
-const SLOW_DISK: &str = "the disk decides the times";
+const SLOW_DISK_WARNING: &str = "the disk decides the times";
 
 /// The shortest sync time that causes a warning. A faster sync takes no longer than the rest of a write.
 const SLOW_SYNC_MS: f64 = 1.0;
@@ -66,8 +66,8 @@ impl Disks {
             && syncs * sync >= wait / 2.0
         {
             run.detail.findings.push(format!(
-                "{SLOW_DISK}: writes wait for syncs of {} ms each; a separate test cluster with --durability none and --secret-file leaves it out",
-                short(sync)
+                "{SLOW_DISK_WARNING}: writes wait for syncs of {} ms each; a separate test cluster with --durability none and --secret-file leaves it out",
+                short(sync_ms)
             ));
         }
     }
@@ -89,11 +89,11 @@ impl Disks {
     /// Returns (mean sync time, peer) in ascending order. The mean is 0 if the peer has not synced, or `include`
     /// excludes it.
     fn means_ms(&self, include: fn(&Syncs) -> bool) -> Vec<(f64, usize)> {
-        let mean = |it: &Syncs| match u32::try_from(it.count) {
-            Ok(count @ 1..) if include(it) => milliseconds(it.time / count),
+        let mean = |syncs: &Syncs| match u32::try_from(syncs.count) {
+            Ok(count @ 1..) if include(syncs) => milliseconds(syncs.time / count),
             _ => 0.0,
         };
-        let mut means: Vec<_> = self.0.iter().map(|(peer, it)| (mean(it), *peer)).collect();
+        let mut means: Vec<_> = self.0.iter().map(|(peer, syncs)| (mean(syncs), *peer)).collect();
         means.sort_by(|one, other| one.0.total_cmp(&other.0));
         means
     }
@@ -110,9 +110,13 @@ mod tests {
     /// Returns three peers that each made 10 syncs of the given length. Before the run each made 5 syncs of a second,
     /// which `since` must remove.
     fn disks(micros: [u64; 3], is_always: bool) -> Disks {
-        let after = |more: u64| {
-            let time = |each| Duration::from_micros(5_000_000 + more * each);
-            let all = micros.map(|each| Syncs { count: 5 + more, time: time(each), is_always });
+        let after = |syncs_in_run: u64| {
+            let time = |sync_micros| Duration::from_micros(5_000_000 + syncs_in_run * sync_micros);
+            let all = micros.map(|sync_micros| Syncs {
+                count: 5 + syncs_in_run,
+                time: time(sync_micros),
+                is_always,
+            });
             Disks(all.into_iter().enumerate().collect())
         };
         after(10).since(&after(0))
@@ -122,7 +126,7 @@ mod tests {
     fn the_disk_is_blamed_only_where_writes_wait_for_it() {
         use Consistency::{Eventual, Strong};
         let slow = [30_000, 200, 22_000];
-        for (mode, is_always, micros, wait, sync, is_blamed) in [
+        for (mode, is_always, micros, ack_ms, sync_ms, is_blamed) in [
             (Strong, false, slow, 113.0, Some(22.0), true),
             (Strong, false, slow, 177.0, Some(22.0), false),
             (Strong, false, [300, 22_000, 200], 1.7, Some(0.3), false),
@@ -132,11 +136,15 @@ mod tests {
             (Eventual, true, slow, 89.0, Some(22.0), false),
         ] {
             let mut run = Run::from(sample_run(0, 1));
-            (run.result.consistency, run.result.ack_ms.p50) = (mode, Some(wait));
+            (run.result.consistency, run.result.ack_ms.p50) = (mode, Some(ack_ms));
             disks(micros, is_always).record_in(&mut run);
             let totals = Row::group(&[run]).remove(0).totals;
-            let caveat = totals.caveats.iter().find(|it| it.starts_with(SLOW_DISK));
-            assert_eq!((totals.measures.sync_ms, caveat.is_some()), (sync, is_blamed), "{wait}");
+            let caveat = totals.caveats.iter().find(|it| it.starts_with(SLOW_DISK_WARNING));
+            assert_eq!(
+                (totals.measures.sync_ms, caveat.is_some()),
+                (sync_ms, is_blamed),
+                "{ack_ms}"
+            );
             assert!(caveat.is_none_or(|it| it.contains("22.0 ms")), "{caveat:?}");
         }
     }

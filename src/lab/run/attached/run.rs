@@ -81,14 +81,15 @@ impl<R: Relay> Runner<'_, R> {
     /// Performs run number `run`, and adds the time that each write took to each peer to `delays`.
     pub(super) async fn run(&self, run: usize, delays: &mut Delays) -> Result<Run, AttachError> {
         let mut offsets = self.session.offsets().await?;
-        let (live, peers) = (self.session.live(), self.session.names());
-        let (plan, steps) = self.plan_writes(&live, run);
+        let (live_peers, peers) = (self.session.live_peers(), self.session.names());
+        let (plan, steps) = self.plan_writes(&live_peers, run);
         let load = self.phase(&steps, self.point.config.value_bytes, &mut offsets).await?;
 
         let reached_by =
             if self.session.reports_dots() { ReachedBy::Dot } else { ReachedBy::Stamp };
         let recorder = Recorder::with(reached_by, peers.len(), &plan);
-        let (mut final_states, routes) = self.replay(&load, plan.len(), peers.len(), &recorder);
+        let (mut final_states, routes) =
+            self.feed_recorder(&load, plan.len(), peers.len(), &recorder);
         delays.add(&recorder.history_at(load.records.keys().copied()));
         let by_shard = self.layout.map(|layout| self.evaluate_shards(layout, &recorder, &load));
         final_states.retain(|_| by_shard.is_none());
@@ -106,7 +107,7 @@ impl<R: Relay> Runner<'_, R> {
             (point.is_strong() || self.layout.is_some() || place.is_some()) && !point.keeps_clients;
         let (mut read_phase, mut operations) = (Phase::default(), Vec::new());
         if needs_reads {
-            let states = self.session.snapshots(&self.session.live()).await?;
+            let states = self.session.snapshots(&self.session.live_peers()).await?;
             operations = self.plan_reads(
                 &steps,
                 &load,
@@ -133,23 +134,27 @@ impl<R: Relay> Runner<'_, R> {
         }
         let mut point = point.clone();
         point.configuration.nodes =
-            if point.keeps_clients { live.len() } else { self.session.live().len() };
+            if point.keeps_clients { live_peers.len() } else { self.session.live_peers().len() };
         let observed =
             Observed { final_states, costs, peers, clock_error, reads, routes, copies, by_shard };
         let mut run = Run::new(&point, run, &recorder, observed);
         run.detail.equal_values = self.session.level < LEVEL_28;
         if place.is_some() {
-            self.record_read_waits(&operations, read_phase.costs, &mut run).await?;
+            self.record_read_latencies(&operations, read_phase.costs, &mut run).await?;
         }
         Ok(run)
     }
 
-    /// Plans the run's writes on the `live` peers. Also returns each write as a step, with the peer that issues it.
-    fn plan_writes(&self, live: &[usize], run: usize) -> (Vec<PlannedWrite>, Vec<(usize, Step)>) {
-        let mut plan = self.point.config.workload(live.len(), run).plan();
+    /// Plans the run's writes on the `live_peers` peers. Also returns each write as a step, with the peer that issues it.
+    fn plan_writes(
+        &self,
+        live_peers: &[usize],
+        run: usize,
+    ) -> (Vec<PlannedWrite>, Vec<(usize, Step)>) {
+        let mut plan = self.point.config.workload(live_peers.len(), run).plan();
         let mut steps = Vec::new();
         for write in &mut plan {
-            write.node = live[write.node];
+            write.node = live_peers[write.node];
             let step = Step {
                 write: write.index,
                 at: write.at,
@@ -166,7 +171,7 @@ impl<R: Relay> Runner<'_, R> {
     /// each write first came to each other peer.
     ///
     /// The records come from other machines, so entries whose write or key number is out of range are ignored.
-    fn replay(
+    fn feed_recorder(
         &self,
         load: &Phase,
         write_count: usize,
@@ -200,7 +205,7 @@ impl<R: Relay> Runner<'_, R> {
                 Some(NodeEnd { stamps: records.stamps.clone(), digest_hash, fingerprint });
             for shard in &records.shards {
                 routes.extend(Route::all(*peer, &shard.arrivals, |id| {
-                    ids.iter().position(|it| *it == id)
+                    ids.iter().position(|peer_id| *peer_id == id)
                 }));
             }
         }
@@ -208,7 +213,7 @@ impl<R: Relay> Runner<'_, R> {
     }
 
     /// Fetches how long each read of the read phase took, and records the latencies and the phase's `costs` in `run`.
-    async fn record_read_waits(
+    async fn record_read_latencies(
         &self,
         steps: &[(usize, Step)],
         costs: Costs,
@@ -234,13 +239,13 @@ impl<R: Relay> Runner<'_, R> {
 
     /// Whether any peer has the role that `--read-at` names, for any key of the read phase.
     pub(super) async fn has_reader(&self) -> Result<bool, AttachError> {
-        let states = self.session.snapshots(&self.session.live()).await?;
+        let states = self.session.snapshots(&self.session.live_peers()).await?;
         Ok((0..READ_KEYS)
-            .any(|key| !self.readers(&states, self.point.config.keys + key).is_empty()))
+            .any(|key| !self.eligible_readers(&states, self.point.config.keys + key).is_empty()))
     }
 
     /// Returns the peers that have the role of `--read-at` in the key's shard, or all peers without that flag.
-    fn readers(&self, states: &ByPeer<Snapshot>, key: usize) -> Vec<usize> {
+    fn eligible_readers(&self, states: &ByPeer<Snapshot>, key: usize) -> Vec<usize> {
         let (ids, shard) =
             (self.session.ids(), self.layout.map(|it| it.shard_of(&self.session.key(key))));
         let has_role = |(peer, state): &(&usize, &Snapshot)| {
@@ -263,7 +268,7 @@ impl<R: Relay> Runner<'_, R> {
 
     /// Evaluates each shard on the peers that serve it, and combines the results.
     fn evaluate_shards(&self, layout: Layout, recorder: &Recorder, load: &Phase) -> Measured {
-        let owners: Vec<_> = (0..self.point.config.keys)
+        let shard_of_key: Vec<_> = (0..self.point.config.keys)
             .map(|key| layout.shard_of(&self.session.key(key)))
             .collect();
         let evaluate = |shard: ShardId| {
@@ -274,7 +279,7 @@ impl<R: Relay> Runner<'_, R> {
                 Some(NodeEnd { stamps: records.stamps.clone(), digest_hash, fingerprint })
             };
             let final_states: Vec<_> = (0..self.session.ids().len()).map(final_state).collect();
-            recorder.finish_keys(&final_states, |key| owners[key] == shard)
+            recorder.finish_keys(&final_states, |key| shard_of_key[key] == shard)
         };
         recorder.combine(&layout.ids().map(evaluate).collect::<Vec<_>>())
     }
@@ -304,7 +309,7 @@ impl<R: Relay> Runner<'_, R> {
             let write = Step { key: self.point.config.keys + step.write, ..*step };
             steps.push((*writer, write));
             let (mut others, place) =
-                (self.readers(states, write.key), self.point.conditions.read_at);
+                (self.eligible_readers(states, write.key), self.point.conditions.read_at);
             if others.len() > 1 {
                 others.retain(|peer| peer != writer);
             }
@@ -329,7 +334,7 @@ impl<R: Relay> Runner<'_, R> {
 
     /// Runs one phase: each of the `steps` at its peer. Then replaces the clock `offsets` with estimates taken
     /// afterwards.
-    async fn phase(
+    async fn run_phase(
         &self,
         steps: &[(usize, Step)],
         value_bytes: usize,
@@ -363,10 +368,10 @@ impl<R: Relay> Runner<'_, R> {
         let (messages, bytes) = sent;
         let seconds = session.now().saturating_sub(start).as_secs_f64();
 
-        let mut records = self.collect(steps.len()).await?;
-        let earlier = std::mem::replace(offsets, session.offsets().await?);
+        let mut records = self.collect_records(steps.len()).await?;
+        let offsets_before = std::mem::replace(offsets, session.offsets().await?);
         let clock_error =
-            to_coordinator_times(&mut records, &mut arrivals, &earlier, offsets, start);
+            to_coordinator_times(&mut records, &mut arrivals, &offsets_before, offsets, start);
         // Count conflicts by stamp only if `await_dots` has not counted them by key and stamp, which is exact across
         // shards.
         let losers: BTreeSet<_> = records.values().flat_map(|it| &it.losers).collect();
@@ -377,7 +382,7 @@ impl<R: Relay> Runner<'_, R> {
 
     /// Waits until the peers agree on the probe keys or the deadline passes. Returns the messages and bytes that they
     /// sent.
-    async fn converge(&self, deadline: Instant) -> Result<(u64, u64), AttachError> {
+    async fn await_convergence(&self, deadline: Instant) -> Result<(u64, u64), AttachError> {
         loop {
             let (mut pending, mut states, mut sent) = (0, BTreeSet::new(), (0, 0));
             for (outcome, _) in self.session.request_all(|_| Command::Poll).await?.into_values() {
@@ -403,14 +408,14 @@ impl<R: Relay> Runner<'_, R> {
     async fn await_dots(&self, deadline: Instant) -> Result<Arrivals, AttachError> {
         let writes = self.writes().await?.own;
         let mut received = ByPeer::new();
-        while self.session.live().iter().any(|peer| !received.contains_key(peer)) {
-            let is_last = Instant::now() > deadline;
-            let mut waiting = self.session.live();
+        while self.session.live_peers().iter().any(|peer| !received.contains_key(peer)) {
+            let is_past_deadline = Instant::now() > deadline;
+            let mut waiting = self.session.live_peers();
             waiting.retain(|peer| !received.contains_key(peer));
             let command = |_| Command::Received(writes.clone());
             for (peer, outcome) in self.request_in_batches(&waiting, writes.len(), command).await? {
                 let times = if let Outcome::Received(times) = outcome { times } else { Vec::new() };
-                if is_last || times.iter().all(|(_, at)| at.is_some()) {
+                if is_past_deadline || times.iter().all(|(_, at)| at.is_some()) {
                     let arrived = times.into_iter().filter_map(|(write, at)| Some((write, at?)));
                     received.insert(peer, arrived.collect::<Vec<_>>());
                 }
@@ -424,8 +429,8 @@ impl<R: Relay> Runner<'_, R> {
     }
 
     /// Collects the dots and conflict losers of the phase's writes from all peers.
-    async fn writes(&self) -> Result<Writes, AttachError> {
-        let (mut all, peers) = (Writes::default(), self.session.live());
+    async fn collect_writes(&self) -> Result<Writes, AttachError> {
+        let (mut all, peers) = (Writes::default(), self.session.live_peers());
         let outcomes =
             self.request_in_batches(&peers, self.point.config.writes, |_| Command::Writes).await?;
         for outcome in outcomes.into_values() {
@@ -442,11 +447,11 @@ impl<R: Relay> Runner<'_, R> {
     async fn request_in_batches(
         &self,
         peers: &[usize],
-        items: usize,
+        entries_per_peer: usize,
         command: impl Fn(usize) -> Command,
     ) -> Result<ByPeer<Outcome>, AttachError> {
         let mut all = ByPeer::new();
-        for batch in peers.chunks((super::WRITES_MAX / items.max(1)).max(1)) {
+        for batch in peers.chunks((super::WRITES_MAX / entries_per_peer.max(1)).max(1)) {
             let outcomes = self.session.request(batch, &command).await?;
             all.extend(outcomes.into_iter().map(|(peer, (outcome, _))| (peer, outcome)));
         }
@@ -454,12 +459,15 @@ impl<R: Relay> Runner<'_, R> {
     }
 
     /// Fetches every live peer's records of a phase with this many `steps`.
-    async fn collect(&self, steps: usize) -> Result<ByPeer<Records>, AttachError> {
+    async fn collect_records(&self, steps: usize) -> Result<ByPeer<Records>, AttachError> {
         // With a variation, peers also record each write's route, which doubles their records.
-        let weight = 1 + usize::from(self.variation.is_some());
-        let (peers, items) =
-            (self.session.live(), weight * steps.max(self.point.config.keys + READ_KEYS));
-        let outcomes = self.request_in_batches(&peers, items, |_| Command::Collect).await?;
+        let entries_per_step = 1 + usize::from(self.variation.is_some());
+        let (peers, entries_per_peer) = (
+            self.session.live_peers(),
+            entries_per_step * steps.max(self.point.config.keys + READ_KEYS),
+        );
+        let outcomes =
+            self.request_in_batches(&peers, entries_per_peer, |_| Command::Collect).await?;
         let records = outcomes.into_iter().filter_map(|(peer, outcome)| match outcome {
             Outcome::Records(records) => Some((peer, *records)),
             _ => None,
@@ -496,13 +504,13 @@ fn to_coordinator_times(
 
 impl Phase {
     /// Returns when each write was acknowledged, by write number.
-    fn acks(&self) -> BTreeMap<usize, Duration> {
+    fn ack_times(&self) -> BTreeMap<usize, Duration> {
         self.records.values().flat_map(|it| &it.acked).map(|(write, _, at)| (*write, *at)).collect()
     }
 
     /// Returns the reads that began after their write was acknowledged, each with the time since then.
-    fn reads(&self) -> Vec<Read> {
-        let acks = self.acks();
+    fn reads_after_ack(&self) -> Vec<Read> {
+        let ack_times = self.ack_times();
         let reads = self.records.values().flat_map(|it| &it.reads);
         reads
             .filter_map(|(write, began, stale)| {

@@ -47,7 +47,7 @@ type Answer = Option<(Result<Outcome, Refusal>, Timing)>;
 
 /// One comparison's connection to the peers.
 pub(super) struct Session<'a, R> {
-    relay: &'a R,
+    rpc: &'a R,
     /// A random number, by which the peers tell sessions apart.
     id: u64,
     /// The id and name of each peer, by peer number. The coordinator comes first.
@@ -55,7 +55,7 @@ pub(super) struct Session<'a, R> {
     /// Members that did not respond at the start.
     absent: Vec<(NodeId, String)>,
     /// The peers that have dropped out, each with a sentence that says why.
-    lost: Mutex<ByPeer<String>>,
+    dropped_out: Mutex<ByPeer<String>>,
     /// The cluster's wire level, or 0 if the coordinator is too old to report it.
     pub(super) level: u8,
     /// The coordinator's clock at its last response.
@@ -64,17 +64,17 @@ pub(super) struct Session<'a, R> {
 
 impl<'a, R: Relay> Session<'a, R> {
     /// Finds the members that respond, and the cluster's wire level. Changes nothing in the cluster.
-    pub(super) async fn discover(relay: &'a R, coordinator: NodeId) -> Result<Self, AttachError> {
+    pub(super) async fn discover(rpc: &'a R, coordinator: NodeId) -> Result<Self, AttachError> {
         let (id, peers) = (fastrand::u64(..), vec![(coordinator, "the attached node".to_owned())]);
-        let (absent, lost, now) = Default::default();
-        let mut session = Self { relay, id, peers, absent, lost, level: 0, now };
+        let (absent, dropped_out, now) = Default::default();
+        let mut session = Self { rpc, id, peers, absent, dropped_out, level: 0, now };
         // At first the coordinator is the only peer. Its description lists all members.
-        let members = session.ready().await?.into_values().flat_map(|it| it.members);
+        let members = session.await_ready().await?.into_values().flat_map(|it| it.members);
         session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
         crate::text::distinguish(session.peers.iter_mut().map(|(id, name)| (*id, name)));
         session.peers.sort_by_key(|(id, name)| (*id != coordinator, name.clone()));
         session.request_all(|_| Command::Describe).await?;
-        let absent = std::mem::take(&mut *session.lost.lock());
+        let absent = std::mem::take(&mut *session.dropped_out.lock());
         session.absent = absent.keys().rev().map(|peer| session.peers.remove(*peer)).collect();
         session.absent.reverse();
         // A coordinator of release 0.6.0 refuses the request.
@@ -91,7 +91,7 @@ impl<'a, R: Relay> Session<'a, R> {
         let began = self.now();
         while !self.absent.is_empty() {
             let waited = self.now().saturating_sub(began);
-            match self.reached_by_others().await? {
+            match self.find_absent_with_other_link().await? {
                 None if waited >= ABSENT_TIMEOUT => break,
                 Some((member, peer)) if waited >= RELINK_TIMEOUT => {
                     return Err(AttachError::Refused(format!(
@@ -102,15 +102,15 @@ impl<'a, R: Relay> Session<'a, R> {
                 _ => {}
             }
             Timer::after(4 * POLL_INTERVAL).await;
-            self = Self::discover(self.relay, self.peers[0].0).await?;
+            self = Self::discover(self.rpc, self.peers[0].0).await?;
         }
         Ok(self)
     }
 
     /// Finds an absent member that has a link to some peer but none to the coordinator. Returns the member's name and
     /// that peer's.
-    async fn reached_by_others(&self) -> Result<Option<(&str, &str)>, AttachError> {
-        let snapshots = self.snapshots(&self.live()).await?;
+    async fn find_absent_with_other_link(&self) -> Result<Option<(&str, &str)>, AttachError> {
+        let snapshots = self.snapshots(&self.live_peers()).await?;
         Ok(self.absent.iter().find_map(|(id, name)| {
             let (peer, _) =
                 snapshots.iter().find(|(_, it)| it.sent.iter().any(|it| it.0 == *id))?;
@@ -126,19 +126,21 @@ impl<'a, R: Relay> Session<'a, R> {
 
     /// Returns a snapshot of the state of each of these peers that answers.
     pub(super) async fn snapshots(&self, peers: &[usize]) -> Result<ByPeer<Snapshot>, AttachError> {
-        let nodes = Vec::from_iter(peers.iter().map(|it| self.peers[*it].0));
-        let states = peers.iter().zip(self.relay.snapshots(&nodes).await?);
+        let nodes = Vec::from_iter(peers.iter().map(|peer| self.peers[*peer].0));
+        let states = peers.iter().zip(self.rpc.snapshots(&nodes).await?);
         Ok(states.filter_map(|(peer, state)| Some((*peer, state?))).collect())
     }
 
     /// Records that a peer has dropped out, so that it gets no further work. Fails for the coordinator, without which
     /// no peer can be reached.
     pub(super) fn drop_peer(&self, peer: usize, why: &str) -> Result<(), AttachError> {
-        let loss = format!("{} dropped out: {why}.", self.peers[peer].1);
+        let message = format!("{} dropped out: {why}.", self.peers[peer].1);
         if peer == 0 {
-            return Err(AttachError::Unreachable(loss));
+            return Err(AttachError::Unreachable(message));
         }
-        self.lost.lock().insert(peer, loss + " Its writes and reads are left out from then on.");
+        self.dropped_out
+            .lock()
+            .insert(peer, message + " Its writes and reads are left out from then on.");
         Ok(())
     }
 
@@ -155,17 +157,17 @@ impl<'a, R: Relay> Session<'a, R> {
     }
 
     /// Returns the name of the measurement's key number `key`. It contains the session's id, so it is no user's key.
-    pub(super) fn key(&self, key: usize) -> Vec<u8> {
+    pub(super) fn probe_key(&self, probe_key: usize) -> Vec<u8> {
         key_name(&key_prefix(self.id), key)
     }
 
-    pub(super) fn live(&self) -> Vec<usize> {
-        (0..self.peers.len()).filter(|peer| !self.lost.lock().contains_key(peer)).collect()
+    pub(super) fn live_peers(&self) -> Vec<usize> {
+        (0..self.peers.len()).filter(|peer| !self.dropped_out.lock().contains_key(peer)).collect()
     }
 
     /// A sentence for each peer that dropped out.
     pub(super) fn dropout_messages(&self) -> Vec<String> {
-        self.lost.lock().values().cloned().collect()
+        self.dropped_out.lock().values().cloned().collect()
     }
 
     /// Returns the time on the coordinator's clock at its last response.
@@ -180,7 +182,7 @@ impl<'a, R: Relay> Session<'a, R> {
         command: impl Fn(usize) -> Command,
     ) -> Result<ByPeer<Answer>, AttachError> {
         let request = |peer: &usize| (self.peers[*peer].0, Request::Probe(self.id, command(*peer)));
-        let responses = self.relay.call_all(peers.iter().map(request).collect()).await?;
+        let responses = self.rpc.call_all(peers.iter().map(request).collect()).await?;
         *self.now.lock() = responses.now;
         let each = responses.each.into_iter();
         let answers = each.map(|response| match response? {
@@ -219,11 +221,11 @@ impl<'a, R: Relay> Session<'a, R> {
         &self,
         command: impl Fn(usize) -> Command,
     ) -> Result<ByPeer<(Outcome, Timing)>, AttachError> {
-        self.request(&self.live(), command).await
+        self.request(&self.live_peers(), command).await
     }
 
     /// Waits until all live peers serve clients in the same epoch, and returns their descriptions.
-    pub(super) async fn ready(&self) -> Result<ByPeer<Description>, AttachError> {
+    pub(super) async fn await_ready(&self) -> Result<ByPeer<Description>, AttachError> {
         let deadline = Instant::now() + SETTLE_TIME;
         loop {
             let mut all = ByPeer::new();
@@ -237,7 +239,8 @@ impl<'a, R: Relay> Session<'a, R> {
             let Some((peer, late)) = late else { return Ok(all) };
             if Instant::now() > deadline {
                 let name = &self.peers[*peer].1;
-                let why = late.unready.as_deref().unwrap_or("it has missed a switch of the mode");
+                let why =
+                    description.unready.as_deref().unwrap_or("it has missed a switch of the mode");
                 return Err(AttachError::Refused(format!("{name} is not ready: {why}")));
             }
             Timer::after(POLL_INTERVAL).await;
@@ -246,7 +249,7 @@ impl<'a, R: Relay> Session<'a, R> {
 
     /// Estimates each live peer's clock offset from the timestamps of some calls. `Renew` serves as a command without
     /// other effects.
-    pub(super) async fn offsets(&self) -> Result<ByPeer<Offset>, AttachError> {
+    pub(super) async fn measure_clock_offsets(&self) -> Result<ByPeer<Offset>, AttachError> {
         let mut offsets = ByPeer::new();
         for _ in 0..CLOCK_SAMPLES {
             for (peer, (_, timing)) in self.request_all(|_| Command::Renew).await? {
@@ -270,14 +273,14 @@ impl<'a, R: Relay> Session<'a, R> {
     /// Ends the session, and waits until the responding peers have undone its changes.
     pub(super) async fn close(&self) -> Result<(), AttachError> {
         let deadline = Instant::now() + SETTLE_TIME;
-        let mut open: Vec<_> = (0..self.peers.len()).collect();
+        let mut unfinished: Vec<_> = (0..self.peers.len()).collect();
         while Instant::now() < deadline {
-            let answers = self.send(&open, |_| Command::Close).await?;
-            open.retain(|peer| match answers.get(peer) {
+            let answers = self.send(&unfinished, |_| Command::Close).await?;
+            unfinished.retain(|peer| match answers.get(peer) {
                 Some(Some((result, _))) => result.is_ok(),
                 _ => *peer == 0,
             });
-            if open.is_empty() {
+            if unfinished.is_empty() {
                 return Ok(());
             }
             Timer::after(POLL_INTERVAL).await;
@@ -318,13 +321,14 @@ mod tests {
                     structure: None,
                 }))),
                 _ => {
-                    let sent = Vec::from_iter(has_link(node.0).then_some((NodeId(2), 0)));
+                    let sent =
+                        Vec::from_iter(is_linked_to_member_2(node.0).then_some((NodeId(2), 0)));
                     let snapshot = Box::new(Snapshot { sent, ..Snapshot::default() });
                     Response::Cluster(Ok(CommandOutput::Snapshot(snapshot)))
                 }
             };
             // Calls go through member 0, so member 2 answers only once those two are linked.
-            (node.0 < 2 || has_link(0)).then_some(response)
+            (node.0 < 2 || is_linked_to_member_2(0)).then_some(response)
         }
     }
 
@@ -339,7 +343,7 @@ mod tests {
     }
 
     /// Returns how many members a mode switch would leave out, or why it is refused.
-    fn absent(linked_at: [Duration; 2]) -> Result<usize, String> {
+    fn count_absent(linked_at: [Duration; 2]) -> Result<usize, String> {
         let lan = Lan { linked_at, now: Mutex::default() };
         let session = async { Session::discover(&lan, NodeId(0)).await?.await_absent().await };
         let session = futures_lite::future::block_on(session);
@@ -349,10 +353,10 @@ mod tests {
     #[test]
     fn a_switch_leaves_out_only_a_member_that_nobody_reaches_for_a_while() {
         let (always, never) = (Duration::ZERO, Duration::MAX);
-        assert_eq!(absent([never, never]), Ok(1));
-        assert_eq!(absent([3 * SECOND, 3 * SECOND]), Ok(0));
-        assert_eq!(absent([8 * SECOND, always]), Ok(0));
-        let refusal = absent([never, always]).unwrap_err();
+        assert_eq!(count_absent([never, never]), Ok(1));
+        assert_eq!(count_absent([3 * SECOND, 3 * SECOND]), Ok(0));
+        assert_eq!(count_absent([8 * SECOND, always]), Ok(0));
+        let refusal = count_absent([never, always]).unwrap_err();
         assert!(refusal.starts_with("m2 is up") && refusal.contains("attach to m1"), "{refusal}");
     }
 }

@@ -12,7 +12,7 @@ const SAMPLES_PER_LINK_MAX: usize = 1_000;
 
 /// A median is clearly the slowest if it exceeds `CLEAR_FACTOR` times the next one, plus `CLEAR_MARGIN`.
 const CLEAR_FACTOR: f64 = 1.5;
-const CLEAR_TIME: Duration = Duration::from_millis(1);
+const CLEAR_MARGIN: Duration = Duration::from_millis(1);
 
 /// The times from a write's issue to its arrival, by (writer, receiver), over the runs of one configuration.
 #[derive(Default)]
@@ -56,7 +56,8 @@ fn slowest<K>(groups: BTreeMap<K, Vec<Duration>>) -> Option<(K, f64)> {
     let mut medians = Vec::from_iter(medians);
     medians.sort_by_key(|it| it.1);
     let ((key, median), (_, next)) = (medians.pop()?, medians.pop()?);
-    (median > next.mul_f64(CLEAR_FACTOR) + CLEAR_TIME).then_some((key, median.as_secs_f64() * 1e3))
+    (median > next.mul_f64(CLEAR_FACTOR) + CLEAR_MARGIN)
+        .then_some((key, median.as_secs_f64() * 1e3))
 }
 
 #[cfg(test)]
@@ -65,9 +66,11 @@ mod tests {
 
     #[test]
     fn only_a_clearly_slowest_peer_is_named() {
-        let of = |last| {
-            slowest(BTreeMap::from([1, 10, last].map(|ms| (ms, vec![Duration::from_millis(ms)]))))
+        let slowest_of_three = |third_ms| {
+            slowest(BTreeMap::from(
+                [1, 10, third_ms].map(|ms| (ms, vec![Duration::from_millis(ms)])),
+            ))
         };
-        assert_eq!([of(12), of(20)], [None, Some((20, 20.0))]);
+        assert_eq!([slowest_of_three(12), slowest_of_three(20)], [None, Some((20, 20.0))]);
     }
 }

@@ -40,12 +40,12 @@ struct Absence {
     /// The other peers' states when this peer returned, which it must catch up with. `None` until it returns.
     targets: Option<Vec<Snapshot>>,
     /// The time from `last_unlinked` until the peer had caught up. `None` until then.
-    catch_up: Option<Duration>,
+    catch_up_time: Option<Duration>,
 }
 
 impl<'a, R: Relay> DropoutMonitor<'a, R> {
     pub(super) async fn new(session: &'a Session<'a, R>) -> Result<Self, AttachError> {
-        let (peers, ids) = (session.live(), session.ids());
+        let (peers, ids) = (session.live_peers(), session.ids());
         let snapshots = session.snapshots(&peers).await?;
         let primaries = snapshots
             .iter()
@@ -56,9 +56,9 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
     }
 
     /// Returns the instructions for the user to cause a failure, in a run of this length.
-    pub(super) fn instruction(&self, length: Duration) -> String {
+    pub(super) fn failure_instructions(&self, length: Duration) -> String {
         let names = self.session.names();
-        let which = match self.primaries[..] {
+        let primary_hint = match self.primaries[..] {
             [] => "Eventual mode has no primary, so any will do.".to_owned(),
             [0] => {
                 format!("The primary is {}: to see it fail, attach to another member.", names[0])
@@ -70,7 +70,7 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
             ),
         };
         format!(
-            "Now unplug or stop one machine other than {}, and bring it back 5 s later. {which} The run ends in {} s.",
+            "Now unplug or stop one machine other than {}, and bring it back 5 s later. {primary_hint} The run ends in {} s.",
             names[0],
             length.as_secs()
         )
@@ -80,12 +80,12 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
     /// out gets no further work in the session.
     pub(super) async fn run<T>(
         &mut self,
-        leaves_out: bool,
+        excludes_dropouts: bool,
         notify: &(dyn Fn(&str) + Sync),
     ) -> Result<T, AttachError> {
         let (session, ids, names) = (self.session, self.session.ids(), self.session.names());
         loop {
-            let is_idle = self.absences.values().all(|it| it.catch_up.is_some());
+            let is_idle = self.absences.values().all(|it| it.catch_up_time.is_some());
             Timer::after(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
             let last_unlinked = Instant::now();
             let Some(own) = session.snapshots(&[0]).await?.remove(&0) else { continue };
@@ -101,12 +101,15 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
                     .map_or(last_unlinked, |it| it.began);
                 if self
                     .absences
-                    .insert(peer, Absence { last_unlinked, began, targets: None, catch_up: None })
+                    .insert(
+                        peer,
+                        Absence { last_unlinked, began, targets: None, catch_up_time: None },
+                    )
                     .is_none()
                 {
                     notify(&format!("{} has dropped out.", names[peer]));
                 }
-                if leaves_out {
+                if excludes_dropouts {
                     session.drop_peer(peer, "its link ended")?;
                 }
             }
@@ -114,15 +117,18 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
             for (peer, absence) in self
                 .absences
                 .iter_mut()
-                .filter(|(peer, it)| linked.contains(peer) && it.catch_up.is_none())
+                .filter(|(peer, absence)| linked.contains(peer) && absence.catch_up_time.is_none())
             {
                 // The first poll after the return asks all linked peers, and their states become the targets.
                 let queried = if absence.targets.is_none() { &linked[..] } else { &[*peer] };
-                let mut all = session.snapshots(queried).await?;
-                let held = all.remove(peer);
-                let targets = absence.targets.get_or_insert_with(|| all.into_values().collect());
-                if held.is_some_and(|held| targets.iter().all(|it| covers(&held, it))) {
-                    absence.catch_up = Some(absence.last_unlinked.elapsed());
+                let mut snapshots = session.snapshots(queried).await?;
+                let peer_state = snapshots.remove(peer);
+                let targets =
+                    absence.targets.get_or_insert_with(|| snapshots.into_values().collect());
+                if peer_state.is_some_and(|peer_state| {
+                    targets.iter().all(|target| has_caught_up_with(&peer_state, target))
+                }) {
+                    absence.catch_up_time = Some(absence.last_unlinked.elapsed());
                     notify(&format!("{} is back, and has caught up.", names[*peer]));
                 }
             }
@@ -131,16 +137,18 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
 
     /// Returns the report's record of each peer that lost its link or was dropped from the session.
     pub(super) fn dropouts(&self) -> Vec<Dropout> {
-        let (names, live) = (self.session.names(), self.session.live());
-        let gone =
-            self.peers.iter().filter(|it| self.absences.contains_key(it) || !live.contains(it));
+        let (names, live_peers) = (self.session.names(), self.session.live_peers());
+        let gone = self
+            .peers
+            .iter()
+            .filter(|it| self.absences.contains_key(it) || !live_peers.contains(it));
         Vec::from_iter(gone.map(|peer| Dropout {
             name: names[*peer].clone(),
             was_primary: self.primaries.contains(peer),
             returned: self.absences.get(peer).is_some_and(|it| it.targets.is_some()),
             unlinked_ms:
                 self.absences.get(peer).map_or(0.0, |it| milliseconds(it.last_unlinked - it.began)),
-            catch_up_ms: self.absences.get(peer).and_then(|it| it.catch_up).map(milliseconds),
+            catch_up_ms: self.absences.get(peer).and_then(|it| it.catch_up_time).map(milliseconds),
         }))
     }
 }
@@ -153,7 +161,7 @@ fn is_primary(node: NodeId, snapshot: &Snapshot) -> bool {
 
 /// Whether `held` has all of `target`'s dots in the shards that both have. It is false for a member that has no replica
 /// yet.
-fn covers(held: &Snapshot, target: &Snapshot) -> bool {
+fn has_caught_up_with(held: &Snapshot, target: &Snapshot) -> bool {
     let has = |held: &VersionVector, target: &VersionVector| target.without(held).dots() == 0;
     has(&held.vector, &target.vector)
         && (!held.replicas.is_empty() || target.replicas.is_empty())

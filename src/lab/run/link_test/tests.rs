@@ -42,7 +42,7 @@ impl Lan {
     }
 
     /// Runs the link test through member 0, and returns its report as one line.
-    fn test(&self) -> Result<String, AttachError> {
+    fn run_link_test(&self) -> Result<String, AttachError> {
         let network = future::block_on(measure(self, NodeId(0), &|_| ()))?;
         Ok(Vec::from_iter(network.text(80).split_whitespace()).join(" "))
     }
@@ -72,16 +72,21 @@ impl Lan {
     }
 
     /// Executes a command at `member`. Returns the outcome, and how long the command takes.
-    fn serve(&self, at: usize, command: &Command, flows: &[(usize, usize)]) -> (Outcome, Duration) {
+    fn serve(
+        &self,
+        member: usize,
+        command: &Command,
+        flows: &[(usize, usize)],
+    ) -> (Outcome, Duration) {
         let ids = || (0..self.machines.len() as u128).map(NodeId);
         let outcome = match command {
             Command::Ping { peers, count, pause } => {
-                let echoes = peers.iter().map(|it| self.echoes(at, it.0 as usize, *count));
+                let echoes = peers.iter().map(|it| self.echoes(member, it.0 as usize, *count));
                 let time = *pause * u32::from(*count) * peers.len() as u32;
                 return (Outcome::Echoes(echoes.collect()), time);
             }
             Command::Fetch(from, time) => {
-                let rate = self.is_up(*from).then(|| self.rate((from.0 as usize, at), flows));
+                let rate = self.is_up(*from).then(|| self.rate((from.0 as usize, member), flows));
                 return (Outcome::Rate(rate.map(|it| (it * 125e3) as f32)), *time);
             }
             Command::Describe => Outcome::Described(Description {
@@ -123,8 +128,8 @@ impl Relay for Lan {
 }
 
 #[test]
-fn each_kind_of_weak_part_is_named_among_few_and_many_members() {
-    for (size, time_max) in [(5, 30), (50, 180)] {
+fn the_report_names_each_kind_of_bottleneck_in_small_and_large_clusters() {
+    for (size, seconds_max) in [(5, 30), (50, 180)] {
         let (last, laptop) = (size - 1, Machine { is_wireless: true, delay_ms: 2.0, ..WIRED });
         for (machines, expected) in [
             (&[][..], "No measured member is clearly the weakest".to_owned()),
@@ -140,32 +145,33 @@ fn each_kind_of_weak_part_is_named_among_few_and_many_members() {
             (&[laptop; 3], "is the shared medium of 30.0 Mbit/s".to_owned()),
         ] {
             let lan = Lan::new(size, machines);
-            let report = lan.test().unwrap();
+            let report = lan.run_link_test().unwrap();
             assert!(
                 report.contains(&expected) && !report.contains("differs"),
                 "{expected}: {report}"
             );
             // Only the three laptops share a medium.
             assert_eq!(report.contains("slow each other"), machines.len() == 3, "{report}");
-            assert!(*lan.elapsed.lock() < Duration::from_secs(time_max), "{expected}");
+            assert!(*lan.elapsed.lock() < Duration::from_secs(seconds_max), "{expected}");
         }
-        let report = Lan { detour: Some([1, 3]), ..Lan::new(size, &[]) }.test().unwrap();
+        let report = Lan { detour: Some([1, 3]), ..Lan::new(size, &[]) }.run_link_test().unwrap();
         assert!(report.contains("The pair m1 and m3 differs: 30.4 ms"), "{report}");
         assert!(report.ends_with("is the link between m1 and m3."), "{report}");
     }
 }
 
-#[test]
+#[run_link_test]
 fn a_member_that_drops_out_is_named_and_no_other() {
     let leaving = |mbit, seconds| Machine { mbit, lifetime: Duration::from_secs(seconds), ..WIRED };
     // The member leaves while the rates are measured (9 s), or during the search for a medium (16 s).
     for seconds in [9, 16] {
-        let report = Lan::new(5, &[leaving(10.0, seconds)]).test().unwrap();
+        let report = Lan::new(5, &[leaving(10.0, seconds)]).run_link_test().unwrap();
         assert!(report.contains("Not measured: m4 dropped out."), "{report}");
         assert_eq!(report.matches("Not measured").count(), 1, "{report}");
     }
     // The fastest member becomes the hub. If it leaves, the whole test fails.
     let slow = Machine { mbit: 10.0, ..WIRED };
-    let error = Lan::new(3, &[slow, slow, leaving(1e3, 4)]).test().unwrap_err().to_string();
+    let error =
+        Lan::new(3, &[slow, slow, leaving(1e3, 4)]).run_link_test().unwrap_err().to_string();
     assert!(error.starts_with("m2 dropped out"), "{error}");
 }

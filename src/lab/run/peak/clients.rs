@@ -21,14 +21,16 @@ pub(super) struct Connection {
     /// The number of replies that have not been read yet.
     unanswered: usize,
     /// The first line of the last reply.
-    line: String,
+    last_reply_line: String,
 }
 
 impl Client {
     /// Opens this many `connections` to each of the `nodes`.
     pub(super) fn connect(nodes: &[SocketAddr], connections: usize) -> Result<Self, String> {
         let open = |(node, address): (usize, &SocketAddr)| {
-            (0..connections).map(|_| Connection::open(*address).map_err(failed(node))).collect()
+            (0..connections)
+                .map(|_| Connection::open(*address).map_err(describe_error(node)))
+                .collect()
         };
         nodes.iter().enumerate().map(open).collect::<Result<_, _>>().map(Self)
     }
@@ -44,12 +46,15 @@ impl Client {
             let connections = &mut self.0[pipeline.node];
             connections.rotate_left(1);
             let sent = connections[0].send(&pipeline.bytes(), pipeline.reads + pipeline.writes);
-            sent.map_err(failed(pipeline.node))?;
+            sent.map_err(describe_error(pipeline.node))?;
             reads += pipeline.reads;
             writes += pipeline.writes;
         }
         for (node, connections) in self.0.iter_mut().enumerate() {
-            connections.iter_mut().try_for_each(Connection::await_replies).map_err(failed(node))?;
+            connections
+                .iter_mut()
+                .try_for_each(Connection::await_replies)
+                .map_err(describe_error(node))?;
         }
         Ok((reads, writes))
     }
@@ -57,7 +62,11 @@ impl Client {
 
 impl Connection {
     pub(super) fn open(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self { stream: BufReader::new(connect(address)?), unanswered: 0, line: String::new() })
+        Ok(Self {
+            stream: BufReader::new(connect(address)?),
+            unanswered: 0,
+            last_reply_line: String::new(),
+        })
     }
 
     /// Times the convergence of one write: sets `key`, and returns the time until `peers` other replicas had confirmed
@@ -75,7 +84,7 @@ impl Connection {
         let requests = format!("SET {key} 1\r\nWAIT {peers} {}\r\n", limit.as_millis().max(1));
         self.send(requests.as_bytes(), 2)?;
         self.await_replies()?;
-        Ok((self.line == format!(":{peers}\r\n")).then(|| issued.elapsed()))
+        Ok((self.last_reply_line == format!(":{peers}\r\n")).then(|| issued.elapsed()))
     }
 
     /// Waits for the replies to the previous pipeline, then sends the next, which has this many `requests`.
@@ -88,8 +97,8 @@ impl Connection {
     /// Reads all outstanding replies, and fails on an error reply. Every key exists, so a nil reply is an error too.
     fn await_replies(&mut self) -> io::Result<()> {
         for _ in 0..std::mem::take(&mut self.unanswered) {
-            self.line.clear();
-            self.stream.read_line(&mut self.line)?;
+            self.last_reply_line.clear();
+            self.stream.read_line(&mut self.last_reply_line)?;
             let line = self.line.trim_ascii_end();
             match line.strip_prefix('$').map(str::parse::<usize>) {
                 Some(Ok(length)) => self.skip(length.saturating_add(2))?,
@@ -103,7 +112,7 @@ impl Connection {
 
     fn skip(&mut self, mut bytes: usize) -> io::Result<()> {
         while bytes > 0 {
-            match self.stream.fill_buf().map(|it| it.len().min(bytes)) {
+            match self.stream.fill_buf().map(|buffer| buffer.len().min(bytes)) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(available) => {
                     self.stream.consume(available);
@@ -126,17 +135,17 @@ pub(super) fn connect(address: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// Returns the name of the node with this number: `n1` for node 0.
-pub(super) fn name(node: usize) -> String {
+pub(super) fn node_name(node: usize) -> String {
     format!("n{}", node + 1)
 }
 
 /// Returns a function that turns an error into a message that names the node.
-pub(super) fn failed(node: usize) -> impl Fn(io::Error) -> String {
+pub(super) fn describe_error(node: usize) -> impl Fn(io::Error) -> String {
     move |error| match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
-            format!("{} did not answer for {REPLY_TIMEOUT:?}", name(node))
+            format!("{} did not answer for {REPLY_TIMEOUT:?}", node_name(node))
         }
-        _ => format!("a request to {} failed: {error}", name(node)),
+        _ => format!("a request to {} failed: {error}", node_name(node)),
     }
 }
 

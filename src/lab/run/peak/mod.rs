@@ -15,7 +15,7 @@ use std::path::Path;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use self::clients::{Client, Connection, failed};
+use self::clients::{Client, Connection, describe_error};
 use self::cpu::Reading;
 use self::nodes::Nodes;
 use crate::lab::error::LINKING_TIME_MAX;
@@ -35,7 +35,7 @@ const CLIENT_THREADS: [usize; 6] = [8, 6, 4, 3, 2, 1];
 const PROBES: u32 = 40;
 
 /// What the clients measured during the load.
-struct Served {
+struct LoadResult {
     reads: usize,
     writes: usize,
     duration: Duration,
@@ -60,16 +60,16 @@ pub(crate) fn measure(setup: Setup, load: &Load, folder: &Path) -> Result<Run, S
 /// Performs the run on nodes that have started.
 fn measure_on(nodes: &Nodes, routes: &Routes, setup: Setup, load: &Load) -> Result<Run, String> {
     let addresses = nodes.redis_addresses();
-    Client::connect(&addresses, 1)?.replay(load.initial(routes).iter())?;
-    if !nodes.agree_by(Instant::now() + LINKING_TIME_MAX)? {
+    Client::connect(&addresses, 1)?.replay(load.preload_pipelines(routes).iter())?;
+    if !nodes.await_agreement(Instant::now() + LINKING_TIME_MAX)? {
         return Err("the keys did not reach all replicas before the load: lower --keys".to_owned());
     }
-    let before = Reading::take(nodes.ids());
-    let Served { reads, writes, duration, ended, convergence_ms } =
-        apply(&addresses, routes, setup, load)?;
+    let before = Reading::take(nodes.process_ids());
+    let LoadResult { reads, writes, duration, ended, convergence_ms } =
+        apply_load(&addresses, routes, setup, load)?;
     // Replication that lags behind the load is part of its cost, so read the CPU times only after it has finished.
-    let replicas_equal = nodes.agree_by(ended + load.deadline)?;
-    let cpu = Reading::take(nodes.ids()).zip(before);
+    let replicas_equal = nodes.await_agreement(ended + load.deadline)?;
+    let cpu = Reading::take(nodes.process_ids()).zip(before);
     let busiest_thread_seconds = cpu.as_ref().and_then(|(now, before)| now.busiest_seconds(before));
     let (operations, seconds) = ((reads + writes) as f64, duration.as_secs_f64());
     Ok(Run {
@@ -79,7 +79,7 @@ fn measure_on(nodes: &Nodes, routes: &Routes, setup: Setup, load: &Load) -> Resu
         seconds,
         ops_per_second: operations / seconds,
         busiest_thread_seconds,
-        projected_ops_per_second: busiest_thread_seconds.map(|it| operations / it),
+        projected_ops_per_second: busiest_thread_seconds.map(|seconds| operations / seconds),
         convergence_ms,
         replicas_equal,
         others_percent: cpu.and_then(|(now, before)| now.others_percent(&before)),
@@ -87,21 +87,21 @@ fn measure_on(nodes: &Nodes, routes: &Routes, setup: Setup, load: &Load) -> Resu
 }
 
 /// Replays the requests from several threads for the load's duration, and meanwhile runs the probes.
-fn apply(
+fn apply_load(
     nodes: &[SocketAddr],
     routes: &Routes,
     setup: Setup,
     load: &Load,
-) -> Result<Served, String> {
+) -> Result<LoadResult, String> {
     let (sequence, peers) = (load.sequence(routes, setup.workload), setup.layout.replicas - 1);
     let threads = CLIENT_THREADS.into_iter().find(|it| 2 * it <= cores()).unwrap_or(1);
     let connections = CONNECTIONS.next_multiple_of(setup.threads).div_ceil(threads);
     let clients = (0..threads).map(|_| Client::connect(nodes, connections));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
     let (mut rng, mut probes) = (fastrand::Rng::with_seed(load.seed), Vec::new());
-    for key in (0..PROBES).filter(|_| peers > 0).map(|it| format!("probe:{it}")) {
-        let node = routes.choose(&key, &mut rng);
-        probes.push((key, node, Connection::open(nodes[node]).map_err(failed(node))?));
+    for key in (0..PROBES).filter(|_| other_replicas > 0).map(|number| format!("probe:{number}")) {
+        let node = routes.random_replica(&key, &mut rng);
+        probes.push((key, node, Connection::open(nodes[node]).map_err(describe_error(node))?));
     }
 
     let start = Instant::now();
@@ -116,13 +116,13 @@ fn apply(
                 let due = start + load.duration * at / (PROBES + 1);
                 thread::sleep(due.saturating_duration_since(Instant::now()));
                 scope.spawn(move || {
-                    connection.probe(&key, peers, end + load.deadline).map_err(failed(node))
+                    connection.probe(&key, peers, end + load.deadline).map_err(describe_error(node))
                 })
             }));
         let (counts, ended) = (join(clients)?, Instant::now());
         let times = join(probes)?;
         let unconfirmed = times.iter().filter(|it| it.is_none()).count();
-        Ok(Served {
+        Ok(LoadResult {
             reads: counts.iter().map(|it| it.0).sum(),
             writes: counts.iter().map(|it| it.1).sum(),
             duration: ended - start,

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::clients::{connect, failed, name};
+use super::clients::{connect, describe_error, node_name};
 use crate::lab::error::LINKING_TIME_MAX;
 use crate::lab::plan::config::Consistency;
 use crate::lab::plan::peak::{Routes, Setup};
@@ -50,16 +50,16 @@ impl Nodes {
     pub(super) fn start(&mut self, setup: &Setup) -> Result<Routes, String> {
         // Start one node at a time, because each is given the addresses of those before it.
         for node in 0..setup.nodes {
-            self.spawn(setup, &name(node))
+            self.spawn(setup, &node_name(node))
                 .map_err(|error| format!("cannot start a node: {error}"))?;
-            let file = self.folder.join(name(node)).with_extension("json");
+            let file = self.folder.join(node_name(node)).with_extension("json");
             let ready =
-                self.await_start(|_| serde_json::from_slice(&fs::read(&file).ok()?).ok())?;
+                self.poll_during_start(|_| serde_json::from_slice(&fs::read(&file).ok()?).ok())?;
             self.addresses.push(ready);
         }
         for node in 0..setup.nodes {
-            self.await_start(|nodes| {
-                let status: Value = nodes.get(node, "/status").ok()?;
+            self.poll_during_start(|nodes| {
+                let status: Value = nodes.http_get(node, "/status").ok()?;
                 let is_ready = status["peers"].as_array()?.len() + 1 == setup.nodes
                     && status["consistency"] == setup.consistency.to_string().as_str()
                     && status["verdict"]["service"] == "normal";
@@ -68,7 +68,7 @@ impl Nodes {
         }
         let layout = setup.layout.layout();
         let replicas = match layout {
-            Some(_) => self.await_start(Self::settled_replicas)?,
+            Some(_) => self.poll_during_start(Self::settled_replicas)?,
             None => vec![(0..setup.nodes).collect()],
         };
         Ok(Routes { layout, replicas })
@@ -79,13 +79,15 @@ impl Nodes {
     }
 
     /// Waits until each node agrees with all other replicas of its shards. Returns `false` if `deadline` passes first.
-    pub(super) fn agree_by(&self, deadline: Instant) -> Result<bool, String> {
+    pub(super) fn await_agreement(&self, deadline: Instant) -> Result<bool, String> {
         // A node without peers never reports agreement.
         if self.addresses.len() == 1 {
             return Ok(true);
         }
         for node in 0..self.addresses.len() {
-            while !is_unanimous(&self.get(node, "/agreement?within=250ms").map_err(failed(node))?) {
+            while !is_unanimous(
+                &self.http_get(node, "/agreement?within=250ms").map_err(describe_error(node))?,
+            ) {
                 if Instant::now() >= deadline {
                     return Ok(false);
                 }
@@ -95,7 +97,7 @@ impl Nodes {
         Ok(true)
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = u32> {
+    pub(super) fn process_ids(&self) -> impl Iterator<Item = u32> {
         self.processes.iter().map(Child::id)
     }
 
@@ -103,9 +105,10 @@ impl Nodes {
     pub(super) fn check_running(&mut self) -> Result<(), String> {
         for (node, process) in self.processes.iter_mut().enumerate() {
             if let Ok(Some(status)) = process.try_wait() {
-                let output = fs::read_to_string(self.folder.join(name(node))).unwrap_or_default();
+                let output =
+                    fs::read_to_string(self.folder.join(node_name(node))).unwrap_or_default();
                 let last = output.lines().last().map(|it| format!("\n{it}")).unwrap_or_default();
-                return Err(format!("{} ended with {status}{last}", name(node)));
+                return Err(format!("{} ended with {status}{last}", node_name(node)));
             }
         }
         Ok(())
@@ -140,7 +143,7 @@ impl Nodes {
     }
 
     /// Polls until `poll` returns a value. Fails if a node ends first, or if that takes too long.
-    fn await_start<T>(&mut self, poll: impl Fn(&Self) -> Option<T>) -> Result<T, String> {
+    fn poll_during_start<T>(&mut self, poll: impl Fn(&Self) -> Option<T>) -> Result<T, String> {
         let start = Instant::now();
         while start.elapsed() < LINKING_TIME_MAX {
             self.check_running()?;
@@ -169,7 +172,7 @@ impl Nodes {
     }
 
     /// Requests `path` from a node's HTTP listener, and parses the body as JSON.
-    fn get<T: DeserializeOwned>(&self, node: usize, path: &str) -> io::Result<T> {
+    fn http_get<T: DeserializeOwned>(&self, node: usize, path: &str) -> io::Result<T> {
         let address = self.addresses[node].http;
         let (mut stream, mut response) = (connect(address)?, String::new());
         stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;

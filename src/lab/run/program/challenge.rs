@@ -43,7 +43,7 @@ pub(super) async fn run(
     seed: u64,
     mut network: Network<'_>,
 ) -> Result<History, Failure> {
-    network.is_strict = true;
+    network.checks_like_maelstrom = true;
     let profile = challenge.profile();
     let graph = topology.graph(challenge.nodes, &profile);
     let mut requests =
@@ -51,30 +51,35 @@ pub(super) async fn run(
     requests.timeout = OPERATION_TIME_MAX;
     requests.network.begin(&profile);
     let mut clients = Clients { requests, history: History::default() };
-    clients.load(challenge, fastrand::Rng::with_seed(seed)).await?;
+    clients.apply_load(challenge, fastrand::Rng::with_seed(seed)).await?;
     clients.wait_until(challenge.load + challenge.recovery).await?;
     (0..challenge.nodes).for_each(|node| clients.read(Operation::FinalRead, node));
-    while clients.requests.open().next().is_some() {
-        clients.step(Duration::MAX).await?;
+    while clients.requests.pending().next().is_some() {
+        clients.handle_next_reply(Duration::MAX).await?;
     }
     clients.history.messages = clients.requests.network.costs.messages;
-    clients.history.malformed_replies = clients.requests.mistakes.into_values().collect();
-    clients.history.malformed_replies.extend(clients.requests.network.mistake);
+    clients.history.malformed_replies = clients.requests.errors.into_values().collect();
+    clients.history.malformed_replies.extend(clients.requests.network.first_rejected_line);
     clients.history.warnings = clients.requests.warnings.into_values().collect();
     Ok(clients.history)
 }
 
 impl Clients<'_> {
     /// Starts random operations at random idle nodes, at the challenge's rate, until its load ends.
-    async fn load(&mut self, challenge: &Challenge, mut rng: fastrand::Rng) -> Result<(), Failure> {
+    async fn apply_load(
+        &mut self,
+        challenge: &Challenge,
+        mut rng: fastrand::Rng,
+    ) -> Result<(), Failure> {
         let mut due = Duration::ZERO;
         while due < challenge.load {
             self.wait_until(due).await?;
-            let is_free = |node: &usize| self.requests.open().all(|it| it.node != *node);
-            let free: Vec<_> = (0..challenge.nodes).filter(is_free).collect();
-            let Some(node) = rng.choice(free) else {
+            let is_idle =
+                |node: &usize| self.requests.pending().all(|request| request.node != *node);
+            let idle_nodes: Vec<_> = (0..challenge.nodes).filter(is_idle).collect();
+            let Some(node) = rng.choice(idle_nodes) else {
                 // All clients are busy. Wait for a reply, and continue the schedule from then.
-                self.step(challenge.load).await?;
+                self.handle_next_reply(challenge.load).await?;
                 due = self.requests.network.now();
                 continue;
             };
@@ -100,28 +105,31 @@ impl Clients<'_> {
     /// Handles replies until `time`.
     async fn wait_until(&mut self, time: Duration) -> Result<(), Failure> {
         while self.requests.network.now() < time {
-            self.step(time).await?;
+            self.handle_next_reply(time).await?;
         }
         Ok(())
     }
 
     /// Handles the next reply or timeout if it comes by `until`. Only a final read has to succeed: any other operation
     /// that times out or gets an error is ignored.
-    async fn step(&mut self, until: Duration) -> Result<(), Failure> {
-        let Some((request, reply)) = self.requests.next(until).await? else { return Ok(()) };
+    async fn handle_next_reply(&mut self, until: Duration) -> Result<(), Failure> {
+        let Some((request, reply)) = self.requests.next_completed(until).await? else {
+            return Ok(());
+        };
         let (now, is_final) =
             (self.requests.network.now(), matches!(request.purpose, Operation::FinalRead));
         match (request.purpose, reply.filter(|it| is_final || !is_error(it))) {
-            (_, None) if is_final => return Err(self.requests.unanswered(&request)),
+            (_, None) if is_final => return Err(self.requests.timeout_failure(&request)),
             (_, None) => {}
             (Operation::Broadcast(value), Some(reply)) => {
                 request.check(&reply)?;
                 self.history.acknowledged(value, now);
             }
             (_, Some(reply)) => {
-                let number =
-                    |it: &Value| write_number(it).ok_or_else(|| excerpt(it.to_string().as_bytes()));
-                let values = request.values(&reply)?.iter().map(number);
+                let number_or_text = |value: &Value| {
+                    write_number(value).ok_or_else(|| excerpt(value.to_string().as_bytes()))
+                };
+                let values = request.values(&reply)?.iter().map(number_or_text);
                 self.history.record_read_reply(request.node, (request.sent, now), values, is_final);
             }
         }

@@ -31,7 +31,7 @@ const PROBES: usize = 200;
 const TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// A node is overloaded if it keeps a read waiting this long.
-const BACKLOG_MAX: Duration = Duration::from_millis(100);
+const READ_WAIT_MAX: Duration = Duration::from_millis(100);
 /// A node that has printed nothing for this long is blocked and not overloaded, so the load does not wait for it.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
@@ -63,9 +63,9 @@ enum Purpose {
 struct Polling {
     is_in_flight: bool,
     /// When the next poll is due.
-    next: Duration,
+    next_due: Duration,
     /// When the last successful poll was sent.
-    succeeded: Duration,
+    last_success_sent: Duration,
     /// The time since which all polls have returned errors.
     failing_since: Option<Duration>,
 }
@@ -86,11 +86,11 @@ impl<'a> Clients<'a> {
     /// Sets up the nodes behind `network`, and performs run number `run_index` of `point`.
     pub(super) async fn run(
         point: &'a Point,
-        number: usize,
+        run_index: usize,
         network: Network<'a>,
     ) -> Result<Run, Failure> {
         let (nodes, graph) = (point.configuration.nodes, point.graph());
-        let mut plan = point.config.workload(nodes, number).plan();
+        let mut plan = point.config.workload(nodes, run_index).plan();
         plan.iter_mut().for_each(|write| write.key = write.index);
         let timeout = point.config.deadline.max(TIMEOUT_MIN);
         let mut clients = Self {
@@ -102,23 +102,29 @@ impl<'a> Clients<'a> {
         };
         let meter = LoadMeter::start();
         clients.requests.network.begin(&point.configuration.profile);
-        clients.load(&plan).await?;
-        let (end, load) = (clients.now(), meter.read());
+        clients.apply_load(&plan).await?;
+        let (end, cpu_load) = (clients.now(), meter.read());
         let costs = Costs { seconds: end.as_secs_f64(), ..clients.requests.network.costs };
         // A node may have dropped a value since it was last polled, so poll each node once more after the end.
-        while clients.polling.iter().any(|it| it.succeeded < end) || clients.awaits_acks() {
-            clients.step(Duration::MAX, |it, node| it.polling[node].succeeded < end).await?;
+        while clients.polling.iter().any(|polling| polling.last_success_sent < end)
+            || clients.awaits_acks()
+        {
+            clients
+                .handle_next_reply(Duration::MAX, |clients, node| {
+                    clients.polling[node].last_success_sent < end
+                })
+                .await?;
         }
-        let mut run = clients.readings.into_run(point, number, costs);
-        run.detail.busy_percent = load.map(|it| it.busy_percent);
+        let mut run = clients.readings.into_run(point, run_index, costs);
+        run.detail.busy_percent = cpu_load.map(|it| it.busy_percent);
         // Times by distance in the graph are meaningless if the program ignored the topology.
-        if graph.is_some_and(|it| !clients.requests.network.respects_topology(&it)) {
+        if graph.is_some_and(|graph| !clients.requests.network.respects_topology(&graph)) {
             (run.detail.measures.hops_p50_ms, run.detail.measures.hops_max_ms) = (None, None);
         }
         if !clients.paused.is_zero() {
             run.detail.findings.push(format!(
                 "in run {}, its nodes were overloaded, and the load waited {:.2} s for them; lower --rate or --nodes",
-                number + 1,
+                run_index + 1,
                 clients.paused.as_secs_f64()
             ));
         }
@@ -130,51 +136,53 @@ impl<'a> Clients<'a> {
     }
 
     /// Issues the writes, and waits until all nodes have them or the deadline has passed.
-    async fn load(&mut self, plan: &[PlannedWrite]) -> Result<(), Failure> {
-        let is_behind = |it: &Self, node| it.readings.is_behind(node);
+    async fn apply_load(&mut self, plan: &[PlannedWrite]) -> Result<(), Failure> {
+        let is_behind = |clients: &Self, node| clients.readings.is_behind(node);
         // `spacing` is the minimum gap between two writes, and `last_write` the time at which the previous one was due
         // or, after a pause, issued.
-        let (mut spacing, mut last) = (Duration::ZERO, Duration::ZERO);
+        let (mut spacing, mut last_write) = (Duration::ZERO, Duration::ZERO);
         for write in plan {
-            let due = (write.at + self.paused).max(last + spacing);
+            let due = (write.at + self.paused).max(last_write + spacing);
             while self.now() < due {
-                self.step(due, is_behind).await?;
+                self.handle_next_reply(due, is_behind).await?;
             }
             let now = self.now();
-            if self.is_overloaded_since(now) {
-                while self.is_overloaded_since(now) {
-                    self.step(self.now() + BACKLOG_MAX, is_behind).await?;
+            if self.was_overloaded_at(now) {
+                while self.was_overloaded_at(now) {
+                    self.handle_next_reply(self.now() + READ_WAIT_MAX, is_behind).await?;
                 }
-                (spacing, last) = ((2 * spacing).clamp(SPACING_MIN, SPACING_MAX), self.now());
+                (spacing, last_write) = ((2 * spacing).clamp(SPACING_MIN, SPACING_MAX), self.now());
             } else {
-                (spacing, last) = (spacing.mul_f64(SPACING_DECAY), due);
+                (spacing, last_write) = (spacing.mul_f64(SPACING_DECAY), due);
             }
-            self.paused = last - write.at;
-            self.readings.issued(write, self.now());
+            self.paused = last_write - write.at;
+            self.readings.record_issue(write, self.now());
             let body = json!({ "message": write.index });
             self.requests.send(Purpose::Broadcast(write.index), "broadcast", write.node, body);
         }
         let end = self.now() + self.point.config.deadline;
-        while self.now() < end && (self.awaits_acks() || self.readings.missing().next().is_some()) {
-            self.step(end, is_behind).await?;
+        while self.now() < end
+            && (self.awaits_acks() || self.readings.missing_writes().next().is_some())
+        {
+            self.handle_next_reply(end, is_behind).await?;
         }
         Ok(())
     }
 
     /// Whether a read that was already overdue at `time` is still unanswered, at a node that is not blocked. Reads that
     /// became overdue later do not count, so every pause ends.
-    fn is_overloaded_since(&self, time: Duration) -> bool {
-        let mut old = self.requests.open().take_while(|it| it.sent + BACKLOG_MAX < time);
+    fn was_overloaded_at(&self, time: Duration) -> bool {
+        let mut old = self.requests.pending().take_while(|it| it.sent + READ_WAIT_MAX < time);
         old.any(|it| it.kind == "read" && self.requests.network.silence(it.node) < SILENCE_MAX)
     }
 
     fn awaits_acks(&self) -> bool {
-        self.requests.open().any(|it| matches!(it.purpose, Purpose::Broadcast(_)))
+        self.requests.pending().any(|it| matches!(it.purpose, Purpose::Broadcast(_)))
     }
 
     /// Polls each node that is due and for which `needs_poll` is true. Then handles the next reply or timeout, if it
     /// comes by `until` and before the next poll is due.
-    async fn step(
+    async fn handle_next_reply(
         &mut self,
         until: Duration,
         needs_poll: impl Fn(&Self, usize) -> bool,
@@ -182,21 +190,21 @@ impl<'a> Clients<'a> {
         let (now, mut wake) = (self.now(), until);
         for node in 0..self.polling.len() {
             match self.polling[node] {
-                it if it.is_in_flight || !needs_poll(self, node) => {}
-                it if it.next > now => wake = wake.min(it.next),
+                polling if polling.is_in_flight || !needs_poll(self, node) => {}
+                polling if polling.next_due > now => wake = wake.min(polling.next_due),
                 _ => {
                     self.polling[node].is_in_flight = true;
                     self.requests.send(Purpose::Poll, "read", node, json!({}));
                 }
             }
         }
-        match self.requests.next(wake).await? {
+        match self.requests.next_completed(wake).await? {
             Some((request, Some(reply))) => return self.on_reply(&request, &reply),
             // A node may leave a broadcast unanswered, as in a partition, but must answer every read.
             Some((Request { purpose: Purpose::Broadcast(write), .. }, None)) => {
-                self.readings.failed(write, "no reply");
+                self.readings.record_failure(write, "no reply");
             }
-            Some((request, None)) => return Err(self.requests.unanswered(&request)),
+            Some((request, None)) => return Err(self.requests.timeout_failure(&request)),
             None => {}
         }
         Ok(())
@@ -208,33 +216,35 @@ impl<'a> Clients<'a> {
         let polling = &mut self.polling[node];
         match purpose {
             Purpose::Broadcast(write) if is_error => {
-                self.readings.failed(write, &excerpt(reply.to_string().as_bytes()));
+                self.readings.record_failure(write, &excerpt(reply.to_string().as_bytes()));
             }
             Purpose::Broadcast(write) => {
                 request.check(reply)?;
-                self.readings.acked(write, now);
+                self.readings.record_ack(write, now);
                 if nodes > 1 && write.is_multiple_of(self.point.config.writes.div_ceil(PROBES)) {
                     let other = node + fastrand::Rng::with_seed(write as u64).usize(1..nodes);
                     self.requests.send(Purpose::Probe(write), "read", other % nodes, json!({}));
                 }
             }
             Purpose::Probe(_) if is_error => {}
-            Purpose::Probe(write) => self.readings.probed(write, request.values(reply)?),
+            Purpose::Probe(write) => {
+                self.readings.record_read_after_ack(write, request.values(reply)?)
+            }
             // Retry a poll that gets an error, until the errors have lasted for the timeout. After that, `values` in
             // the next arm fails the run.
             Purpose::Poll
                 if is_error
                     && now < *polling.failing_since.get_or_insert(now) + self.requests.timeout =>
             {
-                (polling.is_in_flight, polling.next) = (false, now + POLL_PAUSE * nodes as u32);
+                (polling.is_in_flight, polling.next_due) = (false, now + POLL_PAUSE * nodes as u32);
             }
             Purpose::Poll => {
                 let values = request.values(reply)?;
-                self.readings.polled(node, values, sent, now);
+                self.readings.record_poll(node, values, sent, now);
                 let pause =
                     (POLL_PAUSE + POLL_PAUSE_PER_VALUE * values.len() as u32) * nodes as u32;
-                let next = now + pause.max((now - sent) * POLL_PAUSE_FACTOR);
-                *polling = Polling { next, succeeded: sent, ..Polling::default() };
+                let next_due = now + pause.max((now - sent) * POLL_PAUSE_FACTOR);
+                *polling = Polling { next_due, last_success_sent: sent, ..Polling::default() };
             }
         }
         Ok(())

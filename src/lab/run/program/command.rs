@@ -17,7 +17,7 @@ const FIRST_LINE_BYTES_MAX: u64 = 256;
 /// Returns the command that runs `program` if that names a file, and otherwise `program` itself.
 ///
 /// A script is passed to its interpreter, because files that students submit often lose their permission to execute.
-pub(super) fn of(program: &str) -> String {
+pub(super) fn shell_command(program: &str) -> String {
     let path = Path::new(".").join(program);
     if !path.is_file() {
         return program.to_owned();
@@ -28,7 +28,9 @@ pub(super) fn of(program: &str) -> String {
         names.iter().find(|it| is_on_path(it)).or(names.first()).map(|it| (*it).to_owned())
     };
     let file = quoted(&path.to_string_lossy());
-    named_interpreter(&path).or_else(by_extension).map_or(file.clone(), |it| format!("{it} {file}"))
+    shebang_interpreter(&path)
+        .or_else(by_extension)
+        .map_or(file.clone(), |it| format!("{it} {file}"))
 }
 
 fn is_on_path(name: &str) -> bool {
@@ -37,7 +39,7 @@ fn is_on_path(name: &str) -> bool {
 }
 
 /// Returns the interpreter command from the file's `#!` line, if it is installed on this machine.
-fn named_interpreter(path: &Path) -> Option<String> {
+fn shebang_interpreter(path: &Path) -> Option<String> {
     let file = BufReader::new(File::open(path).ok()?.take(FIRST_LINE_BYTES_MAX));
     let line = file.lines().next()?.ok()?;
     let arguments: Vec<_> = line.strip_prefix("#!")?.split_whitespace().collect();

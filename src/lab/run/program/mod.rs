@@ -29,13 +29,13 @@ use network::Network;
 use processes::Processes;
 
 /// The longest output line accepted from a node. The limit grows with the writes, since a read returns all of them.
-const LINE_BYTES: usize = 1 << 20;
+const LINE_BYTES_BASE: usize = 1 << 20;
 const LINE_BYTES_PER_WRITE: usize = 32;
 
 /// Performs run number `run`. Dropping the future kills the processes.
 pub(crate) async fn measure(program: &str, point: &Point, run: usize) -> Result<Run, String> {
     let (nodes, config) = (point.configuration.nodes, &point.config);
-    let mut processes = start(program, nodes, config.writes)?;
+    let mut processes = start_processes(program, nodes, config.writes)?;
     match Clients::run(point, run, Network::new(&mut processes, nodes, config.run_seed(run))).await
     {
         Ok(run) => Ok(run),
@@ -51,23 +51,23 @@ pub(crate) async fn grade(
     seed: u64,
 ) -> Grade {
     let mut grade =
-        Grade::of(challenge, program, attempt(program, challenge, topology, seed).await);
+        Grade::of(challenge, program, run_challenge_once(program, challenge, topology, seed).await);
     // The run with partitions takes place only if the first run finished, and so has figures.
     if let Some(second) = challenge.second_run().filter(|_| grade.figures.is_some()) {
-        grade.add_partitions(attempt(program, &second, topology, seed).await);
+        grade.add_partitions(run_challenge_once(program, &second, topology, seed).await);
     }
     grade
 }
 
 /// Performs one run of a challenge on new processes. An error says what a node did wrong.
-async fn attempt(
+async fn run_challenge_once(
     program: &str,
     challenge: &Challenge,
     topology: Topology,
     seed: u64,
 ) -> Result<History, String> {
     let operations = challenge.rate as usize * challenge.load.as_secs() as usize;
-    let mut processes = start(program, challenge.nodes, operations)?;
+    let mut processes = start_processes(program, challenge.nodes, operations)?;
     let network = Network::new(&mut processes, challenge.nodes, seed);
     match challenge::run(challenge, topology, seed, network).await {
         Ok(history) => Ok(history),
@@ -75,9 +75,13 @@ async fn attempt(
     }
 }
 
-fn start(program: &str, nodes: usize, writes: usize) -> Result<Processes, String> {
-    Processes::start(&command::of(program), nodes, LINE_BYTES + LINE_BYTES_PER_WRITE * writes)
-        .map_err(|error| format!("cannot start {nodes} processes: {error}"))
+fn start_processes(program: &str, nodes: usize, writes: usize) -> Result<Processes, String> {
+    Processes::start(
+        &command::shell_command(program),
+        nodes,
+        LINE_BYTES_BASE + LINE_BYTES_PER_WRITE * writes,
+    )
+    .map_err(|error| format!("cannot start {nodes} processes: {error}"))
 }
 
 #[cfg(test)]

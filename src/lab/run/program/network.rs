@@ -58,7 +58,7 @@ pub(super) struct Network<'a> {
     /// The link of each ordered pair, at index `sender * nodes + receiver`. Empty until the load begins.
     links: Vec<LinkState>,
     /// The limiter of each node's total send rate, if the profile has one.
-    ports: Vec<Option<LinkState>>,
+    uplinks: Vec<Option<LinkState>>,
     /// The limiters of the shared medium and of the nodes' receive rates.
     bottlenecks: SharedBottlenecks,
     rng: fastrand::Rng,
@@ -67,7 +67,7 @@ pub(super) struct Network<'a> {
     in_flight_bytes: usize,
     /// The `id` of the last line that was formatted for a node.
     last_id: u64,
-    lines: u64,
+    lines_read: u64,
     /// How many more replies the nodes may send before they count as flooding. Each request adds one.
     replies_left: u64,
     /// The number of messages between nodes, and the bytes of their bodies.
@@ -75,9 +75,9 @@ pub(super) struct Network<'a> {
     /// Each (sender, receiver) of those messages.
     pairs: BTreeSet<(usize, usize)>,
     /// Whether each line is also checked against Maelstrom's stricter rules.
-    pub(super) is_strict: bool,
+    pub(super) checks_like_maelstrom: bool,
     /// What is wrong with the first line that Maelstrom would reject.
-    pub(super) mistake: Option<String>,
+    pub(super) first_rejected_line: Option<String>,
 }
 
 impl<'a> Network<'a> {
@@ -87,27 +87,28 @@ impl<'a> Network<'a> {
             nodes,
             start: Instant::now(),
             links: Vec::new(),
-            ports: Vec::new(),
+            uplinks: Vec::new(),
             bottlenecks: SharedBottlenecks::default(),
             rng: fastrand::Rng::with_seed(seed),
             in_flight: BTreeMap::new(),
             in_flight_bytes: 0,
             last_id: 0,
-            lines: 0,
+            lines_read: 0,
             replies_left: STRAY_REPLIES_MAX,
             costs: Costs::default(),
             pairs: BTreeSet::new(),
-            is_strict: false,
-            mistake: None,
+            checks_like_maelstrom: false,
+            first_rejected_line: None,
         }
     }
 
     /// Starts the profile's schedule, the clock and the counters. Until then, messages arrive at once.
     pub(super) fn begin(&mut self, profile: &Profile) {
-        self.deliver();
-        let link = |at: usize| LinkState::new(profile.link(at / self.nodes, at % self.nodes));
+        self.deliver_due();
+        let link =
+            |index: usize| LinkState::new(profile.link(index / self.nodes, index % self.nodes));
         self.links = (0..self.nodes * self.nodes).map(link).collect();
-        self.ports = (0..self.nodes).map(|node| profile.port(node)).collect();
+        self.uplinks = (0..self.nodes).map(|node| profile.port(node)).collect();
         (self.bottlenecks, self.start, self.costs) =
             (SharedBottlenecks::of(profile), Instant::now(), Costs::default());
     }
@@ -143,7 +144,7 @@ impl<'a> Network<'a> {
     /// Routes messages until one is for a client, and returns it. Returns `None` at time `until`.
     pub(super) async fn next_reply(&mut self, until: Duration) -> Result<Option<Reply>, Failure> {
         loop {
-            self.deliver();
+            self.deliver_due();
             let wake = self.in_flight.keys().next().map_or(until, |(due, _)| until.min(*due));
             let timer = async {
                 Timer::at(self.start + wake).await;
@@ -151,8 +152,8 @@ impl<'a> Network<'a> {
             };
             let line = future::or(async { Some(self.processes.next_line().await) }, timer).await;
             if let Some((node, line)) = line.transpose()? {
-                self.lines += 1;
-                if self.lines.is_multiple_of(LINES_PER_YIELD) {
+                self.lines_read += 1;
+                if self.lines_read.is_multiple_of(LINES_PER_YIELD) {
                     future::yield_now().await;
                 }
                 let reply = self.route(node, &line).map_err(|problem| Failure { node, problem })?;
@@ -186,9 +187,10 @@ impl<'a> Network<'a> {
     /// Handles one line of node `from`. A message for a node is put on its link, and a message for a client is
     /// returned. An error continues a sentence that begins with the sender's name.
     fn route(&mut self, from: usize, line: &[u8]) -> Result<Option<Reply>, String> {
-        if self.is_strict && self.mistake.is_none() {
+        if self.checks_like_maelstrom && self.first_rejected_line.is_none() {
             let flaw = envelope::flaw(line, self.nodes);
-            self.mistake = flaw.map(|it| format!("Maelstrom rejects a line of n{from}: {it}"));
+            self.first_rejected_line =
+                flaw.map(|flaw| format!("Maelstrom rejects a line of n{from}: {flaw}"));
         }
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line).trim_ascii();
         if line.is_empty() {
@@ -201,8 +203,8 @@ impl<'a> Network<'a> {
             )
         };
         let Envelope { src, dest, body } = serde_json::from_slice(line).map_err(malformed)?;
-        let number = |prefix: char| dest.strip_prefix(prefix)?.parse::<usize>().ok();
-        if let Some(client) = number('c') {
+        let dest_number = |prefix: char| dest.strip_prefix(prefix)?.parse::<usize>().ok();
+        if let Some(client) = dest_number('c') {
             self.replies_left -= 1;
             let has_src = src.is_some_and(|it| it.get().starts_with('"'));
             return Ok(Some(Reply {
@@ -211,7 +213,7 @@ impl<'a> Network<'a> {
                 body: serde_json::from_str(body.get()).map_err(malformed)?,
             }));
         }
-        let Some(to) = number('n').filter(|it| *it < self.nodes) else {
+        let Some(to) = dest_number('n').filter(|it| *it < self.nodes) else {
             return Err(format!(
                 "sent a message to \"{}\". The nodes are n0 to n{}, and there are no services",
                 excerpt(dest.as_bytes()),
@@ -227,7 +229,7 @@ impl<'a> Network<'a> {
         let fate = match self.links.get_mut(from * self.nodes + to).filter(|_| from != to) {
             Some(link) => {
                 let [medium, downlink] = self.bottlenecks.hops(from, Some(to), now);
-                let wires = [(self.ports[from].as_mut(), now, 1), medium, downlink];
+                let wires = [(self.uplinks[from].as_mut(), now, 1), medium, downlink];
                 link.fate_via(wires, now, bytes, &mut self.rng)
             }
             None => Fate::Deliver { after: Duration::ZERO, again: None },
@@ -244,13 +246,13 @@ impl<'a> Network<'a> {
     }
 
     /// Formats a message as a line with a new `id`. Maelstrom numbers its envelopes, and some programs require that.
-    fn line(&mut self, src: impl Display, to: usize, body: impl Display) -> String {
+    fn format_line(&mut self, src: impl Display, to: usize, body: impl Display) -> String {
         self.last_id += 1;
         format!("{{\"id\":{},\"src\":{src},\"dest\":\"n{to}\",\"body\":{body}}}\n", self.last_id)
     }
 
     /// Passes the messages whose arrival time has come to their nodes.
-    fn deliver(&mut self) {
+    fn deliver_due(&mut self) {
         let now = self.now();
         while let Some(first) = self.in_flight.first_entry().filter(|it| it.key().0 <= now) {
             let (to, line) = first.remove();

@@ -36,10 +36,10 @@ pub(super) struct Failure {
 }
 
 /// The beginning of a line whose newline has yet to come. The stream that reads it shares it with `explain`.
-type Unfinished = std::sync::Arc<crate::lock::Mutex<Vec<u8>>>;
+type PartialLine = std::sync::Arc<crate::lock::Mutex<Vec<u8>>>;
 
 /// The merged output of all nodes, as (node number, bytes).
-type Chunks = SelectAll<stream::Boxed<(usize, Vec<u8>)>>;
+type OutputStreams = SelectAll<stream::Boxed<(usize, Vec<u8>)>>;
 
 /// The processes of all nodes, by node number.
 pub(super) struct Processes {
@@ -48,9 +48,9 @@ pub(super) struct Processes {
     all: Vec<Process>,
     /// The lines of standard output, each with its newline. An item without any bytes means that a node's output has
     /// ended.
-    lines: Chunks,
+    lines: OutputStreams,
     /// The chunks of standard error.
-    logs: Chunks,
+    logs: OutputStreams,
     line_bytes_max: usize,
 }
 
@@ -62,28 +62,28 @@ struct Process {
     unwritten: VecDeque<u8>,
     /// The end of its standard error.
     log: Vec<u8>,
-    lines: u64,
+    line_count: u64,
     /// The beginning of the last line that it printed.
     last_line: Vec<u8>,
-    unfinished: Unfinished,
-    printed: Instant,
+    partial_line: PartialLine,
+    last_line_at: Instant,
 }
 
 impl Processes {
     /// Runs `command` in a shell, once for each node. A line of `line_bytes_max` bytes is a failure.
     pub(super) fn start(command: &str, nodes: usize, line_bytes_max: usize) -> io::Result<Self> {
         let (group, mut all) = (ProcessGroup::new()?, Vec::new());
-        let (mut lines, mut logs) = (Chunks::new(), Chunks::new());
+        let (mut lines, mut logs) = (OutputStreams::new(), OutputStreams::new());
         for node in 0..nodes {
             let mut shell = Command::from(group.shell(command));
             shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
             let mut child = shell.kill_on_drop(true).spawn()?;
             group.adopt(child.id())?;
-            let unfinished = Unfinished::default();
+            let partial_line = PartialLine::default();
             lines.push(lines_of(
                 node,
                 child.stdout.take().expect("a pipe"),
-                unfinished.clone(),
+                partial_line.clone(),
                 line_bytes_max,
             ));
             logs.push(chunks_of(node, child.stderr.take().expect("a pipe")));
@@ -93,10 +93,10 @@ impl Processes {
                 input,
                 unwritten: VecDeque::new(),
                 log: Vec::new(),
-                lines: 0,
+                line_count: 0,
                 last_line: Vec::new(),
-                unfinished,
-                printed: Instant::now(),
+                partial_line,
+                last_line_at: Instant::now(),
             });
         }
         Ok(Self { _group: group, all, lines, logs, line_bytes_max })
@@ -114,19 +114,19 @@ impl Processes {
 
     /// For how long the node has printed no line.
     pub(super) fn silence(&self, node: usize) -> Duration {
-        self.all[node].printed.elapsed()
+        self.all[node].last_line_at.elapsed()
     }
 
     /// The node that has printed the most lines.
     pub(super) fn most_verbose_node(&self) -> usize {
-        (0..self.all.len()).max_by_key(|node| self.all[*node].lines).unwrap_or(0)
+        (0..self.all.len()).max_by_key(|node| self.all[*node].line_count).unwrap_or(0)
     }
 
     /// Returns the next line of any node, with that node's number. While it waits, it writes queued input and reads the
     /// standard errors. Dropping the future loses nothing.
     pub(super) async fn next_line(&mut self) -> Result<(usize, Vec<u8>), Failure> {
         let next = poll_fn(|context| {
-            self.all.iter_mut().for_each(|it| it.write(context));
+            self.all.iter_mut().for_each(|process| process.write_input(context));
             self.read_log(context);
             self.lines.poll_next(context)
         });
@@ -137,8 +137,8 @@ impl Processes {
                 problem: "ended early. A node must run until its input ends".to_owned(),
             });
         }
-        self.all[node].lines += 1;
-        self.all[node].printed = Instant::now();
+        self.all[node].line_count += 1;
+        self.all[node].last_line_at = Instant::now();
         // Keep one byte more than is shown, so that `excerpt` can tell that the line was longer.
         line[..line.len().min(SHOWN_BYTES_MAX + 1)].clone_into(&mut self.all[node].last_line);
         if line.len() >= self.line_bytes_max {
@@ -163,24 +163,24 @@ impl Processes {
 
     /// Builds the error message for a failure, with the node's exit status, last line and standard error.
     pub(super) async fn explain(&mut self, Failure { node, problem }: Failure) -> String {
-        let listen = poll_fn(|context| {
+        let keep_reading_logs = poll_fn(|context| {
             self.read_log(context);
             Poll::Pending
         });
-        future::or(Timer::after(EXIT_GRACE), listen).await;
-        let Process { child, log, lines, last_line, unfinished, .. } = &mut self.all[node];
+        future::or(Timer::after(EXIT_GRACE), keep_reading_logs).await;
+        let Process { child, log, line_count, last_line, partial_line, .. } = &mut self.all[node];
         let mut text = vec![format!("n{node} {problem}.")];
         text.extend(
             child.try_status().ok().flatten().map(|status| format!("It ended with {status}.")),
         );
-        text.push(match lines {
+        text.push(match line_count {
             0 => "It has printed no line.".to_owned(),
-            _ => format!("Line {lines} of its output, the last: {}", excerpt(last_line)),
+            _ => format!("Line {line_count} of its output, the last: {}", excerpt(last_line)),
         });
-        let unfinished = excerpt(&unfinished.lock());
-        text.extend((!unfinished.is_empty()).then(|| {
+        let partial_line = excerpt(&partial_line.lock());
+        text.extend((!partial_line.is_empty()).then(|| {
             format!(
-                "Its output ends without a newline, which must follow each message: {unfinished}"
+                "Its output ends without a newline, which must follow each message: {partial_line}"
             )
         }));
         let log = String::from_utf8_lossy(log);
@@ -196,7 +196,7 @@ impl Processes {
 
 impl Process {
     /// Writes as much queued input as the pipe accepts without blocking.
-    fn write(&mut self, context: &mut Context<'_>) {
+    fn write_input(&mut self, context: &mut Context<'_>) {
         while !self.unwritten.is_empty() {
             match Pin::new(&mut self.input).poll_write(context, self.unwritten.as_slices().0) {
                 Poll::Pending => return,
@@ -220,24 +220,24 @@ pub(super) fn excerpt(text: &[u8]) -> String {
 fn lines_of(
     node: usize,
     pipe: impl AsyncRead + Unpin + Send + 'static,
-    unfinished: Unfinished,
+    partial_line: PartialLine,
     bytes_max: usize,
 ) -> stream::Boxed<(usize, Vec<u8>)> {
     Box::pin(stream::unfold(
-        (BufReader::new(pipe), unfinished),
-        move |(mut reader, unfinished)| async move {
+        (BufReader::new(pipe), partial_line),
+        move |(mut reader, partial_line)| async move {
             loop {
                 let chunk = reader.fill_buf().await.unwrap_or_default();
-                let mut line = unfinished.lock();
+                let mut line = partial_line.lock();
                 let length = memchr::memchr(b'\n', chunk)
-                    .map_or(chunk.len(), |at| at + 1)
+                    .map_or(chunk.len(), |newline| newline + 1)
                     .min(bytes_max - line.len());
                 line.extend(&chunk[..length]);
                 reader.consume(length);
                 if length == 0 || line.ends_with(b"\n") || line.len() == bytes_max {
                     return Some((
                         (node, std::mem::take(&mut *line)),
-                        (reader, unfinished.clone()),
+                        (reader, partial_line.clone()),
                     ));
                 }
             }

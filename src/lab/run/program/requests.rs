@@ -31,11 +31,11 @@ pub(super) struct Requests<'a, T> {
     /// What the user can do about nodes that are too slow.
     remedy: &'static str,
     /// The unanswered requests by `msg_id`, and therefore oldest first.
-    open: BTreeMap<u64, Request<T>>,
+    pending: BTreeMap<u64, Request<T>>,
     /// The kinds of request that some node has answered.
     answered: BTreeSet<&'static str>,
     /// The wrong addresses and numbers in replies, with the latest for each kind of request. They fail a challenge.
-    pub(super) mistakes: BTreeMap<&'static str, String>,
+    pub(super) errors: BTreeMap<&'static str, String>,
     /// Likewise the unknown or missing fields in replies, which a challenge only warns of.
     pub(super) warnings: BTreeMap<&'static str, String>,
 }
@@ -49,55 +49,55 @@ impl<'a, T> Requests<'a, T> {
         remedy: &'static str,
     ) -> Result<Self, Failure> {
         let nodes = 0..network.nodes();
-        let names: Vec<_> = nodes.clone().map(|it| format!("n{it}")).collect();
+        let names: Vec<_> = nodes.clone().map(|node| format!("n{node}")).collect();
         let neighbours = |node: usize| -> Vec<_> {
             let is_edge = |other: &usize| {
-                graph.map_or(*other != node, |it| it.neighbours(node).contains(other))
+                graph.map_or(*other != node, |graph| graph.neighbours(node).contains(other))
             };
-            nodes.clone().filter(is_edge).map(|it| &names[it]).collect()
+            nodes.clone().filter(is_edge).map(|neighbour| &names[neighbour]).collect()
         };
         let topology: BTreeMap<_, _> =
-            nodes.clone().map(|it| (&names[it], neighbours(it))).collect();
+            nodes.clone().map(|node| (&names[node], neighbours(node))).collect();
         // These requests need no context, so they have their own `Requests`, whose results are carried over.
-        let mut first = Requests::new(network, timeout, remedy);
-        first
+        let mut setup = Requests::new(network, timeout, remedy);
+        setup
             .request_all("init", |node| json!({ "node_id": names[node], "node_ids": names }))
             .await?;
-        first.request_all("topology", |_| json!({ "topology": topology })).await?;
+        setup.request_all("topology", |_| json!({ "topology": topology })).await?;
         Ok(Self {
-            mistakes: first.mistakes,
-            warnings: first.warnings,
-            ..Self::new(first.network, timeout, remedy)
+            errors: setup.errors,
+            warnings: setup.warnings,
+            ..Self::new(setup.network, timeout, remedy)
         })
     }
 
     fn new(network: Network<'a>, timeout: Duration, remedy: &'static str) -> Self {
-        let (open, answered, mistakes, warnings) = Default::default();
-        Self { network, timeout, remedy, open, answered, mistakes, warnings }
+        let (pending, answered, errors, warnings) = Default::default();
+        Self { network, timeout, remedy, pending, answered, errors, warnings }
     }
 
     pub(super) fn send(&mut self, purpose: T, kind: &'static str, node: usize, mut body: Value) {
         body["type"] = kind.into();
         let id = self.network.request(node, body);
-        self.open.insert(id, Request { purpose, kind, node, sent: self.network.now() });
+        self.pending.insert(id, Request { purpose, kind, node, sent: self.network.now() });
     }
 
     /// Returns the unanswered requests, oldest first.
-    pub(super) fn open(&self) -> impl Iterator<Item = &Request<T>> {
-        self.open.values()
+    pub(super) fn pending(&self) -> impl Iterator<Item = &Request<T>> {
+        self.pending.values()
     }
 
     /// Waits until `until` at most for one request to be answered or to time out. Returns that request, with its reply
     /// if there is one. May also return `None` early, after a reply that matches no request.
-    pub(super) async fn next(
+    pub(super) async fn next_completed(
         &mut self,
         until: Duration,
     ) -> Result<Option<(Request<T>, Option<Value>)>, Failure> {
         let now = self.network.now();
         // The oldest request times out first.
-        let expiry = self.open().next().map_or(now, |it| it.sent) + self.timeout;
+        let expiry = self.pending().next().map_or(now, |it| it.sent) + self.timeout;
         if now >= expiry {
-            return Ok(self.open.pop_first().map(|(_, request)| (request, None)));
+            return Ok(self.pending.pop_first().map(|(_, request)| (request, None)));
         }
         let Some(Reply { client, has_src, body: reply }) =
             self.network.next_reply(until.min(expiry)).await?
@@ -105,16 +105,18 @@ impl<'a, T> Requests<'a, T> {
             return Ok(None);
         };
         // Like Maelstrom's clients, ignore a reply that matches no open request.
-        let request = reply["in_reply_to"].as_f64().and_then(|id| self.open.remove(&(id as u64)));
+        let request =
+            reply["in_reply_to"].as_f64().and_then(|id| self.pending.remove(&(id as u64)));
         if let Some(Request { kind, node, .. }) = request {
             if !has_src {
-                self.mistakes.insert(kind, format!("a reply to {kind} has no src, which Maelstrom rejects. Use the node_id of init"));
+                self.errors.insert(kind, format!("a reply to {kind} has no src, which Maelstrom rejects. Use the node_id of init"));
             } else if client != node + 1 {
-                self.mistakes.insert(kind, format!("a reply to {kind} went to c{client}, but c{} asked, so Maelstrom would time out. Send it to the request's src", node + 1));
+                self.errors.insert(kind, format!("a reply to {kind} went to c{client}, but c{} asked, so Maelstrom would time out. Send it to the request's src", node + 1));
             }
             self.answered.insert(kind);
-            self.mistakes.extend(wrong_number(kind, &reply).map(|it| (kind, it)));
-            let warning = unknown_fields(kind, &reply).or_else(|| missing_values(&reply));
+            self.errors.extend(non_integer_error(kind, &reply).map(|it| (kind, it)));
+            let warning =
+                unknown_fields_warning(kind, &reply).or_else(|| missing_values_warning(&reply));
             self.warnings.extend(warning.map(|it| (kind, it)));
         }
         Ok(request.map(|it| (it, Some(reply))))
@@ -122,7 +124,7 @@ impl<'a, T> Requests<'a, T> {
 
     /// Explains a timeout. It distinguishes a program that never answers this kind of request, one that is overloaded,
     /// and one that hangs.
-    pub(super) fn unanswered(&self, &Request { kind, node, .. }: &Request<T>) -> Failure {
+    pub(super) fn timeout_failure(&self, &Request { kind, node, .. }: &Request<T>) -> Failure {
         let Self { network, timeout, remedy, .. } = self;
         let late = format!("did not answer {kind} within {timeout:?}");
         let problem = if !self.answered.contains(kind) {
@@ -152,9 +154,9 @@ impl Requests<'_, ()> {
         body: impl Fn(usize) -> Value,
     ) -> Result<(), Failure> {
         (0..self.network.nodes()).for_each(|node| self.send((), kind, node, body(node)));
-        while !self.open.is_empty() {
-            if let Some((request, reply)) = self.next(Duration::MAX).await? {
-                request.check(&reply.ok_or_else(|| self.unanswered(&request))?)?;
+        while !self.pending.is_empty() {
+            if let Some((request, reply)) = self.next_completed(Duration::MAX).await? {
+                request.check(&reply.ok_or_else(|| self.timeout_failure(&request))?)?;
             }
         }
         Ok(())
@@ -168,7 +170,7 @@ impl<T> Request<T> {
         if reply["type"] == expected {
             return Ok(());
         }
-        Err(self.wrong(reply, &format!("the type {expected}")))
+        Err(self.wrong_reply(reply, &format!("the type {expected}")))
     }
 
     /// Returns the values in the reply to a read. Fails for any reply but a well-formed `read_ok`.
@@ -183,11 +185,11 @@ impl<T> Request<T> {
             {
                 Ok(&[])
             }
-            _ => Err(self.wrong(reply, "a list named messages")),
+            _ => Err(self.wrong_reply(reply, "a list named messages")),
         }
     }
 
-    fn wrong(&self, reply: &Value, expected: &str) -> Failure {
+    fn wrong_reply(&self, reply: &Value, expected: &str) -> Failure {
         let reply = excerpt(reply.to_string().as_bytes());
         let problem = format!("answered {} with {reply}. Expected {expected}", self.kind);
         Failure { node: self.node, problem }
@@ -196,7 +198,7 @@ impl<T> Request<T> {
 
 /// Returns a warning if the reply has unknown fields. Maelstrom checks every reply against a closed schema, except
 /// errors and the reply to `init`.
-fn unknown_fields(kind: &str, reply: &Value) -> Option<String> {
+fn unknown_fields_warning(kind: &str, reply: &Value) -> Option<String> {
     let fields = reply.as_object().filter(|_| kind != "init" && !is_error(reply))?.keys();
     let is_known = |field: &str| {
         matches!((kind, field), (_, "type" | "msg_id" | "in_reply_to") | ("read", "messages"))
@@ -209,14 +211,14 @@ fn unknown_fields(kind: &str, reply: &Value) -> Option<String> {
 }
 
 /// Returns a warning if a `read_ok` has no `messages`. Go omits an empty list if the field has `omitempty`.
-fn missing_values(reply: &Value) -> Option<String> {
+fn missing_values_warning(reply: &Value) -> Option<String> {
     (reply["type"] == "read_ok" && reply.get("messages").is_none())
         .then(|| "Maelstrom rejects a read_ok without messages: print an empty list".to_owned())
 }
 
 /// Returns an error if an id or value is not an integer. In Maelstrom 1.0 differs from 1, and a `msg_id` must not be
 /// null.
-fn wrong_number(kind: &str, reply: &Value) -> Option<String> {
+fn non_integer_error(kind: &str, reply: &Value) -> Option<String> {
     let ids = ["in_reply_to", "msg_id"].into_iter().filter_map(|it| Some((it, reply.get(it)?)));
     let checked = ids.filter(|it| it.0 != "msg_id" || kind != "init" && !is_error(reply));
     let values = reply["messages"].as_array().into_iter().flatten().filter(|it| it.is_number());
@@ -250,19 +252,19 @@ mod tests {
             ("init", json!({"msg_id": null, "in_reply_to": 2}), None),
             ("init", json!({"in_reply_to": 2.0}), Some("2.0 in in_reply_to")),
         ] {
-            let found = wrong_number(kind, &reply).map(|it| it.contains(wrong.unwrap_or("")));
+            let found = non_integer_error(kind, &reply).map(|it| it.contains(wrong.unwrap_or("")));
             assert_eq!(found, wrong.map(|_| true), "{reply}");
         }
     }
 
     #[test]
-    fn a_read_must_name_its_values() {
-        assert!(missing_values(&json!({"type": "read_ok"})).is_some());
-        assert_eq!(missing_values(&json!({"type": "read_ok", "messages": null})), None);
+    fn a_read_ok_without_messages_gets_a_warning() {
+        assert!(missing_values_warning(&json!({"type": "read_ok"})).is_some());
+        assert_eq!(missing_values_warning(&json!({"type": "read_ok", "messages": null})), None);
     }
 
     #[test]
-    fn only_fields_outside_maelstroms_schemas_are_named() {
+    fn only_fields_outside_maelstroms_schemas_get_a_warning() {
         for (kind, reply, unknown) in [
             (
                 "read",
@@ -278,7 +280,7 @@ mod tests {
             ),
             ("topology", json!({"\u{1b}": 1}), Some("\\u{1b} from topology_ok")),
         ] {
-            let warning = unknown_fields(kind, &reply);
+            let warning = unknown_fields_warning(kind, &reply);
             assert_eq!(warning.as_deref().and_then(|it| it.split("remove ").last()), unknown);
         }
     }
