@@ -168,7 +168,7 @@ impl Membership {
             me,
             clock: Clock::new(now),
             health: LocalHealth::default(),
-            now: Time::START,
+            local_now: Time::START,
             swim: Swim::new(Identity { node: me, renewal }, seed),
             peers: BTreeMap::new(),
             announce_at: Time::START,
@@ -189,17 +189,17 @@ impl Membership {
             MembershipInput::Wake => {
                 let linked = self.peers.values().filter(|peer| peer.linked);
                 let silent = linked.clone().filter(|peer| peer.silent_since.is_some()).count();
-                self.clock.observe(linked.count(), silent);
+                self.clock.check_overload(linked.count(), silent);
                 if self.clock.may_check() {
-                    self.swim.run_timers(self.now);
+                    self.swim.run_timers(self.local_now);
                     self.check_timeouts(now, output);
                 }
             }
         }
         self.sync_from_swim();
-        self.flush(output);
-        let due = self.due();
-        output.wake = self.clock.schedule_wake(due);
+        self.send_swim_datagrams(output);
+        let next_deadline = self.next_deadline();
+        output.wake = self.clock.schedule_wake(next_deadline);
     }
 
     /// Handles a [`MembershipInput::Heard`] for each peer, and searches for the next deadline only once.
@@ -211,7 +211,7 @@ impl Membership {
     ) {
         self.now = self.clock.advance(now);
         last_seen.for_each(|(from, at)| self.on_traffic(from, now.since(at), now, output));
-        output.wake = self.clock.schedule_wake(self.due());
+        output.wake = self.clock.schedule_wake(self.next_deadline());
     }
 
     /// Sets the current round trip of every link. A [`MembershipInput::Wake`] must follow.
@@ -220,10 +220,10 @@ impl Membership {
         for (node, round_trip) in links {
             let Some(peer) = self.peers.get_mut(&node) else { continue };
             // Add 50 % for jitter and for an estimate that lags.
-            peer.set_slack(self.now, slack::of(round_trip) * 3 / 2);
+            peer.set_slack(self.local_now, slack::of(round_trip) * 3 / 2);
             greatest = greatest.max(peer.slack);
         }
-        self.swim.set_slack(greatest, self.now);
+        self.swim.set_slack(greatest, self.local_now);
     }
 
     /// Returns each peer that was linked in this run, with its state and the time at which that state began.
@@ -233,7 +233,7 @@ impl Membership {
 
     /// Returns the current counters.
     pub fn counters(&self) -> MembershipCounters {
-        let (late, renewals) = (self.clock.late(), self.swim.renewals());
+        let (late_wakes, renewals) = (self.clock.late_wakes(), self.swim.renewals());
         MembershipCounters { late, renewals, ..self.counters }
     }
 
@@ -251,14 +251,14 @@ impl Membership {
         if peer.set_state(PeerState::Up, now) || new {
             output.events.push(MembershipEvent::Alive(node));
         }
-        let known = peer.renewal.unwrap_or(0);
-        self.resize();
-        self.swim.announce(Identity { node, renewal: known }, self.now);
+        let known_renewal = peer.renewal.unwrap_or(0);
+        self.update_swim_size();
+        self.swim.announce(Identity { node, renewal: known_renewal }, self.local_now);
     }
 
     fn on_link_down(&mut self, node: NodeId, now: Time, output: &mut MembershipOutput) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        peer.unlink(self.now);
+        peer.unlink(self.local_now);
         if peer.state == PeerState::Up && peer.set_state(PeerState::Suspected, now) {
             self.counters.suspected += 1;
             output.events.push(MembershipEvent::Suspected(node));
@@ -267,9 +267,9 @@ impl Membership {
         // that through any node that reaches it.
         let identity = peer.renewal.map(|renewal| Identity { node, renewal });
         if let Some(identity) = identity {
-            self.swim.suspect(identity, self.now);
+            self.swim.mark_suspect(identity, self.local_now);
         }
-        self.resize();
+        self.update_swim_size();
     }
 
     /// Records that a packet arrived from a peer `ago` before now, in real time, and reports the peer if that makes it
@@ -282,7 +282,7 @@ impl Membership {
         output: &mut MembershipOutput,
     ) {
         let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.linked) else { return };
-        if peer.on_packet(self.now, ago / self.clock.slowdown())
+        if peer.on_packet(self.local_now, ago / self.clock.slowdown())
             && peer.set_state(PeerState::Up, now)
         {
             output.events.push(MembershipEvent::Alive(from));
@@ -306,16 +306,16 @@ impl Membership {
         match message {
             DecodedDatagram::Ping(suspected) => {
                 if let Some(incarnation) = suspected {
-                    self.swim.refute(incarnation, self.now);
+                    self.swim.refute(incarnation, self.local_now);
                 }
                 self.send(from, wire::encode_pong(self.swim.incarnation()), output);
             }
             DecodedDatagram::Pong(incarnation) => {
                 peer.renewal = peer.renewal.max(Some(incarnation.renewal));
-                self.swim.alive(
+                self.swim.mark_alive(
                     Identity { node: from, renewal: incarnation.renewal },
                     incarnation,
-                    self.now,
+                    self.local_now,
                 );
             }
             DecodedDatagram::Swim { sender, receiver_renewal, mut updates, packet } => {
@@ -331,7 +331,7 @@ impl Membership {
                     mine || known == Some(id.renewal)
                 });
                 if let Ok(packet) = packet.with_updates(&updates) {
-                    self.swim.packet(&packet, self.now);
+                    self.swim.packet(&packet, self.local_now);
                 }
                 self.raise_renewal_above(ours.unwrap_or(0));
             }
@@ -344,7 +344,7 @@ impl Membership {
     fn raise_renewal_above(&mut self, theirs: u64) {
         let ours = self.swim.incarnation().renewal;
         if theirs > ours && theirs - ours <= RENEWAL_JUMP_MAX {
-            self.swim.renew_above(theirs, self.now);
+            self.swim.renew_above(theirs, self.local_now);
         }
     }
 
@@ -354,11 +354,11 @@ impl Membership {
         if let Some(neighbour) = self.neighbour()
             && let Some(peer) = self.peers.get_mut(&neighbour)
             && peer.silent_since.is_none()
-            && self.now >= peer.last_seen + WATCH_AFTER
+            && self.local_now >= peer.last_seen + WATCH_AFTER
         {
-            peer.start_pinging(self.now);
+            peer.start_pinging(self.local_now);
         }
-        for node in self.health.check(&self.peers, self.now) {
+        for node in self.health.check(&self.peers, self.local_now) {
             self.send(node, wire::encode_ping(None), output);
         }
         let timeout_factor = self.clock.timeout_factor();
@@ -366,8 +366,8 @@ impl Membership {
         for node in nodes {
             self.check_peer(node, timeout_factor, now, output);
         }
-        if self.now >= self.announce_at {
-            self.announce_at = self.now + ANNOUNCE_INTERVAL;
+        if self.local_now >= self.announce_at {
+            self.announce_at = self.local_now + ANNOUNCE_INTERVAL;
             let is_unknown_to_swim =
                 |peer: &Peer| peer.linked && !peer.swim.is_some_and(|it| it.is_active());
             let unknown_peers = self.peers.iter().filter(|(_, peer)| is_unknown_to_swim(peer));
@@ -375,7 +375,7 @@ impl Membership {
                 .map(|(node, peer)| Identity { node: *node, renewal: peer.renewal.unwrap_or(0) })
                 .collect();
             for unknown_peer in unknown_peers {
-                self.swim.announce(unknown_peer, self.now);
+                self.swim.announce(unknown_peer, self.local_now);
             }
         }
     }
@@ -394,24 +394,26 @@ impl Membership {
         }
         let identity = peer.renewal.map(|renewal| Identity { node, renewal });
         let mut ping = None;
-        if peer.linked && peer.silent_since.is_some() && self.now >= peer.ping_at {
-            peer.ping_at = self.now + PING_INTERVAL;
+        if peer.linked && peer.silent_since.is_some() && self.local_now >= peer.ping_at {
+            peer.ping_at = self.local_now + PING_INTERVAL;
             ping = Some(wire::encode_ping(peer.suspected_incarnation()));
         }
-        let suspected = peer.linked
-            && peer.silent_for(self.now) >= SUSPECT_AFTER * timeout_factor
+        let is_newly_suspected = peer.linked
+            && peer.silent_for(self.local_now) >= SUSPECT_AFTER * timeout_factor
             && peer.set_state(PeerState::Suspected, now);
-        if suspected {
+        if is_newly_suspected {
             self.counters.suspected += 1;
             output.events.push(MembershipEvent::Suspected(node));
             peer.raised_suspicion = true;
         }
-        let silent_max = if peer.linked { CONFIRM_AFTER } else { UNLINKED_AFTER } * timeout_factor;
-        let refutable = REFUTE_WITHIN * timeout_factor;
-        let down = peer.state == PeerState::Suspected
-            && peer.silent_for(self.now) >= silent_max + self.health.timeout_extension(self.now)
-            && peer.is_down_in_swim(self.now, refutable);
-        if down && peer.set_state(PeerState::Down, now) {
+        let confirm_timeout =
+            if peer.linked { CONFIRM_AFTER } else { UNLINKED_AFTER } * timeout_factor;
+        let refute_timeout = REFUTE_WITHIN * timeout_factor;
+        let is_down = peer.state == PeerState::Suspected
+            && peer.silent_for(self.local_now)
+                >= confirm_timeout + self.health.timeout_extension(self.local_now)
+            && peer.is_down_in_swim(self.local_now, refute_timeout);
+        if is_down && peer.set_state(PeerState::Down, now) {
             self.counters.downs += 1;
             output.events.push(MembershipEvent::Down(node));
         }
@@ -419,11 +421,11 @@ impl Membership {
             self.send(node, ping, output);
         }
         if let Some(identity) = identity {
-            if suspected {
-                self.swim.suspect(identity, self.now);
+            if is_newly_suspected {
+                self.swim.mark_suspect(identity, self.local_now);
             }
-            if down {
-                self.swim.down(identity, self.now);
+            if is_down {
+                self.swim.mark_down(identity, self.local_now);
             }
         }
     }
@@ -433,7 +435,8 @@ impl Membership {
     fn neighbour(&self) -> Option<NodeId> {
         let after = self.peers.range(self.me..);
         let mut ring = after.chain(self.peers.range(..self.me));
-        ring.find(|(_, peer)| peer.linked && self.now >= peer.paused_until).map(|(node, _)| *node)
+        ring.find(|(_, peer)| peer.linked && self.local_now >= peer.unwatched_until)
+            .map(|(node, _)| *node)
     }
 
     /// Copies SWIM's current view of each peer, and starts pinging the peers that it suspects.
@@ -445,13 +448,13 @@ impl Membership {
             let Some(peer) = self.peers.get_mut(&identity.node) else { continue };
             // SWIM's view counts only if it is about the peer's current identity, or if that is not known yet.
             if peer.renewal == Some(identity.renewal) || peer.renewal.is_none() {
-                peer.update_from_swim(identity.renewal, view, self.now, WATCH_BACKOFF);
+                peer.update_from_swim(identity.renewal, view, self.local_now, WATCH_BACKOFF);
             }
         }
     }
 
     /// Sends the datagrams that SWIM has queued, except to peers without a link.
-    fn flush(&mut self, output: &mut MembershipOutput) {
+    fn send_swim_datagrams(&mut self, output: &mut MembershipOutput) {
         for (to, bytes) in self.swim.take_sends() {
             if self.peers.get(&to).is_some_and(|peer| peer.linked) {
                 self.send(to, bytes, output);
@@ -466,35 +469,42 @@ impl Membership {
     }
 
     /// Returns the earliest pending deadline, on the local clock.
-    fn due(&self) -> Option<Time> {
+    fn next_deadline(&self) -> Option<Time> {
         if self.peers.is_empty() {
             return None;
         }
         let timeout_factor = self.clock.timeout_factor();
         let neighbour = self.neighbour().and_then(|node| self.peers.get(&node));
-        let watch = neighbour.filter(|peer| peer.silent_since.is_none());
-        let watch = watch.map(|peer| peer.last_seen + WATCH_AFTER);
-        let silent = self.peers.values().filter_map(|peer| {
+        let answering_neighbour = neighbour.filter(|peer| peer.silent_since.is_none());
+        let neighbour_ping_at = neighbour_ping_at.map(|peer| peer.last_seen + WATCH_AFTER);
+        let silent_peer_deadlines = self.peers.values().filter_map(|peer| {
             let since = peer.silent_since.filter(|_| peer.state != PeerState::Down)?;
             if peer.linked {
                 return Some(peer.ping_at);
             }
             // An unlinked peer that SWIM reports alive needs no timer until that changes.
-            let vouched = peer.swim.is_some_and(|view| view.state == foca::State::Alive);
+            let is_alive_in_swim = peer.swim.is_some_and(|view| view.state == foca::State::Alive);
             let down_at = since + peer.grace_period() + UNLINKED_AFTER * timeout_factor;
             // Wake first when the silence may start a roll call (see `health`). After that, wake when the peer may be
             // declared down, and then at every ping interval.
-            let health_check_at = Some(since + SUSPECT_AFTER).filter(|at| *at > self.now);
-            (!vouched).then(|| health_check_at.unwrap_or(down_at.max(self.now + PING_INTERVAL)))
+            let health_check_at = Some(since + SUSPECT_AFTER).filter(|at| *at > self.local_now);
+            (!is_alive_in_swim)
+                .then(|| health_check_at.unwrap_or(down_at.max(self.local_now + PING_INTERVAL)))
         });
         let any_linked = self.peers.values().any(|peer| peer.linked);
         let announcement = any_linked.then_some(self.announce_at);
-        let deadlines = self.swim.due().into_iter().chain(watch).chain(announcement).chain(silent);
-        deadlines.chain(self.health.due()).min()
+        let deadlines = self
+            .swim
+            .next_deadline()
+            .into_iter()
+            .chain(neighbour_ping_at)
+            .chain(announcement)
+            .chain(silent_peer_deadlines);
+        deadlines.chain(self.health.next_deadline()).min()
     }
 
     /// Passes the cluster size to SWIM, which retransmits updates more often in a larger cluster.
-    fn resize(&mut self) {
+    fn update_swim_size(&mut self) {
         self.swim.resize(self.peers.values().filter(|peer| peer.linked).count());
     }
 
@@ -503,9 +513,9 @@ impl Membership {
         if self.peers.len() < PEERS_MAX {
             return;
         }
-        let gone = self.peers.iter().filter(|(_, peer)| !peer.linked);
-        let longest = gone.min_by_key(|(_, peer)| peer.last_seen).map(|(node, _)| *node);
-        longest.and_then(|node| self.peers.remove(&node));
+        let unlinked = self.peers.iter().filter(|(_, peer)| !peer.linked);
+        let longest_absent = unlinked.min_by_key(|(_, peer)| peer.last_seen).map(|(node, _)| *node);
+        longest_absent.and_then(|node| self.peers.remove(&node));
     }
 }
 
@@ -524,7 +534,7 @@ mod tests {
     const ME: NodeId = NodeId(1);
     const PEER: NodeId = NodeId(2);
 
-    fn linked() -> Membership {
+    fn detector_with_one_link() -> Membership {
         let mut membership = Membership::new(ME, 5, 0, Time::START);
         let mut output = MembershipOutput::default();
         membership.handle(Time::START, MembershipInput::Linked(PEER), &mut output);
@@ -537,7 +547,7 @@ mod tests {
         fn invalid_datagram_changes_nothing(bytes in prop::collection::vec(any::<u8>(), 0..1_200)) {
             prop_assume!(wire::decode_datagram(PEER, ME, &bytes).is_err());
             let input = MembershipInput::Datagram { from: PEER, bytes: &bytes };
-            let (mut one, mut other) = (linked(), linked());
+            let (mut one, mut other) = (detector_with_one_link(), detector_with_one_link());
             let mut output = MembershipOutput::default();
             one.handle(Time::START, input, &mut output);
             prop_assert!(output.send.is_empty() && output.events.is_empty());
@@ -558,7 +568,7 @@ mod tests {
 
         #[test]
         fn datagram_without_a_link_is_ignored(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
-            let mut membership = linked();
+            let mut membership = detector_with_one_link();
             let mut output = MembershipOutput::default();
             let unknown_peer = MembershipInput::Datagram { from: NodeId(3), bytes: &bytes };
             membership.handle(Time::START, unknown_peer, &mut output);

@@ -41,7 +41,7 @@ pub(super) struct Clock {
     /// The real time at the last `advance`.
     real: Time,
     /// The local time at that moment.
-    own: Time,
+    local: Time,
     /// The requested wake-up, in real time.
     wake: Option<Time>,
     /// No deadline is checked before this local time.
@@ -51,7 +51,7 @@ pub(super) struct Clock {
     strain: u32,
     /// When `strain` last rose, or was due to fall, in local time.
     strain_changed: Time,
-    late: u64,
+    late_wakes: u64,
 }
 
 impl Clock {
@@ -61,26 +61,26 @@ impl Clock {
 
     /// Advances to the real time `now`, and returns the local time.
     pub(super) fn advance(&mut self, now: Time) -> Time {
-        let gap = now.since(self.real);
-        let intended = self.wake.map_or(gap, |wake| wake.since(self.real));
-        let lateness = gap.saturating_sub(intended);
-        self.own = self.own + gap.min(intended + LATENESS_MAX) / self.slowdown();
+        let elapsed = now.since(self.real);
+        let intended_sleep = self.wake.map_or(elapsed, |wake| wake.since(self.real));
+        let lateness = elapsed.saturating_sub(intended_sleep);
+        self.local = self.local + elapsed.min(intended_sleep + LATENESS_MAX) / self.slowdown();
         self.real = self.real.max(now);
         if lateness > LATENESS_MAX {
-            self.late += 1;
+            self.late_wakes += 1;
             let steps = lateness.as_millis() / STRAIN_STEP.as_millis() + 1;
             let steps = u32::try_from(steps).unwrap_or(STRAIN_MAX);
             self.strain = self.strain.saturating_add(steps).min(STRAIN_MAX);
-            self.strain_changed = self.own;
+            self.strain_changed = self.local;
             // Never grant two grace periods in a row, or a node that is always late would never check its deadlines.
             if std::mem::take(&mut self.has_checked) {
-                self.grace_until = self.own + GRACE;
+                self.grace_until = self.local + GRACE;
             }
-        } else if self.own.since(self.strain_changed) >= STRAIN_STEP {
+        } else if self.local.since(self.strain_changed) >= STRAIN_STEP {
             self.strain = self.strain.saturating_sub(1);
-            self.strain_changed = self.own;
+            self.strain_changed = self.local;
         }
-        self.own
+        self.local
     }
 
     /// Returns how many times slower than real time the clock runs.
@@ -89,7 +89,7 @@ impl Clock {
     }
 
     /// Checks for overload, given the numbers of linked peers and of silent peers that are being pinged.
-    pub(super) fn observe(&mut self, links: usize, silent: usize) {
+    pub(super) fn check_overload(&mut self, links: usize, silent: usize) {
         if links > FULL_SPEED_LINKS_MAX && (self.strain > 0 || silent >= SILENT_PEERS_MAX) {
             self.slow_until = self.real + SLOWDOWN_TIME;
         }
@@ -97,7 +97,7 @@ impl Clock {
 
     /// Whether deadlines may be checked now. If so, records that they were.
     pub(super) fn may_check(&mut self) -> bool {
-        let may_check = self.own >= self.grace_until;
+        let may_check = self.local >= self.grace_until;
         self.has_checked |= may_check;
         may_check
     }
@@ -105,8 +105,8 @@ impl Clock {
     /// Converts the deadline `due` from local time to real time, and records the result as the requested wake-up. A
     /// deadline within a grace period moves to its end.
     pub(super) fn schedule_wake(&mut self, due: Option<Time>) -> Option<Time> {
-        self.wake =
-            due.map(|due| self.real + due.max(self.grace_until).since(self.own) * self.slowdown());
+        self.wake = due
+            .map(|due| self.real + due.max(self.grace_until).since(self.local) * self.slowdown());
         self.wake
     }
 
@@ -116,8 +116,8 @@ impl Clock {
     }
 
     /// Returns the number of late wake-ups.
-    pub(super) fn late(&self) -> u64 {
-        self.late
+    pub(super) fn late_wakes(&self) -> u64 {
+        self.late_wakes
     }
 }
 
@@ -131,10 +131,10 @@ mod tests {
     fn a_large_cluster_with_many_suspects_waits_longer() {
         for (links, silent, slowdown) in [(50, 9, 1), (99, 1, 1), (99, 4, 8)] {
             let mut clock = Clock::new(Time::START);
-            clock.observe(links, silent);
+            clock.check_overload(links, silent);
             let wake = clock.schedule_wake(Some(Time::START + SECOND)).unwrap();
             assert_eq!(wake, Time::START + slowdown * SECOND);
-            assert_eq!((clock.advance(wake), clock.late()), (Time::START + SECOND, 0));
+            assert_eq!((clock.advance(wake), clock.late_wakes()), (Time::START + SECOND, 0));
         }
     }
 
@@ -150,7 +150,7 @@ mod tests {
         clock.schedule_wake(Some(Time::START + SECOND));
         assert_eq!(clock.advance(at(6_050)), at(1_050), "a little late is on time");
         assert!(clock.may_check());
-        assert_eq!((clock.timeout_factor(), clock.late()), (1, 0));
+        assert_eq!((clock.timeout_factor(), clock.late_wakes()), (1, 0));
     }
 
     #[test]

@@ -71,7 +71,7 @@ impl LocalHealth {
     }
 
     /// Returns when [`Self::check`] must next repeat the pings.
-    pub(super) fn due(&self) -> Option<Time> {
+    pub(super) fn next_deadline(&self) -> Option<Time> {
         self.ping_at
     }
 

@@ -59,7 +59,7 @@ pub(super) struct Peer {
     pub(super) ping_at: Time,
     /// Until this time, the peer is not chosen as the neighbour that this node watches. It has refuted this node's
     /// suspicion through other nodes, so only our link to it is at fault.
-    pub(super) paused_until: Time,
+    pub(super) unwatched_until: Time,
     /// Whether this node raised the current suspicion.
     pub(super) raised_suspicion: bool,
     /// `None` while SWIM does not know the peer.
@@ -81,7 +81,7 @@ impl Peer {
             silent_since: None,
             slack: Duration::ZERO,
             ping_at: now,
-            paused_until: Time::START,
+            unwatched_until: Time::START,
             raised_suspicion: false,
             swim: None,
             swim_suspects_since: None,
@@ -93,7 +93,7 @@ impl Peer {
         self.linked = true;
         self.last_seen = now;
         self.silent_since = None;
-        self.paused_until = Time::START;
+        self.unwatched_until = Time::START;
         self.raised_suspicion = false;
     }
 
@@ -107,9 +107,9 @@ impl Peer {
     /// alive.
     pub(super) fn on_packet(&mut self, now: Time, ago: Duration) -> bool {
         // This is `now - ago`, but no earlier than the clock's start.
-        let at = Time::from_nanos(now.since(Time::START + ago).as_nanos() as u64);
-        self.last_seen = self.last_seen.max(at);
-        if self.silent_since.is_some_and(|since| since > at) {
+        let arrived_at = Time::from_nanos(now.since(Time::START + ago).as_nanos() as u64);
+        self.last_seen = self.last_seen.max(arrived_at);
+        if self.silent_since.is_some_and(|since| since > arrived_at) {
             return false;
         }
         self.silent_since = None;
@@ -160,7 +160,7 @@ impl Peer {
         renewal: u64,
         view: SwimView,
         now: Time,
-        pause: Duration,
+        watch_backoff: Duration,
     ) {
         let changed = self.swim != Some(view) || self.renewal != Some(renewal);
         self.renewal = Some(renewal);
@@ -171,7 +171,7 @@ impl Peer {
         match view.state {
             State::Alive => {
                 if std::mem::take(&mut self.raised_suspicion) && self.silent_since.is_some() {
-                    self.paused_until = now + pause;
+                    self.unwatched_until = now + watch_backoff;
                 }
                 self.swim_suspects_since = None;
             }

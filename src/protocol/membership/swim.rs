@@ -152,7 +152,7 @@ impl Swim {
     }
 
     /// Returns when [`Swim::run_timers`] must next be called.
-    pub(super) fn due(&self) -> Option<Time> {
+    pub(super) fn next_deadline(&self) -> Option<Time> {
         let timer = self.timers.keys().next().map(|(due, ..)| *due);
         timer.into_iter().chain(self.gossip_at).min()
     }
@@ -166,31 +166,31 @@ impl Swim {
             // An error concerns only foca's bookkeeping, such as a probe cycle whose timers fired out of order. foca
             // recovers by itself.
             let _ = self.foca.handle_timer(timer, &mut self.actions);
-            self.schedule_timers(now);
+            self.absorb_actions(now);
         }
         if self.gossip_at.is_some_and(|at| at <= now) {
             self.gossip_at = None;
             let _ = self.foca.gossip(&mut self.actions);
-            self.schedule_timers(now);
+            self.absorb_actions(now);
         }
     }
 
     /// Handles a received packet.
-    pub(super) fn packet(&mut self, packet: &[u8], now: Time) {
+    pub(super) fn on_packet(&mut self, on_packet: &[u8], now: Time) {
         // A packet that foca rejects changes nothing. It addresses an earlier identity of this node, or is about this
         // node itself.
         let _ = self.foca.handle_data(packet, &mut self.actions);
-        self.schedule_timers(now);
+        self.absorb_actions(now);
     }
 
     /// Announces this node to a peer, so that each adds the other to its member list.
     pub(super) fn announce(&mut self, peer: Identity, now: Time) {
         let _ = self.foca.announce(peer, &mut self.actions);
-        self.schedule_timers(now);
+        self.absorb_actions(now);
     }
 
     /// Marks a member as suspect, because it does not answer.
-    pub(super) fn suspect(&mut self, member: Identity, now: Time) {
+    pub(super) fn mark_suspect(&mut self, member: Identity, now: Time) {
         let known = self.members().find(|(identity, _)| *identity == member);
         if let Some((_, SwimView { state: State::Alive, incarnation })) = known {
             self.apply(Member::new(member, incarnation, State::Suspect), now);
@@ -198,7 +198,7 @@ impl Swim {
     }
 
     /// Marks a member as down.
-    pub(super) fn down(&mut self, member: Identity, now: Time) {
+    pub(super) fn mark_down(&mut self, member: Identity, now: Time) {
         let known = self.members().find(|(identity, _)| *identity == member);
         if let Some((_, view)) = known.filter(|(_, view)| view.is_active()) {
             self.apply(Member::new(member, view.incarnation, State::Down), now);
@@ -206,7 +206,7 @@ impl Swim {
     }
 
     /// Marks a member as alive, with the incarnation that it reported itself.
-    pub(super) fn alive(&mut self, member: Identity, reported: Incarnation, now: Time) {
+    pub(super) fn mark_alive(&mut self, member: Identity, reported: Incarnation, now: Time) {
         self.apply(Member::new(member, reported.incarnation, State::Alive), now);
     }
 
@@ -229,7 +229,7 @@ impl Swim {
             self.actions.renewals += 1;
             self.incarnation = 0;
         }
-        self.schedule_timers(now);
+        self.absorb_actions(now);
     }
 
     /// Tells foca the number of members, because it retransmits each update more often in a larger cluster.
@@ -244,25 +244,28 @@ impl Swim {
     /// time to answer.
     pub(super) fn set_slack(&mut self, slack: Duration, now: Time) {
         let stretch = 1 + slack.div_duration_f32(PROBE_ROUND_TRIP).ceil() as u32;
-        let former = std::mem::replace(&mut self.stretch, stretch);
-        if stretch == former {
+        let old_stretch = std::mem::replace(&mut self.stretch, stretch);
+        if stretch == old_stretch {
             return;
         }
         for ((due, kind, number), timer) in std::mem::take(&mut self.timers) {
-            let due =
-                if awaits_answer(&timer) { now + due.since(now) * stretch / former } else { due };
+            let due = if awaits_answer(&timer) {
+                now + due.since(now) * stretch / old_stretch
+            } else {
+                due
+            };
             self.timers.insert((due, kind, number), timer);
         }
     }
 
     fn apply(&mut self, member: Member<Identity>, now: Time) {
         let _ = self.foca.apply_many(std::iter::once(member), true, &mut self.actions);
-        self.schedule_timers(now);
+        self.absorb_actions(now);
     }
 
     /// Must follow each call that makes foca act. Schedules the timers that foca requested, and a gossip round if
     /// updates are pending. Also notes that members' states and this node's incarnation may have changed.
-    fn schedule_timers(&mut self, now: Time) {
+    fn absorb_actions(&mut self, now: Time) {
         self.changed = true;
         if let Some(incarnation) = self.actions.incarnation.take() {
             self.incarnation = incarnation;

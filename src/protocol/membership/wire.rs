@@ -242,7 +242,7 @@ impl Codec<Identity> for SwimCodec {
         header: &Header<Identity>,
         mut buf: impl BufMut,
     ) -> Result<(), MalformedDatagram> {
-        let (kind, probe_number, third) = match &header.message {
+        let (kind, probe_number, third_member) = match &header.message {
             Message::Ping(number) => (0, Some(*number), None),
             Message::Ack(number) => (1, Some(*number), None),
             Message::PingReq { target, probe_number } => (2, Some(*probe_number), Some(target)),
@@ -273,9 +273,9 @@ impl Codec<Identity> for SwimCodec {
         if let Some(number) = probe_number {
             buf.put_u8(number);
         }
-        if let Some(third) = third {
-            buf.put_u128(third.node.0);
-            buf.put_u64(third.renewal);
+        if let Some(third_member) = third_member {
+            buf.put_u128(third_member.node.0);
+            buf.put_u64(third_member.renewal);
         }
         Ok(())
     }
@@ -402,9 +402,9 @@ mod tests {
         }
 
         #[test]
-        fn truncated_or_padded_datagrams_are_rejected((encoded, _) in packet(), at in any::<usize>()) {
+        fn truncated_or_padded_datagrams_are_rejected((encoded, _) in packet(), length in any::<usize>()) {
             let (datagram, _) = to_wire(&encoded).unwrap();
-            for bytes in [&datagram[..at % datagram.len()], &[&datagram[..], &[0]].concat()] {
+            for bytes in [&datagram[..length % datagram.len()], &[&datagram[..], &[0]].concat()] {
                 // Only one truncation is still valid: a header without any updates.
                 let decoded = decode_datagram(FROM, TO, bytes);
                 let is_header_only = matches!(&decoded, Ok(DecodedDatagram::Swim { packet, .. }) if !packet.has_updates);
