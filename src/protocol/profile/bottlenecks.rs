@@ -16,22 +16,22 @@ pub(crate) struct SharedBottlenecks {
     medium: Option<LinkState>,
     /// The nodes that use the medium. With `None`, every packet crosses the medium once.
     wireless: Option<Nodes>,
-    rates: Ports,
+    downlink_rates: Ports,
     /// The limiter of each limited downlink, by node number. It is created for the first packet.
     downlinks: BTreeMap<usize, LinkState>,
     /// The longest that a packet may wait at a limiter before it is dropped.
-    queue: Duration,
+    queue_wait_max: Duration,
 }
 
 impl SharedBottlenecks {
     pub(crate) fn of(profile: &Profile) -> Self {
         let queue = profile.default.queue;
         Self {
-            medium: profile.medium.map(|rate| LinkState::wire(rate, queue)),
+            medium: profile.medium.map(|rate| LinkState::wire(rate, queue_wait_max)),
             wireless: profile.wireless.clone(),
-            rates: profile.downlinks.clone(),
+            downlink_rates: profile.downlinks.clone(),
             downlinks: BTreeMap::new(),
-            queue,
+            queue_wait_max,
         }
     }
 
@@ -39,7 +39,7 @@ impl SharedBottlenecks {
     /// wired.
     pub(crate) fn crossings(&self, from: usize, to: Option<usize>) -> usize {
         let ends = [from].into_iter().chain(to);
-        self.wireless.as_ref().map_or(1, |nodes| ends.filter(|it| nodes.contains(*it)).count())
+        self.wireless.as_ref().map_or(1, |nodes| ends.filter(|node| nodes.contains(*node)).count())
     }
 
     /// Returns the shared bottlenecks on a packet's path: the medium and the receiver's downlink.
@@ -50,9 +50,9 @@ impl SharedBottlenecks {
         now: Duration,
     ) -> [BottleneckHop<'_>; 2] {
         let (crossings, limited) =
-            (self.crossings(from, to), to.and_then(|it| Some((it, self.rates.rate(it)?))));
+            (self.crossings(from, to), to.and_then(|it| Some((it, self.downlink_rates.rate(it)?))));
         let downlink = limited.map(|(to, rate)| {
-            self.downlinks.entry(to).or_insert_with(|| LinkState::wire(rate, self.queue))
+            self.downlinks.entry(to).or_insert_with(|| LinkState::wire(rate, self.queue_wait_max))
         });
         [(self.medium.as_mut(), now, crossings), (downlink, now, 1)]
     }

@@ -37,19 +37,19 @@ impl Fault {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let time = |text: &str| parse_duration(text.trim()).ok().filter(|it| *it <= TIME_MAX);
+        let parse_time = |text: &str| parse_duration(text.trim()).ok().filter(|it| *it <= TIME_MAX);
         let (who, when) = text.split_once('@')?;
         let node = match who.trim().strip_prefix(['n', 'N']) {
             _ if who.trim().eq_ignore_ascii_case("primary") => None,
             // `n1` is node 0.
-            Some(name) => Some(name.parse::<usize>().ok()?.checked_sub(1)?),
+            Some(digits) => Some(digits.parse::<usize>().ok()?.checked_sub(1)?),
             None => Some(who.trim().parse().ok()?),
         };
         let (start, length) = match when.split_once('+') {
-            Some((start, length)) => (start, Some(time(length).filter(|it| !it.is_zero())?)),
+            Some((start, length)) => (start, Some(parse_time(length).filter(|it| !it.is_zero())?)),
             None => (when, None),
         };
-        Some(Self { node, start: time(start)?, length })
+        Some(Self { node, start: parse_time(start)?, length })
     }
 }
 

@@ -128,9 +128,9 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
     };
     let file: FileText = toml::from_str(text).map_err(syntax)?;
     // Parse the text again as plain TOML, for a hash that ignores comments, formatting and the description.
-    let mut keys: toml::Table = toml::from_str(text).map_err(syntax)?;
-    keys.remove("description");
-    let validator = ProfileValidator { profile: name, ranges: std::cell::Cell::new(0) };
+    let mut hashed_table: toml::Table = toml::from_str(text).map_err(syntax)?;
+    hashed_table.remove("description");
+    let validator = ProfileValidator { profile: name, range_count: std::cell::Cell::new(0) };
     check_sizes(&file, &validator)?;
     let addresses = validator.addresses(&file.addresses)?;
     let groups = validator.groups(&file.groups)?;
@@ -149,7 +149,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         .collect::<Result<_, _>>()?;
     let edges =
         file.edges.iter().map(|pair| validator.edge(pair, &groups)).collect::<Result<_, _>>()?;
-    validator.jitter_of_overrides(&default, &overrides)?;
+    validator.check_jitter_of_overrides(&default, &overrides)?;
     let faults = file.down.iter().map(|it| it.parse()).collect::<Result<_, String>>();
     let ports = |table: &str, rates: BTreeMap<String, Rate>| {
         Result::<Vec<_>, ProfileError>::from_iter(rates.into_iter().map(|(name, Rate(rate))| {
@@ -161,7 +161,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
     };
     if file.wireless.is_some() && file.medium.is_none() {
         let problem = "needs the access point's rate: add a line such as medium = \"50 Mbit/s\"";
-        return Err(validator.refuse("wireless", problem));
+        return Err(validator.error("wireless", problem));
     }
     Ok(Profile {
         wireless: file.wireless.map(|it| validator.nodes("wireless", &it, &groups)).transpose()?,
@@ -171,10 +171,10 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         },
         downlinks: Ports { default: None, named: ports("downlinks", file.downlinks)? },
         medium: file.medium.and_then(|Rate(rate)| rate),
-        faults: faults.map_err(|why| validator.refuse("down", why))?,
+        faults: faults.map_err(|why| validator.error("down", why))?,
         name: name.to_owned(),
         description: file.description,
-        hash: XxHash3_64::oneshot(&msgpack::encode(&keys)),
+        hash: XxHash3_64::oneshot(&msgpack::encode(&hashed_table)),
         nodes: file.nodes,
         addresses,
         default: Arc::new(default),
@@ -187,7 +187,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
 /// Checks the number of nodes, and the number of tables of each kind.
 fn check_sizes(file: &FileText, validator: &ProfileValidator<'_>) -> Result<(), ProfileError> {
     if file.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
-        return Err(validator.refuse("nodes", format!("must be from 1 to {NODES_MAX}")));
+        return Err(validator.error("nodes", format!("must be from 1 to {NODES_MAX}")));
     }
     let counts = [
         ("link", file.link.len()),
@@ -200,7 +200,7 @@ fn check_sizes(file: &FileText, validator: &ProfileValidator<'_>) -> Result<(), 
     for (key, count) in counts {
         if count > TABLES_MAX {
             return Err(
-                validator.refuse(key, format!("{count} tables, at most {TABLES_MAX} allowed"))
+                validator.error(key, format!("{count} tables, at most {TABLES_MAX} allowed"))
             );
         }
     }
@@ -212,12 +212,12 @@ fn check_sizes(file: &FileText, validator: &ProfileValidator<'_>) -> Result<(), 
 struct ProfileValidator<'a> {
     profile: &'a str,
     /// The number of entries in all node sets so far, with groups expanded.
-    ranges: std::cell::Cell<usize>,
+    range_count: std::cell::Cell<usize>,
 }
 
 impl ProfileValidator<'_> {
     /// Builds the error for the value of `key`.
-    fn refuse(&self, key: impl Into<String>, problem: impl Into<String>) -> ProfileError {
+    fn error(&self, key: impl Into<String>, problem: impl Into<String>) -> ProfileError {
         ProfileError::Value {
             profile: self.profile.to_owned(),
             key: key.into(),
@@ -236,11 +236,11 @@ impl ProfileValidator<'_> {
             let known = number.parse().ok().filter(|number| *number < NODES_MAX);
             let Some(number) = known else {
                 let problem = format!("must be the number of a node, from 0 to {}", NODES_MAX - 1);
-                return Err(self.refuse(key, problem));
+                return Err(self.error(key, problem));
             };
             if let Some(other) = addresses.insert(*address, number) {
                 return Err(
-                    self.refuse(key, format!("{address} is already assigned to node {other}"))
+                    self.error(key, format!("{address} is already assigned to node {other}"))
                 );
             }
         }
@@ -253,7 +253,7 @@ impl ProfileValidator<'_> {
             let key = format!("groups.{name}");
             if NodeRange::parse(name).is_some() || name == "*" {
                 let problem = "this name already means a set of nodes; choose another";
-                return Err(self.refuse(key, problem));
+                return Err(self.error(key, problem));
             }
             // A group cannot contain groups, so there are no cycles to detect.
             let nodes = self.nodes(&key, text, &Groups::new())?;
@@ -263,12 +263,18 @@ impl ProfileValidator<'_> {
     }
 
     /// Resolves a set of nodes, expanding the names of `groups`. `key` is for error messages.
-    fn nodes(&self, key: &str, text: &NodesText, groups: &Groups) -> Result<Nodes, ProfileError> {
+    fn resolve_nodes(
+        &self,
+        key: &str,
+        text: &NodesText,
+        groups: &Groups,
+    ) -> Result<Nodes, ProfileError> {
         let mut ranges = Vec::new();
         for selector in &text.0 {
-            self.ranges.update(|it| it + groups.get(selector).map_or(1, |group| group.0.len()));
-            if self.ranges.get() > RANGES_MAX {
-                return Err(self.refuse(key, format!("with groups written out, the sets have over {RANGES_MAX} entries: use ranges such as \"0-99\"")));
+            self.range_count
+                .update(|count| count + groups.get(selector).map_or(1, |group| group.0.len()));
+            if self.range_count.get() > RANGES_MAX {
+                return Err(self.error(key, format!("with groups written out, the sets have over {RANGES_MAX} entries: use ranges such as \"0-99\"")));
             }
             match (NodeRange::parse(selector), groups.get(selector)) {
                 (Some(range), _) => ranges.push(range),
@@ -280,7 +286,7 @@ impl ProfileValidator<'_> {
                          \"*\", or a group (here: {})",
                         if known.is_empty() { "none".to_owned() } else { known.join(", ") }
                     );
-                    return Err(self.refuse(key, problem));
+                    return Err(self.error(key, problem));
                 }
             }
         }
@@ -289,7 +295,7 @@ impl ProfileValidator<'_> {
 
     fn edge(&self, pair: &[NodesText], groups: &Groups) -> Result<Ends, ProfileError> {
         let [from, to] = pair else {
-            return Err(self.refuse("edges", "each edge is a pair, as in [[0, 1], [1, \"2-4\"]]"));
+            return Err(self.error("edges", "each edge is a pair, as in [[0, 1], [1, \"2-4\"]]"));
         };
         let nodes = |text| self.nodes("edges", text, groups);
         Ok(Ends { from: nodes(from)?, to: nodes(to)?, one_way: false })
@@ -297,15 +303,15 @@ impl ProfileValidator<'_> {
 
     fn default_link(&self, text: &LinkText) -> Result<Link, ProfileError> {
         let mut link = Link::default();
-        self.change("default", text)?.apply(&mut link);
-        self.jitter("default", &link)?;
+        self.link_change("default", text)?.apply(&mut link);
+        self.check_jitter("default", &link)?;
         Ok(link)
     }
 
     /// Returns the link parameters that a table sets.
-    fn change(&self, table: &str, text: &LinkText) -> Result<LinkChange, ProfileError> {
+    fn link_change(&self, table: &str, text: &LinkText) -> Result<LinkChange, ProfileError> {
         let time = |key: &str, time: Option<Time>| match time {
-            Some(Time(time)) if time > LATENCY_MAX => Err(self.refuse(
+            Some(Time(time)) if time > LATENCY_MAX => Err(self.error(
                 format!("{table}.{key}"),
                 format!("at most {} is allowed", humantime::format_duration(LATENCY_MAX)),
             )),
@@ -322,7 +328,7 @@ impl ProfileValidator<'_> {
         })
     }
 
-    fn jitter(&self, table: &str, link: &Link) -> Result<(), ProfileError> {
+    fn check_jitter(&self, table: &str, link: &Link) -> Result<(), ProfileError> {
         if link.jitter <= link.latency {
             return Ok(());
         }
@@ -332,21 +338,25 @@ impl ProfileValidator<'_> {
             humantime::format_duration(link.jitter),
             humantime::format_duration(link.latency)
         );
-        Err(self.refuse(format!("{table}.jitter"), problem))
+        Err(self.error(format!("{table}.jitter"), problem))
     }
 
     /// Checks that jitter does not exceed latency for each override, applied to the default alone and on top of each
     /// earlier override, because several may apply to one link.
-    fn jitter_of_overrides(&self, default: &Link, all: &[Override]) -> Result<(), ProfileError> {
+    fn check_jitter_of_overrides(
+        &self,
+        default: &Link,
+        all: &[Override],
+    ) -> Result<(), ProfileError> {
         for (index, rule) in all.iter().enumerate() {
             let mut link = default.clone();
             rule.change.apply(&mut link);
-            self.jitter(&format!("link[{index}]"), &link)?;
+            self.check_jitter(&format!("link[{index}]"), &link)?;
             for earlier in &all[..index] {
                 let mut link = default.clone();
                 earlier.change.apply(&mut link);
                 rule.change.apply(&mut link);
-                self.jitter(&format!("link[{index}]"), &link)?;
+                self.check_jitter(&format!("link[{index}]"), &link)?;
             }
         }
         Ok(())
@@ -360,8 +370,8 @@ impl ProfileValidator<'_> {
     ) -> Result<Override, ProfileError> {
         let table = format!("link[{index}]");
         let ends = Ends {
-            from: self.nodes(&format!("{table}.from"), &text.from, groups)?,
-            to: self.nodes(&format!("{table}.to"), &text.to, groups)?,
+            from: self.resolve_nodes(&format!("{table}.from"), &text.from, groups)?,
+            to: self.resolve_nodes(&format!("{table}.to"), &text.to, groups)?,
             one_way: text.one_way,
         };
         let link = LinkText {
@@ -388,18 +398,18 @@ impl ProfileValidator<'_> {
             (Some(sides), None, None) if sides.len() >= 2 && !text.one_way => Between::Groups(
                 sides
                     .iter()
-                    .map(|side| self.nodes(&format!("{table}.groups"), side, groups))
+                    .map(|side| self.resolve_nodes(&format!("{table}.groups"), side, groups))
                     .collect::<Result<_, _>>()?,
             ),
             (None, Some(from), Some(to)) => Between::Ends(Ends {
-                from: self.nodes(&format!("{table}.from"), from, groups)?,
-                to: self.nodes(&format!("{table}.to"), to, groups)?,
+                from: self.resolve_nodes(&format!("{table}.from"), from, groups)?,
+                to: self.resolve_nodes(&format!("{table}.to"), to, groups)?,
                 one_way: text.one_way,
             }),
             _ => {
                 let problem = "needs either `groups`, a list of two or more sets of nodes, or \
                                `from` and `to`; `one_way` goes with `from` and `to` only";
-                return Err(self.refuse(table, problem));
+                return Err(self.error(table, problem));
             }
         };
         Ok(Partition { between, cut })
@@ -411,18 +421,18 @@ impl ProfileValidator<'_> {
         let length = match (text.end, text.length) {
             (Some(Time(end)), None) => end.checked_sub(start).unwrap_or_default(),
             (None, Some(Time(length))) => length,
-            _ => return Err(self.refuse(table, "needs either `for` or `end`, not both")),
+            _ => return Err(self.error(table, "needs either `for` or `end`, not both")),
         };
         if length.is_zero() {
-            return Err(self.refuse(table, "ends before it starts"));
+            return Err(self.error(table, "ends before it starts"));
         }
         let every = text.every.map(|Time(every)| every);
         if every.is_some_and(|every| every <= length) {
             let problem = "must be longer than the partition lasts, or it never heals";
-            return Err(self.refuse(format!("{table}.every"), problem));
+            return Err(self.error(format!("{table}.every"), problem));
         }
         if start.max(length).max(every.unwrap_or_default()) > SCHEDULE_TIME_MAX {
-            return Err(self.refuse(table, "times are limited to a day"));
+            return Err(self.error(table, "times are limited to a day"));
         }
         Ok(Cut { start, length, every })
     }
@@ -465,7 +475,7 @@ struct Rate(Option<NonZeroU64>);
 struct NodesText(Vec<String>);
 
 /// Deserializes `down`, which is one node failure or a list of them.
-fn faults<'de, D: Deserializer<'de>>(source: D) -> Result<Vec<String>, D::Error> {
+fn deserialize_faults<'de, D: Deserializer<'de>>(source: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a fault such as \"primary@1s\", or a list of them")]
     enum Faults {
@@ -507,9 +517,9 @@ impl<'de> Deserialize<'de> for Rate {
             let units = ["bit/s", "Bit/s", "bits/s", "bit", "Bit", "bps", "b/s"];
             let text = units.iter().find_map(|unit| text.trim().strip_suffix(unit))?;
             let (digits, factor) = match text.char_indices().next_back()? {
-                (at, 'k' | 'K') => (&text[..at], 1e3),
-                (at, 'M' | 'm') => (&text[..at], 1e6),
-                (at, 'G' | 'g') => (&text[..at], 1e9),
+                (prefix_start, 'k' | 'K') => (&text[..prefix_start], 1e3),
+                (prefix_start, 'M' | 'm') => (&text[..prefix_start], 1e6),
+                (prefix_start, 'G' | 'g') => (&text[..prefix_start], 1e9),
                 _ => (text, 1.0),
             };
             let bytes = digits.trim().parse::<f64>().ok()? * factor / 8.0;
@@ -544,9 +554,9 @@ fn deserialize_string_with<'de, D: Deserializer<'de>, T>(
 
 impl<'de> Deserialize<'de> for NodesText {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        struct Sets;
+        struct NodesVisitor;
 
-        impl<'de> Visitor<'de> for Sets {
+        impl<'de> Visitor<'de> for NodesVisitor {
             type Value = NodesText;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -573,7 +583,7 @@ impl<'de> Deserialize<'de> for NodesText {
             }
         }
 
-        source.deserialize_any(Sets)
+        source.deserialize_any(NodesVisitor)
     }
 }
 

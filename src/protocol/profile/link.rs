@@ -184,16 +184,16 @@ impl LinkState {
     /// of them may drop it.
     pub(crate) fn fate_via<'a>(
         &mut self,
-        wires: impl IntoIterator<Item = super::bottlenecks::BottleneckHop<'a>>,
+        bottlenecks: impl IntoIterator<Item = super::bottlenecks::BottleneckHop<'a>>,
         now: Duration,
         bytes: usize,
         rng: &mut fastrand::Rng,
     ) -> Fate {
         let mut wait = Duration::ZERO;
         // Each limiter has its own clock. A packet that crosses it twice counts as twice as long.
-        for (wire, now, crossings) in wires {
-            let Some(wire) = wire.filter(|_| crossings > 0) else { continue };
-            let fate = wire.fate(now, crossings * bytes, rng);
+        for (limiter, now, crossings) in bottlenecks {
+            let Some(limiter) = limiter.filter(|_| crossings > 0) else { continue };
+            let fate = limiter.fate(limiter_now, crossings * bytes, rng);
             let Fate::Deliver { after, .. } = fate else { return fate };
             wait = wait.max(after);
         }

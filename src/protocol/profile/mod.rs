@@ -306,12 +306,15 @@ impl Profile {
 
     /// Returns the highest node number that an edge, link, send rate or partition names.
     pub(crate) fn highest_node(&self) -> Option<usize> {
-        let cut = self.partitions.iter().map(|it| match &it.between {
+        let in_partitions = self.partitions.iter().map(|partition| match &partition.between {
             Between::Groups(groups) => groups.iter().filter_map(Nodes::highest_node).max(),
             Between::Ends(ends) => ends.highest_node(),
         });
         let ends = self.overrides.iter().map(|it| &it.ends).chain(&self.edges);
-        ends.map(Ends::highest_node).chain(cut).chain([self.ports.highest_node()]).max()?
+        ends.map(Ends::highest_node)
+            .chain(in_partitions)
+            .chain([self.ports.highest_node()])
+            .max()?
     }
 
     /// Returns the latency that all links have, or `None` if any override sets a latency.
@@ -324,7 +327,13 @@ impl Profile {
     pub fn quiet_from(&self) -> Option<Duration> {
         self.partitions
             .iter()
-            .map(|it| it.cut.every.is_none().then(|| it.cut.start.saturating_add(it.cut.length)))
+            .map(|partition| {
+                partition
+                    .cut
+                    .every
+                    .is_none()
+                    .then(|| partition.cut.start.saturating_add(partition.cut.length))
+            })
             .try_fold(Duration::ZERO, |latest, end| Some(latest.max(end?)))
     }
 }
@@ -471,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_the_lowest_port_that_names_it_or_else_the_default() {
+    fn a_node_has_the_lowest_send_rate_that_names_it_or_else_the_default() {
         let profile = parse(
             "port = '8 kbit/s'\n[groups]\nold = [2, 3]\n\
              [ports]\n1-2 = 'unlimited'\nold = '24 kbit/s'\n3 = '16 kbit/s'",

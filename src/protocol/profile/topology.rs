@@ -85,7 +85,9 @@ impl Topology {
             Self::Profile => profile.edges.iter().any(|ends| ends.contains(low, high)),
         };
         let neighbours = |node: usize| {
-            (0..nodes).filter(|it| *it != node && is_edge(node.min(*it), node.max(*it))).collect()
+            (0..nodes)
+                .filter(|other| *other != node && is_edge(node.min(*other), node.max(*other)))
+                .collect()
         };
         (self != Self::Mesh)
             .then(|| Graph { topology: self, neighbours: (0..nodes).map(neighbours).collect() })
