@@ -58,6 +58,8 @@ pub(in crate::lab) fn times(factor: f64) -> String {
 
 /// Formats any factor so that it can precede a noun such as "the messages": `3.6 times`, `a seventh of`, `80.0 % of`.
 pub(in crate::lab) fn multiple(factor: f64) -> String {
+    // A factor is called a fraction, such as "a third", if it differs from that fraction by less than 8 %.
+    const FRACTION_TOLERANCE: f64 = 0.08;
     let fractions = [
         "half",
         "a third",
@@ -70,8 +72,9 @@ pub(in crate::lab) fn multiple(factor: f64) -> String {
         "a tenth",
     ];
     let divisor = factor.recip().round();
-    let fraction = (divisor as usize).checked_sub(2).and_then(|at| fractions.get(at));
-    match fraction.filter(|_| (factor * divisor - 1.0).abs() < 0.08) {
+    // The list starts at the divisor 2.
+    let fraction = (divisor as usize).checked_sub(2).and_then(|index| fractions.get(index));
+    match fraction.filter(|_| (factor * divisor - 1.0).abs() < FRACTION_TOLERANCE) {
         Some(fraction) => format!("{fraction} of"),
         None if factor < 1.0 => format!("{} % of", share(100.0 * factor)),
         None => times(factor),

@@ -10,6 +10,12 @@ use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, TableComponent
 
 use crate::lab::format::wrapped;
 
+/// The number of spaces before each column of a compact table.
+const COLUMN_GAP: usize = 2;
+
+/// The number of spaces with which `line` begins a row.
+const INDENT_WIDTH: usize = 2;
+
 /// Formats a table for a terminal that is `line_width` characters wide, or for a file if that is `None`.
 ///
 /// The first `text_columns` columns hold text and the others numbers. A row may have fewer cells than there are
@@ -20,7 +26,8 @@ pub(in crate::lab) fn fitted(
     text_columns: usize,
     line_width: Option<usize>,
 ) -> String {
-    let mut table = empty_table(line_width.is_some(), headers, text_columns);
+    let is_terminal = line_width.is_some();
+    let mut table = empty_table(is_terminal, headers, text_columns);
     rows.iter().for_each(|row| add_row(&mut table, row.clone(), headers.len()));
     let fits = |table: &Table| line_width.is_none_or(|line_width| width(table) <= line_width);
     if fits(&table) {
@@ -41,16 +48,21 @@ pub(in crate::lab) fn compact(
     rows: &[(String, Vec<String>)],
     line_width: usize,
 ) -> String {
-    let names: Vec<_> = ["", ""].into_iter().chain(rows.iter().map(|it| it.0.as_str())).collect();
+    // Two empty names stand beside the two lines of the titles.
+    let names: Vec<_> =
+        ["", ""].into_iter().chain(rows.iter().map(|(name, _)| name.as_str())).collect();
+    // Each part is one table, as its lines without the names.
     let mut parts: Vec<Vec<String>> = Vec::new();
-    for (at, title) in titles.iter().enumerate() {
-        let splits = title.match_indices(' ').map(|(at, _)| [&title[..at], &title[at + 1..]]);
-        let halves = splits.min_by_key(|it| widest(it)).unwrap_or(["", title]);
-        let cells: Vec<_> =
-            halves.into_iter().chain(rows.iter().map(|it| it.1[at].as_str())).collect();
-        let width = widest(&cells) + 2;
+    for (column, title) in titles.iter().enumerate() {
+        // Break the title at the space that makes the column narrowest.
+        let splits =
+            title.match_indices(' ').map(|(space, _)| [&title[..space], &title[space + 1..]]);
+        let title_lines = splits.min_by_key(|lines| widest(lines)).unwrap_or(["", title]);
+        let values = rows.iter().map(|(_, cells)| cells[column].as_str());
+        let cells: Vec<_> = title_lines.into_iter().chain(values).collect();
+        let width = widest(&cells) + COLUMN_GAP;
         let cells = cells.iter().map(|cell| format!("{cell:>width$}"));
-        match parts.last_mut().filter(|lines| widest(lines) + width + 2 <= line_width) {
+        match parts.last_mut().filter(|lines| widest(lines) + width + INDENT_WIDTH <= line_width) {
             Some(lines) => lines.iter_mut().zip(cells).for_each(|(line, cell)| *line += &cell),
             None => parts.push(cells.collect()),
         }
@@ -62,7 +74,7 @@ pub(in crate::lab) fn compact(
 
 /// Formats one row: its name, padded to `width`, and its cells. A name that does not fit goes on the line above.
 pub(super) fn line(name: &str, width: usize, cells: &str, line_width: usize) -> String {
-    let width = width.min(line_width.saturating_sub(2 + cells.chars().count()));
+    let width = width.min(line_width.saturating_sub(INDENT_WIDTH + cells.chars().count()));
     if name.chars().count() > width {
         wrapped(&format!("  {name}"), "    ", line_width) + &line("", width, cells, line_width)
     } else {

@@ -101,15 +101,15 @@ impl Axes {
 
     /// Whether the axes vary more than modes and strategies. Such a comparison runs fewer of those by default.
     pub(crate) fn is_focused(&self) -> bool {
+        let values_on_other_axes = self.losses.len()
+            + self.downs.len()
+            + self.missed.len()
+            + self.voters.len()
+            + self.programs.len()
+            + self.mixes.len();
         self.varies_gossip()
             || self.rates.len() > 1
-            || self.losses.len()
-                + self.downs.len()
-                + self.missed.len()
-                + self.voters.len()
-                + self.programs.len()
-                + self.mixes.len()
-                > 0
+            || values_on_other_axes > 0
             || self.reads_back()
             || self.layout.is_some()
     }
@@ -141,15 +141,22 @@ impl Axes {
         let levels = values_or_defaults(&self.levels, &config.consistency);
         let methods = values_or_defaults(&self.methods, &config.strategies);
         let mut points = Vec::new();
-        for (links, nodes) in
-            config.links.iter().flat_map(|it| it.nodes.iter().map(move |nodes| (it, *nodes)))
-        {
+        let profiles_and_sizes = config
+            .links
+            .iter()
+            .flat_map(|links| links.nodes.iter().map(move |nodes| (links, *nodes)));
+        for (links, nodes) in profiles_and_sizes {
             points.extend(
-                self.programs.iter().map(|it| program_point(it, config, &links.profile, nodes)),
+                self.programs
+                    .iter()
+                    .map(|program| program_point(program, config, &links.profile, nodes)),
             );
-            for (at, method) in methods.iter().enumerate() {
-                for level in
-                    levels.iter().filter(|level| at == 0 || level.mode == Consistency::Eventual)
+            for (index, method) in methods.iter().enumerate() {
+                // Voters get strong writes from the log and not by gossip, so strong mode runs with the first method only.
+                let is_first_method = index == 0;
+                for level in levels
+                    .iter()
+                    .filter(|level| is_first_method || level.mode == Consistency::Eventual)
                 {
                     let (profile, spreading) = (Arc::clone(&links.profile), method.spreading);
                     let configuration =
@@ -171,22 +178,22 @@ impl Axes {
 
     /// Expands `points`, which differ only in profile, size, mode and method, along all other axes.
     fn expand_other_axes(&self, mut points: Vec<Point>) -> Vec<Point> {
-        let (all, gossips) = (|_: &Point| true, |point: &Point| !point.is_strong());
-        let is_tunable = |it: &Point| gossips(it) && it.conditions.program.is_none();
-        let fans_out = |it: &Point| {
-            is_tunable(it) && it.conditions.has_fanout(it.configuration.spreading.eager)
+        // Each predicate selects the points that an axis affects.
+        let always = |_: &Point| true;
+        let gossips = |point: &Point| !point.is_strong();
+        let uses_our_gossip = |point: &Point| gossips(point) && point.conditions.program.is_none();
+        let uses_fanout = |point: &Point| {
+            uses_our_gossip(point)
+                && point.conditions.has_fanout(point.configuration.spreading.eager)
         };
-        expand(
-            &mut points,
-            &self.voters,
-            |it| it.is_strong() || self.do_all_vote,
-            |it, voters| {
-                it.conditions.voters_wanted = it.is_strong().then_some(voters);
-                if self.do_all_vote {
-                    it.configuration.nodes = voters;
-                }
-            },
-        );
+        let uses_voter_count = |point: &Point| point.is_strong() || self.do_all_vote;
+
+        expand(&mut points, &self.voters, uses_voter_count, |point, voters| {
+            point.conditions.voters_wanted = point.is_strong().then_some(voters);
+            if self.do_all_vote {
+                point.configuration.nodes = voters;
+            }
+        });
         expand(&mut points, &self.topologies, gossips, |point, topology| {
             point.conditions.topology = if point.is_strong() { Topology::Mesh } else { topology };
         });
@@ -360,7 +367,8 @@ fn expand<T: Copy>(
         return;
     }
     for point in std::mem::take(points) {
-        for value in &values[..if is_affected(&point) { values.len() } else { 1 }] {
+        let count = if is_affected(&point) { values.len() } else { 1 };
+        for value in &values[..count] {
             let mut point = point.clone();
             set(&mut point, *value);
             points.push(point);

@@ -15,15 +15,18 @@ const EVENT_TIME_MAX: Duration = Duration::from_secs(60);
 /// every partition.
 pub(crate) fn writes_through_faults(config: &CompareConfig, axes: &Axes) -> usize {
     let profiles = || config.links.iter().map(|links| &links.profile);
-    let chosen = axes.downs.iter().filter_map(|down| match down {
+    let faults_from_flags = axes.downs.iter().filter_map(|down| match down {
         Down::Chosen(fault) => Some(fault),
         Down::Random(_) => None,
     });
-    let faults = chosen.chain(profiles().flat_map(|it| &it.faults));
-    let cuts = profiles().flat_map(|it| it.cuts()).map(|it| (it.start, it.length));
-    let periods = faults.map(|it| (it.start, it.length.unwrap_or_default())).chain(cuts);
-    let events = periods.flat_map(|(start, length)| [start, start.saturating_add(length)]);
-    let rate = axes.rates.iter().copied().fold(config.rate, f64::max);
-    let last = events.filter(|at| *at <= EVENT_TIME_MAX).max();
-    last.map_or(0, |at| (rate * (at + LOAD_AFTER_LAST_EVENT).as_secs_f64()).ceil() as usize)
+    let faults = faults_from_flags.chain(profiles().flat_map(|profile| &profile.faults));
+    let cut_periods =
+        profiles().flat_map(|profile| profile.cuts()).map(|cut| (cut.start, cut.length));
+    let fault_periods = faults.map(|fault| (fault.start, fault.length.unwrap_or_default()));
+    let periods = fault_periods.chain(cut_periods);
+    let event_times = periods.flat_map(|(start, length)| [start, start.saturating_add(length)]);
+    let highest_rate = axes.rates.iter().copied().fold(config.rate, f64::max);
+    let last_event = event_times.filter(|at| *at <= EVENT_TIME_MAX).max();
+    last_event
+        .map_or(0, |at| (highest_rate * (at + LOAD_AFTER_LAST_EVENT).as_secs_f64()).ceil() as usize)
 }

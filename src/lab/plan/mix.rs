@@ -77,11 +77,13 @@ impl Mix {
             }
         }
         rng.shuffle(&mut writes);
-        let count = (self.read_share() * writes.len() as f64).round() as usize;
-        let reads = writes.drain(..count).collect();
-        [writes, reads].map(|mut all| {
-            all.sort_unstable_by_key(|it| it.index);
-            all.into_iter().enumerate().map(|(index, it)| PlannedWrite { index, ..it }).collect()
+        let read_count = (self.read_share() * writes.len() as f64).round() as usize;
+        let reads = writes.drain(..read_count).collect();
+        [writes, reads].map(|mut operations| {
+            // Undo the shuffle, then close the gaps in the numbering.
+            operations.sort_unstable_by_key(|operation| operation.index);
+            let numbered = operations.into_iter().enumerate();
+            numbered.map(|(index, operation)| PlannedWrite { index, ..operation }).collect()
         })
     }
 }

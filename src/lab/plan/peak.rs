@@ -27,6 +27,9 @@ const PIPELINE_REQUESTS_MAX: usize = 16;
 /// pipeline must fit into a socket's buffer.
 const PIPELINE_BYTES_MAX: usize = 32 << 10;
 
+/// How many bytes at the end of a large value are replaced with random ones each time that the value is sent.
+const RANDOMIZED_TAIL_BYTES: usize = 16;
+
 /// The cluster and workload of one report row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Setup {
@@ -77,8 +80,9 @@ pub(crate) fn clusters(layout: Option<Layout>, sizes: &[usize]) -> Vec<(Shape, u
     let mut all = Vec::new();
     for &nodes in sizes {
         let replicated = Shape { scheme: Scheme::Replicated, shards: 1, replicas: nodes };
-        let shapes = layout.map_or(vec![replicated], |it| Shape::compared(it, nodes));
-        all.extend(shapes.into_iter().filter(|it| it.replicas <= nodes).map(|it| (it, nodes)));
+        let shapes = layout.map_or(vec![replicated], |wanted| Shape::compared(wanted, nodes));
+        let fitting = shapes.into_iter().filter(|shape| shape.replicas <= nodes);
+        all.extend(fitting.map(|shape| (shape, nodes)));
     }
     all.sort_by_key(|(shape, nodes)| (shape.scheme as u8, *nodes));
     all
@@ -96,9 +100,9 @@ impl Pipeline {
     /// Returns the bytes to send. Each large value gets a new random tail at each call.
     pub(in crate::lab) fn bytes(&self) -> Cow<'_, [u8]> {
         let mut bytes = Cow::from(&self.bytes);
-        self.large_value_ends
-            .iter()
-            .for_each(|end| fastrand::fill(&mut bytes.to_mut()[end - 16..*end]));
+        for &end in &self.large_value_ends {
+            fastrand::fill(&mut bytes.to_mut()[end - RANDOMIZED_TAIL_BYTES..end]);
+        }
         bytes
     }
 }
@@ -114,7 +118,8 @@ impl Routes {
 impl Load {
     /// Returns the pipelines that write each key once.
     pub(in crate::lab) fn preload_pipelines(&self, routes: &Routes) -> Vec<Pipeline> {
-        self.encode(routes, (0..self.keys).map(|key| (key, false)))
+        let is_read = false;
+        self.encode(routes, (0..self.keys).map(|key| (key, is_read)))
     }
 
     /// Returns the pipelines that clients repeat during the load.
@@ -150,9 +155,10 @@ impl Load {
             } else {
                 rng.fill(&mut value);
                 pipeline.bytes.extend(redis::Cmd::set(&key, &value).get_packed_command());
-                pipeline
-                    .large_value_ends
-                    .extend((value.len() >= VALUE_BYTES_MIN).then_some(pipeline.bytes.len() - 2));
+                if value.len() >= VALUE_BYTES_MIN {
+                    // Nodes deduplicate values of this size. The value ends before the command's final line break.
+                    pipeline.large_value_ends.push(pipeline.bytes.len() - "\r\n".len());
+                }
                 pipeline.writes += 1;
             }
             if pipeline.reads + pipeline.writes == requests_per_pipeline {

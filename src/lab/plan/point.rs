@@ -92,8 +92,9 @@ impl Conditions {
     /// Returns these conditions as release 0.4.0 stored them, to find matching rows in its reports. That release wrote
     /// a failure of node 0 as `primary`.
     pub(in crate::lab) fn as_of_0_4(&self) -> Self {
-        let named = |it: Fault| Fault { node: it.node.filter(|node| *node > 0), ..it }.to_string();
-        let faults: Vec<_> = self.chosen_faults().into_iter().map(named).collect();
+        let in_old_notation =
+            |fault: Fault| Fault { node: fault.node.filter(|node| *node > 0), ..fault }.to_string();
+        let faults: Vec<_> = self.chosen_faults().into_iter().map(in_old_notation).collect();
         Self { faults: self.faults.as_ref().map(|_| faults.join(" ")), ..self.clone() }
     }
 
@@ -115,7 +116,7 @@ impl Conditions {
     /// Whether the fan-out has any effect: it sets the partners of a classic round, and the recipients of an eager push
     /// in a full mesh without rumors.
     pub(in crate::lab) fn has_fanout(&self, is_eager: bool) -> bool {
-        self.classic || is_eager && self.rumor.is_none() && self.topology == Topology::Mesh
+        self.classic || (is_eager && self.rumor.is_none() && self.topology == Topology::Mesh)
     }
 
     /// Parses the scheduled node failures in `faults`.
@@ -168,9 +169,9 @@ impl Point {
     }
 
     pub(in crate::lab) fn add_fault(&mut self, fault: Fault) {
-        let earlier = self.conditions.faults.take();
+        let existing = self.conditions.faults.take();
         self.conditions.faults =
-            Some(earlier.map_or(fault.to_string(), |it| format!("{it} {fault}")));
+            Some(existing.map_or(fault.to_string(), |existing| format!("{existing} {fault}")));
     }
 
     /// Whether any node fails or any link is cut during the load.
@@ -239,10 +240,10 @@ impl Point {
 
     /// Whether unacknowledged writes are expected, because writes need other nodes and some nodes become unreachable.
     pub(in crate::lab) fn may_refuse(&self) -> bool {
-        (self.is_strong()
+        let writes_need_other_nodes = self.is_strong()
             || self.layout().is_some()
-            || self.conditions.guarantee == Some(Guarantee::Majority))
-            && self.has_disruptions()
+            || self.conditions.guarantee == Some(Guarantee::Majority);
+        writes_need_other_nodes && self.has_disruptions()
     }
 
     /// Estimates the work of a simulation that does not depend on the writes. Returns the number of node pairs for
@@ -251,39 +252,65 @@ impl Point {
         let (nodes, profile) = (self.configuration.nodes as f64, &self.configuration.profile);
         let has_roster =
             self.is_strong() || self.shape.is_some() || self.conditions.joiner.is_some();
-        let has_pairs =
+        let all_pairs_have_state =
             has_roster || profile.common_latency().is_none() || profile.first_cut().is_some();
-        (
-            nodes * if has_pairs { nodes } else { self.conditions.down as f64 },
-            if has_roster { nodes.powi(3) } else { 0.0 },
-        )
+        // Otherwise only the pairs that include a crashed node count.
+        let pairs = nodes * if all_pairs_have_state { nodes } else { self.conditions.down as f64 };
+        // Each node sends the whole roster to every other node.
+        let roster_entries = if has_roster { nodes.powi(3) } else { 0.0 };
+        (pairs, roster_entries)
     }
 
     /// Roughly estimates the duration of one run on two cores.
     pub(crate) fn expected_duration(&self) -> Duration {
+        // The CPU time of a simulation, in seconds.
+        const PER_WRITE_AND_NODE: f64 = 1e-5;
+        const PER_PAIR: f64 = 1e-5;
+        const PER_ROSTER_ENTRY: f64 = 1.3e-6;
+        // The time that real nodes take besides the load, in seconds.
+        const PER_REAL_RUN: f64 = 0.6;
+        const PER_REAL_NODE: f64 = 0.04;
+        const PER_REAL_LINK: f64 = 0.005;
+
         let (nodes, writes) = (self.configuration.nodes as f64, self.config.writes as f64);
-        let (pairs, entries) = self.pairwise_overhead();
+        let (pairs, roster_entries) = self.pairwise_overhead();
         let seconds = if self.config.simulate {
-            nodes * writes * 1e-5 + pairs * 1e-5 + entries * 1.3e-6
+            nodes * writes * PER_WRITE_AND_NODE
+                + pairs * PER_PAIR
+                + roster_entries * PER_ROSTER_ENTRY
         } else {
-            self.config.issuing().as_secs_f64() + 0.6 + nodes * (0.04 + nodes * 0.005)
+            self.config.issuing().as_secs_f64()
+                + PER_REAL_RUN
+                + nodes * (PER_REAL_NODE + nodes * PER_REAL_LINK)
         };
         Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
     }
 
     /// Roughly estimates the memory that one run takes.
     pub(crate) fn expected_bytes(&self) -> u64 {
-        let (CompareConfig { writes, keys, value_bytes, .. }, (pairs, entries)) =
-            (&self.config, self.pairwise_overhead());
-        let stored =
+        // The bytes at each node.
+        const EMPTY_NODE: f64 = 30e3;
+        const PER_KEY: f64 = 32.0;
+        const PER_WRITE: f64 = 100.0;
+        const PER_ORIGIN: f64 = 600.0;
+        const PER_STORED_VALUE: usize = 300;
+        // The bytes in the cluster as a whole.
+        const PER_PAIR: f64 = 1e3;
+        const PER_ROSTER_ENTRY: f64 = 140.0;
+
+        let CompareConfig { writes, keys, value_bytes, .. } = &self.config;
+        let (pairs, roster_entries) = self.pairwise_overhead();
+        // With a joiner, `keys` values are preloaded, and each write then adds a key of its own.
+        let stored_values =
             if self.conditions.joiner.is_some() { writes + keys } else { *writes.min(keys) };
         let origins = self.configuration.nodes.min(*writes);
-        let per_node = 30e3
-            + 32.0 * *keys as f64
-            + 100.0 * *writes as f64
-            + 600.0 * origins as f64
-            + stored as f64 * (300 + value_bytes) as f64;
-        (self.configuration.nodes as f64 * per_node + pairs * 1e3 + entries * 140.0) as u64
+        let node_bytes = EMPTY_NODE
+            + PER_KEY * *keys as f64
+            + PER_WRITE * *writes as f64
+            + PER_ORIGIN * origins as f64
+            + stored_values as f64 * (PER_STORED_VALUE + value_bytes) as f64;
+        let nodes = self.configuration.nodes as f64;
+        (nodes * node_bytes + pairs * PER_PAIR + roster_entries * PER_ROSTER_ENTRY) as u64
     }
 }
 

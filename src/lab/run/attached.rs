@@ -39,7 +39,7 @@ use crate::server::rpc::probe::{
 use crate::server::rpc::{Request, Response, Responses};
 use disks::Disks;
 use run::{READ_KEYS, Runner};
-use session::Session;
+use session::{COORDINATOR, Session};
 use slowest::Delays;
 use watch::DropoutMonitor;
 
@@ -133,8 +133,10 @@ impl Attached<'_> {
         measurements: &mut Measurements,
     ) -> Result<(), AttachError> {
         let CompareConfig { writes, keys, runs, value_bytes, .. } = *self.config;
-        let values = writes.max(keys.min(writes.saturating_mul(runs)));
-        if writes.max(keys) > WRITES_MAX || values.saturating_mul(value_bytes) > VALUES_BYTES_MAX {
+        // A run writes `writes` values, and after all runs the probe keys hold `stored_values`.
+        let stored_values = keys.min(writes.saturating_mul(runs));
+        let total_value_bytes = writes.max(stored_values).saturating_mul(value_bytes);
+        if writes.max(keys) > WRITES_MAX || total_value_bytes > VALUES_BYTES_MAX {
             return Err(AttachError::TooLarge);
         }
         let mut stop = std::pin::pin!(stop);
@@ -144,12 +146,11 @@ impl Attached<'_> {
         let result = future::or(fail_on_stop(stop), future::or(runs, session.keep_alive())).await;
         measurements.notes.extend(session.dropout_messages());
         let closed = session.close().await;
+        let changes_settings = self.switches_mode(&cluster)
+            || !self.axes.methods.is_empty()
+            || self.axes.varies_gossip();
         match &closed {
-            Ok(())
-                if self.switches_mode(&cluster)
-                    || !self.axes.methods.is_empty()
-                    || self.axes.varies_gossip() =>
-            {
+            Ok(()) if changes_settings => {
                 if matches!(result, Ok(()) | Err(AttachError::Interrupted)) {
                     let mode = cluster.mode;
                     self.notify(&format!("Restored {mode} mode and each node's strategy."));
@@ -177,13 +178,17 @@ impl Attached<'_> {
         measurements: &mut Measurements,
     ) -> Result<(Session<'r, R>, Description), AttachError> {
         let mut session = Session::discover(rpc, self.coordinator).await?;
-        let mut others = session.await_ready().await?;
-        if !session.absent().is_empty() && others.get(&0).is_some_and(|it| self.switches_mode(it)) {
+        let mut descriptions = session.await_ready().await?;
+        // A mode switch leaves absent members out, so first give them time to return.
+        if !session.absent().is_empty()
+            && descriptions.get(&COORDINATOR).is_some_and(|cluster| self.switches_mode(cluster))
+        {
             self.notify("Waiting a few seconds for the members that do not answer.");
             session = session.await_absent().await?;
-            others = session.await_ready().await?;
+            descriptions = session.await_ready().await?;
         }
-        let Some(cluster) = others.remove(&0).filter(|_| !others.is_empty()) else {
+        let Some(cluster) = descriptions.remove(&COORDINATOR).filter(|_| !descriptions.is_empty())
+        else {
             let why = "the node reaches no peer: start another and check `quorumor members`";
             return Err(AttachError::Refused(why.to_owned()));
         };
@@ -193,15 +198,17 @@ impl Attached<'_> {
         if !session.reports_dots() {
             self.announce(OLD_WIRE_LEVEL_WARNING.to_owned(), measurements);
         }
-        let (names, gossip) =
-            (session.names(), |it: &Description| (it.spreading, it.interval, it.fanout));
-        others.retain(|_, other| gossip(other) != gossip(&cluster));
-        if !others.is_empty() {
-            let others: Vec<_> = others.keys().map(|peer| names[*peer].as_str()).collect();
-            let (own, others) = (&names[0], others.join(", "));
-            measurements
-                .notes
-                .push(format!("Gossip settings are shown for {own} and differ at {others}."));
+
+        // The report shows the coordinator's gossip settings, so note the peers that have others.
+        let names = session.names();
+        let gossip_settings = |peer: &Description| (peer.spreading, peer.interval, peer.fanout);
+        descriptions.retain(|_, other| gossip_settings(other) != gossip_settings(&cluster));
+        if !descriptions.is_empty() {
+            let others: Vec<_> = descriptions.keys().map(|peer| names[*peer].as_str()).collect();
+            let (coordinator, others) = (&names[COORDINATOR], others.join(", "));
+            measurements.notes.push(format!(
+                "Gossip settings are shown for {coordinator} and differ at {others}."
+            ));
         }
         Ok((session, cluster))
     }
@@ -215,7 +222,7 @@ impl Attached<'_> {
         let Structure { layout, fewest_replicas, .. } = cluster.structure.unwrap_or_default();
         if let Some(((shards, replicas), live)) = layout.zip(fewest_replicas) {
             let needs_majority = cluster.mode == Mode::Strong || self.switches_mode(cluster);
-            if live == 0 || needs_majority && 2 * live <= replicas {
+            if live == 0 || (needs_majority && 2 * live <= replicas) {
                 return Err(AttachError::Refused(format!(
                     "a shard has only {live} of {replicas} replicas up: start the nodes that `quorumor shards` \
                      shows as down. Nothing was changed"
@@ -311,14 +318,18 @@ impl Attached<'_> {
         self.open_session(session, cluster).await?;
         let (mut mode, mut epoch) = (cluster.mode, cluster.epoch);
         let mut points = self.points(cluster, session.names().len());
-        points.sort_by_key(|it| it.configuration.consistency != consistency(mode));
-        let (total, mut spreading) = (points.len() * self.config.runs, None);
+        // The points in the current mode go first.
+        points.sort_by_key(|point| point.configuration.consistency != to_consistency(mode));
+        let total = points.len() * self.config.runs;
+        // The strategy that the nodes were last told to use. Without `--strategies` it stays `None`, and each node
+        // keeps its own.
+        let mut current_method = None;
         let disks_at_start = Disks::read(session).await?;
         for point in &points {
-            if point.configuration.consistency != consistency(mode) {
+            if point.configuration.consistency != to_consistency(mode) {
                 mode = if point.is_strong() { Mode::Strong } else { Mode::Eventual };
                 self.notify(&format!("Switching the cluster to {mode} mode."));
-                session.request(&[0], |_| Command::Switch).await?;
+                session.request(&[COORDINATOR], |_| Command::Switch).await?;
                 epoch = session
                     .await_ready()
                     .await?
@@ -338,7 +349,7 @@ impl Attached<'_> {
             let runner = Runner {
                 session,
                 point,
-                spreading: spreading.map(|it| it.spreading),
+                spreading: current_method.map(|method| method.spreading),
                 variation,
                 layout,
             };
@@ -359,16 +370,23 @@ impl Attached<'_> {
                 let run = self.run_once(&runner, run, (mode, epoch), &mut delays).await?;
                 measurements.runs.push(run);
             }
+            // Only a comparison of just modes and strategies gets notes on its slowest peer.
             let slowest = delays.describe(&session.names()).filter(|_| !self.axes.is_focused());
-            let name =
+            let with_method =
                 if self.axes.methods.len() > 1 { format!(" with {method}") } else { String::new() };
-            measurements.notes.extend(slowest.map(|it| format!("In {mode} mode{name}: {it}.")));
+            measurements
+                .notes
+                .extend(slowest.map(|slowest| format!("In {mode} mode{with_method}: {slowest}.")));
         }
         let disks = Disks::read(session).await?.since(&disks_at_start);
         measurements.notes.extend(disks.describe(&session.names()));
-        measurements.runs.first().map(drop).ok_or_else(|| {
-            AttachError::Refused("no peer has the role that --read-at names".to_owned())
-        })
+        // Only the check for a reader above can skip every point.
+        if measurements.runs.is_empty() {
+            return Err(AttachError::Refused(
+                "no peer has the role that --read-at names".to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     /// Opens the session at every live peer, with the mode to restore at its end.
@@ -379,13 +397,16 @@ impl Attached<'_> {
     ) -> Result<(), AttachError> {
         let restore = self.switches_mode(cluster).then_some((cluster.mode, cluster.epoch));
         let keys = self.config.keys + READ_KEYS;
-        let absent = session.absent().iter().filter(|_| restore.is_some()).map(|it| it.0).collect();
+        // The nodes need the absent members only in order to leave them out of a mode switch.
+        let absent =
+            session.absent().iter().filter(|_| restore.is_some()).map(|(id, _)| *id).collect();
         let terms = SessionTerms { coordinator: self.coordinator, keys, restore, absent };
-        // The coordinator goes first, because it refuses session settings that a peer of an older release cannot
-        // decode.
+        // `OpenHidden` keeps the probe keys out of clients' sight, but older nodes do not know that command.
         let open =
             if session.reports_dots() { Command::OpenHidden(terms) } else { Command::Open(terms) };
-        for peers in [&[0], &session.live()[1..]] {
+        // The coordinator goes first, because it refuses session settings that a peer of an older release cannot
+        // decode.
+        for peers in [&[COORDINATOR], &session.live_peers()[1..]] {
             session.request(peers, |_| open.clone()).await?;
         }
         Ok(())
@@ -401,22 +422,25 @@ impl Attached<'_> {
         delays: &mut Delays,
     ) -> Result<Run, AttachError> {
         let Runner { session, point, .. } = *runner;
-        let before = Disks::read(session).await?;
-        let (mut watch, notify) = (DropoutMonitor::new(session).await?, |it: &str| self.notify(it));
-        if point.keeps_clients {
-            notify(&watch.instruction(point.config.issuing()));
+        let disks_before = Disks::read(session).await?;
+        let mut monitor = DropoutMonitor::new(session).await?;
+        let notify = |sentence: &str| self.notify(sentence);
+        // In `compare failover` the user makes a node fail during the run.
+        let expects_failure = point.has_manual_failure();
+        if expects_failure {
+            notify(&monitor.failure_instructions(point.config.issuing()));
         }
         let mut run =
-            future::or(Box::pin(runner.run(run, delays)), watch.run(point.keeps_clients, &notify))
+            future::or(Box::pin(runner.run(run, delays)), monitor.run(expects_failure, &notify))
                 .await?;
-        run.detail.dropouts = watch.dropouts();
+        run.detail.dropouts = monitor.dropouts();
         let members = session.ids().len() + session.absent().len();
         if 2 * session.dropout_messages().len() > members {
             // Their leases may have expired, in which case they have deleted the probe keys.
             return Err(AttachError::Unreachable(
                 "most peers dropped out, so the run was discarded".to_owned(),
             ));
-        } else if point.keeps_clients && run.detail.dropouts.is_empty() {
+        } else if expects_failure && run.detail.dropouts.is_empty() {
             return Err(AttachError::NoFailure);
         }
         let disks = Disks::read(session).await?.since(&disks_before);
@@ -479,7 +503,7 @@ impl Attached<'_> {
         let profile = Profile::parse(ATTACHED, "description = 'The links of a running cluster'");
         let profile = Arc::new(profile.expect("a well-formed profile"));
         CompareConfig {
-            consistency: vec![consistency(cluster.mode)],
+            consistency: vec![to_consistency(cluster.mode)],
             strategies: vec![Spreading { eager, strategy }],
             links: vec![Links { profile, nodes: vec![nodes] }],
             interval: cluster.interval,

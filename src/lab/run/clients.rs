@@ -58,41 +58,48 @@ pub(in crate::lab) struct Clients<'a, B> {
 }
 
 impl<B: Testbed> Clients<'_, B> {
-    /// Issues the planned operations, and waits for their clients until the deadline. Clients of a node that is
-    /// scheduled to fail use another node, unless the point has `keeps_clients`.
-    pub(in crate::lab) async fn load(&self, outages: &Outages) -> Vec<AnsweredRead> {
-        let reassign = |write: PlannedWrite| {
-            if (self.point.keeps_clients || outages.stays_up(write.node))
-                && self.testbed.id(write.node).is_some()
-            {
-                return write;
+    /// Issues the planned operations, and waits for their clients until the deadline. Returns the answered reads.
+    ///
+    /// A client whose node is down uses another node. So does a client whose node is scheduled to fail, unless the
+    /// point has `keeps_clients`.
+    pub(in crate::lab) async fn apply_load(&self, outages: &Outages) -> Vec<AnsweredRead> {
+        let reassign = |operation: PlannedWrite| {
+            let may_keep_node = self.point.keeps_clients || outages.stays_up(operation.node);
+            // Only a running node has an id.
+            if may_keep_node && self.testbed.id(operation.node).is_some() {
+                return operation;
             }
             let mut nodes = self.testbed.running();
             if nodes.iter().any(|node| outages.stays_up(*node)) {
                 nodes.retain(|node| outages.stays_up(*node));
             }
-            let client = if self.appends() { 0 } else { write.index };
-            PlannedWrite { node: self.rng(!client).choice(nodes).unwrap_or(write.node), ..write }
+            // Appends have one writer, so they all make the same choice. The complement gives this choice another seed than the
+            // client's choice of a reader.
+            let client = if self.is_append_workload() { 0 } else { operation.index };
+            PlannedWrite {
+                node: self.rng(!client).choice(nodes).unwrap_or(operation.node),
+                ..operation
+            }
         };
         let (testbed, deadline) = (self.testbed, self.point.config.deadline);
-        let timed = |all: &[PlannedWrite]| all.iter().map(|it| (it.at, *it)).collect::<Vec<_>>();
-        let (mut own, others) = future::zip(
+        let schedule = |all: &[PlannedWrite]| all.iter().map(|it| (it.at, *it)).collect::<Vec<_>>();
+        let (mut reads_of_writers, reads_of_readers) = future::zip(
             open_loop(
                 testbed,
-                timed(&self.run_state.plan),
-                |it| self.client(reassign(it), outages),
+                schedule(&self.run_state.plan),
+                |write| self.run_writer(reassign(write), outages),
                 deadline,
             ),
             open_loop(
                 testbed,
-                timed(&self.run_state.reads),
-                |it| self.reader(reassign(it), outages),
+                schedule(&self.run_state.reads),
+                |read| self.run_reader(reassign(read), outages),
                 deadline,
             ),
         )
         .await;
-        own.extend(others);
-        own
+        reads_of_writers.extend(reads_of_readers);
+        reads_of_writers
     }
 
     /// Gives each key of the load a first value. Returns whether all were acknowledged.
@@ -133,11 +140,8 @@ impl<B: Testbed> Clients<'_, B> {
             let reader = nodes[(writer + rng.usize(1..nodes.len())) % nodes.len()];
             testbed.set(nodes[writer], key.as_bytes(), b"probe").await?;
             let acked = testbed.now();
-            testbed
-                .sleep(Duration::from_millis(
-                    PROBE_DELAYS_MS[number as usize % PROBE_DELAYS_MS.len()],
-                ))
-                .await;
+            let delay_ms = PROBE_DELAYS_MS[number as usize % PROBE_DELAYS_MS.len()];
+            testbed.sleep(Duration::from_millis(delay_ms)).await;
             let after = testbed.now().since(acked);
             Some(Read { after, stale: testbed.get(reader, key.as_bytes()).await?.is_none() })
         };

@@ -46,6 +46,7 @@ pub use crate::lab::error::MeasureError;
 /// This budget, divided by the number of link ends, limits concurrent handshakes: to 2 at 100 nodes, and 33 at 25. All
 /// nodes share one network thread, and a burst that delays it makes them suspect each other.
 const HANDSHAKE_BUDGET: usize = 20_000;
+const CONCURRENT_HANDSHAKES_MIN: usize = 2;
 
 /// How long the failure detector still gossips after linking, for each node of the cluster.
 const SETTLING_TIME_PER_NODE: Duration = Duration::from_millis(40);
@@ -190,24 +191,26 @@ impl<'a> RealTestbed<'a> {
         if self.point.is_strong() {
             (node_config.consistency, node_config.voters) = (Mode::Strong, self.point.voters());
         }
-        // Only the first node of a partitioned cluster may bootstrap it alone.
-        node_config.expects_peers =
-            layout.is_some() && number > 0 || number >= self.point.initial_nodes();
+        // A node that expects peers does not bootstrap a cluster alone. That applies to all but the first node of a
+        // partitioned cluster, and to a node that joins after the others.
+        let joins_late = number >= self.point.initial_nodes();
+        node_config.expects_peers = (layout.is_some() && number > 0) || joins_late;
         node_config.strategy = configuration.spreading.strategy;
         node_config.eager = configuration.spreading.eager;
         node_config.interval = config.interval;
         node_config.fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
         node_config.seed = Some(seed);
         node_config.trace = true;
-        let first = self.node(0).and_then(|it| it.config().emulation.clone());
+        // All nodes use node 0's queue for the profile's shared medium, such as Wi-Fi.
+        let first_emulation = self.node(0).and_then(|first| first.config().emulation.clone());
         node_config.emulation = Some(
             Emulation::new((*configuration.profile).clone(), number, seed)
-                .sharing_medium_with(first.as_ref()),
+                .sharing_medium_with(first_emulation.as_ref()),
         );
         node_config.storage =
             self.folder.as_ref().map(|it| StorageConfig::new(it.path().join(&node_config.name)));
         let options = StartOptions {
-            epoch: Some(self.epoch),
+            epoch: Some(self.clock_zero),
             clock: *clock,
             layout,
             skips_sampling: true,
@@ -216,7 +219,7 @@ impl<'a> RealTestbed<'a> {
             ..StartOptions::default()
         };
         let _starting = self.start_stop_lock.lock().await;
-        let node = Node::start_with(node, options).await?;
+        let node = Node::start_with(node_config, options).await?;
         node.host().record_with(Some(Arc::new(Observer {
             number,
             run_state: Arc::clone(&self.run_state),
@@ -229,15 +232,14 @@ impl<'a> RealTestbed<'a> {
     fn assign_profile_numbers(&self) {
         let mut numbers: Vec<usize> = (0..self.size()).collect();
         numbers.swap(0, *self.profile_node_zero.lock());
-        let nodes: Vec<_> =
-            (0..self.size()).filter_map(|it| Some((numbers[it], self.node(it)?))).collect();
-        for (own, emulation) in
-            nodes.iter().filter_map(|(number, it)| Some((number, it.config().emulation.as_ref()?)))
-        {
-            for (number, peer) in nodes.iter().filter(|(number, _)| number != own) {
+        let numbered_nodes: Vec<_> =
+            (0..self.size()).filter_map(|node| Some((numbers[node], self.node(node)?))).collect();
+        for (own_number, node) in &numbered_nodes {
+            let Some(emulation) = node.config().emulation.as_ref() else { continue };
+            for (number, peer) in numbered_nodes.iter().filter(|(number, _)| number != own_number) {
                 emulation.place(peer.address(), *number);
             }
-            emulation.renumber(*own);
+            emulation.renumber(*own_number);
         }
     }
 
@@ -313,7 +315,7 @@ impl Testbed for RealTestbed<'_> {
     }
 
     fn begin(&self, first: usize) {
-        *self.first.lock() = first;
+        *self.profile_node_zero.lock() = first;
         self.assign_profile_numbers();
         let now = Instant::now();
         self.running_nodes()
@@ -360,7 +362,7 @@ impl Testbed for RealTestbed<'_> {
         let Some(node) = running.take().or_else(|| Some(silent.remove(&number)?.0)) else { return };
         node.net().set_offline(is_silent);
         if is_silent {
-            drop(silent.insert(number, (node.clone(), sent_by(&node))))
+            silent.insert(number, (node.clone(), sent_by(&node)));
         } else {
             *running = Some(node);
         }
@@ -397,24 +399,24 @@ fn sent_by(node: &Node) -> Sent {
 
 /// Dials all pairs of nodes, a few at a time, and waits until each node is linked with all others.
 async fn link_all(nodes: &[Node]) -> Result<(), MeasureError> {
+    // Each link counts twice, once at each end.
     let wanted = nodes.len() * nodes.len().saturating_sub(1);
-    let mut dials = (0..nodes.len()).flat_map(|at| (0..at).map(move |peer| (at, peer)));
-    let (mut dialled, mut most, mut progressed) = (0, 0, Instant::now());
+    let mut pairs = (0..nodes.len()).flat_map(|node| (0..node).map(move |peer| (node, peer)));
+    let (mut dialled, mut most_linked, mut last_progress) = (0, 0, Instant::now());
     loop {
         let linked: usize = nodes.iter().map(|node| node.enter().shard().peers().count()).sum();
         if linked == wanted {
             return Ok(());
         }
-        if linked > most {
-            (most, progressed) = (linked, Instant::now());
-        } else if progressed.elapsed() > LINKING_TIME_MAX {
+        if linked > most_linked {
+            (most_linked, last_progress) = (linked, Instant::now());
+        } else if last_progress.elapsed() > LINKING_TIME_MAX {
             return Err(MeasureError::NotLinked { linked, wanted });
         }
-        for (at, peer) in dials
-            .by_ref()
-            .take((linked / 2 + (HANDSHAKE_BUDGET / wanted).max(2)).saturating_sub(dialled))
-        {
-            nodes[at].dial(nodes[peer].address());
+        let concurrent_handshakes = (HANDSHAKE_BUDGET / wanted).max(CONCURRENT_HANDSHAKES_MIN);
+        let new_dials = (linked / 2 + concurrent_handshakes).saturating_sub(dialled);
+        for (node, peer) in pairs.by_ref().take(new_dials) {
+            nodes[node].dial(nodes[peer].address());
             dialled += 1;
         }
         // Poll less often in a large cluster, because counting the links costs CPU time too.

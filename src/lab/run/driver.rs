@@ -47,27 +47,39 @@ pub(in crate::lab) async fn measure(
 ) -> Result<Run, RunError> {
     let deadline = point.config.deadline;
     let placement = form_cluster(testbed, point).await?;
-    let clients =
-        Clients { testbed, point, run_state, placement: &placement, latest: Default::default() };
-    preload(&clients).await?;
+    let clients = Clients {
+        testbed,
+        point,
+        run_state,
+        placement: &placement,
+        latest_acked: Default::default(),
+    };
+    prepare_for_load(&clients).await?;
 
-    let first = placement.shards[0].primary(testbed).unwrap_or(placement.shards[0].replicas[0]);
-    // Profiles, charts and exports number the nodes starting at the first primary.
-    let mut numbers: Vec<_> = (0..testbed.size()).collect();
-    numbers.swap(0, first);
+    let first_shard = &placement.shards[0];
+    let first_primary = first_shard.primary(testbed).unwrap_or(first_shard.replicas[0]);
+    // Profiles, charts and exports call the first primary node 0. A swap is its own inverse, so this list converts
+    // between their numbers and the testbed's in both directions.
+    let mut profile_numbers: Vec<_> = (0..testbed.size()).collect();
+    profile_numbers.swap(0, first_primary);
     let down = nodes_down(point, run_state, &placement);
-    let outages = Outages::new(point, &numbers, &placement, &down);
-    testbed.begin(first);
+    let outages = Outages::new(point, &profile_numbers, &placement, &down);
+    testbed.begin(first_primary);
     down.iter().for_each(|node| testbed.silence(*node, true));
-    let traffic = || Traffic::of(testbed.sent(), point.is_strong());
-    let (meter, before) = ((!point.config.simulate).then(LoadMeter::start), traffic());
-    run_state.begin(testbed.now());
-    let (reads_back, voters_down) =
-        future::zip(clients.load(&outages), outages.apply(testbed, &placement)).await;
-    poll_until(testbed, deadline, || replicas_agree(testbed, &placement).then_some(())).await;
-    let (seconds, sent) = (run_state.elapsed(testbed.now()).as_secs_f64(), traffic().since(before));
-    let load = meter.and_then(|meter| meter.read());
 
+    // Apply the load, and wait for convergence. The meter shows whether this machine's CPU limited a real run.
+    let traffic = || Traffic::of(testbed.sent(), point.is_strong());
+    let cpu_meter = (!point.config.simulate).then(LoadMeter::start);
+    let traffic_before = traffic();
+    run_state.begin(testbed.now());
+    let (answered_reads, voters_down) =
+        future::zip(clients.apply_load(&outages), outages.apply(testbed, &placement)).await;
+    poll_until(testbed, deadline, || replicas_agree(testbed, &placement).then_some(())).await;
+    let seconds = run_state.elapsed(testbed.now()).as_secs_f64();
+    let sent = traffic().since(traffic_before);
+    let cpu_load = cpu_meter.and_then(|meter| meter.read());
+
+    // Read the nodes' state before the probes for stale reads write more keys.
     let costs = Costs {
         messages: sent.messages(),
         bytes: sent.bytes,
@@ -75,41 +87,46 @@ pub(in crate::lab) async fn measure(
         seconds,
     };
     let copies = live_copies(testbed, &placement);
-    let peers = numbers.iter().map(|it| format!("n{}", it + 1)).collect();
+    let peers = profile_numbers.iter().map(|number| format!("n{}", number + 1)).collect();
     let mut observed = Observed {
         costs,
         peers,
         copies,
-        routes: routes(testbed, &placement),
+        routes: collect_routes(testbed, &placement),
         ..Observed::default()
     };
+    // `keeps_clients` means that a node served clients until it failed, so some writes may exist only there.
     let stranded = point
         .keeps_clients
         .then(|| drop_stranded_writes(testbed, point, run_state, &placement, &outages));
     let by_shard = evaluate_shards(testbed, point, run_state, &placement, &mut observed);
     let memory = placement.memory_bytes(testbed);
-    let mut counted = placement.clone();
-    counted.count_keys(testbed);
-    let has_reads = point.conditions.reads_back || point.conditions.has_readers();
-    if has_reads {
-        observed.reads = reads_back.iter().map(|read| staleness(read, run_state)).collect();
+    let mut final_placement = placement.clone();
+    final_placement.count_keys(testbed);
+    let load_has_reads = point.conditions.reads_back || point.conditions.has_readers();
+    if load_has_reads {
+        observed.reads =
+            answered_reads.iter().map(|read| check_staleness(read, run_state)).collect();
     } else if point.conditions.joiner.is_none() && (point.is_strong() || point.layout().is_some()) {
-        // Linearizable and forwarded reads cost messages, so they come after the load.
-        observed.reads = clients.probe().await;
+        // Staleness needs real reads here. Linearizable and forwarded reads cost messages, so they come after the load and
+        // do not count towards its cost.
+        observed.reads = clients.probe_stale_reads().await;
     }
 
     let mut run = Run::new(point, run_state.run, &run_state.recorder, observed);
     run.detail.stranded = stranded;
-    run.traces.iter_mut().for_each(|it| it.planned.node = numbers[it.planned.node]);
-    run.detail.busy_percent = load.as_ref().map(|it| it.busy_percent);
-    run.detail.measures.queued_percent = load.map(|it| it.queued_percent);
-    let voters = Some(placement.shards[0].voters.len()).filter(|it| *it > 0);
+    run.traces
+        .iter_mut()
+        .for_each(|trace| trace.planned.node = profile_numbers[trace.planned.node]);
+    run.detail.busy_percent = cpu_load.as_ref().map(|load| load.busy_percent);
+    run.detail.measures.queued_percent = cpu_load.map(|load| load.queued_percent);
+    let voters = Some(first_shard.voters.len()).filter(|count| *count > 0);
     run.detail.measures.voters = voters;
     run.detail.measures.voters_down = voters.and(Some(voters_down));
     run.detail.layout = point.shape.map(|shape| {
         Footprint::of_run(
             shape,
-            &counted,
+            &final_placement,
             &memory,
             sent,
             &by_shard,
@@ -117,8 +134,8 @@ pub(in crate::lab) async fn measure(
             &run.result,
         )
     });
-    if has_reads {
-        record_reads(&reads_back, point, run_state, costs, &mut run);
+    if load_has_reads {
+        record_reads(&answered_reads, point, run_state, costs, &mut run);
     }
     if point.conditions.joiner.is_some() {
         measure_catch_up(testbed, point, &mut run).await?;
@@ -130,7 +147,9 @@ pub(in crate::lab) async fn measure(
 async fn form_cluster(testbed: &impl Testbed, point: &Point) -> Result<Placement, RunError> {
     testbed.link().await?;
     let is_in_mode = |shard: &ShardNodes| {
-        shard.voters.is_empty() != point.is_strong()
+        // Exactly the shards in strong mode have voters.
+        let has_voters = !shard.voters.is_empty();
+        has_voters == point.is_strong()
             && shard.voters.len() >= point.conditions.voters_wanted.unwrap_or(0)
     };
     let settled = || Placement::read(testbed).filter(|it| it.shards.iter().all(is_in_mode));
@@ -226,10 +245,13 @@ pub(in crate::lab) async fn poll_until<T>(
 /// Whether the running replicas of each shard have the same writes and data, and none of them is resyncing.
 fn replicas_agree(hosts: &impl Hosts, placement: &Placement) -> bool {
     placement.shards.iter().all(|shard| {
-        let summary = |it: &Shard, _| (!it.is_filling()).then(|| it.summary());
-        let mut all =
+        // `is_filling` means resyncing.
+        let summary = |replica: &Shard, _| (!replica.is_filling()).then(|| replica.summary());
+        let mut summaries =
             shard.replicas.iter().filter_map(|node| hosts.with_shard(*node, shard.id, summary));
-        all.next().is_none_or(|first| first.is_some() && all.all(|other| other == first))
+        summaries
+            .next()
+            .is_none_or(|first| first.is_some() && summaries.all(|other| other == first))
     })
 }
 
@@ -244,22 +266,24 @@ fn drop_stranded_writes(
     placement: &Placement,
     outages: &Outages,
 ) -> usize {
-    // The writes of a shard without any live replica are lost.
     let is_stranded = |(shard, dot)| {
         let replicas =
             placement.shards.iter().filter(|it| it.id == shard).flat_map(|it| &it.replicas);
+        // For each replica, whether it holds the write, or `None` if it has failed.
         let held = Vec::from_iter(
-            replicas.map(|node| hosts.with_shard(*node, shard, |it, _| it.holds(dot))),
+            replicas.map(|node| hosts.with_shard(*node, shard, |replica, _| replica.holds(dot))),
         );
         let has_failed_replica = held.contains(&None);
+        // This needs a live replica. The writes of a shard without any stay in the run, and count as lost.
         let live_replicas_lack_it = held.contains(&Some(false)) && !held.contains(&Some(true));
         !point.is_strong() && has_failed_replica && live_replicas_lack_it
     };
     let mut stranded = 0;
     for write in &run_state.recorder.history(&[]).writes {
-        let has_failed =
+        let writer_has_failed =
             !outages.stays_up(write.planned.node) || hosts.id(write.planned.node).is_none();
-        if write.dot.map_or(has_failed, is_stranded) {
+        // Only an acknowledged write has a dot.
+        if write.dot.map_or(writer_has_failed, is_stranded) {
             stranded += usize::from(write.acked.is_some());
             run_state
                 .recorder
@@ -293,7 +317,7 @@ fn evaluate_shards(
             for (key, name) in
                 written_keys.iter().filter(|(key, _)| shard_of_key[**key] == holders.id)
             {
-                stamps[*key] = reader.stamp(name).map(|it| it.0);
+                stamps[*key] = reader.stamp(name).map(|(stamp, ..)| stamp);
             }
             NodeEnd { stamps, digest_hash, fingerprint }
         };
@@ -301,11 +325,10 @@ fn evaluate_shards(
     };
     if point.layout().is_none() {
         observed.final_states = final_states(&placement.shards[0]);
-        return point
-            .shape
-            .iter()
-            .map(|_| run_state.recorder.finish(&observed.final_states))
-            .collect();
+        if point.shape.is_none() {
+            return Vec::new();
+        }
+        return vec![run_state.recorder.finish(&observed.final_states)];
     }
     let evaluate = |shard: &ShardNodes| {
         run_state.recorder.finish_keys(&final_states(shard), |key| shard_of_key[key] == shard.id)
@@ -351,14 +374,15 @@ fn record_reads(
     run: &mut Run,
 ) {
     let (result, measures) = (&mut run.result, &mut run.detail.measures);
-    let is_in_time = |it: &&Trace| {
-        it.issued.zip(it.acked).is_some_and(|(issued, acked)| acked.0 <= issued + AVAILABLE_WITHIN)
+    let is_acked_in_time = |trace: &&Trace| {
+        let times = trace.issued.zip(trace.acked);
+        times.is_some_and(|(issued, (acked, _))| acked <= issued + AVAILABLE_WITHIN)
     };
     // A client that reads back its write counts as served through its read, so its write is not counted separately.
-    let (issued, writers_served) = if point.conditions.reads_back {
+    let (reads_issued, writers_served) = if point.conditions.reads_back {
         (result.acked, 0)
     } else {
-        (run_state.reads.len(), run.traces.iter().filter(is_in_time).count())
+        (run_state.reads.len(), run.traces.iter().filter(is_acked_in_time).count())
     };
     let unanswered = reads_issued.saturating_sub(reads.len());
     let summary = Samples::new(reads.iter().map(|read| read.took).collect(), unanswered).summary();
@@ -390,19 +414,19 @@ async fn measure_catch_up(
     point: &Point,
     run: &mut Run,
 ) -> Result<(), RunError> {
-    let bytes = || Traffic::of(testbed.sent(), point.is_strong()).bytes;
-    let before = bytes();
+    let sent_bytes = || Traffic::of(testbed.sent(), point.is_strong()).bytes;
+    let bytes_before = sent_bytes();
     testbed.start(testbed.size() - 1).await?;
     let began = testbed.now();
-    let agreed = || {
+    let elapsed_if_caught_up = || {
         Placement::read(testbed)
-            .filter(|it| replicas_agree(testbed, it))
+            .filter(|placement| replicas_agree(testbed, placement))
             .map(|_| testbed.now().since(began))
     };
-    let (took, measures) =
-        (poll_until(testbed, point.config.deadline, agreed).await, &mut run.detail.measures);
+    let took = poll_until(testbed, point.config.deadline, elapsed_if_caught_up).await;
+    let measures = &mut run.detail.measures;
     measures.catch_up_ms = took.map(milliseconds);
-    measures.catch_up_bytes = took.map(|_| bytes().saturating_sub(before) as f64);
+    measures.catch_up_bytes = took.map(|_| sent_bytes().saturating_sub(bytes_before) as f64);
     if took.is_none() {
         run.result.verdict = run.result.verdict.max(Verdict::Unfinished);
     }

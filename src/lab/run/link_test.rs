@@ -29,8 +29,9 @@ use crate::server::rpc::probe::{Command, Echoes, Outcome};
 use crate::server::rpc::{Request, Response};
 use crate::text::{distinguish, printable};
 
-/// The ping budget for all pairs together. `PAIR_PINGS_MAX` limits a single pair.
+/// The number of pings that all pairs share, within the bounds below for each pair.
 const PINGS: usize = 15_000;
+const PAIR_PINGS_MIN: usize = 3;
 const PAIR_PINGS_MAX: usize = 200;
 
 /// The time between two pings in the whole cluster. With their echoes they use under 1 Mbit/s.
@@ -41,6 +42,13 @@ const TRANSFERS_TIME: Duration = Duration::from_secs(16);
 const TRANSFER_TIME_MIN: Duration = Duration::from_millis(300);
 const TRANSFER_TIME_MAX: Duration = Duration::from_millis(700);
 
+/// A transfer should last this many round trips, so that its congestion window has time to grow.
+const RAMP_UP_ROUND_TRIPS: f64 = 20.0;
+
+/// Converts bytes per second to Mbit/s.
+const MBIT_PER_BYTE: f64 = 8e-6;
+
+/// How many members compete to be the hub. The hub is also measured against this many members at once.
 const HUB_CANDIDATES: usize = 5;
 
 /// Two concurrent transfers share a medium if their rates, each as a fraction of its rate alone, sum to less than this.
@@ -56,6 +64,12 @@ const WIRELESS_HUB_ABOVE: f64 = 0.75;
 
 /// The highest rate that is tested for a shared medium. Faster transfers may slow each other in the hub's CPU.
 const MEDIUM_MBIT_MAX: f64 = 300.0;
+
+/// A member's send and receive rates count as symmetric if the higher is less than this times the lower.
+const SYMMETRIC_BELOW: f64 = 1.5;
+
+/// A cheap command without effects. An answer shows that the member is still there.
+const LIVENESS_CHECK: Command = Command::Levels;
 
 /// How long the members refuse other measurements after each renewal of the reservation.
 const RESERVATION: Duration = Duration::from_secs(3);
@@ -86,8 +100,8 @@ pub(crate) async fn measure(
     coordinator: NodeId,
     progress: &(dyn Fn(&str) + Sync),
 ) -> Result<Network, AttachError> {
-    let (caller, (names, paths, network)) =
-        (&Caller { rpc, id: fastrand::u64(..) }, Default::default());
+    let caller = &Caller { rpc, id: fastrand::u64(..) };
+    let (names, paths, network) = Default::default();
     let mut test = LinkTest { caller, progress, names, paths, network };
     let participants = test.find_members(coordinator).await?;
     let reserve_and_run = async {
@@ -98,8 +112,8 @@ pub(crate) async fn measure(
         )
         .await
     };
-    let result = result.await;
-    // A reservation that is not released expires.
+    let result = reserve_and_run.await;
+    // A reservation of zero releases the members. If that fails, their reservation expires by itself.
     drop(caller.reserve(&participants, Duration::ZERO).await);
     result
 }
@@ -154,22 +168,25 @@ impl<R: Relay> LinkTest<'_, R> {
         participants: &[NodeId],
     ) -> Result<Network, AttachError> {
         self.ping_all_pairs(participants).await?;
-        let mut members =
-            Vec::from_iter(participants.iter().filter_map(|it| Some((*it, self.member(*it)?))));
-        members.sort_by(|one, other| one.1.round_trip_ms.total_cmp(&other.1.round_trip_ms));
+        let mut members = Vec::from_iter(
+            participants.iter().filter_map(|node| Some((*node, self.summarize_member(*node)?))),
+        );
+        members.sort_by(|(_, one), (_, other)| one.round_trip_ms.total_cmp(&other.round_trip_ms));
         if members.is_empty() {
             let why = self.network.unmeasured.join(" ");
             let advice =
                 "there is no link to measure: start another peer, and check `quorumor members`.";
             return Err(AttachError::Refused(format!("{advice} {why}").trim_end().to_owned()));
         }
-        let hub = self
-            .find_hub(&Vec::from_iter(members.iter().map(|it| it.0).take(HUB_CANDIDATES)))
-            .await?;
+        let hub_candidates =
+            Vec::from_iter(members.iter().map(|(node, _)| *node).take(HUB_CANDIDATES));
+        let hub = self.find_hub(&hub_candidates).await?;
         self.measure_rates(hub, &mut members).await?;
         let medium_mbit = self.find_medium(hub, &mut members).await?;
-        let answers =
-            self.caller.request(members.iter().map(|it| (it.0, Command::Levels)).collect()).await?;
+
+        // Tell members that have dropped out from those whose transfers merely failed.
+        let liveness_checks = members.iter().map(|(node, _)| (*node, LIVENESS_CHECK)).collect();
+        let answers = self.caller.request(liveness_checks).await?;
         for ((_, member), answer) in members.iter().zip(answers) {
             if answer.is_none() {
                 self.network.unmeasured.push(format!("{} dropped out.", member.name));
@@ -179,8 +196,9 @@ impl<R: Relay> LinkTest<'_, R> {
         }
         let state = self.caller.rpc.snapshots(&[coordinator]).await?.pop().flatten();
         let primary = state.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
-        members.sort_by_key(|it| Some(it.0) != primary);
-        let members = members.into_iter().map(|it| it.1).collect();
+        // The primary goes first, because it is node 0 in a profile that is saved from this test.
+        members.sort_by_key(|(node, _)| Some(*node) != primary);
+        let members = members.into_iter().map(|(_, member)| member).collect();
         Ok(Network { members, medium_mbit, ..self.network })
     }
 
@@ -201,7 +219,7 @@ impl<R: Relay> LinkTest<'_, R> {
         let mut participants = Vec::new();
         // `levels` has the wire level of each member that the coordinator reaches. The test's commands need level 28.
         for (id, name) in &self.names {
-            match levels.iter().find(|it| it.0 == *id) {
+            match levels.iter().find(|(member, _)| member == id) {
                 Some((_, LEVEL_28..)) => participants.push(*id),
                 Some(_) if *id == coordinator => {
                     return Err(AttachError::Refused(format!(
@@ -220,34 +238,39 @@ impl<R: Relay> LinkTest<'_, R> {
     async fn ping_all_pairs(&mut self, nodes: &[NodeId]) -> Result<(), AttachError> {
         (self.progress)("round trips and loss");
         let size = nodes.len();
-        let count = (2 * PINGS / (size * size)).clamp(3, PAIR_PINGS_MAX) as u16;
-        // Assign each pair to one of its members, so that all members ping about equally many peers.
-        let peers = |at: usize| {
-            Vec::from_iter(
-                (0..size)
-                    .filter(|it| *it != at && (at < *it) == (at + it).is_multiple_of(2))
-                    .map(|it| nodes[it]),
-            )
+        // There are about size² / 2 pairs.
+        let count = (2 * PINGS / (size * size)).clamp(PAIR_PINGS_MIN, PAIR_PINGS_MAX) as u16;
+        // Only one member of a pair pings the other: the lower index if the sum of both is even, and otherwise the
+        // higher. All members then ping about equally many peers.
+        let peers_pinged_by = |index: usize| {
+            let pings = |other: &usize| {
+                *other != index && (index < *other) == (index + other).is_multiple_of(2)
+            };
+            Vec::from_iter((0..size).filter(pings).map(|other| nodes[other]))
         };
-        let commands = (0..size).map(|at| {
-            (nodes[at], Command::Ping { peers: peers(at), count, pause: PING_PAUSE * size as u32 })
+        // All members ping at once, so each pauses `size` times as long as the cluster as a whole.
+        let pause = PING_PAUSE * size as u32;
+        let commands = (0..size).map(|index| {
+            (nodes[index], Command::Ping { peers: peers_pinged_by(index), count, pause })
         });
         let outcomes = self.caller.request(commands.collect()).await?;
-        let silent =
-            Vec::from_iter((0..size).filter(|at| outcomes[*at].is_none()).map(|at| nodes[at]));
-        for (at, outcome) in outcomes.into_iter().enumerate() {
-            let Some(Outcome::Echoes(all)) = outcome else {
-                self.network.unmeasured.push(format!("{} did not answer.", self.names[&nodes[at]]));
+        let silent = Vec::from_iter(
+            (0..size).filter(|index| outcomes[*index].is_none()).map(|index| nodes[index]),
+        );
+        for (index, outcome) in outcomes.into_iter().enumerate() {
+            let node = nodes[index];
+            let Some(Outcome::Echoes(echoes_by_peer)) = outcome else {
+                self.network.unmeasured.push(format!("{} did not answer.", self.names[&node]));
                 continue;
             };
-            for (peer, echoes) in
-                peers(at).into_iter().zip(all).filter(|it| !silent.contains(&it.0))
-            {
-                let mut names = [nodes[at], peer].map(|it| self.names[&it].clone());
+            let results = peers_pinged_by(index).into_iter().zip(echoes_by_peer);
+            // A silent member is reported once, above, and not again for each of its pairs.
+            for (peer, echoes) in results.filter(|(peer, _)| !silent.contains(peer)) {
+                let mut names = [node, peer].map(|id| self.names[&id].clone());
                 names.sort_unstable();
                 match summarize_echoes(echoes, count) {
                     Ok(path) => {
-                        self.paths.extend([((nodes[at], peer), path), ((peer, nodes[at]), path)]);
+                        self.paths.extend([((node, peer), path), ((peer, node), path)]);
                         self.network.pairs.push(Pair { names, path });
                     }
                     Err(why) => {
@@ -259,18 +282,20 @@ impl<R: Relay> LinkTest<'_, R> {
         Ok(())
     }
 
-    /// Summarizes a member's paths. Returns `None` if it has no direct link.
-    fn member(&self, node: NodeId) -> Option<Member> {
-        let paths = || self.paths.iter().filter(|it| it.0.0 == node).map(|it| it.1);
-        let lower_median = |of: fn(&Path) -> f64| {
-            let mut all = Vec::from_iter(paths().map(of));
-            all.sort_by(f64::total_cmp);
-            all.get(all.len().saturating_sub(1) / 2).copied()
+    /// Returns a member's typical round trip and loss: the lower median of its paths, so that one bad peer does not
+    /// count against it. Returns `None` if the member has no direct link.
+    fn summarize_member(&self, node: NodeId) -> Option<Member> {
+        let paths =
+            || self.paths.iter().filter(|((from, _), _)| *from == node).map(|(_, path)| path);
+        let lower_median = |metric: fn(&Path) -> f64| {
+            let mut values = Vec::from_iter(paths().map(metric));
+            values.sort_by(f64::total_cmp);
+            values.get(values.len().saturating_sub(1) / 2).copied()
         };
         Some(Member {
             name: self.names[&node].clone(),
-            round_trip_ms: lower_median(|it| it.round_trip_ms)?,
-            loss_percent: lower_median(|it| it.loss_percent)?,
+            round_trip_ms: lower_median(|path| path.round_trip_ms)?,
+            loss_percent: lower_median(|path| path.loss_percent)?,
             ..Member::default()
         })
     }
@@ -285,26 +310,26 @@ impl<R: Relay> LinkTest<'_, R> {
         let mut commands = Vec::new();
         for flow @ (from, to) in flows {
             let Some(path) = self.paths.get(flow) else { continue };
-            // The congestion window needs some round trips to grow, but the test's total time is limited.
-            let ramp_up = Duration::from_secs_f64(20.0 * path.round_trip_ms / 1e3);
+            // A distant pair gets more time to ramp up, but no more than its share of the test's total time.
+            let ramp_up = Duration::from_secs_f64(RAMP_UP_ROUND_TRIPS * path.round_trip_ms / 1e3);
             let time = time.max(ramp_up.min(TRANSFERS_TIME / self.names.len() as u32));
             commands.push((*to, Command::Fetch(*from, time)));
         }
-        Ok(Vec::from_iter(self.caller.request(commands).await?.into_iter().filter_map(|outcome| {
-            match outcome {
-                Some(Outcome::Rate(rate)) => {
-                    rate.filter(|it| *it > 0.0).map(|it| f64::from(it) * 8e-6)
-                }
-                _ => None,
+        let outcomes = self.caller.request(commands).await?;
+        let rates = outcomes.into_iter().filter_map(|outcome| match outcome {
+            Some(Outcome::Rate(Some(bytes_per_second))) if bytes_per_second > 0.0 => {
+                Some(f64::from(bytes_per_second) * MBIT_PER_BYTE)
             }
-        })))
+            _ => None,
+        });
+        Ok(rates.collect())
     }
 
     /// Returns the summed rate of concurrent transfers, or `None` if all fail. Failed transfers are omitted, so that
     /// one partner's failure does not count against the hub.
     async fn total_rate(&self, flows: &[(NodeId, NodeId)]) -> Result<Option<f64>, AttachError> {
-        let rates = self.rates(flows, self.transfer_time()).await?;
-        Ok(rates.into_iter().reduce(|sum, it| sum + it).map(rounded))
+        let rates = self.run_transfers(flows, self.transfer_time()).await?;
+        Ok(rates.into_iter().reduce(|sum, rate| sum + rate).map(rounded))
     }
 
     fn transfer_time(&self) -> Duration {
@@ -316,19 +341,19 @@ impl<R: Relay> LinkTest<'_, R> {
     async fn find_hub(&self, nodes: &[NodeId]) -> Result<NodeId, AttachError> {
         (self.progress)("looking for the fastest member");
         let mut sums = vec![0.0; nodes.len()];
-        for (one, other) in (0..nodes.len()).flat_map(|one| (0..one).map(move |it| (one, it))) {
+        for (one, other) in (0..nodes.len()).flat_map(|one| (0..one).map(move |other| (one, other)))
+        {
+            // Alternate the direction, so that each candidate both sends and receives.
             let (from, to) =
                 if (one + other).is_multiple_of(2) { (one, other) } else { (other, one) };
-            let rate = self
-                .rates(&[(nodes[from], nodes[to])], TRANSFER_TIME_MIN)
-                .await?
-                .pop()
-                .unwrap_or(0.0);
-            (sums[one], sums[other]) = (sums[one] + rate, sums[other] + rate);
+            let mut rates =
+                self.run_transfers(&[(nodes[from], nodes[to])], TRANSFER_TIME_MIN).await?;
+            let rate = rates.pop().unwrap_or(0.0);
+            sums[one] += rate;
+            sums[other] += rate;
         }
-        Ok(nodes[(0..nodes.len())
-            .max_by(|one, other| sums[*one].total_cmp(&sums[*other]))
-            .unwrap_or(0)])
+        let fastest = (0..nodes.len()).max_by(|one, other| sums[*one].total_cmp(&sums[*other]));
+        Ok(nodes[fastest.unwrap_or(0)])
     }
 
     /// Measures each member's send and receive rates against the hub. The hub itself is measured against several
@@ -338,7 +363,7 @@ impl<R: Relay> LinkTest<'_, R> {
         hub: NodeId,
         members: &mut [(NodeId, Member)],
     ) -> Result<(), AttachError> {
-        let nearest = Vec::from_iter(members.iter().map(|it| it.0));
+        let nearest_first = Vec::from_iter(members.iter().map(|(node, _)| *node));
         for (index, (node, member)) in members.iter_mut().enumerate() {
             (self.progress)(&format!(
                 "rates of {} ({} of {})",
@@ -368,7 +393,7 @@ impl<R: Relay> LinkTest<'_, R> {
 
     /// Fails if the hub has dropped out, because every transfer would then fail.
     async fn check_hub(&self, hub: NodeId) -> Result<(), AttachError> {
-        let answer = self.caller.request(vec![(hub, Command::Levels)]).await?.pop().flatten();
+        let answer = self.caller.request(vec![(hub, LIVENESS_CHECK)]).await?.pop().flatten();
         answer.map(drop).ok_or_else(|| {
             let name = &self.names[&hub];
             AttachError::Unreachable(format!(
@@ -377,53 +402,70 @@ impl<R: Relay> LinkTest<'_, R> {
         })
     }
 
-    /// Marks the members that share a medium with the slowest sender, or else with the median one. Returns the medium's
-    /// rate.
+    /// Looks for a shared medium, marks its members as wireless, and returns its rate in Mbit/s.
+    ///
+    /// The member with the lowest send rate sends to the hub, while the hub sends to each other member in turn. If no
+    /// member shares a medium with that sender, the test is repeated with the median sender. If that finds none either,
+    /// `find_lossy_medium` decides.
     async fn find_medium(
         &self,
         hub: NodeId,
         members: &mut [(NodeId, Member)],
     ) -> Result<Option<f64>, AttachError> {
-        let mut slow = Vec::from_iter(
-            members
-                .iter()
-                .filter_map(|(node, it)| Some((*node, it.sends_mbit?, it.receives_mbit?))),
-        );
-        slow.retain(|(node, sends, receives)| {
+        // The members that are slow enough to test, as (member, send rate, receive rate), the slowest sender first.
+        let mut candidates =
+            Vec::from_iter(members.iter().filter_map(|(node, member)| {
+                Some((*node, member.sends_mbit?, member.receives_mbit?))
+            }));
+        candidates.retain(|(node, sends, receives)| {
             *node != hub && sends.max(*receives) < MEDIUM_MBIT_MAX
         });
-        slow.sort_by(|(_, sends, _), (_, other_sends, _)| sends.total_cmp(other_sends));
-        for first in [0, slow.len().div_ceil(2)] {
-            let Some([(anchor, sends, _), others @ ..]) = slow.get(first..) else { break };
+        candidates.sort_by(|(_, sends, _), (_, other_sends, _)| sends.total_cmp(other_sends));
+        for sender_index in [0, candidates.len().div_ceil(2)] {
+            let Some([(sender, send_rate, _), faster @ ..]) = candidates.get(sender_index..) else {
+                break;
+            };
+            // The members that share a medium with the sender, each with its receive rate alone.
             let mut sharing = Vec::new();
-            for (node, _, receives) in others.iter().chain(slow[..first].iter().skip(1)) {
+            // The second pass skips the slowest member, which the first has found to share with no one.
+            for (receiver, _, receive_rate) in
+                faster.iter().chain(candidates[..sender_index].iter().skip(1))
+            {
                 (self.progress)(&format!(
                     "{} and {} at once",
-                    self.names[anchor], self.names[node]
+                    self.names[sender], self.names[receiver]
                 ));
-                let both =
-                    self.rates(&[(*anchor, hub), (hub, *node)], self.transfer_time()).await?;
-                // On a shared medium both transfers slow down. If only one does, its acknowledgements have queued
-                // behind the other.
-                let is_shared = <[f64; 2]>::try_from(both).is_ok_and(|[to_hub, from_hub]| {
-                    let (one, other) = (to_hub / sends, from_hub / receives);
-                    one + other < SHARED_BELOW && one.max(other) < SLOWED_BELOW
+                let both_rates = self
+                    .run_transfers(&[(*sender, hub), (hub, *receiver)], self.transfer_time())
+                    .await?;
+                // On a shared medium both transfers slow down. If only one does, its acknowledgements have merely queued behind
+                // the other transfer, so that does not count.
+                let is_shared = <[f64; 2]>::try_from(both_rates).is_ok_and(|[to_hub, from_hub]| {
+                    let (send_fraction, receive_fraction) =
+                        (to_hub / send_rate, from_hub / receive_rate);
+                    send_fraction + receive_fraction < SHARED_BELOW
+                        && send_fraction.max(receive_fraction) < SLOWED_BELOW
                 });
                 if is_shared {
-                    sharing.push((*node, *receives));
+                    sharing.push((*receiver, *receive_rate));
                 }
             }
             let Some(rate) = median(sharing.iter().map(|(_, rate)| *rate)) else { continue };
-            // Between two wireless members, a packet is on the air twice.
+
+            // The hub is wireless too if all other members are, and if a transfer between two of them is about as fast as
+            // one to the hub.
             let (partner, _) = sharing[0];
-            let direct_rate = self.total_rate(&[(*anchor, partner)]).await?;
+            let direct_rate = self.total_rate(&[(*sender, partner)]).await?;
+            // `sharing` lacks the sender and the hub.
             let all_others_share = sharing.len() + 2 == members.len();
             let is_hub_wireless =
-                direct_rate > Some(WIRELESS_HUB_ABOVE * sends) && all_others_share;
+                direct_rate > Some(WIRELESS_HUB_ABOVE * send_rate) && all_others_share;
             for (node, member) in members {
-                member.wireless =
-                    is_hub_wireless || node == anchor || sharing.iter().any(|it| it.0 == *node);
+                member.wireless = is_hub_wireless
+                    || node == sender
+                    || sharing.iter().any(|(sharer, _)| *sharer == *node);
             }
+            // With a wireless hub, each measured packet has crossed the air twice, so the medium has twice the rate.
             return Ok(Some(if is_hub_wireless { 2.0 * rate } else { rate }));
         }
         self.find_lossy_medium(hub, members).await
@@ -439,21 +481,28 @@ impl<R: Relay> LinkTest<'_, R> {
         hub: NodeId,
         members: &mut [(NodeId, Member)],
     ) -> Result<Option<f64>, AttachError> {
-        let lossy = members.iter().find(|(node, it)| *node == hub && it.loss_percent > 0.0);
-        let rates = lossy.and_then(|(_, it)| it.sends_mbit.zip(it.receives_mbit));
-        let Some((sends, receives)) =
-            rates.filter(|it| it.0.max(it.1) < MEDIUM_MBIT_MAX.min(1.5 * it.0.min(it.1)))
-        else {
+        let lossy_hub =
+            members.iter().find(|(node, member)| *node == hub && member.loss_percent > 0.0);
+        let hub_rates =
+            lossy_hub.and_then(|(_, member)| member.sends_mbit.zip(member.receives_mbit));
+        let Some((sends, receives)) = hub_rates else { return Ok(None) };
+        // A medium limits both directions alike.
+        let is_slow_and_symmetric =
+            sends.max(receives) < MEDIUM_MBIT_MAX.min(SYMMETRIC_BELOW * sends.min(receives));
+        if !is_slow_and_symmetric {
             return Ok(None);
-        };
-        let partners =
-            members.iter().filter(|it| self.paths.contains_key(&(hub, it.0))).take(HUB_CANDIDATES);
-        let flows = Vec::from_iter(partners.flat_map(|it| [(hub, it.0), (it.0, hub)]));
-        let all = self.run_transfers(&flows, self.transfer_time()).await?;
-        let medium = Some(rounded(all.iter().sum()))
-            .filter(|it| all.len() == flows.len() && *it < SHARED_BELOW * sends.midpoint(receives));
-        members.iter_mut().for_each(|(node, it)| it.wireless = medium.is_some() && *node != hub);
-        Ok(medium)
+        }
+        let partners = members
+            .iter()
+            .filter(|(node, _)| self.paths.contains_key(&(hub, *node)))
+            .take(HUB_CANDIDATES);
+        let flows = Vec::from_iter(partners.flat_map(|(node, _)| [(hub, *node), (*node, hub)]));
+        let rates = self.run_transfers(&flows, self.transfer_time()).await?;
+        let all_succeeded = rates.len() == flows.len();
+        let total_rate = rounded(rates.iter().sum());
+        let is_medium = all_succeeded && total_rate < SHARED_BELOW * sends.midpoint(receives);
+        members.iter_mut().for_each(|(node, member)| member.wireless = is_medium && *node != hub);
+        Ok(is_medium.then_some(total_rate))
     }
 }
 
@@ -464,10 +513,12 @@ fn summarize_echoes(echoes: Echoes, packets: u16) -> Result<Path, &'static str> 
         Echoes::Relayed => return Err("are linked only through a relay"),
         Echoes::Direct(times) => Vec::from_iter(times.into_iter().map(milliseconds)),
     };
+    // A ping returns only if it survives both directions, so the square root gives the share that survives one.
+    let one_way_delivery = (times.len() as f64 / f64::from(packets)).sqrt();
     Ok(Path {
         round_trip_ms: rounded(median(times.iter().copied()).ok_or("lost every packet")?),
         shortest_ms: times.iter().copied().fold(f64::MAX, f64::min),
-        loss_percent: rounded(100.0 * (1.0 - (times.len() as f64 / f64::from(packets)).sqrt())),
+        loss_percent: rounded(100.0 * (1.0 - one_way_delivery)),
         packets,
     })
 }

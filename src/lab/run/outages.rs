@@ -18,14 +18,16 @@ pub(in crate::lab) struct Outages(Mutex<Vec<(usize, Fault)>>);
 
 /// Predicts the victim of each fault, assuming that the primary is always the first of `replicas` that is up.
 pub(crate) fn victims(mut faults: Vec<Fault>, replicas: &[usize]) -> Vec<(usize, Fault)> {
-    faults.sort_by_key(|it| (it.start, it.node.is_none()));
-    let mut hit = Vec::new();
+    // Among simultaneous faults those that name a node come first, because they change which node is the primary.
+    faults.sort_by_key(|fault| (fault.start, fault.node.is_none()));
+    let mut predicted = Vec::new();
     for fault in faults {
-        let first_up = || replicas.iter().copied().find(|it| !is_down(&hit, *it, fault.start));
-        let node = fault.node.or_else(first_up);
-        hit.extend(node.map(|node| (node, fault)));
+        let first_up =
+            || replicas.iter().copied().find(|node| !is_down(&predicted, *node, fault.start));
+        let victim = fault.node.or_else(first_up);
+        predicted.extend(victim.map(|victim| (victim, fault)));
     }
-    hit
+    predicted
 }
 
 fn is_down(faults: &[(usize, Fault)], node: usize, at: Duration) -> bool {
@@ -42,12 +44,16 @@ impl Outages {
         down: &[usize],
     ) -> Self {
         let mut faults = point.conditions.chosen_faults();
-        faults.retain(|it| {
-            it.node.is_none_or(|at| nodes.get(at).is_some_and(|it| !down.contains(it)))
-        });
-        faults.iter_mut().for_each(|it| it.node = it.node.map(|at| nodes[at]));
-        let mut replicas = [&nodes[..1], &placement.shards[0].replicas].concat();
-        replicas.retain(|it| !down.contains(it));
+        // Ignore faults of nodes that do not exist or are down anyway.
+        let can_fail =
+            |number: usize| testbed_numbers.get(number).is_some_and(|node| !down.contains(node));
+        faults.retain(|fault| fault.node.is_none_or(can_fail));
+        for fault in &mut faults {
+            fault.node = fault.node.map(|number| testbed_numbers[number]);
+        }
+        // The profile's node 0 is the first primary, and the first shard's replicas are expected to follow in order.
+        let mut replicas = [&testbed_numbers[..1], &placement.shards[0].replicas].concat();
+        replicas.retain(|node| !down.contains(node));
         Self(Mutex::new(victims(faults, &replicas)))
     }
 
@@ -63,18 +69,22 @@ impl Outages {
         testbed: &impl Testbed,
         placement: &Placement,
     ) -> usize {
-        let changes = |(_, it): &(usize, Fault)| [it.start, it.end().unwrap_or(it.start)];
-        let times: BTreeSet<_> = self.0.lock().iter().flat_map(changes).collect();
+        let start_and_end =
+            |(_, fault): &(usize, Fault)| [fault.start, fault.end().unwrap_or(fault.start)];
+        let times: BTreeSet<_> = self.0.lock().iter().flat_map(start_and_end).collect();
         let (began, mut voters_down) = (testbed.now(), placement.voters_down(testbed));
         for at in times {
             testbed.sleep_until(began + at).await;
             let (mut faults, mut primary) = (self.0.lock(), placement.shards[0].primary(testbed));
+            // A fault of the primary that starts now hits the real primary. If there is none, or another fault has just
+            // taken it, the predicted victim stays.
             for (victim, _) in
-                faults.iter_mut().filter(|(_, it)| it.start == at && it.node.is_none())
+                faults.iter_mut().filter(|(_, fault)| fault.start == at && fault.node.is_none())
             {
                 *victim = primary.take().unwrap_or(*victim);
             }
-            for (victim, _) in faults.iter().filter(|it| changes(it).contains(&at)) {
+            // Faults may overlap, so a node returns only if no other fault covers this time.
+            for (victim, _) in faults.iter().filter(|entry| start_and_end(entry).contains(&at)) {
                 testbed.silence(*victim, is_down(&faults, *victim, at));
             }
             voters_down = voters_down.max(placement.voters_down(testbed));

@@ -40,6 +40,8 @@ const POLL_PAUSE: Duration = Duration::from_micros(100);
 /// The timeout for connecting, and for each read and write on a connection.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+const REDIS_DEFAULT_PORT: u16 = 6379;
+
 /// How long the keys outlive the planned end of a run.
 const TTL_MARGIN: Duration = Duration::from_secs(600);
 
@@ -68,7 +70,8 @@ impl FromStr for Store {
                 .to_owned()
         };
         let is_name = |name: &str| !name.is_empty() && !name.contains("://");
-        let (name, urls) = text.split_once('=').filter(|it| is_name(it.0)).ok_or_else(expected)?;
+        let (name, urls) =
+            text.split_once('=').filter(|(name, _)| is_name(name)).ok_or_else(expected)?;
         let (mut servers, mut redacted_urls) = (Vec::new(), Vec::new());
         let mut addresses = Vec::new();
         for url in urls.split(',').map(str::trim) {
@@ -79,8 +82,8 @@ impl FromStr for Store {
                 .ok_or_else(expected)?;
             servers.push(Client::open(url.clone()).map_err(|_| expected())?);
             // A name that does not resolve is reported later, when connecting.
-            let own = url.socket_addrs(|| Some(6379)).unwrap_or_default();
-            if let Some(twice) = own.iter().find(|it| addresses.contains(*it)) {
+            let resolved = url.socket_addrs(|| Some(REDIS_DEFAULT_PORT)).unwrap_or_default();
+            if let Some(twice) = resolved.iter().find(|address| addresses.contains(*address)) {
                 return Err(format!(
                     "--against names the server {twice} twice, which measures no replication: list each server of a store once"
                 ));
@@ -164,9 +167,13 @@ impl Store {
     }
 
     fn connect(&self, server: usize) -> Result<Connection, String> {
-        let connection = self.servers[server].get_connection_with_timeout(TIMEOUT).and_then(|it| {
-            it.set_read_timeout(Some(TIMEOUT)).and(it.set_write_timeout(Some(TIMEOUT))).map(|()| it)
-        });
+        let connection =
+            self.servers[server].get_connection_with_timeout(TIMEOUT).and_then(|connection| {
+                let read_timeout_set = connection.set_read_timeout(Some(TIMEOUT));
+                read_timeout_set
+                    .and(connection.set_write_timeout(Some(TIMEOUT)))
+                    .map(|()| connection)
+            });
         connection.map_err(|error| self.describe_error(server, &error))
     }
 
@@ -278,7 +285,7 @@ impl RunState<'_> {
     ) -> Result<Vec<Sighting>, String> {
         let (mut sightings, mut pending) =
             (vec![Sighting::default(); self.plan.len()], VecDeque::new());
-        while self.end.get().is_none_or(|end| Instant::now() < *end) {
+        while self.polling_end.get().is_none_or(|end| Instant::now() < *end) {
             if pending.is_empty() {
                 let Ok(first) = issued.recv() else { break };
                 pending.push_back(first);
@@ -286,10 +293,8 @@ impl RunState<'_> {
                 thread::sleep(POLL_PAUSE);
             }
             pending.extend(issued.try_iter());
-            let (polled, mut gets) = (
-                pending.drain(..pending.len().min(PIPELINE_KEYS_MAX)).collect::<Vec<_>>(),
-                redis::pipe(),
-            );
+            let polled: Vec<_> = pending.drain(..pending.len().min(PIPELINE_KEYS_MAX)).collect();
+            let mut gets = redis::pipe();
             for (write, _) in &polled {
                 gets.get(self.key(*write));
             }
@@ -301,8 +306,8 @@ impl RunState<'_> {
             for ((write, issued), value) in polled.into_iter().zip(values) {
                 let sighting = &mut sightings[write];
                 if value.is_some() {
-                    sighting.seen =
-                        Some((now, now.saturating_sub(sighting.last_miss.unwrap_or(issued))));
+                    let earliest_arrival = sighting.last_miss.unwrap_or(issued);
+                    sighting.seen = Some((now, now.saturating_sub(earliest_arrival)));
                 } else {
                     sighting.last_miss = Some(began);
                     pending.push_back((write, issued));

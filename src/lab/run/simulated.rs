@@ -51,7 +51,7 @@ pub fn measure(config: &CompareConfig, configuration: &Configuration, run: usize
 pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> {
     let run_state = RunState::new(point, run);
     let state = State {
-        rig: rig(point, run_state.workload.seed),
+        rig: build_rig(point, run_state.workload.seed),
         layout: point.layout().unwrap_or(Layout::ONE),
         last_id: 0,
         waiting: BTreeMap::new(),
@@ -60,8 +60,8 @@ pub(crate) fn measure_point(point: &Point, run: usize) -> Result<Run, RunError> 
     };
     let testbed = SimulatedTestbed { point, run_state: &run_state, state: RefCell::new(state) };
     let woken = Arc::new(WokenFlag::default());
-    let (waker, mut measured) =
-        (Waker::from(Arc::clone(&woken)), Box::pin(driver::measure(&testbed, point, &run_state)));
+    let waker = Waker::from(Arc::clone(&woken));
+    let mut measured = Box::pin(driver::measure(&testbed, point, &run_state));
     loop {
         if let Poll::Ready(run) = measured.as_mut().poll(&mut Context::from_waker(&waker)) {
             return run;
@@ -224,7 +224,8 @@ impl SimulatedTestbed<'_> {
 
     /// Sends the write command `name` with a key and a value. Returns `None` if it was refused.
     async fn write(&self, node: usize, name: &[u8], key: &[u8], value: &[u8]) -> Option<Written> {
-        let (stamp, dot) = self.request(node, &[name, key, value]).await?.1?;
+        let (_, written) = self.request(node, &[name, key, value]).await?;
+        let (stamp, dot) = written?;
         Some(Written { shard: self.state.borrow().layout.shard_of(key), stamp, dot })
     }
 
@@ -284,7 +285,8 @@ impl Testbed for SimulatedTestbed<'_> {
     }
 
     async fn get(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>> {
-        value_in(self.request(node, &[b"GET", key]).await?.0)
+        let (answer, _) = self.request(node, &[b"GET", key]).await?;
+        value_in(answer)
     }
 
     async fn get_locally(&self, node: usize, key: &[u8]) -> Option<Option<Vec<u8>>> {
@@ -330,10 +332,11 @@ impl Testbed for SimulatedTestbed<'_> {
     }
 
     async fn wait_visible(&self, node: usize, Written { shard, dot, .. }: Written) {
-        let holds = |state: &mut State| {
-            state.rig.shard(node, shard).is_none_or(|it| it.holds(dot)).then_some(())
+        // At a node without a replica of the shard there is nothing to wait for.
+        let is_visible = |state: &mut State| {
+            state.rig.shard(node, shard).is_none_or(|replica| replica.holds(dot)).then_some(())
         };
-        self.wait(Awaited::Node(node), holds).await;
+        self.wait(Awaited::Node(node), is_visible).await;
     }
 
     fn silence(&self, node: usize, is_silent: bool) {

@@ -20,10 +20,15 @@ pub(super) struct Offset {
 }
 
 impl Offset {
+    /// Derives the bounds from the timestamps of one call from the coordinator to the peer.
     pub(super) fn of(Timing { caller, callee }: Timing) -> Self {
-        let at = callee.0.as_secs_f64();
-        let low = callee.1.as_secs_f64() - caller.1.as_secs_f64();
-        Self { low, high: at - caller.0.as_secs_f64(), at }
+        let (request_sent, response_received) = (caller.0.as_secs_f64(), caller.1.as_secs_f64());
+        let (request_received, response_sent) = (callee.0.as_secs_f64(), callee.1.as_secs_f64());
+        Self {
+            low: response_sent - response_received,
+            high: request_received - request_sent,
+            at: request_received,
+        }
     }
 
     /// Intersects the interval with that of a later call.

@@ -54,16 +54,20 @@ impl Disks {
         Self(self.0.iter().filter_map(difference).collect())
     }
 
-    /// Records the sync time, with a caveat if syncs explain half of the writer's median wait.
+    /// Records the sync time in `run`, with a warning if syncs explain at least half of the median time to an
+    /// acknowledgement.
     pub(super) fn record_in(&self, run: &mut Run) {
         run.detail.measures.sync_ms = self.median_ms(|_| true);
-        let (awaited, syncs) = match run.result.consistency {
+        let (awaited_sync_ms, syncs_per_write) = match run.result.consistency {
             Consistency::Strong => (run.detail.measures.sync_ms, SYNCS_PER_STRONG_WRITE),
-            Consistency::Eventual => (self.median_ms(|it| it.is_always), SYNCS_PER_EVENTUAL_WRITE),
+            // In eventual mode, writes wait for syncs only at peers with `--durability always`.
+            Consistency::Eventual => {
+                (self.median_ms(|syncs| syncs.is_always), SYNCS_PER_EVENTUAL_WRITE)
+            }
         };
-        if let Some((sync, wait)) = awaited.zip(run.result.ack_ms.p50)
-            && sync >= SLOW_SYNC_MS
-            && syncs * sync >= wait / 2.0
+        if let Some((sync_ms, ack_ms)) = awaited_sync_ms.zip(run.result.ack_ms.p50)
+            && sync_ms >= SLOW_SYNC_MS
+            && syncs_per_write * sync_ms >= ack_ms / 2.0
         {
             run.detail.findings.push(format!(
                 "{SLOW_DISK_WARNING}: writes wait for syncs of {} ms each; a separate test cluster with --durability none and --secret-file leaves it out",
@@ -74,7 +78,7 @@ impl Disks {
 
     /// Returns a sentence that names the peer with the slowest disk, or `None` if no peer has synced.
     pub(super) fn describe(&self, names: &[String]) -> Option<String> {
-        let (slowest, peer) = self.means_ms(|_| true).pop().filter(|it| it.0 > 0.0)?;
+        let (slowest, peer) = self.means_ms(|_| true).pop().filter(|(mean, _)| *mean > 0.0)?;
         let median = self.median_ms(|_| true).map(|it| format!(" (median peer: {} ms)", short(it)));
         let (slowest, median) = (short(slowest), median.unwrap_or_default());
         Some(format!("A disk sync took {slowest} ms at {}, the slowest{median}.", names[peer]))
@@ -83,7 +87,7 @@ impl Disks {
     /// Returns the median of `means_ms`, or `None` if that is 0.
     fn median_ms(&self, include: fn(&Syncs) -> bool) -> Option<f64> {
         let means = self.means_ms(include);
-        means.get(means.len() / 2).map(|it| it.0).filter(|it| *it > 0.0)
+        means.get(means.len() / 2).map(|(mean, _)| *mean).filter(|mean| *mean > 0.0)
     }
 
     /// Returns (mean sync time, peer) in ascending order. The mean is 0 if the peer has not synced, or `include`

@@ -80,10 +80,11 @@ struct Arrivals {
 impl<R: Relay> Runner<'_, R> {
     /// Performs run number `run`, and adds the time that each write took to each peer to `delays`.
     pub(super) async fn run(&self, run: usize, delays: &mut Delays) -> Result<Run, AttachError> {
-        let mut offsets = self.session.offsets().await?;
-        let (live_peers, peers) = (self.session.live_peers(), self.session.names());
-        let (plan, steps) = self.plan_writes(&live_peers, run);
-        let load = self.phase(&steps, self.point.config.value_bytes, &mut offsets).await?;
+        let mut offsets = self.session.measure_clock_offsets().await?;
+        let (live_at_start, peers) = (self.session.live_peers(), self.session.names());
+        let (plan, write_steps) = self.plan_writes(&live_at_start, run);
+        let load =
+            self.run_phase(&write_steps, self.point.config.value_bytes, &mut offsets).await?;
 
         let reached_by =
             if self.session.reports_dots() { ReachedBy::Dot } else { ReachedBy::Stamp };
@@ -92,55 +93,56 @@ impl<R: Relay> Runner<'_, R> {
             self.feed_recorder(&load, plan.len(), peers.len(), &recorder);
         delays.add(&recorder.history_at(load.records.keys().copied()));
         let by_shard = self.layout.map(|layout| self.evaluate_shards(layout, &recorder, &load));
-        final_states.retain(|_| by_shard.is_none());
+        if by_shard.is_some() {
+            // A partitioned cluster has final states only per shard, and those are in `by_shard`.
+            final_states.clear();
+        }
 
-        let spread = by_shard
+        // Reads follow their write by up to twice the time in which 90 % of the writes reached all peers.
+        let convergence_p90 = by_shard
             .clone()
             .unwrap_or_else(|| recorder.finish(&final_states))
             .converge_from_issue
             .percentile(90);
-        let read_window =
-            (2 * spread.unwrap_or(self.point.config.interval)).min(self.point.config.deadline);
-        let (point, place) = (self.point, self.point.conditions.read_at);
-        // Without shards, the arrivals of eventual mode show which reads would be stale.
-        let needs_reads =
-            (point.is_strong() || self.layout.is_some() || place.is_some()) && !point.keeps_clients;
-        let (mut read_phase, mut operations) = (Phase::default(), Vec::new());
+        let read_window = (2 * convergence_p90.unwrap_or(self.point.config.interval))
+            .min(self.point.config.deadline);
+        let (point, read_at) = (self.point, self.point.conditions.read_at);
+        // An unpartitioned cluster in eventual mode needs no read phase, because the arrival times already show which
+        // reads would be stale. A run in which the user makes a node fail has none either.
+        let needs_reads = (point.is_strong() || self.layout.is_some() || read_at.is_some())
+            && !point.keeps_clients;
+        let (mut read_phase, mut read_phase_steps) = (Phase::default(), Vec::new());
         if needs_reads {
             let states = self.session.snapshots(&self.session.live_peers()).await?;
-            operations = self.plan_reads(
-                &steps,
-                &load,
-                &states,
-                read_window,
-                self.point.config.run_seed(run),
-            );
-            read_phase = self
-                .phase(
-                    &operations,
-                    self.point.config.value_bytes.max(VALUE_HEAD_BYTES),
-                    &mut offsets,
-                )
-                .await?;
+            let seed = point.config.run_seed(run);
+            read_phase_steps = self.plan_reads(&write_steps, &load, &states, read_window, seed);
+            // A read recognizes its write by the beginning of the value.
+            let value_bytes = point.config.value_bytes.max(VALUE_HEAD_BYTES);
+            read_phase = self.run_phase(&read_phase_steps, value_bytes, &mut offsets).await?;
         }
-        let margin = load.clock_error.max(read_phase.clock_error);
+
+        let clock_error = load.clock_error.max(read_phase.clock_error);
         let shards = self.layout.map_or(1, Layout::shards);
-        let replicas: usize = load.records.values().map(|it| it.shards.len()).sum();
+        let replicas: usize = load.records.values().map(|records| records.shards.len()).sum();
         let copies = replicas as f64 / shards as f64;
-        let (costs, mut reads, clock_error) = (load.costs, read_phase.reads(), Some(margin));
-        if point.is_strong() && place != Some(ReadAt::Local) {
-            // Within the clock error, a read that missed the write may have overlapped it.
-            reads.retain(|read| !read.stale || read.after > margin);
+        let (costs, mut reads) = (load.costs, read_phase.reads_after_ack());
+        if point.is_strong() && read_at != Some(ReadAt::Local) {
+            // A read that began within the clock error of the acknowledgement may really have overlapped the write. It may
+            // then miss the write without breaking linearizability, so it is left out.
+            reads.retain(|read| !read.stale || read.after > clock_error);
         }
+        // The reported cluster size excludes peers that have dropped out, unless their failure is the experiment.
         let mut point = point.clone();
         point.configuration.nodes =
-            if point.keeps_clients { live_peers.len() } else { self.session.live_peers().len() };
+            if point.keeps_clients { live_at_start.len() } else { self.session.live_peers().len() };
+        let clock_error = Some(clock_error);
         let observed =
             Observed { final_states, costs, peers, clock_error, reads, routes, copies, by_shard };
         let mut run = Run::new(&point, run, &recorder, observed);
+        // Before wire level 28, a node writes the same value again and again, and the report warns of that.
         run.detail.equal_values = self.session.level < LEVEL_28;
-        if place.is_some() {
-            self.record_read_latencies(&operations, read_phase.costs, &mut run).await?;
+        if read_at.is_some() {
+            self.record_read_latencies(&read_phase_steps, read_phase.costs, &mut run).await?;
         }
         Ok(run)
     }
@@ -178,11 +180,13 @@ impl<R: Relay> Runner<'_, R> {
         peer_count: usize,
         recorder: &Recorder,
     ) -> (Vec<Option<NodeEnd>>, Vec<Route>) {
-        for named in load.arrivals.writes.iter().filter(|it| it.write < write_count) {
-            recorder.amend(named.write, |it| it.dot = Some((named.shard, named.dot)));
+        for probe_write in load.arrivals.writes.iter().filter(|it| it.write < write_count) {
+            recorder.amend(probe_write.write, |trace| {
+                trace.dot = Some((probe_write.shard, probe_write.dot))
+            });
         }
-        let (mut final_states, mut routes, ids) =
-            (vec![None; peer_count], Vec::new(), self.session.ids());
+        let ids = self.session.ids();
+        let (mut final_states, mut routes) = (vec![None; peer_count], Vec::new());
         for (peer, records) in &load.records {
             for (write, at) in records.issued.iter().filter(|(write, ..)| *write < write_count) {
                 recorder.issued(*write, *at);
@@ -219,17 +223,19 @@ impl<R: Relay> Runner<'_, R> {
         costs: Costs,
         run: &mut Run,
     ) -> Result<(), AttachError> {
-        let (answers, mut waits) =
-            (self.session.request_all(|_| Command::Waits).await?, Vec::new());
+        let answers = self.session.request_all(|_| Command::Waits).await?;
+        // The reads of a peer that has dropped out do not count.
         let issued =
-            steps.iter().filter(|(peer, it)| it.is_read && answers.contains_key(peer)).count();
+            steps.iter().filter(|(peer, step)| step.is_read && answers.contains_key(peer)).count();
+        let mut latencies = Vec::new();
         for (outcome, _) in answers.into_values() {
-            if let Outcome::Waits(own) = outcome {
-                waits.extend(own);
+            if let Outcome::Waits(peer_latencies) = outcome {
+                latencies.extend(peer_latencies);
             }
         }
-        let (unanswered, measures) = (issued.saturating_sub(waits.len()), &mut run.detail.measures);
-        let times = Samples::new(waits, unanswered).summary();
+        let unanswered = issued.saturating_sub(latencies.len());
+        let times = Samples::new(latencies, unanswered).summary();
+        let measures = &mut run.detail.measures;
         (measures.read_p50_ms, measures.read_p99_ms) = (times.p50, times.p99);
         (measures.reads, measures.reads_unanswered) = (Some(issued), Some(unanswered));
         measures.messages_per_operation =
@@ -246,30 +252,33 @@ impl<R: Relay> Runner<'_, R> {
 
     /// Returns the peers that have the role of `--read-at` in the key's shard, or all peers without that flag.
     fn eligible_readers(&self, states: &ByPeer<Snapshot>, key: usize) -> Vec<usize> {
-        let (ids, shard) =
-            (self.session.ids(), self.layout.map(|it| it.shard_of(&self.session.key(key))));
+        let ids = self.session.ids();
+        let shard = self.layout.map(|layout| layout.shard_of(&self.session.probe_key(key)));
         let has_role = |(peer, state): &(&usize, &Snapshot)| {
-            let own = ids[**peer];
-            let replica = shard.map_or(Some((state.primary, state.voters.contains(&own))), |it| {
-                Some((state.replicas.get(&it)?.primary, true))
-            });
-            let (is_primary, votes) =
-                replica.map_or((false, false), |it| (it.0 == Some(own), it.1));
+            let peer_id = ids[**peer];
+            // The shard's primary and whether this peer votes, or `None` if the peer has no replica of the shard. In a
+            // partitioned cluster every replica counts as a voter.
+            let replica = match shard {
+                None => Some((state.primary, state.voters.contains(&peer_id))),
+                Some(shard) => state.replicas.get(&shard).map(|replica| (replica.primary, true)),
+            };
+            let is_primary = replica.is_some_and(|(primary, _)| primary == Some(peer_id));
+            let is_voter = replica.is_some_and(|(_, is_voter)| is_voter);
             match self.point.conditions.read_at {
                 Some(ReadAt::Primary) => is_primary,
-                Some(ReadAt::Backup) => votes && !is_primary,
-                Some(ReadAt::NonVoter) => !votes,
+                Some(ReadAt::Backup) => is_voter && !is_primary,
+                Some(ReadAt::NonVoter) => !is_voter,
                 Some(ReadAt::Local) => replica.is_some() && !(is_primary && self.point.is_strong()),
                 None => true,
             }
         };
-        states.iter().filter(has_role).map(|it| *it.0).collect()
+        states.iter().filter(has_role).map(|(peer, _)| *peer).collect()
     }
 
     /// Evaluates each shard on the peers that serve it, and combines the results.
     fn evaluate_shards(&self, layout: Layout, recorder: &Recorder, load: &Phase) -> Measured {
         let shard_of_key: Vec<_> = (0..self.point.config.keys)
-            .map(|key| layout.shard_of(&self.session.key(key)))
+            .map(|key| layout.shard_of(&self.session.probe_key(key)))
             .collect();
         let evaluate = |shard: ShardId| {
             let final_state = |peer| {
@@ -299,33 +308,37 @@ impl<R: Relay> Runner<'_, R> {
         seed: u64,
     ) -> Vec<(usize, Step)> {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let issued: BTreeMap<_, _> =
-            load.records.values().flat_map(|it| it.issued.iter().copied()).collect();
-        let (acks, mut steps) = (load.acks(), Vec::new());
+        let issue_times: BTreeMap<_, _> =
+            load.records.values().flat_map(|records| records.issued.iter().copied()).collect();
+        let (ack_times, mut steps) = (load.ack_times(), Vec::new());
+        let read_at = self.point.conditions.read_at;
         for (writer, step) in writes.iter().take(READ_KEYS) {
-            let Some((acked, issued)) = acks.get(&step.write).zip(issued.get(&step.write)) else {
+            let Some((acked, issued)) =
+                ack_times.get(&step.write).zip(issue_times.get(&step.write))
+            else {
                 continue;
             };
+            let write_latency = acked.saturating_sub(*issued);
+            // The fresh keys are numbered after those of the load.
             let write = Step { key: self.point.config.keys + step.write, ..*step };
             steps.push((*writer, write));
-            let (mut others, place) =
-                (self.eligible_readers(states, write.key), self.point.conditions.read_at);
-            if others.len() > 1 {
-                others.retain(|peer| peer != writer);
+            let mut readers = self.eligible_readers(states, write.key);
+            if readers.len() > 1 {
+                readers.retain(|peer| peer != writer);
             }
-            // With `--read-at`, there is one read, as soon as the write is likely to be acknowledged.
-            let (count, read_window) = place
-                .map_or((READS_PER_WRITE, read_window), |_| (1, acked.saturating_sub(*issued)));
-            for _ in 0..count {
-                // Squaring favours short delays, where the curve changes.
-                let delay = acked.saturating_sub(*issued) + read_window.mul_f64(rng.f64().powi(2));
+            // With `--read-at`, there is one read, soon after the write is likely to be acknowledged.
+            let (read_count, read_window) =
+                if read_at.is_some() { (1, write_latency) } else { (READS_PER_WRITE, read_window) };
+            for _ in 0..read_count {
+                // Squaring favours short delays, where the share of stale reads changes fastest.
+                let delay = write_latency + read_window.mul_f64(rng.f64().powi(2));
                 let read = Step {
                     at: write.at + delay,
                     is_read: true,
-                    is_local: place == Some(ReadAt::Local),
+                    is_local: read_at == Some(ReadAt::Local),
                     ..write
                 };
-                steps.extend(rng.choice(&others).map(|reader| (*reader, read)));
+                steps.extend(rng.choice(&readers).map(|reader| (*reader, read)));
             }
         }
         steps.sort_by_key(|(_, step)| step.at);
@@ -354,22 +367,27 @@ impl<R: Relay> Runner<'_, R> {
             })
         };
         session.request_all(prepare).await?;
-        let one_way = offsets.values().map(|offset| offset.error()).max().unwrap_or_default();
-        let start = session.now() + START_MARGIN + 2 * one_way;
+        // An offset's error is half of a round trip. Start late enough for the command to reach the farthest peer.
+        let longest_one_way =
+            offsets.values().map(|offset| offset.error()).max().unwrap_or_default();
+        let start = session.now() + START_MARGIN + 2 * longest_one_way;
         session.request_all(|peer| Command::Start(offsets[&peer].to_peer(start))).await?;
         let end = start + steps.last().map(|(_, step)| step.at).unwrap_or_default();
         Timer::after(end.saturating_sub(session.now())).await;
+
         let deadline = Instant::now() + self.point.config.deadline;
-        let (mut sent, mut arrivals) = (self.converge(deadline).await?, Arrivals::default());
+        let mut sent = self.await_convergence(deadline).await?;
+        let mut arrivals = Arrivals::default();
         if session.reports_dots() && steps.iter().all(|(_, step)| !step.is_read) {
             arrivals = self.await_dots(deadline).await?;
-            sent = self.converge(deadline).await?;
+            // Read the traffic counters again, to include what was sent until the last dot arrived.
+            sent = self.await_convergence(deadline).await?;
         }
         let (messages, bytes) = sent;
         let seconds = session.now().saturating_sub(start).as_secs_f64();
 
         let mut records = self.collect_records(steps.len()).await?;
-        let offsets_before = std::mem::replace(offsets, session.offsets().await?);
+        let offsets_before = std::mem::replace(offsets, session.measure_clock_offsets().await?);
         let clock_error =
             to_coordinator_times(&mut records, &mut arrivals, &offsets_before, offsets, start);
         // Count conflicts by stamp only if `await_dots` has not counted them by key and stamp, which is exact across
@@ -384,20 +402,26 @@ impl<R: Relay> Runner<'_, R> {
     /// sent.
     async fn await_convergence(&self, deadline: Instant) -> Result<(u64, u64), AttachError> {
         loop {
-            let (mut pending, mut states, mut sent) = (0, BTreeSet::new(), (0, 0));
+            let (mut pending_operations, mut messages, mut bytes) = (0, 0, 0);
+            // Each distinct (shard, hash of its probe keys) that some peer reports. `None` stands for an unpartitioned
+            // cluster's data.
+            let mut states = BTreeSet::new();
             for (outcome, _) in self.session.request_all(|_| Command::Poll).await?.into_values() {
                 if let Outcome::Progress(progress) = outcome {
-                    pending += progress.pending;
+                    pending_operations += progress.pending;
                     states.insert((None, progress.state));
                     states.extend(
                         progress.shards.iter().map(|(shard, state)| (Some(*shard), *state)),
                     );
-                    sent = (sent.0 + progress.sent.0, sent.1 + progress.sent.1);
+                    let (peer_messages, peer_bytes) = progress.sent;
+                    messages += peer_messages;
+                    bytes += peer_bytes;
                 }
             }
             let shards: BTreeSet<_> = states.iter().map(|(shard, _)| shard).collect();
-            if (pending == 0 && states.len() == shards.len()) || Instant::now() > deadline {
-                return Ok(sent);
+            let has_one_state_per_shard = states.len() == shards.len();
+            if (pending_operations == 0 && has_one_state_per_shard) || Instant::now() > deadline {
+                return Ok((messages, bytes));
             }
             Timer::after(POLL_INTERVAL).await;
         }
@@ -406,7 +430,7 @@ impl<R: Relay> Runner<'_, R> {
     /// Waits until every replica has the dots of all acknowledged writes, or the deadline passes. Peers can agree on
     /// the keys before that, because a write that loses a conflict changes no key.
     async fn await_dots(&self, deadline: Instant) -> Result<Arrivals, AttachError> {
-        let writes = self.writes().await?.own;
+        let writes = self.collect_writes().await?.own;
         let mut received = ByPeer::new();
         while self.session.live_peers().iter().any(|peer| !received.contains_key(peer)) {
             let is_past_deadline = Instant::now() > deadline;
@@ -424,7 +448,8 @@ impl<R: Relay> Runner<'_, R> {
                 Timer::after(POLL_INTERVAL).await;
             }
         }
-        let losers: BTreeSet<_> = self.writes().await?.losers.into_iter().collect();
+        // Ask again, because the writes that have arrived meanwhile may have caused more conflicts.
+        let losers: BTreeSet<_> = self.collect_writes().await?.losers.into_iter().collect();
         Ok(Arrivals { writes, received, conflicts: Some(losers.len()) })
     }
 

@@ -24,6 +24,9 @@ use crate::server::rpc::probe::{
 use crate::server::rpc::{Request, Response, Timing};
 use crate::text::printable;
 
+/// The coordinator's peer number.
+pub(super) const COORDINATOR: usize = 0;
+
 /// The number of round trips from which a clock offset is estimated.
 const CLOCK_SAMPLES: usize = 10;
 
@@ -73,13 +76,19 @@ impl<'a, R: Relay> Session<'a, R> {
         session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
         crate::text::distinguish(session.peers.iter_mut().map(|(id, name)| (*id, name)));
         session.peers.sort_by_key(|(id, name)| (*id != coordinator, name.clone()));
+        // Ask every member once. Those that do not answer move from `peers` to `absent`, the highest number first, so
+        // that each removal leaves the remaining numbers valid.
         session.request_all(|_| Command::Describe).await?;
-        let absent = std::mem::take(&mut *session.dropped_out.lock());
-        session.absent = absent.keys().rev().map(|peer| session.peers.remove(*peer)).collect();
+        let silent = std::mem::take(&mut *session.dropped_out.lock());
+        session.absent = silent.keys().rev().map(|peer| session.peers.remove(*peer)).collect();
         session.absent.reverse();
-        // A coordinator of release 0.6.0 refuses the request.
-        let level = session.send(&[0], |_| Command::Level).await.unwrap_or_default().remove(&0);
-        if let Some(Some((Ok(Outcome::Level(level)), _))) = level {
+        // A coordinator of release 0.6.0 refuses this request, and the level then stays 0.
+        let answer = session
+            .send(&[COORDINATOR], |_| Command::Level)
+            .await
+            .unwrap_or_default()
+            .remove(&COORDINATOR);
+        if let Some(Some((Ok(Outcome::Level(level)), _))) = answer {
             session.level = level;
         }
         Ok(session)
@@ -102,7 +111,7 @@ impl<'a, R: Relay> Session<'a, R> {
                 _ => {}
             }
             Timer::after(4 * POLL_INTERVAL).await;
-            self = Self::discover(self.rpc, self.peers[0].0).await?;
+            self = Self::discover(self.rpc, self.peers[COORDINATOR].0).await?;
         }
         Ok(self)
     }
@@ -112,9 +121,11 @@ impl<'a, R: Relay> Session<'a, R> {
     async fn find_absent_with_other_link(&self) -> Result<Option<(&str, &str)>, AttachError> {
         let snapshots = self.snapshots(&self.live_peers()).await?;
         Ok(self.absent.iter().find_map(|(id, name)| {
-            let (peer, _) =
-                snapshots.iter().find(|(_, it)| it.sent.iter().any(|it| it.0 == *id))?;
-            (*peer != 0).then(|| (name.as_str(), self.peers[*peer].1.as_str()))
+            // `Snapshot::sent` has an entry for each link. The coordinator comes first, so it is found if it has one.
+            let has_link =
+                |snapshot: &Snapshot| snapshot.sent.iter().any(|(linked, _)| linked == id);
+            let (peer, _) = snapshots.iter().find(|(_, snapshot)| has_link(snapshot))?;
+            (*peer != COORDINATOR).then(|| (name.as_str(), self.peers[*peer].1.as_str()))
         }))
     }
 
@@ -135,7 +146,7 @@ impl<'a, R: Relay> Session<'a, R> {
     /// no peer can be reached.
     pub(super) fn drop_peer(&self, peer: usize, why: &str) -> Result<(), AttachError> {
         let message = format!("{} dropped out: {why}.", self.peers[peer].1);
-        if peer == 0 {
+        if peer == COORDINATOR {
             return Err(AttachError::Unreachable(message));
         }
         self.dropped_out
@@ -157,7 +168,7 @@ impl<'a, R: Relay> Session<'a, R> {
     }
 
     /// Returns the name of the measurement's key number `key`. It contains the session's id, so it is no user's key.
-    pub(super) fn probe_key(&self, probe_key: usize) -> Vec<u8> {
+    pub(super) fn probe_key(&self, key: usize) -> Vec<u8> {
         key_name(&key_prefix(self.id), key)
     }
 
@@ -234,9 +245,11 @@ impl<'a, R: Relay> Session<'a, R> {
                     all.insert(peer, description);
                 }
             }
-            let epoch = all.values().map(|it| it.epoch).max();
-            let late = all.iter().find(|(_, it)| it.unready.is_some() || Some(it.epoch) != epoch);
-            let Some((peer, late)) = late else { return Ok(all) };
+            let latest_epoch = all.values().map(|description| description.epoch).max();
+            let lagging = all.iter().find(|(_, description)| {
+                description.unready.is_some() || Some(description.epoch) != latest_epoch
+            });
+            let Some((peer, description)) = lagging else { return Ok(all) };
             if Instant::now() > deadline {
                 let name = &self.peers[*peer].1;
                 let why =
@@ -277,8 +290,10 @@ impl<'a, R: Relay> Session<'a, R> {
         while Instant::now() < deadline {
             let answers = self.send(&unfinished, |_| Command::Close).await?;
             unfinished.retain(|peer| match answers.get(peer) {
+                // A peer accepts `Close` while it cleans up, and refuses it once it is done.
                 Some(Some((result, _))) => result.is_ok(),
-                _ => *peer == 0,
+                // A silent peer cleans up when its lease expires. Only the coordinator is asked again.
+                _ => *peer == COORDINATOR,
             });
             if unfinished.is_empty() {
                 return Ok(());
@@ -307,7 +322,9 @@ mod tests {
 
     impl Lan {
         fn serve(&self, node: NodeId, request: &Request, now: Duration) -> Option<Response> {
-            let has_link = |at: u128| self.linked_at.get(at as usize).is_none_or(|it| *it <= now);
+            let is_linked_to_member_2 = |member: u128| {
+                self.linked_at.get(member as usize).is_none_or(|linked_at| *linked_at <= now)
+            };
             let response = match request {
                 Request::Probe(..) => Response::Probe(Ok(Outcome::Described(Description {
                     mode: Mode::Eventual,

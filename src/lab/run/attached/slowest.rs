@@ -54,8 +54,9 @@ fn slowest<K>(groups: BTreeMap<K, Vec<Duration>>) -> Option<(K, f64)> {
         (key, samples[samples.len() / 2])
     });
     let mut medians = Vec::from_iter(medians);
-    medians.sort_by_key(|it| it.1);
-    let ((key, median), (_, next)) = (medians.pop()?, medians.pop()?);
+    medians.sort_by_key(|(_, median)| *median);
+    let (key, median) = medians.pop()?;
+    let (_, next) = medians.pop()?;
     (median > next.mul_f64(CLEAR_FACTOR) + CLEAR_MARGIN)
         .then_some((key, median.as_secs_f64() * 1e3))
 }

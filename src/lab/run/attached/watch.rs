@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use async_io::Timer;
 
-use super::session::{ByPeer, POLL_INTERVAL, Session};
+use super::session::{ByPeer, COORDINATOR, POLL_INTERVAL, Session};
 use super::{AttachError, Relay};
 use crate::lab::results::finished::Dropout;
 use crate::lab::results::statistics::milliseconds;
@@ -49,8 +49,8 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
         let snapshots = session.snapshots(&peers).await?;
         let primaries = snapshots
             .iter()
-            .filter(|(peer, it)| is_primary(ids[**peer], it))
-            .map(|it| *it.0)
+            .filter(|(peer, snapshot)| is_primary(ids[**peer], snapshot))
+            .map(|(peer, _)| *peer)
             .collect();
         Ok(Self { session, peers, primaries, absences: ByPeer::new() })
     }
@@ -60,8 +60,11 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
         let names = self.session.names();
         let primary_hint = match self.primaries[..] {
             [] => "Eventual mode has no primary, so any will do.".to_owned(),
-            [0] => {
-                format!("The primary is {}: to see it fail, attach to another member.", names[0])
+            [COORDINATOR] => {
+                format!(
+                    "The primary is {}: to see it fail, attach to another member.",
+                    names[COORDINATOR]
+                )
             }
             [.., last] => format!(
                 "{} primary is {}.",
@@ -71,7 +74,7 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
         };
         format!(
             "Now unplug or stop one machine other than {}, and bring it back 5 s later. {primary_hint} The run ends in {} s.",
-            names[0],
+            names[COORDINATOR],
             length.as_secs()
         )
     }
@@ -85,28 +88,27 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
     ) -> Result<T, AttachError> {
         let (session, ids, names) = (self.session, self.session.ids(), self.session.names());
         loop {
-            let is_idle = self.absences.values().all(|it| it.catch_up_time.is_some());
+            let is_idle = self.absences.values().all(|absence| absence.catch_up_time.is_some());
             Timer::after(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
-            let last_unlinked = Instant::now();
-            let Some(own) = session.snapshots(&[0]).await?.remove(&0) else { continue };
-            let (linked, away): (Vec<usize>, Vec<usize>) = self
-                .peers
-                .iter()
-                .partition(|peer| **peer == 0 || own.sent.iter().any(|it| it.0 == ids[**peer]));
-            for peer in away {
-                let began = self
-                    .absences
-                    .get(&peer)
-                    .filter(|it| it.targets.is_none())
-                    .map_or(last_unlinked, |it| it.began);
-                if self
-                    .absences
-                    .insert(
-                        peer,
-                        Absence { last_unlinked, began, targets: None, catch_up_time: None },
-                    )
-                    .is_none()
-                {
+            let polled_at = Instant::now();
+            let Some(coordinator) = session.snapshots(&[COORDINATOR]).await?.remove(&COORDINATOR)
+            else {
+                continue;
+            };
+            // `Snapshot::sent` has an entry for each of the coordinator's links.
+            let (linked, unlinked): (Vec<usize>, Vec<usize>) =
+                self.peers.iter().partition(|peer| {
+                    **peer == COORDINATOR
+                        || coordinator.sent.iter().any(|(id, _)| *id == ids[**peer])
+                });
+            for peer in unlinked {
+                // An absence continues if the peer has not returned since the last poll. Otherwise a new one begins.
+                let ongoing = self.absences.get(&peer).filter(|absence| absence.targets.is_none());
+                let began = ongoing.map_or(polled_at, |absence| absence.began);
+                let absence =
+                    Absence { last_unlinked: polled_at, began, targets: None, catch_up_time: None };
+                let is_first_dropout = self.absences.insert(peer, absence).is_none();
+                if is_first_dropout {
                     notify(&format!("{} has dropped out.", names[peer]));
                 }
                 if excludes_dropouts {
@@ -138,17 +140,20 @@ impl<'a, R: Relay> DropoutMonitor<'a, R> {
     /// Returns the report's record of each peer that lost its link or was dropped from the session.
     pub(super) fn dropouts(&self) -> Vec<Dropout> {
         let (names, live_peers) = (self.session.names(), self.session.live_peers());
-        let gone = self
+        let dropped_out = self
             .peers
             .iter()
-            .filter(|it| self.absences.contains_key(it) || !live_peers.contains(it));
-        Vec::from_iter(gone.map(|peer| Dropout {
-            name: names[*peer].clone(),
-            was_primary: self.primaries.contains(peer),
-            returned: self.absences.get(peer).is_some_and(|it| it.targets.is_some()),
-            unlinked_ms:
-                self.absences.get(peer).map_or(0.0, |it| milliseconds(it.last_unlinked - it.began)),
-            catch_up_ms: self.absences.get(peer).and_then(|it| it.catch_up_time).map(milliseconds),
+            .filter(|peer| self.absences.contains_key(peer) || !live_peers.contains(peer));
+        Vec::from_iter(dropped_out.map(|peer| {
+            let absence = self.absences.get(peer);
+            Dropout {
+                name: names[*peer].clone(),
+                was_primary: self.primaries.contains(peer),
+                returned: absence.is_some_and(|absence| absence.targets.is_some()),
+                unlinked_ms: absence
+                    .map_or(0.0, |absence| milliseconds(absence.last_unlinked - absence.began)),
+                catch_up_ms: absence.and_then(|absence| absence.catch_up_time).map(milliseconds),
+            }
         }))
     }
 }
@@ -159,13 +164,13 @@ fn is_primary(node: NodeId, snapshot: &Snapshot) -> bool {
     shards.chain([(snapshot.mode, snapshot.primary)]).any(|it| it == (Mode::Strong, Some(node)))
 }
 
-/// Whether `held` has all of `target`'s dots in the shards that both have. It is false for a member that has no replica
-/// yet.
-fn has_caught_up_with(held: &Snapshot, target: &Snapshot) -> bool {
-    let has = |held: &VersionVector, target: &VersionVector| target.without(held).dots() == 0;
-    has(&held.vector, &target.vector)
-        && (!held.replicas.is_empty() || target.replicas.is_empty())
-        && held.replicas.iter().all(|(shard, own)| {
-            target.replicas.get(shard).is_none_or(|it| has(&own.vector, &it.vector))
+/// Whether `peer` has all of `target`'s dots in the shards that both have. In a partitioned cluster it is false while
+/// `peer` has no data replica yet.
+fn has_caught_up_with(peer: &Snapshot, target: &Snapshot) -> bool {
+    let includes = |held: &VersionVector, wanted: &VersionVector| wanted.without(held).dots() == 0;
+    includes(&peer.vector, &target.vector)
+        && (!peer.replicas.is_empty() || target.replicas.is_empty())
+        && peer.replicas.iter().all(|(shard, replica)| {
+            target.replicas.get(shard).is_none_or(|other| includes(&replica.vector, &other.vector))
         })
 }

@@ -25,6 +25,8 @@ const WIRED: Machine =
 /// The rate of the access point.
 const MEDIUM_MBIT: f64 = 30.0;
 
+const BYTES_PER_MBIT: f64 = 125e3;
+
 /// A mock cluster that computes its answers from the `machines`. A member's id is its index there.
 struct Lan {
     machines: Vec<Machine>,
@@ -53,11 +55,14 @@ impl Lan {
 
     /// Returns the rate in Mbit/s of one of the concurrent `flows`: an equal share of its bottleneck.
     fn rate(&self, (from, to): (usize, usize), flows: &[(usize, usize)]) -> f64 {
-        let crossings = |it: &(usize, usize)| {
-            [it.0, it.1].iter().filter(|at| self.machines[**at].is_wireless).count()
+        // A transfer crosses the air once for each wireless end.
+        let crossings = |&(sender, receiver): &(usize, usize)| {
+            [sender, receiver].into_iter().filter(|end| self.machines[*end].is_wireless).count()
         };
-        let sent = self.machines[from].mbit / flows.iter().filter(|it| it.0 == from).count() as f64;
-        let received = self.machines[to].mbit / flows.iter().filter(|it| it.1 == to).count() as f64;
+        let flows_from = flows.iter().filter(|(sender, _)| *sender == from).count();
+        let flows_to = flows.iter().filter(|(_, receiver)| *receiver == to).count();
+        let sent = self.machines[from].mbit / flows_from as f64;
+        let received = self.machines[to].mbit / flows_to as f64;
         let air = MEDIUM_MBIT / flows.iter().map(crossings).sum::<usize>() as f64;
         sent.min(received).min(if crossings(&(from, to)) > 0 { air } else { f64::MAX })
     }
@@ -87,7 +92,7 @@ impl Lan {
             }
             Command::Fetch(from, time) => {
                 let rate = self.is_up(*from).then(|| self.rate((from.0 as usize, member), flows));
-                return (Outcome::Rate(rate.map(|it| (it * 125e3) as f32)), *time);
+                return (Outcome::Rate(rate.map(|mbit| (mbit * BYTES_PER_MBIT) as f32)), *time);
             }
             Command::Describe => Outcome::Described(Description {
                 mode: Mode::Eventual,
@@ -160,7 +165,7 @@ fn the_report_names_each_kind_of_bottleneck_in_small_and_large_clusters() {
     }
 }
 
-#[run_link_test]
+#[test]
 fn a_member_that_drops_out_is_named_and_no_other() {
     let leaving = |mbit, seconds| Machine { mbit, lifetime: Duration::from_secs(seconds), ..WIRED };
     // The member leaves while the rates are measured (9 s), or during the search for a medium (16 s).

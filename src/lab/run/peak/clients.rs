@@ -99,9 +99,9 @@ impl Connection {
         for _ in 0..std::mem::take(&mut self.unanswered) {
             self.last_reply_line.clear();
             self.stream.read_line(&mut self.last_reply_line)?;
-            let line = self.line.trim_ascii_end();
+            let line = self.last_reply_line.trim_ascii_end();
             match line.strip_prefix('$').map(str::parse::<usize>) {
-                Some(Ok(length)) => self.skip(length.saturating_add(2))?,
+                Some(Ok(length)) => self.skip(length.saturating_add("\r\n".len()))?,
                 None if line.starts_with(['+', ':']) => {}
                 None if line.is_empty() => return Err(io::ErrorKind::UnexpectedEof.into()),
                 _ => return Err(io::Error::other(format!("it replied {line}"))),
@@ -186,7 +186,10 @@ mod tests {
     #[test]
     fn a_probe_has_a_time_only_if_every_peer_confirms() {
         let probe = |replies| {
-            with_mock_server(replies, |mut it| it.0[0][0].probe("a", 2, Instant::now()).unwrap())
+            with_mock_server(replies, |mut client| {
+                let connection = &mut client.0[0][0];
+                connection.probe("a", 2, Instant::now()).unwrap()
+            })
         };
         assert!(probe("+OK\r\n:2\r\n").is_some());
         assert_eq!(probe("+OK\r\n:1\r\n"), None);

@@ -33,11 +33,16 @@ impl Reading {
     /// thread with a new one that continues its work.
     pub(super) fn busiest_seconds(&self, before: &Self) -> Option<f64> {
         let mut busiest = 0;
-        for ((total, threads), (earlier, earlier_threads)) in self.nodes.iter().zip(&before.nodes) {
-            let lasting = threads
-                .iter()
-                .filter_map(|(id, it)| it[0].checked_sub(earlier_threads.get(id)?[0]));
-            let replaced = total.saturating_sub(earlier + lasting.clone().sum::<u64>());
+        for ((total, threads), (total_before, threads_before)) in
+            self.nodes.iter().zip(&before.nodes)
+        {
+            // The CPU time of each thread that appears in both readings.
+            let lasting = threads.iter().filter_map(|(id, [ran, _])| {
+                let [ran_before, _] = threads_before.get(id)?;
+                ran.checked_sub(*ran_before)
+            });
+            // The rest of the process's CPU time belongs to the threads that started or ended.
+            let replaced = total.saturating_sub(total_before + lasting.clone().sum::<u64>());
             busiest = lasting.fold(busiest.max(replaced), u64::max);
         }
         (busiest > 0).then(|| busiest as f64 / 1e9)
@@ -46,9 +51,14 @@ impl Reading {
     /// Returns the percentage of all cores' time since `before` that went to processes other than the nodes and
     /// clients.
     pub(super) fn others_percent(&self, before: &Self) -> Option<f64> {
-        let own = |it: &Self| it.clients + it.nodes.iter().map(|it| it.0).sum::<u64>();
-        let others = (self.machine[0] + own(before)).saturating_sub(before.machine[0] + own(self));
-        let all = self.machine[1].saturating_sub(before.machine[1]);
+        let our_time = |reading: &Self| {
+            reading.clients + reading.nodes.iter().map(|(total, _)| total).sum::<u64>()
+        };
+        let ([busy, total], [busy_before, total_before]) = (self.machine, before.machine);
+        // The increase in busy time minus the increase in our time, rearranged so that only one subtraction can
+        // underflow.
+        let others = (busy + our_time(before)).saturating_sub(busy_before + our_time(self));
+        let all = total.saturating_sub(total_before);
         (all > 0).then(|| (100.0 * others as f64 / all as f64).round())
     }
 }

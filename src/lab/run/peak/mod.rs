@@ -93,8 +93,10 @@ fn apply_load(
     setup: Setup,
     load: &Load,
 ) -> Result<LoadResult, String> {
-    let (sequence, peers) = (load.sequence(routes, setup.workload), setup.layout.replicas - 1);
-    let threads = CLIENT_THREADS.into_iter().find(|it| 2 * it <= cores()).unwrap_or(1);
+    let sequence = load.sequence(routes, setup.workload);
+    let other_replicas = setup.layout.replicas - 1;
+    let threads = CLIENT_THREADS.into_iter().find(|count| 2 * count <= cores()).unwrap_or(1);
+    // Round up so that each of a node's threads can get equally many, and divide them among the client threads.
     let connections = CONNECTIONS.next_multiple_of(setup.threads).div_ceil(threads);
     let clients = (0..threads).map(|_| Client::connect(nodes, connections));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
@@ -107,24 +109,29 @@ fn apply_load(
     let start = Instant::now();
     let end = start + load.duration;
     thread::scope(|scope| {
-        let clients = Vec::from_iter(clients.into_iter().enumerate().map(|(at, mut client)| {
-            let pipelines = sequence.iter().cycle().skip(at * sequence.len() / threads);
+        let clients = Vec::from_iter(clients.into_iter().enumerate().map(|(index, mut client)| {
+            // Each thread starts at another place in the sequence.
+            let pipelines = sequence.iter().cycle().skip(index * sequence.len() / threads);
             scope.spawn(move || client.replay(pipelines.take_while(|_| Instant::now() < end)))
         }));
-        let probes =
-            Vec::from_iter(probes.into_iter().zip(1..).map(|((key, node, mut connection), at)| {
-                let due = start + load.duration * at / (PROBES + 1);
+        // This thread starts each probe at its time.
+        let probes = Vec::from_iter(probes.into_iter().zip(1..).map(
+            |((key, node, mut connection), number)| {
+                let due = start + load.duration * number / (PROBES + 1);
                 thread::sleep(due.saturating_duration_since(Instant::now()));
                 scope.spawn(move || {
-                    connection.probe(&key, peers, end + load.deadline).map_err(describe_error(node))
+                    connection
+                        .probe(&key, other_replicas, end + load.deadline)
+                        .map_err(describe_error(node))
                 })
-            }));
+            },
+        ));
         let (counts, ended) = (join(clients)?, Instant::now());
         let times = join(probes)?;
-        let unconfirmed = times.iter().filter(|it| it.is_none()).count();
+        let unconfirmed = times.iter().filter(|time| time.is_none()).count();
         Ok(LoadResult {
-            reads: counts.iter().map(|it| it.0).sum(),
-            writes: counts.iter().map(|it| it.1).sum(),
+            reads: counts.iter().map(|(reads, _)| reads).sum(),
+            writes: counts.iter().map(|(_, writes)| writes).sum(),
             duration: ended - start,
             ended,
             convergence_ms: Samples::new(times.into_iter().flatten().collect(), unconfirmed)

@@ -160,15 +160,15 @@ impl Nodes {
     /// Returns the node numbers of each shard's replicas, or `None` until all nodes have joined and no shard moves.
     fn settled_replicas(&self) -> Option<Vec<Vec<usize>>> {
         let size = self.addresses.len();
-        let status = self.get(0, "/shards").ok().filter(ShardsStatus::is_settled)?;
-        let shards = status.shards.iter().map(|shard| {
-            (0..size)
-                .filter(|node| shard.replicas.iter().any(|it| it.name == name(*node)))
-                .collect()
-        });
-        Some(shards.collect()).filter(|all: &Vec<Vec<_>>| {
-            status.nodes.len() == size && !all.iter().any(Vec::is_empty)
-        })
+        let status = self.http_get(0, "/shards").ok().filter(ShardsStatus::is_settled)?;
+        let replicas: Vec<Vec<usize>> = Vec::from_iter(status.shards.iter().map(|shard| {
+            let has_replica = |node: &usize| {
+                shard.replicas.iter().any(|replica| replica.name == node_name(*node))
+            };
+            (0..size).filter(has_replica).collect()
+        }));
+        let is_complete = status.nodes.len() == size && !replicas.iter().any(Vec::is_empty);
+        is_complete.then_some(replicas)
     }
 
     /// Requests `path` from a node's HTTP listener, and parses the body as JSON.

@@ -116,9 +116,9 @@ impl Clients<'_> {
         let Some((request, reply)) = self.requests.next_completed(until).await? else {
             return Ok(());
         };
-        let (now, is_final) =
-            (self.requests.network.now(), matches!(request.purpose, Operation::FinalRead));
-        match (request.purpose, reply.filter(|it| is_final || !is_error(it))) {
+        let now = self.requests.network.now();
+        let is_final = matches!(request.purpose, Operation::FinalRead);
+        match (request.purpose, reply.filter(|reply| is_final || !is_error(reply))) {
             (_, None) if is_final => return Err(self.requests.timeout_failure(&request)),
             (_, None) => {}
             (Operation::Broadcast(value), Some(reply)) => {

@@ -172,8 +172,11 @@ impl<'a> Clients<'a> {
     /// Whether a read that was already overdue at `time` is still unanswered, at a node that is not blocked. Reads that
     /// became overdue later do not count, so every pause ends.
     fn was_overloaded_at(&self, time: Duration) -> bool {
-        let mut old = self.requests.pending().take_while(|it| it.sent + READ_WAIT_MAX < time);
-        old.any(|it| it.kind == "read" && self.requests.network.silence(it.node) < SILENCE_MAX)
+        let mut overdue =
+            self.requests.pending().take_while(|request| request.sent + READ_WAIT_MAX < time);
+        overdue.any(|request| {
+            request.kind == "read" && self.requests.network.silence(request.node) < SILENCE_MAX
+        })
     }
 
     fn awaits_acks(&self) -> bool {
@@ -221,9 +224,12 @@ impl<'a> Clients<'a> {
             Purpose::Broadcast(write) => {
                 request.check(reply)?;
                 self.readings.record_ack(write, now);
-                if nodes > 1 && write.is_multiple_of(self.point.config.writes.div_ceil(PROBES)) {
-                    let other = node + fastrand::Rng::with_seed(write as u64).usize(1..nodes);
-                    self.requests.send(Purpose::Probe(write), "read", other % nodes, json!({}));
+                let is_probed =
+                    nodes > 1 && write.is_multiple_of(self.point.config.writes.div_ceil(PROBES));
+                if is_probed {
+                    let other =
+                        (node + fastrand::Rng::with_seed(write as u64).usize(1..nodes)) % nodes;
+                    self.requests.send(Purpose::Probe(write), "read", other, json!({}));
                 }
             }
             Purpose::Probe(_) if is_error => {}

@@ -24,13 +24,13 @@ pub(super) fn shell_command(program: &str) -> String {
     }
     let by_extension = || {
         let extension = path.extension()?;
-        let (_, names) = INTERPRETERS.iter().find(|it| extension == it.0)?;
-        names.iter().find(|it| is_on_path(it)).or(names.first()).map(|it| (*it).to_owned())
+        let (_, names) = INTERPRETERS.iter().find(|(known, _)| extension == *known)?;
+        // If none is installed, use the first name, so that the shell's error says what is missing.
+        names.iter().find(|name| is_on_path(name)).or(names.first()).map(|name| (*name).to_owned())
     };
     let file = quoted(&path.to_string_lossy());
-    shebang_interpreter(&path)
-        .or_else(by_extension)
-        .map_or(file.clone(), |it| format!("{it} {file}"))
+    let interpreter = shebang_interpreter(&path).or_else(by_extension);
+    interpreter.map_or(file.clone(), |interpreter| format!("{interpreter} {file}"))
 }
 
 fn is_on_path(name: &str) -> bool {

@@ -109,8 +109,9 @@ impl<'a> Network<'a> {
             |index: usize| LinkState::new(profile.link(index / self.nodes, index % self.nodes));
         self.links = (0..self.nodes * self.nodes).map(link).collect();
         self.uplinks = (0..self.nodes).map(|node| profile.port(node)).collect();
-        (self.bottlenecks, self.start, self.costs) =
-            (SharedBottlenecks::of(profile), Instant::now(), Costs::default());
+        self.bottlenecks = SharedBottlenecks::of(profile);
+        self.start = Instant::now();
+        self.costs = Costs::default();
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -135,7 +136,7 @@ impl<'a> Network<'a> {
     pub(super) fn request(&mut self, node: usize, mut body: Value) -> u64 {
         // The `msg_id` is the id that `format_line` is about to give the message.
         body["msg_id"] = (self.last_id + 1).into();
-        let line = self.line(format_args!("\"c{}\"", node + 1), node, body);
+        let line = self.format_line(format_args!("\"c{}\"", node + 1), node, body);
         self.processes.send(node, &line);
         self.replies_left += 1;
         self.last_id
@@ -229,15 +230,16 @@ impl<'a> Network<'a> {
         let fate = match self.links.get_mut(from * self.nodes + to).filter(|_| from != to) {
             Some(link) => {
                 let [medium, downlink] = self.bottlenecks.hops(from, Some(to), now);
-                let wires = [(self.uplinks[from].as_mut(), now, 1), medium, downlink];
-                link.fate_via(wires, now, bytes, &mut self.rng)
+                // Each hop is (limiter, time, number of crossings).
+                let hops = [(self.uplinks[from].as_mut(), now, 1), medium, downlink];
+                link.fate_via(hops, now, bytes, &mut self.rng)
             }
             None => Fate::Deliver { after: Duration::ZERO, again: None },
         };
         if let Fate::Deliver { after, again } = fate {
             // `again` is the delay of a duplicate, if the link makes one.
             for delay in [after].into_iter().chain(again) {
-                let line = self.line(src, to, body);
+                let line = self.format_line(src, to, body);
                 self.in_flight_bytes += line.len();
                 self.in_flight.insert((now + delay, self.last_id), (to, line));
             }

@@ -25,6 +25,9 @@ const LOG_LINES_MAX: usize = 12;
 /// How much of a line of output is shown in a message.
 const SHOWN_BYTES_MAX: usize = 200;
 
+/// The capacity that a node's input buffer keeps once it has been written out.
+const INPUT_CAPACITY_KEPT: usize = 1 << 16;
+
 /// How long a node that has failed may take to finish its standard error and exit.
 const EXIT_GRACE: Duration = Duration::from_millis(300);
 
@@ -205,7 +208,7 @@ impl Process {
                 Poll::Ready(_) => self.unwritten.clear(),
             }
         }
-        self.unwritten.shrink_to(1 << 16);
+        self.unwritten.shrink_to(INPUT_CAPACITY_KEPT);
     }
 }
 

@@ -77,7 +77,7 @@ impl Readings {
 
     /// Records that a broadcast got `reply` instead of an acknowledgement.
     pub(super) fn record_failure(&mut self, write: usize, reply: &str) {
-        let node = self.issued[write].1;
+        let (_, node) = self.issued[write];
         self.first_failure
             .get_or_insert_with(|| format!("the broadcast of {write} at n{node} got {reply}"));
     }
@@ -105,9 +105,11 @@ impl Readings {
                 continue;
             };
             node.in_last_poll[write] = true;
-            if !std::mem::replace(&mut node.ever_seen[write], true) {
+            let is_new = !std::mem::replace(&mut node.ever_seen[write], true);
+            if is_new {
                 self.recorder.seen(node_index, write, PLACEHOLDER_STAMP, now);
-                self.timing_errors.push(now - node.last_poll_sent.max(self.issued[write].0));
+                let (issued_at, _) = self.issued[write];
+                self.timing_errors.push(now - node.last_poll_sent.max(issued_at));
             }
         }
         node.last_poll_sent = sent;
@@ -121,8 +123,9 @@ impl Readings {
     /// Returns the acknowledged writes that some node's last poll lacked, the latest first.
     pub(super) fn missing_writes(&self) -> impl Iterator<Item = usize> {
         (0..self.issued.len()).rev().filter(|write| {
-            self.nodes.iter().any(|it| !it.in_last_poll[*write])
-                && self.recorder.stamp(*write).is_some()
+            let is_lacking = self.nodes.iter().any(|node| !node.in_last_poll[*write]);
+            // Only an acknowledged write has a stamp.
+            is_lacking && self.recorder.stamp(*write).is_some()
         })
     }
 
@@ -163,12 +166,18 @@ impl Readings {
     /// Returns a message for each kind of problem that occurred: lost values, invented values and failed broadcasts.
     fn problem_messages(&self) -> Vec<String> {
         let lost = self.missing_writes().last().map(|write| {
-            let (at, writer) = self.issued[write];
-            format!("{} did not reach every node; for example, {write} was broadcast at n{writer} after {:.2} s and is missing at {}",
-                counted(self.missing_writes().count(), "value"), at.as_secs_f64(), self.node_names(|it| !it.in_last_poll[write]))
+        let (at, writer) = self.issued[write];
+        let values = counted(self.missing_writes().count(), "value");
+        let lacking = self.node_names(|node| !node.in_last_poll[write]);
+        format!(
+        "{values} did not reach every node; for example, {write} was broadcast at n{writer} after {:.2} s and \
+        is missing at {lacking}",
+        at.as_secs_f64()
+        )
         });
-        let invented = self.nodes.iter().find_map(|it| it.invented.as_ref()).map(|value| {
-            format!("it invented values; for example, {} returned {value}, which had not been broadcast", self.node_names(|it| it.invented.as_ref() == Some(value)))
+        let invented = self.nodes.iter().find_map(|node| node.invented.as_ref()).map(|value| {
+        let inventors = self.node_names(|node| node.invented.as_ref() == Some(value));
+        format!("it invented values; for example, {inventors} returned {value}, which had not been broadcast")
         });
         [lost, invented, self.first_failure.clone()].into_iter().flatten().collect()
     }

@@ -108,16 +108,25 @@ impl<'a, T> Requests<'a, T> {
         let request =
             reply["in_reply_to"].as_f64().and_then(|id| self.pending.remove(&(id as u64)));
         if let Some(Request { kind, node, .. }) = request {
+            // Node `n0` has client `c1`, and so on.
+            let asking_client = node + 1;
             if !has_src {
-                self.errors.insert(kind, format!("a reply to {kind} has no src, which Maelstrom rejects. Use the node_id of init"));
-            } else if client != node + 1 {
-                self.errors.insert(kind, format!("a reply to {kind} went to c{client}, but c{} asked, so Maelstrom would time out. Send it to the request's src", node + 1));
+                let error = format!(
+                    "a reply to {kind} has no src, which Maelstrom rejects. Use the node_id of init"
+                );
+                self.errors.insert(kind, error);
+            } else if client != asking_client {
+                let error = format!(
+                    "a reply to {kind} went to c{client}, but c{asking_client} asked, so Maelstrom would time out. \
+        Send it to the request's src"
+                );
+                self.errors.insert(kind, error);
             }
             self.answered.insert(kind);
-            self.errors.extend(non_integer_error(kind, &reply).map(|it| (kind, it)));
+            self.errors.extend(non_integer_error(kind, &reply).map(|error| (kind, error)));
             let warning =
                 unknown_fields_warning(kind, &reply).or_else(|| missing_values_warning(&reply));
-            self.warnings.extend(warning.map(|it| (kind, it)));
+            self.warnings.extend(warning.map(|warning| (kind, warning)));
         }
         Ok(request.map(|it| (it, Some(reply))))
     }
@@ -219,11 +228,15 @@ fn missing_values_warning(reply: &Value) -> Option<String> {
 /// Returns an error if an id or value is not an integer. In Maelstrom 1.0 differs from 1, and a `msg_id` must not be
 /// null.
 fn non_integer_error(kind: &str, reply: &Value) -> Option<String> {
-    let ids = ["in_reply_to", "msg_id"].into_iter().filter_map(|it| Some((it, reply.get(it)?)));
-    let checked = ids.filter(|it| it.0 != "msg_id" || kind != "init" && !is_error(reply));
-    let values = reply["messages"].as_array().into_iter().flatten().filter(|it| it.is_number());
-    let mut all = checked.chain(values.map(|it| ("messages", it)));
-    let (field, value) = all.find(|(_, it)| !it.is_i64() && !it.is_u64())?;
+    let ids =
+        ["in_reply_to", "msg_id"].into_iter().filter_map(|field| Some((field, reply.get(field)?)));
+    // Maelstrom has no schema for errors and for the reply to `init`, so their `msg_id` may be anything.
+    let has_schema = kind != "init" && !is_error(reply);
+    let checked_ids = ids.filter(|(field, _)| *field != "msg_id" || has_schema);
+    let values =
+        reply["messages"].as_array().into_iter().flatten().filter(|value| value.is_number());
+    let mut numbers = checked_ids.chain(values.map(|value| ("messages", value)));
+    let (field, value) = numbers.find(|(_, number)| !number.is_i64() && !number.is_u64())?;
     let value = excerpt(value.to_string().as_bytes());
     Some(format!("Maelstrom rejects {value} in {field} of {kind}_ok: print an integer"))
 }
