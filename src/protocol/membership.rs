@@ -152,7 +152,8 @@ pub struct Membership {
     clock: Clock,
     /// Whether this node's own link seems to work.
     health: LocalHealth,
-    now: Time,
+    /// The time of the current input, on this node's local clock.
+    local_now: Time,
     swim: Swim,
     peers: BTreeMap<NodeId, Peer>,
     /// When this node next announces itself to the linked peers that SWIM does not count as members.
@@ -178,7 +179,7 @@ impl Membership {
 
     /// Handles one input, and adds the resulting actions to `output`.
     pub fn handle(&mut self, now: Time, input: MembershipInput<'_>, output: &mut MembershipOutput) {
-        self.now = self.clock.advance(now);
+        self.local_now = self.clock.advance(now);
         match input {
             MembershipInput::Linked(peer) => self.on_link_up(peer, now, output),
             MembershipInput::Unlinked(peer) => self.on_link_down(peer, now, output),
@@ -209,7 +210,7 @@ impl Membership {
         last_seen: impl Iterator<Item = (NodeId, Time)>,
         output: &mut MembershipOutput,
     ) {
-        self.now = self.clock.advance(now);
+        self.local_now = self.clock.advance(now);
         last_seen.for_each(|(from, at)| self.on_traffic(from, now.since(at), now, output));
         output.wake = self.clock.schedule_wake(self.next_deadline());
     }
@@ -234,7 +235,7 @@ impl Membership {
     /// Returns the current counters.
     pub fn counters(&self) -> MembershipCounters {
         let (late_wakes, renewals) = (self.clock.late_wakes(), self.swim.renewals());
-        MembershipCounters { late, renewals, ..self.counters }
+        MembershipCounters { late: late_wakes, renewals, ..self.counters }
     }
 
     fn on_link_up(&mut self, node: NodeId, now: Time, output: &mut MembershipOutput) {
@@ -244,11 +245,12 @@ impl Membership {
         if !self.peers.contains_key(&node) {
             self.make_room();
         }
-        let fresh = Peer::new(self.now, now);
+        let fresh = Peer::new(self.local_now, now);
         let peer = self.peers.entry(node).or_insert(fresh);
-        peer.link(self.now);
-        let new = !std::mem::replace(&mut peer.reported_up, true);
-        if peer.set_state(PeerState::Up, now) || new {
+        peer.link(self.local_now);
+        // A new peer already has the state `Up`, but must be reported too.
+        let is_first_link = !std::mem::replace(&mut peer.reported_up, true);
+        if peer.set_state(PeerState::Up, now) || is_first_link {
             output.events.push(MembershipEvent::Alive(node));
         }
         let known_renewal = peer.renewal.unwrap_or(0);
@@ -320,20 +322,24 @@ impl Membership {
             }
             DecodedDatagram::Swim { sender, receiver_renewal, mut updates, packet } => {
                 peer.renewal = peer.renewal.max(Some(sender.renewal));
-                let mut ours = Some(receiver_renewal);
+                // The highest renewal number under which the sender knows this node.
+                let mut our_renewal_there = Some(receiver_renewal);
+                // Pass on only updates about this node's current identity, or about an identity that its owner has sent
+                // us itself. A peer can then neither invent members nor take over an identity.
                 updates.retain(|update| {
                     let id = update.id();
                     if id.node == self.me {
-                        ours = ours.max(Some(id.renewal));
+                        our_renewal_there = our_renewal_there.max(Some(id.renewal));
                     }
-                    let known = self.peers.get(&id.node).and_then(|peer| peer.renewal);
-                    let mine = id.node == self.me && id.renewal == self.swim.incarnation().renewal;
-                    mine || known == Some(id.renewal)
+                    let known_renewal = self.peers.get(&id.node).and_then(|peer| peer.renewal);
+                    let is_our_identity =
+                        id.node == self.me && id.renewal == self.swim.incarnation().renewal;
+                    is_our_identity || known_renewal == Some(id.renewal)
                 });
                 if let Ok(packet) = packet.with_updates(&updates) {
-                    self.swim.packet(&packet, self.local_now);
+                    self.swim.on_packet(&packet, self.local_now);
                 }
-                self.raise_renewal_above(ours.unwrap_or(0));
+                self.raise_renewal_above(our_renewal_there.unwrap_or(0));
             }
         }
         self.on_traffic(from, Duration::ZERO, now, output);
@@ -476,7 +482,7 @@ impl Membership {
         let timeout_factor = self.clock.timeout_factor();
         let neighbour = self.neighbour().and_then(|node| self.peers.get(&node));
         let answering_neighbour = neighbour.filter(|peer| peer.silent_since.is_none());
-        let neighbour_ping_at = neighbour_ping_at.map(|peer| peer.last_seen + WATCH_AFTER);
+        let neighbour_ping_at = answering_neighbour.map(|peer| peer.last_seen + WATCH_AFTER);
         let silent_peer_deadlines = self.peers.values().filter_map(|peer| {
             let since = peer.silent_since.filter(|_| peer.state != PeerState::Down)?;
             if peer.linked {

@@ -23,6 +23,8 @@ const TIMEOUT_EXTENSION: Duration = Duration::from_millis(1_500);
 const ROLL_CALL_AFTER: Duration = Duration::from_millis(300);
 /// The most peers that a roll call pings, besides the silent ones.
 const ROLL_CALL_PEERS_MAX: usize = 8;
+/// If this many peers miss a roll call, this node's own link is the likely cause.
+const MISSING_PEERS_MIN: usize = 2;
 
 /// The health of this node's own link. Times are on the failure detector's local clock.
 #[derive(Debug, Default)]
@@ -51,16 +53,18 @@ impl LocalHealth {
         let has_missed = |(_, peer): &(_, &Peer)| {
             self.roll_call_start.is_some_and(|began| now.since(began) >= SUSPECT_AFTER + peer.slack)
         };
-        if recent_peers.clone().filter(has_missed).count() >= 2 {
+        if recent_peers.clone().filter(has_missed).count() >= MISSING_PEERS_MIN {
             self.extended_until = now + TIMEOUT_EXTENSION;
         }
+        let is_everyone_quiet = now.since(last_seen) >= ROLL_CALL_AFTER;
         let mut silences = recent_peers.clone().filter_map(|(_, peer)| peer.silent_since);
-        if now.since(last_seen) < ROLL_CALL_AFTER
-            || !silences.any(|since| now.since(since) >= SUSPECT_AFTER)
-        {
+        let needs_roll_call =
+            is_everyone_quiet && silences.any(|since| now.since(since) >= SUSPECT_AFTER);
+        if !needs_roll_call {
             self.ping_at = None;
             return Vec::new();
-        } else if self.ping_at.is_some_and(|at| now < at) {
+        }
+        if self.ping_at.is_some_and(|at| now < at) {
             return Vec::new();
         }
         self.roll_call_start.get_or_insert(now);

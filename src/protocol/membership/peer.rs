@@ -9,6 +9,9 @@ use serde::Serialize;
 use super::wire::Incarnation;
 use crate::protocol::model::time::Time;
 
+/// Without a link, the grace period is this many times the slack, because reconnecting takes several round trips.
+const RECONNECT_SLACK_FACTOR: u32 = 3;
+
 /// Whether a peer answers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -144,7 +147,7 @@ impl Peer {
 
     /// Returns how much silence is excused because the link is slow.
     pub(super) fn grace_period(&self) -> Duration {
-        if self.linked { self.slack } else { 3 * self.slack }
+        if self.linked { self.slack } else { RECONNECT_SLACK_FACTOR * self.slack }
     }
 
     /// Returns the incarnation that SWIM suspects, which the peer needs in order to refute the suspicion.

@@ -176,7 +176,7 @@ impl Swim {
     }
 
     /// Handles a received packet.
-    pub(super) fn on_packet(&mut self, on_packet: &[u8], now: Time) {
+    pub(super) fn on_packet(&mut self, packet: &[u8], now: Time) {
         // A packet that foca rejects changes nothing. It addresses an earlier identity of this node, or is about this
         // node itself.
         let _ = self.foca.handle_data(packet, &mut self.actions);
@@ -258,8 +258,10 @@ impl Swim {
         }
     }
 
+    /// Applies an update of a member's state as if foca had received it, and gossips it.
     fn apply(&mut self, member: Member<Identity>, now: Time) {
-        let _ = self.foca.apply_many(std::iter::once(member), true, &mut self.actions);
+        let should_broadcast = true;
+        let _ = self.foca.apply_many(std::iter::once(member), should_broadcast, &mut self.actions);
         self.absorb_actions(now);
     }
 
@@ -298,7 +300,8 @@ fn awaits_answer(timer: &Timer<Identity>) -> bool {
 fn config(members: usize) -> Config {
     // If each receiver retransmits an update 3 log n times, it reaches all members even with 10 % packet loss (Das et
     // al. 2002, section 4.1).
-    let transmissions = 3 * (usize::BITS - members.leading_zeros()).max(2);
+    let log2_members = (usize::BITS - members.leading_zeros()).max(2);
+    let transmissions = 3 * log2_members;
     let transmissions = u8::try_from(transmissions).ok().and_then(NonZeroU8::new);
     let packet_bytes = NonZeroUsize::new(NODE_IDS_BYTES + DATAGRAM_BYTES_MAX);
     Config {

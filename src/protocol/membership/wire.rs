@@ -26,6 +26,15 @@ use crate::protocol::model::id::NodeId;
 pub(super) const DATAGRAM_BYTES_MAX: usize = 1_100;
 /// The size of the sender's and receiver's ids, which start each foca packet but are not sent.
 pub(super) const NODE_IDS_BYTES: usize = 32;
+/// The longest header of a foca packet: 51 bytes for the kind and both identities, 1 for the probe number, and 24 for
+/// the third member of an indirect probe.
+const HEADER_BYTES_MAX: usize = 76;
+/// The size of one update: a member's id, renewal, incarnation and state.
+const UPDATE_BYTES: usize = 27;
+/// Where a foca datagram has its sender's incarnation: after the kind and the renewal.
+const SENDER_INCARNATION_RANGE: std::ops::Range<usize> = 9..11;
+/// The kinds up to this one are parts of a probe, and carry its number.
+const LAST_PROBE_KIND: u8 = 5;
 const PING: u8 = 0x20;
 const PONG: u8 = 0x21;
 
@@ -177,7 +186,7 @@ impl Packet {
 /// Converts a foca packet to a datagram. Also returns the sender's incarnation from its header.
 pub(super) fn to_wire(packet: &[u8]) -> Option<(Vec<u8>, u16)> {
     let datagram = packet.get(NODE_IDS_BYTES..)?;
-    let incarnation = datagram.get(9..11)?.try_into().ok()?;
+    let incarnation = datagram.get(SENDER_INCARNATION_RANGE)?.try_into().ok()?;
     Some((datagram.to_vec(), u16::from_be_bytes(incarnation)))
 }
 
@@ -259,9 +268,7 @@ impl Codec<Identity> for SwimCodec {
             Message::Broadcast => (9, None, None),
             Message::TurnUndead => (10, None, None),
         };
-        // 51 bytes for the kind and both identities, 1 for the probe number, and 24 for the third member of an indirect
-        // probe.
-        if buf.remaining_mut() < 76 {
+        if buf.remaining_mut() < HEADER_BYTES_MAX {
             return Err(MalformedDatagram::Long);
         }
         buf.put_u128(header.src.node.0);
@@ -286,7 +293,7 @@ impl Codec<Identity> for SwimCodec {
         let src = Identity { node: src, renewal: take_u64(&mut buf)? };
         let src_incarnation = take_u16(&mut buf)?;
         let dst = Identity { node: dst, renewal: take_u64(&mut buf)? };
-        let probe_number = if kind <= 5 { take_u8(&mut buf)? } else { 0 };
+        let probe_number = if kind <= LAST_PROBE_KIND { take_u8(&mut buf)? } else { 0 };
         let message = match kind {
             0 => Message::Ping(probe_number),
             1 => Message::Ack(probe_number),
@@ -309,7 +316,7 @@ impl Codec<Identity> for SwimCodec {
         member: &Member<Identity>,
         mut buf: impl BufMut,
     ) -> Result<(), MalformedDatagram> {
-        if buf.remaining_mut() < 27 {
+        if buf.remaining_mut() < UPDATE_BYTES {
             return Err(MalformedDatagram::Long);
         }
         buf.put_u128(member.id().node.0);
@@ -415,7 +422,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_decode_to_a_bounded_result(bytes in prop::collection::vec(any::<u8>(), 0..1_200)) {
             if let Ok(DecodedDatagram::Swim { updates, .. }) = decode_datagram(FROM, TO, &bytes) {
-                prop_assert!(updates.len() <= DATAGRAM_BYTES_MAX / 27);
+                prop_assert!(updates.len() <= DATAGRAM_BYTES_MAX / UPDATE_BYTES);
             }
         }
 
