@@ -25,7 +25,7 @@ pub(crate) struct SharedBottlenecks {
 
 impl SharedBottlenecks {
     pub(crate) fn of(profile: &Profile) -> Self {
-        let queue = profile.default.queue;
+        let queue_wait_max = profile.default.queue;
         Self {
             medium: profile.medium.map(|rate| LinkState::wire(rate, queue_wait_max)),
             wireless: profile.wireless.clone(),
@@ -49,9 +49,9 @@ impl SharedBottlenecks {
         to: Option<usize>,
         now: Duration,
     ) -> [BottleneckHop<'_>; 2] {
-        let (crossings, limited) =
-            (self.crossings(from, to), to.and_then(|it| Some((it, self.downlink_rates.rate(it)?))));
-        let downlink = limited.map(|(to, rate)| {
+        let crossings = self.crossings(from, to);
+        let receiver_and_rate = to.and_then(|to| Some((to, self.downlink_rates.rate(to)?)));
+        let downlink = receiver_and_rate.map(|(to, rate)| {
             self.downlinks.entry(to).or_insert_with(|| LinkState::wire(rate, self.queue_wait_max))
         });
         [(self.medium.as_mut(), now, crossings), (downlink, now, 1)]

@@ -57,7 +57,7 @@ struct FileText {
     /// The receive rates of nodes, over all their links.
     #[serde(default)]
     downlinks: BTreeMap<String, Rate>,
-    #[serde(default, deserialize_with = "faults")]
+    #[serde(default, deserialize_with = "deserialize_faults")]
     down: Vec<String>,
     #[serde(default)]
     edges: Vec<Vec<NodesText>>,
@@ -151,25 +151,29 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         file.edges.iter().map(|pair| validator.edge(pair, &groups)).collect::<Result<_, _>>()?;
     validator.check_jitter_of_overrides(&default, &overrides)?;
     let faults = file.down.iter().map(|it| it.parse()).collect::<Result<_, String>>();
-    let ports = |table: &str, rates: BTreeMap<String, Rate>| {
-        Result::<Vec<_>, ProfileError>::from_iter(rates.into_iter().map(|(name, Rate(rate))| {
-            Ok((
-                validator.nodes(&format!("{table}.{name}"), &NodesText(vec![name]), &groups)?,
-                rate,
-            ))
-        }))
+    // Resolves `[ports]` or `[downlinks]`, in which each key names a set of nodes.
+    let resolve_rates = |table: &str, rates: BTreeMap<String, Rate>| {
+        Result::<Vec<_>, ProfileError>::from_iter(rates.into_iter().map(
+            |(selector, Rate(rate))| {
+                let key = format!("{table}.{selector}");
+                Ok((validator.resolve_nodes(&key, &NodesText(vec![selector]), &groups)?, rate))
+            },
+        ))
     };
     if file.wireless.is_some() && file.medium.is_none() {
         let problem = "needs the access point's rate: add a line such as medium = \"50 Mbit/s\"";
         return Err(validator.error("wireless", problem));
     }
     Ok(Profile {
-        wireless: file.wireless.map(|it| validator.nodes("wireless", &it, &groups)).transpose()?,
+        wireless: file
+            .wireless
+            .map(|text| validator.resolve_nodes("wireless", &text, &groups))
+            .transpose()?,
         ports: Ports {
             default: file.port.and_then(|Rate(rate)| rate),
-            named: ports("ports", file.ports)?,
+            named: resolve_rates("ports", file.ports)?,
         },
-        downlinks: Ports { default: None, named: ports("downlinks", file.downlinks)? },
+        downlinks: Ports { default: None, named: resolve_rates("downlinks", file.downlinks)? },
         medium: file.medium.and_then(|Rate(rate)| rate),
         faults: faults.map_err(|why| validator.error("down", why))?,
         name: name.to_owned(),
@@ -256,7 +260,7 @@ impl ProfileValidator<'_> {
                 return Err(self.error(key, problem));
             }
             // A group cannot contain groups, so there are no cycles to detect.
-            let nodes = self.nodes(&key, text, &Groups::new())?;
+            let nodes = self.resolve_nodes(&key, text, &Groups::new())?;
             groups.insert(name.clone(), nodes);
         }
         Ok(groups)
@@ -297,7 +301,7 @@ impl ProfileValidator<'_> {
         let [from, to] = pair else {
             return Err(self.error("edges", "each edge is a pair, as in [[0, 1], [1, \"2-4\"]]"));
         };
-        let nodes = |text| self.nodes("edges", text, groups);
+        let nodes = |text| self.resolve_nodes("edges", text, groups);
         Ok(Ends { from: nodes(from)?, to: nodes(to)?, one_way: false })
     }
 
@@ -383,7 +387,7 @@ impl ProfileValidator<'_> {
             bandwidth: text.bandwidth,
             queue: text.queue,
         };
-        Ok(Override { ends, change: self.change(&table, &link)? })
+        Ok(Override { ends, change: self.link_change(&table, &link)? })
     }
 
     fn partition(

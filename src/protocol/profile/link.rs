@@ -191,7 +191,7 @@ impl LinkState {
     ) -> Fate {
         let mut wait = Duration::ZERO;
         // Each limiter has its own clock. A packet that crosses it twice counts as twice as long.
-        for (limiter, now, crossings) in bottlenecks {
+        for (limiter, limiter_now, crossings) in bottlenecks {
             let Some(limiter) = limiter.filter(|_| crossings > 0) else { continue };
             let fate = limiter.fate(limiter_now, crossings * bytes, rng);
             let Fate::Deliver { after, .. } = fate else { return fate };

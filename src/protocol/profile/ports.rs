@@ -17,7 +17,8 @@ pub(crate) struct Ports {
 impl Ports {
     /// Returns a node's rate. A TOML table has no order, so a node that is named twice gets the lower rate.
     pub(crate) fn rate(&self, node: usize) -> Option<NonZeroU64> {
-        let rates = self.named.iter().filter(|(nodes, _)| nodes.contains(node)).map(|it| it.1);
+        let entries = self.named.iter().filter(|(nodes, _)| nodes.contains(node));
+        let rates = entries.map(|(_, rate)| *rate);
         rates.min_by_key(|rate| rate.unwrap_or(NonZeroU64::MAX)).unwrap_or(self.default)
     }
 

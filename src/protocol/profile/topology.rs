@@ -78,9 +78,14 @@ impl Topology {
             Self::Line => low + 1 == high,
             Self::Ring => low + 1 == high || high - low == nodes - 1,
             Self::Star => low == 0,
-            Self::Grid => low + width == high || low + 1 == high && !high.is_multiple_of(width),
+            Self::Grid => {
+                let is_below = low + width == high;
+                let is_next_in_row = low + 1 == high && !high.is_multiple_of(width);
+                is_below || is_next_in_row
+            }
             Self::Tree | Self::Tree3 | Self::Tree4 => {
-                self.branches().is_some_and(|it| low == (high - 1) / it)
+                // Nodes are numbered level by level, as in a heap, so this tests whether `low` is the parent.
+                self.branches().is_some_and(|children| low == (high - 1) / children)
             }
             Self::Profile => profile.edges.iter().any(|ends| ends.contains(low, high)),
         };
@@ -98,8 +103,8 @@ impl Topology {
     pub(crate) fn check(self, nodes: usize, profile: &Profile) -> Result<(), String> {
         // A profile may be run with fewer nodes than it is written for.
         let size = nodes.max(profile.nodes.unwrap_or(0));
-        let last = profile.edges.iter().filter_map(|it| it.highest_node()).max();
-        if let Some(node) = last.filter(|it| self == Self::Profile && *it >= size) {
+        let highest_node = profile.edges.iter().filter_map(|ends| ends.highest_node()).max();
+        if let Some(node) = highest_node.filter(|node| self == Self::Profile && *node >= size) {
             return Err(format!(
                 "the profile {:?} has an edge to node {node}, but the nodes are 0 to {}: correct its `edges`, or \
                  set its `nodes`",
@@ -130,8 +135,9 @@ impl Graph {
 
     /// Iterates over the edges, each in one direction only.
     pub(crate) fn edges(&self) -> impl Iterator<Item = (usize, usize)> {
-        let all = (0..).zip(&self.neighbours);
-        all.flat_map(|(low, all)| all.iter().filter(move |it| **it > low).map(move |it| (low, *it)))
+        (0..).zip(&self.neighbours).flat_map(|(low, neighbours)| {
+            neighbours.iter().filter(move |high| **high > low).map(move |high| (low, *high))
+        })
     }
 
     /// Returns the length of the shortest path from one node to each, or `None` for a node that it cannot reach.
@@ -155,14 +161,15 @@ impl FromStr for Topology {
         let found = NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text.trim()));
         let names = || NAMES.map(|(name, _)| name).join(", ");
         found
-            .map(|it| it.1)
+            .map(|(_, topology)| *topology)
             .ok_or_else(|| format!("{text:?} is not a topology: expected {}", names()))
     }
 }
 
 impl fmt::Display for Topology {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(NAMES.iter().find(|it| it.1 == *self).map_or("", |it| it.0))
+        let first_entry = NAMES.iter().find(|(_, topology)| topology == self);
+        f.write_str(first_entry.map_or("", |(name, _)| *name))
     }
 }
 
