@@ -1,12 +1,21 @@
 //! Applies orphans as new writes, for `quorumor orphans --apply`.
 //!
-//! `Step::Adopt` writes a key's orphans as gossip would have merged them, but under a new stamp. It skips values that
-//! the key already has, so a second run changes nothing. It reads only visible cells, because the replicas of a log
-//! collect tombstones at different times. It therefore cannot distinguish a deleted key or field from one that never
-//! existed.
+//! An *orphan* is a cell that a returning member wrote while it was away, and that could not merge by its stamp. It
+//! stays hidden until the operator applies it. That sends a `Step::Adopt`, which this file executes, key by key:
 //!
-//! A *count* is the cell with one origin's share of a counter. A fold merges the counts of finished origins into a
-//! *sum*.
+//! 1. `MergedOrphans::of` merges the key's orphans with each other, as gossip would have.
+//! 2. `plan` compares the result with the key's current content, and finds the fields to write and any conflict. It
+//!    skips values that the key already has, so a second run changes nothing.
+//! 3. `write` writes those fields under a new stamp.
+//!
+//! The step reads only visible cells, because the replicas of a log collect tombstones at different times. It therefore
+//! cannot distinguish a deleted key or field from one that never existed.
+//!
+//! Counters need special care. A *count* is the cell with one origin's running total of increments, so applying it
+//! could add an increment twice. A *merged count* holds the counts of several finished origins, which a fold has added
+//! up.
+//!
+//! The *whole-key* cell of a key holds its string, or the tombstone of a `DEL`. It supersedes the key's older cells.
 
 use std::collections::BTreeMap;
 
@@ -44,14 +53,15 @@ pub(crate) struct History {
     pub(crate) seen: Seen,
 }
 
-/// Why a key's orphans are not applied. The step answers with this number, or with nil for a key that it applied.
+/// Why a key's orphans are not applied. The step answers with the variant's number, or with nil for a key that it
+/// applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Conflict {
     /// The orphans would replace a newer write.
     Newer = 1,
-    /// The key has another type now.
+    /// The key's current type differs from that of the orphans.
     OtherType = 2,
-    /// A newer string or a merged sum may include part of the orphaned count, or a delete may have removed it.
+    /// A newer string or a merged count may include part of the orphaned count, or a delete may have removed that part.
     Counter = 3,
 }
 
@@ -63,7 +73,8 @@ impl Conflict {
     }
 }
 
-/// Applies each key whole or not at all, and answers with one element per key.
+/// Applies each key whole or not at all, and answers with one element per key. With `overwrites`, a conflict does not
+/// stop a key from being applied.
 pub(super) fn perform(
     cx: &mut Execution<'_>,
     keys: &[OrphanedKey<'_>],
@@ -87,14 +98,15 @@ pub(super) fn perform(
     answers.collect::<Result<_, _>>().map(Answer::Array)
 }
 
-/// The orphans of a key that no other orphan replaces.
+/// The orphans of one key, without those that another orphan supersedes.
 struct MergedOrphans<'a> {
-    /// By [`canonical`] field.
+    /// The stamp and content of each orphan, by `canonical_field`.
     cells: BTreeMap<Field, (Stamp, &'a Content)>,
     /// The type of the newest value; `None` if the orphans only delete or change the TTL.
     kind: Option<Kind>,
-    /// From wire level 23: the orphans' dots by field, and the writes that their writers had seen.
+    /// The dot of each orphan, by `canonical_field`. Empty below wire level 23.
     dots: BTreeMap<Field, Dot>,
+    /// The writes to the key that the orphans' writers had seen. `None` below wire level 23.
     seen: Option<&'a Seen>,
     /// The sequence number of each writer's last orphan.
     latest: BTreeMap<Origin, u64>,
@@ -121,19 +133,21 @@ impl<'a> MergedOrphans<'a> {
                     && Some(floor(role_of(field), *stamp, content)) >= whole
             })
             .collect();
-        // Later entries win. A set member that still has an add stays, whatever the stamps.
+        // Of several orphans for one field, the map below keeps the last. So sort by stamp, but put the adds of set
+        // members at the end: an add wins over a removal, whatever the stamps.
         live.sort_by_key(|(stamp, field, content)| {
             (role_of(field) == Role::Set && content.value().is_some(), *stamp)
         });
         let values = live.iter().filter(|(.., content)| content.value().is_some());
         let newest = values.filter_map(|(stamp, field, _)| Some((*stamp, kind_of(field)?))).max();
         let kind = newest.map(|(_, kind)| kind);
-        // Concurrent writers may have left values of several types, of which only the newest was visible.
+        // Concurrent writers may have left values of several types, of which only the newest type was visible. Values
+        // of the other types become tombstones.
         let cells = live.into_iter().map(|(stamp, field, content)| {
             let is_hidden = kind_of(field).is_some_and(|own| Some(own) != kind);
             (canonical(field), (*stamp, if is_hidden { &Content::Tombstone } else { content }))
         });
-        // Orphans come in the order of their dots, so a field's last one is its owner's latest.
+        // Orphans come in the order of their dots, so the map keeps the dot of each field's latest orphan.
         let dots = history.into_iter().flat_map(|it| {
             orphans.iter().map(|(_, field, _)| canonical(field)).zip(it.dots.iter().copied())
         });
@@ -145,8 +159,8 @@ impl<'a> MergedOrphans<'a> {
         Self { cells: cells.collect(), kind, dots, latest, seen: history.map(|it| &it.seen) }
     }
 
-    /// Returns the stamp of a visible cell, unless the orphans' writers had seen that cell or the orphan that it was
-    /// made from.
+    /// Returns `stamp`, the stamp of the visible cell in `field`, if that cell can conflict with the orphans. It cannot
+    /// if the orphans' writers had seen the cell, or the orphan from which an earlier `Adopt` wrote it.
     fn unseen(&self, view: VisibleKey<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
         let is_seen = |dot: Dot| {
             self.seen.is_some_and(|seen| seen.contains(dot))
@@ -159,6 +173,7 @@ impl<'a> MergedOrphans<'a> {
 
     /// Whether the key already contains this orphan, or a later version of its count.
     fn is_applied(&self, view: VisibleKey<'_>, field: &Field, content: &Content) -> bool {
+        // A count keeps growing, so its value does not show whether it includes the orphan. Its dot does.
         let is_own =
             |dot: &&Dot| *field == role::count_field(dot.origin) && content.value().is_some();
         match self.dots.get(field).filter(is_own) {
@@ -167,13 +182,15 @@ impl<'a> MergedOrphans<'a> {
         }
     }
 
-    /// Whether applying a count could add increments that were already merged or deleted, or would hide a non-numeric
-    /// string.
+    /// Whether applying the orphaned count `content` could add increments that were already merged or deleted, or would
+    /// hide a non-numeric string.
     fn may_double_count(view: VisibleKey<'_>, field: &Field, content: &Content) -> bool {
         let is_text = |(text, _)| integer(text).is_none();
         match view.cell(field) {
             _ if role::is_merged_count(content) => true,
+            // The orphan replaces an earlier version of the same count, which is safe unless that version is merged.
             Some((value, _)) => role::is_merged_count(&Content::from(value)),
+            // If the count had earlier versions, they have since been deleted or merged elsewhere.
             None => {
                 !role::is_first_count(content)
                     || view.cell(&Field::whole_key()).is_some_and(is_text)
@@ -181,6 +198,7 @@ impl<'a> MergedOrphans<'a> {
         }
     }
 
+    /// Decides what to write to the key whose current content is `view`, and whether that conflicts with other writes.
     fn plan(&self, view: VisibleKey<'_>) -> Plan {
         let changes = self
             .cells
@@ -201,6 +219,7 @@ impl<'a> MergedOrphans<'a> {
             fields: self.cells.keys().cloned().collect(),
             conflict,
         };
+        // An orphaned `SET` or `DEL` replaces the whole key, so it conflicts with a newer write to any field.
         let whole = Field::whole_key();
         let is_whole_key_applied =
             view.source_orphan(&whole).is_some_and(|dot| self.dots.get(&whole) == Some(&dot));
@@ -211,14 +230,17 @@ impl<'a> MergedOrphans<'a> {
                 replace((newest_other() > Some(*stamp)).then_some(Conflict::Newer))
             };
         }
+        // Any other orphan conflicts with a newer write to its own field. TTLs and counts have stricter rules.
         let stamp_of = |field: &Field| {
             visible(view, field).and_then(|(_, stamp)| self.unseen(view, field, stamp))
         };
         let conflict = changes.iter().find_map(|(field, (stamp, content))| match role_of(field) {
             Role::Deadline => (newest_other() > Some(*stamp)).then_some(Conflict::Newer),
+            // From wire level 23, the orphans' history allows an exact check of a count.
             Role::Count if self.seen.is_some() && content.value().is_some() => {
                 Self::may_double_count(view, field, content).then_some(Conflict::Counter)
             }
+            // Without the history, assume that a string which is newer than the count's start includes the count.
             Role::Count
                 if stamp_of(&Field::whole_key()) > Some(floor(Role::Count, *stamp, content)) =>
             {
@@ -227,7 +249,8 @@ impl<'a> MergedOrphans<'a> {
             _ => (stamp_of(field) > Some(*stamp)).then_some(Conflict::Newer),
         });
         if view.kind().zip(self.kind).is_some_and(|(now, then)| now != then) {
-            // The orphans' writer may have emptied the key before it gave it another type.
+            // The orphans' writer may have emptied the key before it gave the key another type. Then every current
+            // element has an orphan that removes it, and the change of type is no conflict.
             let is_emptied = view.cells().all(|(field, ..)| {
                 kind_of(&field).is_none() || self.cells.contains_key(&canonical(&field))
             });
@@ -237,7 +260,11 @@ impl<'a> MergedOrphans<'a> {
         Plan { replaces: false, fields, conflict }
     }
 
-    /// Writes values before removals, so that a key that keeps elements never looks empty and keeps its TTL.
+    /// Carries out `plan`. Writes values before removals, so that a key that keeps elements never looks empty, which
+    /// would remove its TTL.
+    ///
+    /// Each new cell records the dot of its orphan as its `source`, by which later runs recognize the orphan as
+    /// applied.
     fn write(&self, cx: &mut Execution<'_>, key: &[u8], plan: &Plan) -> Result<(), Refused> {
         if plan.replaces {
             let whole = self.cells.get(&Field::whole_key());
@@ -262,6 +289,7 @@ impl<'a> MergedOrphans<'a> {
         let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
         match deadline.map(|(_, content)| content.value()) {
             Some(Some(at)) if cx.kind(key).is_some() => cx.expire(key, role::deadline(at)),
+            // The orphan is a `PERSIST`. This call only removes the TTL.
             Some(None) => cx.on_key_emptied(key),
             _ => {}
         }
@@ -269,6 +297,8 @@ impl<'a> MergedOrphans<'a> {
     }
 }
 
+/// Writes one orphaned hash field, member, list element, stream part or count. `has_history` says whether the orphan's
+/// dot is known, as it is from wire level 23.
 fn write_element(
     cx: &mut Execution<'_>,
     key: &[u8],
@@ -277,7 +307,7 @@ fn write_element(
     has_history: bool,
 ) -> Result<(), Refused> {
     match (member_of(field), content.value()) {
-        // A member's cells belong to the origins that added it, so the set's own operations choose them.
+        // A set member has one cell for each origin that added it, so let `SADD` or `SREM` choose the cells to write.
         (Some(member), value) => {
             let change = match value {
                 Some(_) => Sets::Add,
@@ -287,9 +317,10 @@ fn write_element(
             let operation = Operation::Sets(change(Argument(key), vec![Argument(member)]));
             operation::perform_in_any_mode(cx, &operation)?;
         }
-        // Restart the count at this write. Otherwise a string in the same write would supersede it.
+        // Write the count without its start stamp, so that it starts at this write. Otherwise a string in the same
+        // write would supersede it.
         (None, Some(value)) if role_of(field) == Role::Count => {
-            // If the field holds a merged sum, that sum includes other origins' counts, which must be kept.
+            // If the field holds a merged count, that includes other origins' increments, so add the orphan to it.
             let merged =
                 cx.read(key, |view| view.cell(field).map(|(value, _)| Content::from(value)));
             let merged = merged.filter(|it| has_history && role::is_merged_count(it));
@@ -306,7 +337,7 @@ fn role_of(field: &Field) -> Role {
     Role::of(field.as_bytes())
 }
 
-/// Returns the type that a value in this field gives its key.
+/// Returns the type that a value in this field gives its key. `Kind::Other` is a stream.
 fn kind_of(field: &Field) -> Option<Kind> {
     match role_of(field) {
         _ if field.is_whole_key() => Some(Kind::Text),
@@ -320,12 +351,14 @@ fn kind_of(field: &Field) -> Option<Kind> {
     }
 }
 
+/// Returns the set member that the field belongs to, if any.
 fn member_of(field: &Field) -> Option<&[u8]> {
     let (member, _) = role::member(field.as_bytes()).filter(|_| role_of(field) == Role::Set)?;
     Some(member)
 }
 
-/// Maps all adds of one set member to the same field. Returns any other field unchanged.
+/// Maps all adds of one set member to the same field, by replacing the adding origin with 0. Returns any other field
+/// unchanged.
 fn canonical(field: &Field) -> Field {
     member_of(field).map_or_else(|| field.clone(), |member| role::set_field(member, Origin(0)))
 }
@@ -362,6 +395,8 @@ mod tests {
     fn a_running_total_without_its_earlier_part_needs_overwrite() {
         let origin = Origin(7);
         let stamp = |lamport| Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin };
+        // Applies a count that began at the stamp `start`, or with its own write, to an empty store. Returns the
+        // conflict, and whether nothing was written.
         let apply = |mode, from, overwrites| {
             let cells = vec![(stamp(9), role::count_field(origin), role::count_value(105, from))];
             let history =

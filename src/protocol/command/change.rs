@@ -1,8 +1,9 @@
-//! Derives Redis keyspace events from writes.
+//! Derives Redis keyspace events (`Change`) from written cells, and decodes cells for display (`Told`).
 //!
-//! An event is derived from the merged cell, so every replica can report it. Where several commands write the same
-//! cells, as `RPOP` and `LREM` do, the writer attaches the event's code to the cell as a *hint*. Hints travel with
-//! pushes and are never stored, so a write that arrives by anti-entropy is reported under the cell's default event.
+//! Every replica must report a write's event, but only the writer knows the command. So each kind of cell has a
+//! *default event*, such as `hset` for a hash field. Where several commands write the same cells, as `RPOP` and `LREM`
+//! do, the writer attaches the event's code to the cell as a *hint*. Hints travel with pushes and are never stored, so
+//! a write that arrives by anti-entropy is reported under the cell's default event.
 
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key};
 use crate::protocol::model::role;
@@ -11,10 +12,12 @@ use crate::protocol::model::role::Role;
 /// The event of a key that was deleted to free memory.
 pub(crate) const EVICTED: &str = "evicted";
 
-/// A pseudo-event for a delete: it is silent if the same write recreates the key, and is `del` otherwise.
+/// The hint for a tombstone that clears the destination of a command such as `SUNIONSTORE`. It is not a real event:
+/// nothing is reported if the same write fills the key again, and `del` is reported otherwise.
 pub(crate) const REPLACED: &str = "replaced";
 
-/// The events that hints can name, with their classes. A hint's code is the position, so new ones go to the end.
+/// The events that hints can name, each with its class letter in Redis' `notify-keyspace-events`. A hint's code is its
+/// index in this list, so new events must be appended.
 #[rustfmt::skip]
 const HINTED: &[(&str, char)] = &[
     (REPLACED, 'g'), (EVICTED, 'e'), ("rename_from", 'g'), ("rename_to", 'g'), ("move_from", 'g'), ("move_to", 'g'),
@@ -28,8 +31,8 @@ const HINTED: &[(&str, char)] = &[
     ("xgroup-destroy", 't'), ("xgroup-createconsumer", 't'), ("xgroup-delconsumer", 't'),
 ];
 
-/// Attaches the hint `of_value` or `of_tombstone` to a cell, depending on its content. Omits a hint that equals the
-/// cell's default event.
+/// Attaches a hint to a cell: `value_event` if the cell has a value, and otherwise `tombstone_event`. Attaches none if
+/// that name is empty or is the cell's default event.
 #[inline]
 pub(crate) fn hint(cell: &mut CellWrite, of_value: &str, of_tombstone: &str) {
     let name = if cell.content.value().is_some() { of_value } else { of_tombstone };
@@ -38,6 +41,7 @@ pub(crate) fn hint(cell: &mut CellWrite, of_value: &str, of_tombstone: &str) {
     }
     let code = HINTED.iter().position(|(known, _)| *known == name);
     debug_assert!(code.is_some(), "the event {name} has no code");
+    // The hint travels as a special entry in the cell's causal context.
     code.into_iter().for_each(|code| cell.seen.insert_event(code as u64));
 }
 
@@ -59,8 +63,8 @@ impl Change {
     /// The key has expired, by the clock of the node that reports the event.
     pub const EXPIRED: Self = Self { name: "expired", class: 'x' };
 
-    /// Returns the event of a cell that came with `hint`. `is_last` says whether the cell ends its write's run of cells
-    /// for this key.
+    /// Returns the event of a cell that arrived with the hint code `hint`. `is_last` says whether the write has no
+    /// further cells for this key right after this one.
     pub(crate) fn hinted(
         hint: Option<u64>,
         field: &Field,
@@ -79,7 +83,7 @@ impl Change {
         matches!(self.name, "del" | EVICTED | "rename_from" | "move_from")
     }
 
-    /// An event that is not reported, even if the key is gone for a moment.
+    /// A placeholder for a cell that causes no event: it clears a key that the same write fills again.
     pub(crate) const SILENT: Self = Self { name: REPLACED, class: 'g' };
 
     /// Returns the default event for writing `content` to `field`, or `None` for a cell that is internal.
@@ -96,6 +100,7 @@ impl Change {
             (_, Role::Hash, false) => ("hdel", 'h'),
             (_, Role::Set, true) => ("sadd", 's'),
             (_, Role::Set, false) => ("srem", 's'),
+            // `LPUSH` gives a new list's elements negative position numbers, and counts down from there.
             (_, Role::List, true) => match role::place(bytes) {
                 Some(place) if place.number < 0 => ("lpush", 'l'),
                 _ => ("rpush", 'l'),
@@ -109,7 +114,8 @@ impl Change {
     }
 }
 
-/// A cell, decoded into the form that a client would recognize.
+/// A decoded cell: the event, name and value that a client would recognize, without internal metadata. Reports of
+/// orphans and conflicts show cells in this form.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Told {
     /// The Redis keyspace event for the cell, or `none` for an internal cell.

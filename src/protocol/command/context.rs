@@ -7,14 +7,16 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::time::WallTime;
 
-/// The `LIB-NAME` by which `import` and `restore --as-new` ask for [`Context::is_copy`].
+/// The client library name that `quorumor import` and `restore --as-new` send with `CLIENT SETINFO LIB-NAME`. The tasks
+/// of such a connection get `Context::is_copy`.
 pub(crate) const COPY_LIBRARY: &str = "quorumor-copy";
 
 /// The settings that the client's connection and node attach to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Context {
     pub(crate) database: Database,
-    /// Whether eventual mode may decide conditional writes on this replica's own view.
+    /// Whether eventual mode may decide conditional writes on this replica's own view (`--conditional-writes local`),
+    /// instead of refusing them.
     pub(crate) decides_locally: bool,
     /// Whether the reply is for RESP3, which shapes some replies differently.
     pub(crate) is_resp3: bool,
@@ -27,11 +29,12 @@ pub(crate) struct Context {
     /// The wire level at which the task entered the log; `None` for 21. Commands and scripts behave as at that level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) level: Option<u8>,
-    /// Whether the task copies keys from elsewhere, so that its cells must merge with those of another copy. From
-    /// wire level 26.
+    /// Whether the task is part of an import or restore. It then chooses its cells so that importing the same key at
+    /// two nodes merges into one value. From wire level 26.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_copy: bool,
-    /// From the log entry: relative TTLs count from this time, if it is later than the task's.
+    /// The time from which the log entry's proposer wants relative TTLs to count. It applies if it is later than the
+    /// task's own time, which in strong mode may lag behind the real time.
     #[serde(skip)]
     pub(crate) ttl_start: WallTime,
 }
@@ -41,14 +44,16 @@ pub(crate) struct Context {
 pub(crate) struct Effects {
     /// The channels and messages that scripts have published, and whether each is a shard channel.
     pub(crate) published: Vec<(serde_bytes::ByteBuf, serde_bytes::ByteBuf, bool)>,
+    /// Set if the client must wait, and then send its command again.
     pub(crate) blocked: Option<Blocked>,
 }
 
-/// A blocking command found nothing.
+/// The report that a blocking command found nothing, so that its client must wait.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Blocked {
-    /// Zero waits indefinitely.
+    /// How long the client may wait. Zero means indefinitely.
     pub(crate) timeout: Duration,
-    /// Arguments to replace before waiting, by position: `$` of `XREAD` means the last ID at the first attempt.
+    /// Replacements for the command's arguments in later attempts, as (argument index, new text). For example, `$` in
+    /// `XREAD` must keep meaning the stream's last ID at the first attempt.
     pub(crate) resolved: Vec<(usize, String)>,
 }

@@ -1,6 +1,10 @@
 //! `FLUSHALL ASYNC` and `FLUSHDB ASYNC` as steps of the log, which hide keys at once and delete them later.
 //!
-//! A *mark* is a cell that hides the older keys of one database; see `store::flushed`.
+//! Deleting a million keys in one step would block the shard for seconds. In strong mode, `Flush::begin` therefore
+//! writes one *mark* per database: a cell of the reserved key `MARKS_KEY`, which hides all older keys of that database
+//! (`store::flushed`). Later `sweep` steps delete the hidden keys in slices, and finally the marks.
+//!
+//! A key's *stored name* is its name in the store, which also encodes its database.
 
 use super::operation::{Answer, Argument, Execution, Mode};
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen};
@@ -20,6 +24,7 @@ pub(crate) enum Flush {
 }
 
 impl Flush {
+    /// Whether the flush deletes the key with this stored name.
     pub(crate) fn covers(self, stored: &[u8]) -> bool {
         self.includes(Database::of(stored))
     }
@@ -32,8 +37,8 @@ impl Flush {
         self == Self::All || self == Self::Only(database)
     }
 
-    /// Hides the keys with marks. Deletes them instead if they are few, in eventual mode, and in a transaction or
-    /// script, whose other writes would have the same stamp as a mark.
+    /// Hides the keys with marks. Deletes them at once instead in three cases: if they are few, in eventual mode, and
+    /// in a transaction or script, whose other writes would have the same stamp as a mark.
     pub(super) fn begin(self, cx: &mut Execution<'_>) -> Answer {
         let sizes = self.databases().map(|it| (it, cx.with_database(it, |cx| cx.key_count())));
         let non_empty: Vec<_> = sizes.filter(|(_, keys)| *keys > 0).collect();
@@ -49,7 +54,8 @@ impl Flush {
     }
 }
 
-/// Deletes the given keys if they are still hidden. Without keys, deletes the marks that no longer hide any key.
+/// Deletes the keys with the given stored names, if they are still hidden. With an empty list, deletes the marks that
+/// no longer hide any key.
 pub(super) fn sweep(cx: &mut Execution<'_>, stored: &[Argument<'_>]) -> Answer {
     let (Some(store), now) = (cx.store(), cx.now()) else { return Answer::Ok };
     let mut hidden: Vec<_> = stored.iter().filter(|key| store.awaits_sweep(key, now)).collect();
@@ -66,13 +72,16 @@ pub(super) fn sweep(cx: &mut Execution<'_>, stored: &[Argument<'_>]) -> Answer {
     Answer::Ok
 }
 
-/// Returns the two writes that finish all flushes at once: tombstones for the hidden keys, and for the marks.
+/// Returns the two writes that finish all flushes at once: tombstones for the hidden keys, and then for the marks.
+/// Marks must not outlast the log, so a switch to eventual mode and a recovery apply these writes.
 pub(crate) fn remainder(store: &Store, now: WallTime) -> [Vec<CellWrite>; 2] {
     let tombstone =
         |key, field| CellWrite { key, field, content: Content::Tombstone, seen: Seen::default() };
+    // A slot here is an index into the store's table of keys.
     let slots = if store.is_flushing() { store.slots() } else { 0 };
     let mut keys: Vec<_> = (0..slots).filter_map(|slot| store.unswept_in(slot, now)).collect();
-    // The order of the slots differs between replicas.
+    // The order of the slots differs between replicas, so sort the keys: all replicas must write the same cells under
+    // the same dots.
     keys.sort_unstable();
     [
         keys.into_iter().map(|(key, _)| tombstone(key, Field::whole_key())).collect(),

@@ -1,9 +1,14 @@
-//! Tasks: the requests that a client can send to a shard, with the connection's settings.
+//! Tasks: the requests that a shard executes, and their encoding in the log and between nodes.
 //!
-//! [`Operation`] is a released type and cannot gain variants, so a [`Task`] wraps it and adds databases, scripts and
-//! the commands in [`direct`](super::direct). The rules of [`operation`](super::operation) hold for all of them. A task
-//! that is just an operation is encoded as that operation. A key's *stored name* is its name in the store, which also
-//! encodes its database.
+//! A [`Task`] is a `Step`, which says what to do, with the `Context` of the client's connection. [`Operation`] is a
+//! released type and cannot gain variants, so `Step` wraps it, and adds scripts, internal steps and the commands in
+//! [`direct`](super::direct). The rules of [`operation`](super::operation) hold for all of them: above all, every
+//! replica computes the same result.
+//!
+//! A task that is just an operation with default settings is *plain*, and is encoded as that operation. Any other is
+//! *tagged*: it begins with `TAG`, and carries its context and wire level.
+//!
+//! A key's *stored name* is its name in the store, which also encodes its database.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -28,7 +33,7 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::level::{LEVEL_22, LEVEL_23, LEVEL_26, LEVEL_MAX};
 use crate::protocol::store::{Extent, Limit, Reader, Store};
 
-/// The first byte of an encoded task: MessagePack's `false`, which no encoded operation or restore batch starts with.
+/// The first byte of a tagged task: MessagePack's `false`, which no encoded operation or restore batch starts with.
 const TAG: u8 = 0xc2;
 
 /// A request to a shard.
@@ -42,6 +47,7 @@ pub(crate) struct Task<'a> {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Step<'a> {
     Operation(#[serde(borrow)] Operation<'a>),
+    /// A direct command, as its raw arguments.
     Command(#[serde(borrow)] ArgumentList<'a>),
     Script(#[serde(borrow)] Invocation<'a>),
     /// `SELECT` inside a transaction.
@@ -61,11 +67,12 @@ pub(crate) enum Step<'a> {
     },
     /// A transaction. Its steps cannot be transactions or waits.
     Batch {
+        /// The keys that must be unchanged, with their versions from `WATCH`.
         #[serde(borrow)]
         watched: Vec<(Database, Argument<'a>, Version)>,
         steps: Vec<Step<'a>>,
     },
-    /// Parks the client at one replica; never enters the log.
+    /// Parks a blocked client at one replica. The shard handles this step itself, and it never enters the log.
     Wait(#[serde(borrow)] Wait<'a>),
     /// Applies orphans, from wire level 22. With `overwrites`, they also replace newer writes.
     Adopt {
@@ -82,6 +89,7 @@ pub(crate) struct Wait<'a> {
     pub(crate) command: ArgumentList<'a>,
     /// When the client began to wait, in microseconds since 1970. The longest-waiting client is woken first.
     pub(crate) since: u64,
+    /// How long the replica keeps the client parked before it answers 0.
     pub(crate) lease: Duration,
 }
 
@@ -159,7 +167,7 @@ impl<'a> Step<'a> {
         self.any_operation(|it| matches!(it, Operation::Keys(Keys::TimeToLive { .. })))
     }
 
-    /// Whether the step may set or report a relative TTL.
+    /// Whether the step may set or report a relative TTL, and so depends on `Context::ttl_start`.
     pub(crate) fn uses_ttl_start(&self) -> bool {
         use operation::{Ends, Expiry};
         self.has_script()
@@ -175,6 +183,7 @@ impl<'a> Step<'a> {
             })
     }
 
+    /// Whether `test` holds for any operation in this step, including those in transactions.
     fn any_operation(&self, test: impl Fn(&Operation<'_>) -> bool) -> bool {
         self.any(|step| match step {
             Self::Operation(Operation::Batch { operations, .. }) => operations.iter().any(&test),
@@ -182,7 +191,7 @@ impl<'a> Step<'a> {
         })
     }
 
-    /// Whether the step may read keys that it does not name.
+    /// Whether the step may read keys that it does not name, and so needs the whole store under the shard's lock.
     #[inline]
     pub(crate) fn needs_store(&self) -> bool {
         match self {
@@ -204,6 +213,9 @@ impl<'a> Step<'a> {
     }
 
     /// Returns the error text if eventual mode refuses the step. `describe_command` names the command in that text.
+    ///
+    /// With `decides_locally` (`--conditional-writes local`), only stream writes are refused. The commands inside a
+    /// transaction or script are checked one by one when they run.
     #[inline]
     pub(crate) fn refusal(
         &self,
@@ -271,6 +283,7 @@ impl<'a> Step<'a> {
             Self::Flush { is_all: false } => Flush::Only(cx.context.database).begin(cx),
             Self::Sweep(keys) => flush::sweep(cx, keys),
             Self::Evict { keys, is_volatile } => {
+                // Report the keyspace event `evicted` for the tombstones.
                 cx.set_events("", EVICTED);
                 remove(cx, keys, *is_volatile)
             }
@@ -282,6 +295,7 @@ impl<'a> Step<'a> {
                 if !watched.iter().all(is_unchanged) {
                     return Answer::NilArray;
                 }
+                // Let each step read the writes of the earlier ones.
                 cx.stage();
                 let steps = steps.iter().map(|step| {
                     let operation =
@@ -297,6 +311,7 @@ impl<'a> Step<'a> {
         }
     }
 
+    /// Returns false for a transaction that is too long or contains another one.
     fn is_well_formed(&self) -> bool {
         let is_batch = |step: &Self| {
             matches!(step, Self::Batch { .. } | Self::Operation(Operation::Batch { .. }))
@@ -356,13 +371,14 @@ impl<'a> Task<'a> {
         self.step.keys().into_iter().map(move |key| database.stored(key.0))
     }
 
-    /// Encodes the task for a log entry or another node. `is_full` says whether this node is out of memory.
+    /// Encodes the task for a log entry or another node. `is_out_of_memory` is this node's state, by which a script's
+    /// writes are refused at every replica alike.
     pub(crate) fn encode(&self, is_full: bool) -> Vec<u8> {
         self.encode_at(self.context.level.unwrap_or_default(), is_full)
     }
 
-    /// Encodes the task for a log at wire level `level`. A plain operation carries no level, unless its result depends
-    /// on the level.
+    /// Encodes the task for a log at wire level `level`. A plain operation carries no level. The exception is an
+    /// increment from level 23, because the cells that it writes depend on the level.
     pub(crate) fn encode_at(&self, level: u8, is_full: bool) -> Vec<u8> {
         if let Step::Operation(operation) = &self.step
             && self.context == Context::default()
@@ -372,6 +388,7 @@ impl<'a> Task<'a> {
         }
         let mut bytes = Vec::with_capacity(256);
         bytes.push(TAG);
+        // Voters of older releases do not know these fields: `is_copy` came with level 26, and `level` with 22.
         let is_copy = self.context.is_copy && level >= LEVEL_26;
         let level = Some(level).filter(|level| *level >= LEVEL_22);
         let context = Context { is_full, level, is_copy, ..self.context };
@@ -405,7 +422,7 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// Executes the task at a replica that writes as `origin`.
+    /// Executes the task at a replica that writes as `origin`. The cells carry hints for their keyspace events.
     #[inline]
     pub(crate) fn execute(
         &self,
@@ -422,7 +439,7 @@ impl<'a> Task<'a> {
     }
 
     /// Executes a read without the shard's lock. Returns `None` if the task writes or needs more than the keys that it
-    /// names.
+    /// names. If the read would touch too much data, `limit` records that, and the result must be discarded.
     #[inline]
     pub(crate) fn read(
         &self,
@@ -433,6 +450,7 @@ impl<'a> Task<'a> {
         if self.step.is_write() || self.step.needs_store() {
             return None;
         }
+        // Strong mode refuses no command, and the origin is never used, because nothing is written.
         let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0).into());
         cx.context = self.context;
         let extent = || match &self.step {
@@ -460,6 +478,7 @@ impl<'a> Task<'a> {
         self.finish(cx)
     }
 
+    /// Performs the step in `cx`, and collects the result. A refused task has no cells and no effects.
     #[inline]
     fn finish(&self, mut cx: Execution<'_>) -> TaskResult {
         let answer = self.step.perform(&mut cx);
@@ -470,6 +489,8 @@ impl<'a> Task<'a> {
     }
 }
 
+/// Deletes the keys with these stored names, or with `is_volatile` those of them that have a TTL. Answers with the
+/// number deleted.
 fn remove(cx: &mut Execution<'_>, stored: &[Argument<'_>], is_volatile: bool) -> Answer {
     let mut stored = stored.to_vec();
     stored.sort_unstable();

@@ -15,10 +15,10 @@ const BAD_TYPE: CommandError = CommandError::Text(
     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
 );
 
-/// Redis' bound on bit offsets: those of a 512 MiB string.
+/// The exclusive upper bound on bit offsets. As in Redis, it is the number of bits in a 512 MiB string.
 const OFFSET_END: u64 = 1 << 32;
 
-/// An integer inside a string.
+/// The position and type of an integer inside a string. `offset` counts bits, and `bits` is the integer's width.
 #[derive(Clone, Copy)]
 struct Bitfield {
     offset: usize,
@@ -26,6 +26,7 @@ struct Bitfield {
     is_signed: bool,
 }
 
+/// What a write does if its result does not fit the bitfield: the `OVERFLOW` option.
 #[derive(Clone, Copy)]
 enum Overflow {
     Wrap,
@@ -33,6 +34,7 @@ enum Overflow {
     Fail,
 }
 
+/// A subcommand of `BITFIELD`: `GET`, `SET` or `INCRBY`.
 #[derive(Clone, Copy, PartialEq)]
 enum Access {
     Get,
@@ -40,6 +42,7 @@ enum Access {
     Add(i64),
 }
 
+/// Bits beyond the end of `text` count as 0.
 fn bit(text: &[u8], at: usize) -> bool {
     text.get(at / 8).is_some_and(|byte| byte & (0x80 >> (at % 8)) != 0)
 }
@@ -53,6 +56,7 @@ pub(in crate::protocol::command) fn bitop(
         b"and" => |one, other| one & other,
         b"or" => |one, other| one | other,
         b"xor" => |one, other| one ^ other,
+        // `NOT` has a single source, so this function is never called. The bytes are inverted below.
         b"not" if request.len() == 4 => |one, _| one,
         b"not" => {
             return Err(CommandError::Text(
@@ -83,7 +87,7 @@ pub(in crate::protocol::command) fn bitop(
     Ok(Answer::count(result.len()))
 }
 
-/// `BITPOS key bit [start [end [BYTE|BIT]]]`.
+/// `BITPOS key 0|1 [start [end [BYTE|BIT]]]`.
 pub(in crate::protocol::command) fn bitpos(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
@@ -110,6 +114,7 @@ pub(in crate::protocol::command) fn bitpos(
             return Ok(Answer::Integer(-1));
         }
         let (mut at, stop) = (first as usize * unit, (last as usize + 1) * unit);
+        // A byte without the wanted bit is skipped in one step.
         let other = if wanted { 0 } else { 0xff };
         while at < stop && bit(&text, at) != wanted {
             at += if at % 8 == 0 && text[at / 8] == other { 8 } else { 1 };
@@ -132,6 +137,7 @@ impl Bitfield {
             _ => (false, None),
         };
         let (bits, argument) = (bits.ok_or(BAD_TYPE)?, request.argument(at + 1));
+        // `#n` means the nth bitfield of this width.
         let offset = match argument.strip_prefix(b"#") {
             Some(index) => integer(index).and_then(|index| index.checked_mul(bits)),
             None => integer(&argument),
@@ -143,11 +149,13 @@ impl Bitfield {
         Ok(Self { offset: offset as usize, bits: bits as usize, is_signed })
     }
 
+    /// Returns the smallest and the greatest value that the bitfield can hold.
     fn bounds(self) -> (i128, i128) {
         let min = if self.is_signed { -(1 << (self.bits - 1)) } else { 0 };
         (min, min + (1 << self.bits) - 1)
     }
 
+    /// Wraps `value` around into the bitfield's bounds.
     fn wrap(self, value: i128) -> i128 {
         let (min, _) = self.bounds();
         min + (value - min).rem_euclid(1 << self.bits)
@@ -183,15 +191,18 @@ impl Bitfield {
             Overflow::Saturate | Overflow::Fail => wanted.clamp(min, max),
         };
         self.set(text.to_mut(), new);
+        // `SET` returns the old value, and `INCRBY` the new one.
         Answer::Integer(if matches!(access, Access::Set(_)) { old } else { new } as i64)
     }
 }
 
+/// Parses the subcommands of `BITFIELD`. Each gets the `OVERFLOW` option that was last given before it.
 fn parse_accesses(
     request: &CommandRequest<'_>,
 ) -> Result<Vec<(Bitfield, Access, Overflow)>, CommandError> {
     let (mut all, mut overflow, mut at) = (Vec::new(), Overflow::Wrap, 2);
     while at < request.len() {
+        // Match on the subcommand and the number of arguments after it. Each arm yields how many arguments it has used.
         at += match (&request.argument(at).to_ascii_lowercase()[..], request.len() - at - 1) {
             (b"get", 2..) => {
                 all.push((Bitfield::parse(request, at + 1)?, Access::Get, overflow));
@@ -228,6 +239,7 @@ pub(in crate::protocol::command) fn bitfield(
 ) -> DirectResult {
     let (key, all) = (request.argument(1), parse_accesses(request)?);
     let writes = all.iter().filter(|(_, access, _)| *access != Access::Get);
+    // The string length that the writes need; 0 if there are only reads.
     let length =
         writes.map(|(field, ..)| (field.offset + field.bits).div_ceil(8)).max().unwrap_or(0);
     if length > 0 && request.is(0, "bitfield_ro") {
@@ -248,6 +260,7 @@ pub(in crate::protocol::command) fn bitfield(
         (answers, (length > 0 && *text != *before).then(|| text.into_owned()))
     })?;
     if let Some(text) = changed {
+        // Report the keyspace event `setbit` for the new value.
         cx.set_events("setbit", "");
         write_text(cx, &key, &text, Expiry::Keep);
     }

@@ -18,8 +18,8 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Kind, Store};
 
-/// A dry run of blocked clients' commands, one after another, to find out which would succeed. Its writes are
-/// discarded.
+/// Executes blocked clients' commands one after another, only to find out which would succeed. Each command sees the
+/// writes of the earlier ones, so one element wakes only one client. The writes never reach the store.
 pub(crate) struct DryRun<'a>(Execution<'a>);
 
 /// The result that a blocked command would have now.
@@ -34,6 +34,7 @@ pub(crate) enum Readiness {
 
 impl<'a> DryRun<'a> {
     pub(crate) fn new(store: &'a Store, wall: WallTime) -> Self {
+        // The random seed (`dice`) and the origin do not matter here. Strong mode allows every command.
         let mut cx = Execution::new(
             store.reader(),
             Some(store),
@@ -46,6 +47,8 @@ impl<'a> DryRun<'a> {
         Self(cx)
     }
 
+    /// Tries one client's command. Anything but a valid blocking command is `Ready`, so that its client does not stay
+    /// parked.
     pub(crate) fn attempt(&mut self, database: Database, command: &OwnedArguments) -> Readiness {
         let (cx, arguments) = (&mut self.0, command.arguments());
         let Some(call) =
@@ -54,6 +57,7 @@ impl<'a> DryRun<'a> {
             return Readiness::Ready;
         };
         cx.context.database = database;
+        // `XREAD` and `XREADGROUP` pop nothing, the `BZ` commands pop from sorted sets, and the others from lists.
         let kind = match call.command.name.as_bytes() {
             [b'x', ..] => None,
             [b'b', b'z', ..] => Some(Kind::Sorted),
@@ -94,7 +98,8 @@ fn timeout(request: &CommandRequest<'_>, at: usize) -> Result<Duration, CommandE
     }
 }
 
-/// Marks the client as blocked if the command found nothing. In a transaction or script, only returns the nil answer.
+/// Returns `answer`. If it is nil, also marks the client as blocked, except in a transaction or script, which never
+/// waits.
 pub(super) fn block_on_nil(cx: &mut Execution<'_>, answer: Answer, blocked: Blocked) -> Answer {
     if cx.context.may_block && matches!(answer, Answer::Nil | Answer::NilArray) {
         cx.effects.blocked = Some(blocked);
@@ -102,11 +107,13 @@ pub(super) fn block_on_nil(cx: &mut Execution<'_>, answer: Answer, blocked: Bloc
     answer
 }
 
+/// Like `block_on_nil`, for a command whose arguments stay the same in later attempts.
 fn or_block(cx: &mut Execution<'_>, answer: Answer, timeout: Duration) -> DirectResult {
     Ok(block_on_nil(cx, answer, Blocked { timeout, resolved: Vec::new() }))
 }
 
-/// `key [key ...] timeout`: pops from the first key that exists, and returns that key followed by the element.
+/// Executes `command key [key ...] timeout`: pops from the first key that exists, and returns that key followed by the
+/// element. The left `end` of a sorted set has the lowest score.
 fn pop_first(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
@@ -159,6 +166,7 @@ pub(in crate::protocol::command) fn bzpopmax(
     pop_first(cx, request, Kind::Sorted, false)
 }
 
+/// Executes `BLMOVE` or `BRPOPLPUSH`.
 fn move_element(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
@@ -175,6 +183,7 @@ fn move_element(
             to_end,
         }),
     );
+    // If the source is a list, a type error must be about the destination.
     if cx.context.may_block
         && matches!(moved, Err(CommandError::Refused(Refused::WrongKind)))
         && cx.kind(&request.argument(1)) == Some(Kind::List)
@@ -184,8 +193,11 @@ fn move_element(
     or_block(cx, moved?, timeout)
 }
 
-/// Returns the error for a move whose source has an element, but whose destination is not a list. It is a distinct
-/// value because it ends a wait, whereas a source of the wrong type does not. Clients see the same text for both.
+/// Returns the error for a move whose source has an element, but whose destination is not a list.
+///
+/// This error ends a client's wait, whereas a source of the wrong type does not. So that the listener can tell them
+/// apart, it is a plain error text (`Answer::Misread`) and not an `Answer::Refused`. Clients see the same text for
+/// both.
 pub(crate) fn wrong_destination() -> Answer {
     Answer::Misread(Refused::WrongKind.to_string().into_bytes())
 }

@@ -1,4 +1,9 @@
-//! HyperLogLog, stored as a string in Redis' format, so that imported keys keep counting.
+//! `PFADD`, `PFCOUNT` and `PFMERGE`. A HyperLogLog *sketch* is stored as a string in Redis' format, so that imported
+//! keys keep counting.
+//!
+//! A sketch has 16,384 *registers*. An element's hash selects one of them, and has a *rank*: one more than the number
+//! of trailing zeros in its other bits. Each register keeps the highest rank that it has seen. The string is a header
+//! followed by the registers, either *dense* (6 bits each) or *sparse* (run-length encoded).
 //!
 //! The hash and the encodings are part of that format and cannot come from a library that may change them.
 //! The estimator is from Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
@@ -8,13 +13,16 @@ use crate::protocol::command::parse::DirectResult;
 use crate::protocol::command::parse::{CommandError, CommandRequest};
 use crate::protocol::store::Kind;
 
+/// The number of hash bits that select a register.
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
+/// The rank of a hash whose other bits are all zero.
 const RANK_MAX: usize = 65 - INDEX_BITS as usize;
+/// The header is `HYLL`, one byte for the encoding (0 dense, 1 sparse), 3 unused bytes and 8 for a cached estimate.
 const HEADER_BYTES: usize = 16;
 const DENSE_BYTES: usize = REGISTERS * 6 / 8;
 
-/// A sketch whose run-length form is longer than this is stored densely: Redis' default.
+/// A sketch whose sparse form is longer than this is stored densely. The value is Redis' default.
 const SPARSE_BYTES_MAX: usize = 3_000;
 
 const NOT_A_SKETCH: CommandError =
@@ -36,10 +44,12 @@ impl Sketch {
         Ok(sketch)
     }
 
+    /// Raises each register to its value in the encoded sketch `text`.
     fn merge(&mut self, text: &[u8]) -> Result<(), CommandError> {
         let (header, body) = text.split_at_checked(HEADER_BYTES).ok_or(NOT_A_SKETCH)?;
         match &header[..5] {
             b"HYLL\0" if body.len() == DENSE_BYTES => {
+                // Three bytes hold four registers of 6 bits.
                 for (registers, bytes) in self.0.chunks_mut(4).zip(body.chunks(3)) {
                     let packed = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
                     for (register, shift) in registers.iter_mut().zip([0, 6, 12, 18]) {
@@ -77,7 +87,7 @@ impl Sketch {
         let mut text = b"HYLL".to_vec();
         text.push(sparse.is_some().into());
         text.resize(HEADER_BYTES - 1, 0);
-        // Redis' cached count is marked as stale.
+        // Set the header's last bit, which tells Redis that the cached estimate is stale.
         text.push(0x80);
         text.extend(sparse.unwrap_or_else(|| {
             let pack =
@@ -87,6 +97,8 @@ impl Sketch {
         text
     }
 
+    /// Encodes the registers as the runs that `merge_sparse` describes. Returns `None` if a value exceeds 32, which a
+    /// run cannot hold, or if the result is too long.
     fn sparse(&self) -> Option<Vec<u8>> {
         let mut body = Vec::new();
         for run in self.0.chunk_by(PartialEq::eq) {
@@ -107,12 +119,14 @@ impl Sketch {
     /// Adds an element. Returns whether a register has changed.
     fn add(&mut self, element: &[u8]) -> bool {
         let hash = murmur64a(element);
+        // The extra 1 bit limits the rank to `RANK_MAX`.
         let rank = (hash >> INDEX_BITS | 1 << (RANK_MAX - 1)).trailing_zeros() as u8 + 1;
         let register = &mut self.0[hash as usize % REGISTERS];
         let before = std::mem::replace(register, rank.max(*register));
         rank > before
     }
 
+    /// Estimates the number of distinct elements by Ertl's formula, from the number of registers with each rank.
     fn estimate(&self) -> i64 {
         let mut counts = [0.0; 64];
         self.0.iter().for_each(|rank| counts[usize::from(*rank)] += 1.0);
@@ -125,7 +139,7 @@ impl Sketch {
     }
 }
 
-/// Ertl's correction for empty registers: x + Σ x^(2^k) · 2^(k−1).
+/// Ertl's correction for empty registers, where x is their `share`: x + Σ x^(2^k) · 2^(k−1).
 fn sigma(share: f64) -> f64 {
     if share == 1.0 {
         return f64::INFINITY;
@@ -136,7 +150,8 @@ fn sigma(share: f64) -> f64 {
     terms.take(64).fold(share, |sum, (power, factor)| sum + power * factor)
 }
 
-/// Ertl's correction for saturated registers: (1 − x − Σ (1 − x^(2^−k))² · 2^−k) / 3.
+/// Ertl's correction for saturated registers, where x is the `share` of the others: (1 − x − Σ (1 − x^(2^−k))² · 2^−k)
+/// / 3.
 fn tau(share: f64) -> f64 {
     if share == 0.0 {
         return 0.0;
@@ -168,6 +183,7 @@ fn murmur64a(bytes: &[u8]) -> u64 {
     fold(fold(hash).wrapping_mul(FACTOR))
 }
 
+/// Writes a sketch, with the keyspace event `pfadd`.
 fn store(cx: &mut Execution<'_>, key: &[u8], sketch: &Sketch) {
     cx.set_events("pfadd", "");
     write_text(cx, key, &sketch.encode(), Expiry::Keep);

@@ -39,6 +39,7 @@ pub(in crate::protocol::command) fn copy(
         && (replace || cx.with_database(target, |it| it.kind(&to).is_none()));
     if is_copied {
         let value = Snapshot::of(cx, &from);
+        // The last argument names the keyspace event.
         cx.with_database(target, |cx| value.write(cx, &to, "copy_to"));
     }
     Ok(Answer::flag(is_copied))
@@ -57,6 +58,7 @@ pub(in crate::protocol::command) fn move_key(
         cx.kind(&key).is_some() && cx.with_database(target, |it| it.kind(&key).is_none());
     if is_moved {
         let value = Snapshot::of(cx, &key);
+        // Report the keyspace event `move_from` for the tombstone.
         cx.set_events("", "move_from");
         cx.delete(&key);
         cx.with_database(target, |cx| value.write(cx, &key, "move_to"));

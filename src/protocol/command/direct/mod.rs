@@ -1,7 +1,10 @@
-//! *Direct* commands, which are parsed at the replica that executes them rather than converted to an `Operation` first.
+//! *Direct* commands, which the executing replica parses from their raw arguments.
 //!
-//! They enter the log as raw arguments, so their parsing is part of the wire level. Each is one function that checks
-//! everything before it writes, in Redis' order and with Redis' errors.
+//! Other commands on keys are first parsed into an `Operation`, but that type is released and cannot gain variants. A
+//! direct command enters the log as an `ArgumentList` instead. Every voter must therefore parse it alike, so its
+//! parsing may change only with the wire level.
+//!
+//! Each command is one function that checks everything before it writes, in Redis' order and with Redis' errors.
 
 pub(super) mod bits;
 pub(crate) mod blocking;
@@ -20,7 +23,7 @@ use super::parse::{
 };
 use crate::protocol::store::Extent;
 
-/// A command's name and arguments.
+/// A direct command's name and arguments.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct ArgumentList<'a>(#[serde(borrow)] pub(crate) Vec<Argument<'a>>);
@@ -32,15 +35,18 @@ impl<'a> From<Arguments<'a>> for ArgumentList<'a> {
 }
 
 impl<'a> ArgumentList<'a> {
+    /// Returns the row of the command table for this command, or for its subcommand if it has one.
     fn command(&self) -> Option<&'static Command> {
         let command = served(self.0.first()?)?;
         self.0.get(1).and_then(|name| command.subcommand(name)).or(Some(command))
     }
 
+    /// Whether the command has all of `flags`.
     pub(crate) fn has(&self, flags: Flags) -> bool {
         self.command().is_some_and(|command| command.flags.has(flags))
     }
 
+    /// Whether the answer may contain the current time or an idle time.
     pub(crate) fn reads_clock(&self) -> bool {
         let is = |name: &[u8]| {
             self.0.first().is_some_and(|argument| argument.eq_ignore_ascii_case(name))
@@ -48,7 +54,8 @@ impl<'a> ArgumentList<'a> {
         is(b"xpending") || is(b"xinfo") || is(b"time")
     }
 
-    /// Returns how much of its keys the command touches, if it is a read.
+    /// Returns how much of its keys the command touches, if it is a read: only their cheap metadata (`HEADER`), or
+    /// possibly all their cells (`Whole`).
     pub(super) fn extent(&self) -> Extent {
         match self.command().map(|it| it.name) {
             Some("xlen" | "bitfield_ro") => Extent::HEADER,
@@ -56,6 +63,7 @@ impl<'a> ArgumentList<'a> {
         }
     }
 
+    /// Whether the command is a valid `FLUSHDB`.
     pub(crate) fn is_flush(&self) -> bool {
         let is_option = |argument: &Argument<'_>| {
             argument.eq_ignore_ascii_case(b"sync") || argument.eq_ignore_ascii_case(b"async")
@@ -65,6 +73,7 @@ impl<'a> ArgumentList<'a> {
             && self.command().is_some_and(|it| it.name == "flushdb")
     }
 
+    /// Returns the reason why the command needs the total order of strong mode, if it does.
     pub(crate) fn needs_order(&self) -> Option<Why> {
         self.command()?.needs_order
     }
@@ -90,11 +99,14 @@ fn perform(cx: &mut Execution<'_>, arguments: Arguments<'_>) -> Answer {
     let Ok(Call { command: command @ Command { run: Some(Run::Direct(run)), .. }, .. }) =
         Call::new(arguments)
     else {
+        // A node of a newer release has sent the command. `Misread` is an error reply with any text.
         return Answer::Misread(b"ERR this node cannot execute the command; upgrade it".to_vec());
     };
+    // A direct command may read what it has just written.
     if command.flags.has(Flags::WRITE) {
         cx.stage();
     }
+    // Reset the keyspace events that an earlier command of a transaction or script may have set.
     cx.set_events("", "");
     match run.0(cx, &CommandRequest { arguments, now: cx.now() }) {
         Ok(answer) => answer,
@@ -111,7 +123,7 @@ pub(crate) fn needs_strong(command_name: &str) -> String {
     )
 }
 
-/// Performs an operation as part of a command.
+/// Performs an operation as part of a direct command, without checking whether the consistency mode allows it.
 fn operate(cx: &mut Execution<'_>, operation: &Operation<'_>) -> DirectResult {
     match perform_in_any_mode(cx, operation)? {
         Answer::Refused(refused) => Err(refused.into()),

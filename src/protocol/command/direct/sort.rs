@@ -10,6 +10,8 @@ use crate::protocol::model::cell::Content;
 use crate::protocol::model::role::{self, ListPosition};
 use crate::protocol::store::{Kind, Order};
 
+/// The options of `SORT`. `by` and `get` are patterns for `look_up`, `limit` is (offset, count), and `store` is the
+/// destination key.
 #[derive(Default)]
 struct Options<'a> {
     by: Option<Argument<'a>>,
@@ -27,6 +29,7 @@ impl<'a> Options<'a> {
         let (mut options, mut at) = (Self::default(), 2);
         while at < request.len() {
             let value = request.argument(at + 1);
+            // Match on the option and the number of arguments after it. Each arm yields how many arguments it has used.
             at += match (&request.argument(at).to_ascii_lowercase()[..], request.len() - at - 1) {
                 (order @ (b"asc" | b"desc"), _) => {
                     options.is_descending = order == b"desc";
@@ -44,6 +47,7 @@ impl<'a> Options<'a> {
                     options.store = Some(value);
                     2
                 }
+                // A pattern could name keys in other shards.
                 (b"by" | b"get", 1..) if is_partitioned && value.contains(&b'*') => {
                     return Err(CommandError::Text(
                         "ERR BY and GET patterns of SORT are denied in Cluster mode.",
@@ -65,7 +69,9 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Returns the string or hash field that `pattern` names for an element.
+/// Returns the value that `pattern` names for an element. `#` is the element itself. Otherwise the element replaces the
+/// first `*`: for the element 7, `weight_*` is the string at `weight_7`, and `user_*->age` is a field of the hash
+/// `user_7`.
 fn look_up(cx: &Execution<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
     if pattern == b"#" {
         return Some(element.to_vec());
@@ -83,6 +89,7 @@ fn look_up(cx: &Execution<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>
     })
 }
 
+/// Returns the elements of a list, or the members of a set or sorted set.
 fn elements(cx: &Execution<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
     cx.read(key, |view| match view.kind() {
         None => Ok(Vec::new()),
@@ -97,6 +104,8 @@ fn elements(cx: &Execution<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
     })
 }
 
+/// Sorts elements by their *weights*: the values that the `BY` pattern names, or else the elements themselves. Weights
+/// compare as numbers, or with `ALPHA` as bytes. Ties are broken by element.
 fn sorted(
     cx: &Execution<'_>,
     elements: Vec<Vec<u8>>,
@@ -138,11 +147,13 @@ pub(in crate::protocol::command) fn sort(
     if !options.keeps_order {
         elements = sorted(cx, elements, &options)?;
     } else if cx.kind(&request.argument(1)) == Some(Kind::Set) {
+        // A set has no order of its own, so give it a fixed one.
         elements.sort_unstable();
     }
     if options.is_descending {
         elements.reverse();
     }
+    // A negative count means no limit.
     let (offset, count) = options.limit.unwrap_or((0, -1));
     let page = elements
         .iter()
@@ -156,6 +167,7 @@ pub(in crate::protocol::command) fn sort(
         values.map(|value| value.map_or(Answer::Nil, Answer::Bulk)),
     );
     let (Some(key), Answer::Array(values)) = (options.store, &answer) else { return Ok(answer) };
+    // `STORE` replaces the destination with a list. Its keyspace event is `sortstore`, or `del` if the list is empty.
     cx.set_events("sortstore", REPLACED);
     cx.clear(&key, !values.is_empty());
     for (index, value) in (0..).zip(values) {

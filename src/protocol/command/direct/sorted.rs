@@ -15,6 +15,7 @@ use crate::protocol::store::{Kind, VisibleKey};
 
 /// The options of `ZMPOP` and `BZMPOP`.
 pub(super) struct Pop {
+    /// Whether `MAX` was given rather than `MIN`.
     greatest: bool,
     count: u64,
 }
@@ -27,10 +28,14 @@ enum Output {
     Count,
 }
 
+/// The options of a union, intersection or difference.
 struct Options {
+    /// The factor for the scores of each source key.
     weights: Vec<f64>,
+    /// Combines two scores of one member.
     aggregate: fn(f64, f64) -> f64,
     with_scores: bool,
+    /// The `LIMIT` of `ZINTERCARD`; 0 means none.
     limit: u64,
 }
 
@@ -43,6 +48,8 @@ impl Pop {
         Ok(Self { greatest: request.is(at, "max"), count: request.pop_count(at + 1)? })
     }
 
+    /// Pops from the first of `keys` that has members. Answers with that key and the (member, score) pairs, or with
+    /// nil.
     pub(super) fn pop_from_first(
         &self,
         cx: &mut Execution<'_>,
@@ -62,6 +69,7 @@ impl Pop {
 }
 
 impl Options {
+    /// Parses the options from argument `index` on, for a command with `source_count` source keys.
     fn parse(
         request: &CommandRequest<'_>,
         mut at: usize,
@@ -102,6 +110,7 @@ impl Options {
     }
 }
 
+/// As in Redis, an undefined score, such as the sum of both infinities, becomes 0.
 fn zero_if_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
@@ -143,6 +152,7 @@ fn combined(
                     .or_insert(score);
             }),
             Combine::Diff => scores.retain(|member, _| score_in(view, member).is_none()),
+            // An intersection keeps the members that this source has too, and aggregates their scores.
             _ => scores.retain(|member, total| {
                 score_in(view, member)
                     .map(|score| *total = (options.aggregate)(*total, score * weight))
@@ -153,6 +163,7 @@ fn combined(
     scores
 }
 
+/// Executes `command [destination] numkeys key [key ...] [options]`.
 fn combine(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
@@ -178,11 +189,13 @@ fn combine(
         })
     };
     let keys = (first..first + count).map(|at| request.argument(at));
+    // As in Redis, a key of the wrong type is reported before an invalid option.
     keys.clone().try_for_each(|key| size(&key).map(drop))?;
     let options = Options::parse(request, first + count, count, how, output)?;
     let mut sources: Vec<_> = keys.zip(options.weights.iter().copied()).collect();
     if how != Combine::Diff {
-        // Redis adds scores in this order, and an intersection starts with its smallest set.
+        // Sort by size. Redis adds scores in this order, which affects rounding, and an intersection is fastest if it
+        // starts with its smallest set.
         sources.sort_by_cached_key(|(key, _)| size(key).unwrap_or(0));
     }
     let scores = combined(cx, &sources, how, &options);
@@ -193,6 +206,7 @@ fn combine(
         Output::Count => Answer::count(scores.len()),
         Output::Stored => store(cx, &request.argument(1), &scores, how),
         Output::Members => {
+            // Adding zero turns -0 into 0. The sort is stable, so members with equal scores stay ordered by name.
             let mut ranked: Vec<_> =
                 scores.into_iter().map(|(member, score)| (member, score + 0.0)).collect();
             ranked.sort_by(|one, other| one.1.total_cmp(&other.1));
@@ -206,6 +220,7 @@ fn combine(
     })
 }
 
+/// Replaces `key` with a sorted set of `scores`, and answers with its size.
 fn store(
     cx: &mut Execution<'_>,
     key: &[u8],
@@ -217,6 +232,7 @@ fn store(
         Combine::Inter => "zinterstore",
         Combine::Diff => "zdiffstore",
     };
+    // Report the keyspace event `event`, or `del` if the result is empty.
     cx.set_events(event, REPLACED);
     cx.clear(key, !scores.is_empty());
     for (member, score) in scores {
@@ -231,6 +247,7 @@ pub(in crate::protocol::command) fn combination(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let name = request.argument(0).to_ascii_lowercase();
+    // The letter after the `z` tells the three families apart.
     let how = match name.get(1) {
         Some(b'u') => Combine::Union,
         Some(b'i') => Combine::Inter,

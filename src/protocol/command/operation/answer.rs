@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 /// The maximum size of an answer. An operation whose answer would be larger is refused and has no effect.
 pub const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// The maximum number of elements that a random choice with repetition returns.
+/// The maximum number of elements that a random choice with repetition returns, such as `SRANDMEMBER` with a negative
+/// count.
 pub(super) const CHOSEN_MAX: i64 = 1 << 20;
 
 /// The answer to an operation.
@@ -39,7 +40,8 @@ pub enum Answer {
     Set(Vec<Answer>),
     /// The operation was refused and changed nothing.
     Refused(Refused),
-    /// Any other error, as the text that Redis clients get: for example an invalid argument or a script's error.
+    /// An error reply that `Refused` does not cover, as the text that Redis clients get: for example an invalid
+    /// argument or a script's error.
     Misread(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
@@ -213,8 +215,9 @@ impl Answer {
         Self::collect_bounded(Self::Array, all.into_iter().map(Self::bulk))
     }
 
-    /// Collects answers into an aggregate, or returns `Refused::TooMuch` if they are too large together. A request that
-    /// repeats a key or field could otherwise produce a reply larger than the whole store.
+    /// Collects answers into the aggregate that `wrap` builds, such as `Answer::Array`. Returns `Refused::TooMuch` if
+    /// they are too large together. A request that repeats a key or field could otherwise produce a reply larger than
+    /// the whole store.
     pub(in crate::protocol::command) fn collect_bounded(
         wrap: fn(Vec<Self>) -> Self,
         items: impl IntoIterator<Item = Self>,

@@ -4,8 +4,9 @@ use super::{By, Combine, End, Hash, Lists, Operation, Sets, Sorted, Text};
 use crate::protocol::command::change::REPLACED;
 
 impl Operation<'_> {
-    /// Returns the events for the values and for the tombstones that the operation writes. An empty name means the
-    /// cell's default event.
+    /// Returns two event names: one for the cells that the operation sets, and one for those that it deletes. An empty
+    /// name means the default event for that kind of cell, such as `hset` or `srem`. `REPLACED` marks the clearing of a
+    /// destination key, which is reported as `del` only if the key stays empty.
     #[inline]
     pub(super) fn events(&self) -> (&'static str, &'static str) {
         let by_end = |end: &End, left, right| if *end == End::Left { left } else { right };

@@ -1,11 +1,17 @@
-//! The execution context of a task: reads keys as they are at the task's time, and collects the cells that it writes.
+//! `Execution`, through which one task reads keys as they are at the task's time, and collects the cells that it
+//! writes. The task's caller merges those cells into the store afterwards.
 //!
-//! Callers use clients' key names; the context maps them to *stored names*, which also encode the selected database. A
-//! single operation reads the store and collects cells. Once [`Execution::stage`] is called, later reads also see
-//! earlier writes (`staging`).
+//! - **Names.** Commands use clients' key names. `Execution` maps them to *stored names*, which also encode the
+//!   selected database.
+//! - **Staging.** A single operation reads only the store. A transaction or script must also see its own earlier
+//!   writes, and calls `Execution::stage` for that (`staging`).
+//! - **Causal context.** In eventual mode, each cell records which versions its writer had seen (`CellWrite::seen`).
+//! - **Expired keys.** An expired key's cells stay in the store until they are purged. So the first write to such a key
+//!   includes an *end marker*, a cell that supersedes the expired content but not concurrent new writes
+//!   (`store::ends`).
 //!
-//! The first write to an expired key includes an *end marker*, a cell that supersedes the expired content
-//! (`store::end_markers`).
+//! The *whole-key* cell of a key holds its string, or a tombstone. Either supersedes all older cells of the key. A
+//! key's *deadline* is its expiry time.
 
 use std::borrow::Cow;
 
@@ -26,35 +32,38 @@ use crate::protocol::store::Version;
 use crate::protocol::store::scan::Position;
 use crate::protocol::store::{Extent, Kind, Limit, Reader, Store, VisibleKey};
 
-/// The maximum size of the values that a batch writes. A command of a few dozen bytes can create a value of the maximum
-/// size, so even a short batch could exhaust memory.
+/// The maximum size of the values that a transaction or script writes. A command of a few dozen bytes can create a
+/// value of the maximum size, so even a short transaction could exhaust memory.
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
 /// The context through which one task reads and writes keys.
 pub(in crate::protocol::command) struct Execution<'a> {
     pub(in crate::protocol::command) context: Context,
     pub(in crate::protocol::command) effects: Effects,
-    /// The work that the task's scripts have used so far, in about Lua instructions.
+    /// The work that the task's scripts have used so far, in units of about one Lua instruction.
     pub(in crate::protocol::command) work: u64,
     /// Bounds the data that a read without the shard's lock may touch.
     pub(in crate::protocol::command) limit: Option<(&'a Limit, Extent)>,
     reader: &'a Reader,
+    /// `None` for a read without the shard's lock, which has only `reader`.
     store: Option<&'a Store>,
     now: WallTime,
     random: StableRng,
     mode: Mode,
     writer: Writer,
+    /// The cells that the task has written so far, in order.
     cells: Cells,
     /// The total size of the values in `cells`.
     bytes: usize,
-    /// The latest expiry time among the expired keys that this task has recreated.
+    /// The latest end marker time among the expired keys that this task has recreated.
     latest_expiry: WallTime,
     staging: Option<Staging<'a>>,
-    /// The indexes of the staged cells that still lack their causal context, each with the value of `latest_expiry` when it was
-    /// written.
+    /// The indexes of the staged cells that get their causal context in `finish`, each with the value of
+    /// `latest_expiry` when it was written.
     unprepared: Vec<(usize, WallTime)>,
-    /// The keyspace events for values and for tombstones; `None` if cells carry no hints.
+    /// The keyspace events to attach to the next values and tombstones; `None` if this execution attaches none.
     events: Option<(&'static str, &'static str)>,
+    /// Whether the task has written a key that is reserved for the store itself. `finish` then refuses the task.
     has_written_reserved: bool,
 }
 
@@ -96,7 +105,8 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Returns the cells to write and the final answer. A refused task writes no cells.
+    /// Returns the cells to write, without those that the task has itself overwritten, and the final answer. A refused
+    /// task writes no cells.
     #[inline]
     pub(in crate::protocol::command) fn finish(mut self, answer: Answer) -> (Cells, Answer) {
         if matches!(answer, Answer::Refused(_)) {
@@ -104,8 +114,8 @@ impl<'a> Execution<'a> {
         } else if self.has_written_reserved {
             return (Cells::new(), Refused::Reserved.into());
         }
-        // Dropping the staging area returns its borrowed keys to the store, which needs them to compute the causal
-        // context.
+        // Staging changes large keys in place in the store. Dropping it here undoes that, so that the causal contexts
+        // below come from the store's real content.
         let Some(live) = self.staging.take().map(|staging| staging.live_cells()) else {
             return (self.cells, answer);
         };
@@ -131,8 +141,9 @@ impl<'a> Execution<'a> {
         self.mode
     }
 
-    /// Whether the cells must merge with writes that this task has not seen. Only log entries below level 24 assume
-    /// that there are none.
+    /// Whether the cells must be chosen so that they merge well with concurrent writes. That holds in eventual mode,
+    /// and in strong mode from wire level 24, where late writes may still be merged. Older log entries assume that no
+    /// concurrent write exists.
     pub(in crate::protocol::command) fn merges(&self) -> bool {
         self.mode == Mode::Eventual || self.context.level >= Some(LEVEL_24)
     }
@@ -176,7 +187,8 @@ impl<'a> Execution<'a> {
         self.staging.get_or_insert_with(|| Staging::new(reader, origin));
     }
 
-    /// Marks the present state of a staged context. Until [`Execution::release`], replaced cells keep their values.
+    /// Returns a savepoint for `roll_back`. Staging must have started. Until `release`, the cells written so far keep
+    /// their values even if they are overwritten, because a rollback needs them.
     pub(in crate::protocol::command) fn savepoint(&mut self) -> Savepoint {
         self.staging.iter_mut().for_each(|it| it.pin(self.cells.len()));
         Savepoint {
@@ -196,6 +208,7 @@ impl<'a> Execution<'a> {
         self.effects.published.truncate(to.published);
         (self.random, self.latest_expiry, self.has_written_reserved) =
             (to.random.clone(), to.latest_expiry, to.has_written_reserved);
+        // Rebuild the staging area from the cells that remain.
         let mut staging = Staging::new(self.reader, self.origin());
         self.cells.iter().enumerate().for_each(|(at, cell)| drop(staging.add(cell, at, self.now)));
         staging.pin(to.length);
@@ -203,7 +216,7 @@ impl<'a> Execution<'a> {
         self.bytes = self.cells.iter().map(value_bytes).sum();
     }
 
-    /// Ends the savepoint.
+    /// Ends the savepoint, after which the values of overwritten cells may be freed again.
     pub(in crate::protocol::command) fn release(&mut self) {
         self.staging.iter_mut().for_each(Staging::unpin);
     }
@@ -213,7 +226,7 @@ impl<'a> Execution<'a> {
         self.cells.len()
     }
 
-    /// Whether the batch has exceeded `BATCH_BYTES_MAX`.
+    /// Whether the task's values have exceeded `BATCH_BYTES_MAX`.
     pub(in crate::protocol::command) fn is_full(&self) -> bool {
         self.bytes > BATCH_BYTES_MAX
     }
@@ -223,12 +236,14 @@ impl<'a> Execution<'a> {
         self.staging.is_some()
     }
 
-    /// Lets cells carry the name of their keyspace event; see [`change::hint`].
+    /// Makes the written cells carry the name of their keyspace event, where it cannot be derived from the cell itself.
+    /// Without this call, `set_events` has no effect.
     pub(in crate::protocol::command) fn hint_events(&mut self) {
         self.events = Some(("", ""));
     }
 
-    /// Sets the keyspace events for the following values and tombstones. An empty name means the cell's default event.
+    /// Sets the keyspace events for the cells written from here on: one for values, and one for tombstones. An empty
+    /// name means the default event for that kind of cell.
     #[inline]
     pub(in crate::protocol::command) fn set_events(
         &mut self,
@@ -257,6 +272,7 @@ impl<'a> Execution<'a> {
         let page = store.page(Position::from_cursor(cursor), count, SCANNED_MAX, self.now);
         let mut visit = self.selected(visit);
         page.keys.iter().for_each(|(key, kind)| self.visit_key(key, Some(*kind), &mut visit));
+        // Add the keys that this task has created and that fall into the page.
         let new = self.new_keys().filter(|key| page.range.contains(&Position::of(key)));
         new.for_each(|key| self.visit_key(key, None, &mut visit));
         page.range.end.cursor()
@@ -277,6 +293,8 @@ impl<'a> Execution<'a> {
         kind.into_iter().for_each(|kind| visit(key, kind));
     }
 
+    /// Adapts `visit` to take stored names: it skips the keys of other databases, and gets the client's name of the
+    /// rest.
     fn selected(&self, mut visit: impl FnMut(&[u8], Kind)) -> impl FnMut(&Key, Kind) {
         let selected = self.context.database;
         move |key, kind| {
@@ -313,7 +331,8 @@ impl<'a> Execution<'a> {
     pub(in crate::protocol::command) fn flush(&mut self, covers: impl Fn(&[u8]) -> bool) {
         let mut keys = Vec::new();
         self.each_stored(|key, _| keys.extend(covers(key).then(|| key.clone())));
-        // The keys were found in slot order, which differs between replicas.
+        // The order in which the keys were found differs between replicas. Sort them, so that all replicas write the
+        // same cells under the same dots.
         keys.sort_unstable();
         keys.iter()
             .for_each(|key| self.put_stored(key, Field::whole_key(), Content::Tombstone, None));
@@ -370,7 +389,7 @@ impl<'a> Execution<'a> {
         self.put_over(key, field, content, None);
     }
 
-    /// Writes one cell, and adds `over`, the version that it replaces, to its causal context.
+    /// Writes one cell, and adds `replaced_dot`, the dot of the version that it replaces, to its causal context.
     #[inline]
     pub(in crate::protocol::command) fn put_over(
         &mut self,
@@ -384,7 +403,8 @@ impl<'a> Execution<'a> {
         self.put_stored(&self.stored(key), field, content, over);
     }
 
-    /// Runs `write`, and records in its cells that they derive from the version `source`.
+    /// Runs `write`, and adds the dot `source` to the causal context of the cells that it writes. This records from
+    /// which orphan they were made.
     pub(in crate::protocol::command) fn made_from<T>(
         &mut self,
         source: Option<Dot>,
@@ -411,6 +431,7 @@ impl<'a> Execution<'a> {
             Mode::Eventual if !self.is_staged() => {
                 self.prepare(key, &field, &content, self.latest_expiry)
             }
+            // The store may hold this task's own staged changes now, so `finish` adds the context.
             Mode::Eventual => {
                 self.unprepared.push((at, self.latest_expiry));
                 (Key::from(key), Seen::default())
@@ -427,17 +448,21 @@ impl<'a> Execution<'a> {
         }
         self.bytes += value_bytes(&cell);
         for replaced in self.staging.iter_mut().flat_map(|it| it.add(&cell, at, self.now)) {
-            // Free the overwritten value now: it may be large, and every operation of the batch may write another.
+            // Free the overwritten value now: it may be large, and every operation of the transaction may write
+            // another. `finish` drops the cell itself.
             self.bytes -= value_bytes(&self.cells[replaced]);
             self.cells[replaced].content = Content::Tombstone;
         }
         self.cells.push(cell);
     }
 
-    /// Returns the store's instance of the key, and the causal context for writing a cell in eventual mode.
+    /// Returns the key, sharing the store's allocation where possible, and the causal context for writing a cell in
+    /// eventual mode.
     #[inline]
     fn prepare(&self, key: &[u8], field: &Field, content: &Content, end: WallTime) -> (Key, Seen) {
         let (key, mut seen) = self.reader.prepare_for(key, field, content, self.origin(), self.now);
+        // An end marker spares only the cells whose writers knew of the expiry. So a cell of a recreated key must know
+        // a time that is at least that of this task's own marker.
         if seen.expired_until() > WallTime(0) {
             seen.insert_expired_until(end);
         }
@@ -453,7 +478,9 @@ impl<'a> Execution<'a> {
         exists
     }
 
-    /// Empties the destination key of a command. `has_elements` says whether the result to be stored has elements.
+    /// Empties the destination key of a command, before the command stores its result there. If the result
+    /// `has_elements`, this writes a tombstone even for an absent key, so that the result replaces expired content and
+    /// older concurrent writes.
     pub(in crate::protocol::command) fn clear(&mut self, key: &[u8], has_elements: bool) {
         if has_elements || self.kind(key).is_some() {
             self.put(key, Field::whole_key(), Content::Tombstone);
@@ -461,12 +488,14 @@ impl<'a> Execution<'a> {
     }
 
     /// Prepares an absent or expired key for its first write, so that neither expired content nor an old TTL returns.
+    /// Does nothing if the key exists.
     ///
-    /// Voters purge expired keys at different times, but must use the same dots. So a voter that needs no end marker
-    /// writes a filler cell instead.
+    /// Voters purge expired keys at different times, so only some of them may need an end marker. But all must write
+    /// the same number of cells, to use the same dots. So a voter that needs no marker writes a *filler*, a cell that
+    /// only uses up a dot.
     pub(in crate::protocol::command) fn prepare_new_key(&mut self, key: &[u8]) {
-        // A flush hides a key until the whole key is replaced. Below wire level 25, voters replace it while any
-        // database is being flushed.
+        // An asynchronous flush hides a key until the whole key is replaced, so a new key must be written that way
+        // during a flush. From wire level 25 only a flush of the key's own database counts; below that, any flush does.
         let is_flushing = |store: &Store| {
             if self.context.level >= Some(LEVEL_25) {
                 store.is_flushing_database(self.context.database)
@@ -487,13 +516,14 @@ impl<'a> Execution<'a> {
         let (now, stored) = (self.now, self.stored(key));
         let is_first = self.staging.as_ref().is_none_or(|it| !it.has_written(&stored));
         match leftover_ttl {
+            // The key has not expired, but it is empty and only its TTL is left. Remove that TTL.
             Some((deadline, _)) if deadline > now => {
                 return self.put_quietly(key, role::deadline_field());
             }
             Some((_, end)) => {
                 self.latest_expiry = self.latest_expiry.max(end);
-                // Other members may have purged a key that all have agreed on, and a real marker would supersede their
-                // new writes.
+                // If all members have agreed to purge the key, some may have done so already, and a real marker would
+                // supersede their new writes. So write a blank marker, which supersedes nothing.
                 let is_agreed = self.store.is_some_and(|store| store.is_agreed_purgeable(&stored));
                 return self.put_quietly(
                     key,
@@ -521,7 +551,7 @@ impl<'a> Execution<'a> {
         self.events = events;
     }
 
-    /// Sets the expiry time of an existing key. A time in the past deletes the key.
+    /// Sets the expiry time of an existing key, in milliseconds since 1970. A time in the past deletes the key.
     pub(in crate::protocol::command) fn expire(&mut self, key: &[u8], at: u64) {
         if at <= self.now.0 {
             self.put(key, Field::whole_key(), Content::Tombstone);
@@ -542,15 +572,16 @@ impl<'a> Execution<'a> {
 
     /// Removes the TTL of a key that has lost its last element.
     pub(in crate::protocol::command) fn on_key_emptied(&mut self, key: &[u8]) {
-        // A transaction sees its own removals, so there the key is empty already.
+        // With staging, the key already looks absent here, so `persist` does nothing. Remove the TTL that it has left
+        // behind.
         let has_leftover_ttl = |view: VisibleKey<'_>| view.leftover_deadline().is_some();
         if !self.persist(key) && self.merges() && self.read(key, has_leftover_ttl) {
             self.put(key, role::deadline_field(), Content::Tombstone);
         }
     }
 
-    /// Like [`Self::latest_expiry`], for a collection of `kind`. Also deletes any concurrent value of another type that the
-    /// collection was hiding.
+    /// Like `on_key_emptied`, for a collection of `kind`. If the collection was hiding a concurrent value of another
+    /// type, deletes the whole key instead, so that this value does not appear.
     pub(in crate::protocol::command) fn on_collection_emptied(&mut self, key: &[u8], kind: Kind) {
         if self.merges() && self.read(key, |view| view.has_other_than(kind)) {
             self.put_quietly(key, Field::whole_key())

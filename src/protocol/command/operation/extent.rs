@@ -1,5 +1,15 @@
-//! Estimates how much of a key's data a read touches, so that slow reads can be detected. A read that is not listed
-//! here may touch the whole key.
+//! Estimates how much of a key's data a read touches.
+//!
+//! A read without the shard's lock blocks writers of its key, so it must be short. The store compares the read's
+//! `Extent` with the key's actual size, and a read that would be slow is repeated under the lock.
+//!
+//! | Extent | The read touches at most |
+//! |---|---|
+//! | `HEADER` | What is cheap for any key: its type, size, TTL and single names |
+//! | `STRING`, `Text(n)` | The whole string, or n bytes of it |
+//! | `Named(n)` | n cells, found by name |
+//! | `Ordered(order, n)` | n cells, found in a sort order that the first such read has to build |
+//! | `Whole(n)` | The whole key, or n cells if that is more. `Whole(0)` is the default. |
 
 use super::{By, Hash, Keys, Lists, Operation, Sets, Sorted, Text};
 use crate::protocol::store::{Extent, Order};
@@ -44,6 +54,7 @@ impl Operation<'_> {
                 ordered(Order::Score, usize::try_from(*count).ok())
             }
 
+            // A negative count allows repeats, so the reply may have more elements than the key.
             Self::Hash(Hash::Random { count: Some(count @ ..0), .. })
             | Self::Sets(Sets::Random(_, Some(count @ ..0)))
             | Self::Sorted(Sorted::Random { count: Some(count @ ..0), .. }) => {
@@ -55,11 +66,13 @@ impl Operation<'_> {
 }
 
 /// Returns an upper bound on the length of the range from `start` to `end`, if both indexes have the same sign.
+/// Otherwise the length depends on the key's size.
 fn span(start: i64, end: i64) -> Option<usize> {
     let length = usize::try_from(end.checked_sub(start)?).ok()?.checked_add(1)?;
     ((start < 0) == (end < 0)).then_some(length)
 }
 
+/// Returns the extent of reading `cells` cells in the order `by`, or the whole key if their number is unknown.
 fn ordered(by: Order, cells: Option<usize>) -> Extent {
     cells.map_or(Extent::Whole(0), |cells| Extent::Ordered(by, cells))
 }
@@ -83,6 +96,7 @@ mod tests {
         run(&Task::new(Context::default(), call.step(MOMENT.wall, None).unwrap().ok().unwrap()))
     }
 
+    /// Returns a store with the result of executing `commands`.
     fn store_of(commands: &[String]) -> Store {
         let (mut store, mut seq) = (Store::new(1), 0);
         for command in commands {

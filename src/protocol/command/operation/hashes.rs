@@ -10,7 +10,7 @@ use crate::protocol::model::number::{FloatSumError, integer};
 use crate::protocol::model::{number, role};
 use crate::protocol::store::{Kind, Order, VisibleKey};
 
-/// An operation on hashes.
+/// An operation on hashes. The first argument is always the key, and a *name* is a field of the hash.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each is the command of that name, its fields are its arguments")]
 pub enum Hash<'a> {
@@ -23,21 +23,28 @@ pub enum Hash<'a> {
     GetMany(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
     Delete(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
     Exists(#[serde(borrow)] Argument<'a>, Argument<'a>),
+    /// HLEN.
     Size(#[serde(borrow)] Argument<'a>),
+    /// HKEYS.
     Names(#[serde(borrow)] Argument<'a>),
     Values(#[serde(borrow)] Argument<'a>),
+    /// HGETALL.
     All(#[serde(borrow)] Argument<'a>),
     /// HSTRLEN.
     Length(#[serde(borrow)] Argument<'a>, Argument<'a>),
+    /// HINCRBY.
     Add(#[serde(borrow)] Argument<'a>, Argument<'a>, i64),
+    /// HINCRBYFLOAT.
     AddFloat(#[serde(borrow)] Argument<'a>, Argument<'a>, Argument<'a>),
     /// HRANDFIELD. With a negative count, fields may repeat.
     Random {
         #[serde(borrow)]
         key: Argument<'a>,
         count: Option<i64>,
+        /// WITHVALUES.
         values: bool,
     },
+    /// HSCAN, with the cursor and options of one page.
     Scan(#[serde(borrow)] Argument<'a>, #[serde(borrow)] Part<'a>),
 }
 
@@ -59,6 +66,7 @@ impl<'a> Hash<'a> {
         self.is_write() && !matches!(self, Self::Delete(..))
     }
 
+    /// Returns the reason why the operation needs the total order of strong mode, if it does.
     pub(super) fn needs_order(&self) -> Option<Why> {
         match self {
             Self::SetAbsent(..) => Some(Why::Condition),
@@ -155,6 +163,7 @@ fn value<'a>(view: VisibleKey<'a>, name: &[u8]) -> Option<&'a [u8]> {
     view.kind().and_then(|_| view.value(&role::hash_field(name)))
 }
 
+/// Returns a copy of a field's value. Fails if the key is not a hash.
 fn field(cx: &Execution<'_>, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
     cx.read_as(key, Kind::Hash, |view| value(view, name).map(<[u8]>::to_vec))
 }
@@ -198,6 +207,7 @@ fn delete(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<
     Ok(Answer::count(found.len()))
 }
 
+/// Executes `HRANDFIELD`.
 fn random(
     cx: &mut Execution<'_>,
     key: &[u8],

@@ -4,9 +4,9 @@
 //! `SET` and `DEL` supersede that cell like any older one. Of a concurrent `EXPIRE` and `SET`, the greater stamp wins:
 //! the new value has the TTL only if the `EXPIRE` wins.
 //!
-//! A key whose deadline is past at an operation's time is invisible, without any further write. The first write to it
-//! begins with an end marker (`store::end_markers`), or in strong mode possibly with a delete, so that no expired content
-//! comes back.
+//! A key whose deadline is past at an operation's time is invisible, without any further write. So that no expired
+//! content comes back, the next write to the key begins with an *end marker*, a cell that supersedes that content
+//! (`store::ends`). In strong mode it may begin with a delete instead.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,8 @@ use crate::protocol::store::Kind;
 use super::Mode;
 use super::execution::SCANNED_MAX;
 
-/// How many random slots `RANDOMKEY` probes before it scans for the next slot with a key.
+/// How many random slots `RANDOMKEY` probes before it scans for the next slot with a key. A *slot* here is an index
+/// into the store's table of keys, and may be empty.
 const TRIES_MAX: usize = 1_000;
 
 /// The condition under which `EXPIRE` sets a TTL.
@@ -42,7 +43,7 @@ pub enum Only {
     PresentEarlier,
 }
 
-/// When a key expires, in milliseconds.
+/// A key's expiry time, absolute or relative, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Ends {
     /// An absolute time since 1970. A negative time counts as past.
@@ -56,6 +57,8 @@ impl Ends {
     pub(super) fn at(self, cx: &Execution<'_>) -> u64 {
         match self {
             Self::At(at) => u64::try_from(at).unwrap_or(0),
+            // A TTL that is not positive must end at once, so it counts from the task's time, and not from `ttl_start`,
+            // which may be later.
             Self::After(after @ ..=0) => cx.now().0.saturating_add_signed(after),
             Self::After(after) => cx.ttl_start().0.saturating_add_signed(after),
         }
@@ -103,10 +106,13 @@ pub enum Keys<'a> {
         key: Argument<'a>,
         milliseconds: bool,
     },
+    /// OBJECT ENCODING.
     Encoding(#[serde(borrow)] Argument<'a>),
+    /// MEMORY USAGE.
     Memory(#[serde(borrow)] Argument<'a>),
     /// DBSIZE.
     Size,
+    /// RANDOMKEY.
     Random,
     /// KEYS.
     All {
@@ -130,7 +136,8 @@ pub enum Keys<'a> {
         key: Argument<'a>,
         wanted: Inside,
     },
-    /// A command with invalid arguments, for which Redis checks the key before it reports them.
+    /// A command with invalid arguments, whose error is deferred because Redis checks the key first. For example,
+    /// `LINDEX missing x` returns nil, although `x` is not an index.
     Faulty {
         #[serde(borrow)]
         key: Argument<'a>,
@@ -138,7 +145,7 @@ pub enum Keys<'a> {
         kind: Kind,
         /// The answer if the key does not exist.
         absent: Answer,
-        /// The error if the key exists.
+        /// The error if the key exists and has the expected type.
         fault: Refused,
     },
     /// WATCH: returns the [`Version`](super::Version) of each key.
@@ -179,6 +186,7 @@ impl<'a> Keys<'a> {
         matches!(self, Self::Size | Self::Random | Self::All { .. } | Self::Scan { .. })
     }
 
+    /// Returns the reason why the operation needs the total order of strong mode, if it does.
     pub(super) fn needs_order(&self) -> Option<Why> {
         match self {
             Self::Rename { .. } | Self::Copy { .. } => Some(Why::Condition),
@@ -246,7 +254,8 @@ impl<'a> Keys<'a> {
             }),
             Self::Memory(key) => cx.read(key, |view| match view.kind() {
                 None => Answer::Nil,
-                // A script may store the answer, so it must be the same at every replica.
+                // In a script or transaction, the answer may end up in a write, so it must be the same at every
+                // replica. Use a bound that depends only on the visible cells.
                 Some(_) if cx.mode() == Mode::Strong && cx.is_staged() => {
                     Answer::count(key.len() + view.bytes_max())
                 }
@@ -320,6 +329,7 @@ fn expire(cx: &mut Execution<'_>, key: &[u8], expires: Ends, only: Only) -> Answ
     Answer::flag(done)
 }
 
+/// Executes `RENAME`, or with `only_if_absent`, `RENAMENX`.
 fn rename(cx: &mut Execution<'_>, from: &[u8], to: &[u8], absent: bool) -> Result<Answer, Refused> {
     if cx.kind(from).is_none() {
         return Err(Refused::NoKey);
@@ -327,6 +337,7 @@ fn rename(cx: &mut Execution<'_>, from: &[u8], to: &[u8], absent: bool) -> Resul
     let done = !absent || cx.kind(to).is_none();
     if done && from != to {
         let value = Snapshot::of(cx, from);
+        // Report the keyspace events `rename_from` for the source's tombstone, and `rename_to` for the destination.
         cx.set_events("", "rename_from");
         cx.delete(from);
         value.write(cx, to, "rename_to");
@@ -334,7 +345,7 @@ fn rename(cx: &mut Execution<'_>, from: &[u8], to: &[u8], absent: bool) -> Resul
     Ok(if absent { Answer::flag(done) } else { Answer::Ok })
 }
 
-/// A copy of a key's value and deadline.
+/// A copy of a key's value and deadline, for writing them to another key.
 pub(in crate::protocol::command) struct Snapshot {
     cells: Vec<(Field, Vec<u8>)>,
     deadline: Option<u64>,
@@ -353,8 +364,8 @@ impl Snapshot {
         event: &'static str,
     ) {
         cx.set_events(event, REPLACED);
-        // A write to the whole key removes the destination's old content. An import instead keeps concurrent writes
-        // that it has not seen.
+        // A whole-key tombstone removes the destination's old content, unless the copy is a string, which does that
+        // itself. An import (`is_copy`) into an absent key writes none, so that concurrent writes to the key survive.
         if cx.context.is_copy && cx.kind(key).is_none() {
             cx.prepare_new_key(key);
         } else if !self.cells.iter().any(|(field, _)| field.is_whole_key()) {
@@ -369,6 +380,7 @@ impl Snapshot {
     }
 }
 
+/// Executes `RANDOMKEY`.
 fn random(cx: &mut Execution<'_>) -> Answer {
     if !cx.is_staged()
         && let Some(store) = cx.store()
@@ -391,8 +403,9 @@ fn random(cx: &mut Execution<'_>) -> Answer {
         let from = cx.random_below(store.slots());
         return Answer::bulk_or_nil((from..store.slots()).chain(0..from).find_map(name_in));
     }
-    // Some keys may exist only in this batch. Make a single draw among the sorted names rather than the slots, so that
-    // the batch's later random numbers are the same at every replica.
+    // In a transaction or script, some keys may not be in the store yet. Also, slots differ between replicas, so
+    // probing them would take a different number of draws at each. Make a single draw among the sorted names instead,
+    // so that later random numbers are the same at every replica.
     let mut keys = Vec::new();
     cx.each_key(|key, _| keys.push(key.to_vec()));
     if keys.is_empty() {
@@ -403,7 +416,8 @@ fn random(cx: &mut Execution<'_>) -> Answer {
     Answer::bulk(&**key)
 }
 
-/// Runs `walk`, and returns its result with the visited names that match `pattern` and `kind`.
+/// Runs `walk`, which calls its argument with the name and type of each key. Returns the result of `walk`, and the
+/// names that match `pattern` and the type name `kind`.
 fn matching<T>(
     pattern: Option<Argument<'_>>,
     kind: Option<Argument<'_>>,

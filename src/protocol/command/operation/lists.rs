@@ -1,12 +1,12 @@
 //! List operations.
 //!
-//! Each element is a cell whose field is its *place*: a number, the origin that pushed it, and its index within that
-//! push. A list is sorted by place. A push takes a number beyond all visible ones at that end, so concurrent pushes end
-//! up side by side in the order of their origins, and none is lost. Commands that write by index need strong mode,
-//! where all replicas see one order.
+//! Each element is a cell whose field is its *place* (`ListPosition`): a number, the origin that pushed it, and an
+//! index that orders the elements of that push. A list is sorted by place. A push takes a number beyond all visible
+//! ones at that end, so concurrent pushes end up side by side in the order of their origins, and none is lost. Commands
+//! that write by list index need strong mode, where all replicas see one order.
 //!
-//! The places of a *copy*, which an import or a restore writes, depend only on the elements. Two copies of one list
-//! therefore have the same cells, and merge into one list.
+//! An import or a restore writes a *copy* of a list from elsewhere. Its places depend only on the elements, so if two
+//! nodes import the same list, they write the same cells, which merge into one list.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,8 @@ use crate::protocol::model::role::ListPosition;
 use crate::protocol::store::Store;
 use crate::protocol::store::{Kind, VisibleKey};
 
-/// The gap between the numbers of two pushes. It leaves room for twenty insertions at one spot before elements must be
-/// renumbered.
+/// The gap between the numbers of two pushes. `LINSERT` halves a gap, so this leaves room for twenty insertions at one
+/// spot before elements must be renumbered.
 const SPACING: i64 = 1 << 20;
 
 /// The minimum gap between renumbered elements. It leaves room for eight more insertions at any spot.
@@ -33,8 +33,8 @@ const STEP_MIN: i64 = 1 << 8;
 /// The origin in the places of a copy. No real writer has it.
 const COPY_ORIGIN: Origin = Origin(0);
 
-/// The elements of a copy share a number until they reach this count or size. An insertion into such a run renumbers
-/// the elements after it.
+/// The elements of a copy form *runs* that share a number and differ in their index. A run ends at this many elements
+/// or bytes, because an insertion into it has to renumber the rest of the run.
 const COPY_RUN_ELEMENTS_MAX: u32 = 500;
 const COPY_RUN_BYTES_MAX: usize = 1 << 20;
 
@@ -76,6 +76,7 @@ pub enum Lists<'a> {
     Length(#[serde(borrow)] Argument<'a>),
     Index(#[serde(borrow)] Argument<'a>, i64),
     Set(#[serde(borrow)] Argument<'a>, i64, Argument<'a>),
+    /// LINSERT.
     Insert {
         #[serde(borrow)]
         key: Argument<'a>,
@@ -83,6 +84,8 @@ pub enum Lists<'a> {
         pivot: Argument<'a>,
         element: Argument<'a>,
     },
+    /// LREM: the key, the count and the element. A count of zero removes all matches, and a negative one starts from
+    /// the end.
     Remove(#[serde(borrow)] Argument<'a>, i64, Argument<'a>),
     Trim(#[serde(borrow)] Argument<'a>, i64, i64),
     Move {
@@ -117,6 +120,7 @@ impl<'a> Lists<'a> {
         self.is_write() && !only_removes
     }
 
+    /// Returns the reason why the operation needs the total order of strong mode, if it does.
     pub(super) fn needs_order(&self) -> Option<Why> {
         match self {
             Self::Push { present: true, .. } => Some(Why::Condition),
@@ -232,9 +236,11 @@ fn length(view: VisibleKey<'_>) -> usize {
     view.kind().map_or(0, |_| view.count_of(Kind::List))
 }
 
+/// Returns the element at a list index, which counts from the end if it is negative.
 fn at(view: VisibleKey<'_>, index: i64) -> Option<(ListPosition, &[u8])> {
     let length = length(view);
     let span = span(index, index, length).filter(|_| index >= -(length as i64))?;
+    // Walk from the nearer end.
     if span.start < length / 2 {
         view.elements().nth(span.start)
     } else {
@@ -255,7 +261,7 @@ fn next_push_number(view: VisibleKey<'_>, end: End) -> i64 {
     outermost.map_or(first, |(place, _)| step_towards(place.number, end))
 }
 
-/// Returns the number of the next place towards `end`.
+/// Returns the number that follows `number` towards `end`.
 fn step_towards(number: i64, end: End) -> i64 {
     match end {
         End::Left => number.saturating_sub(SPACING),
@@ -263,7 +269,7 @@ fn step_towards(number: i64, end: End) -> i64 {
     }
 }
 
-/// Pushes elements, and returns the list's new length.
+/// Pushes elements, and returns the list's new length. With `only_if_present`, it does not create a list.
 fn push(
     cx: &mut Execution<'_>,
     key: &[u8],
@@ -295,9 +301,10 @@ fn push(
     Ok(before + elements.len())
 }
 
-/// Appends elements of a copy, at places that do not depend on how the copy is divided into pushes. `free` is the next
-/// number beyond the list's end.
+/// Appends elements of a copy, at places that do not depend on how the copy is divided into pushes. `next_number` is
+/// the number that a push at the list's end would take.
 fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], free: i64) {
+    // If the list ends with a run of the copy, continue that run: get its number, next index and size.
     let open_run = cx.read(key, |view| {
         let (last, _) = view.elements().next_back().filter(|it| it.0.origin == COPY_ORIGIN)?;
         let run = view.elements().rev().take_while(|(place, _)| place.number == last.number);
@@ -315,13 +322,16 @@ fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], fr
     }
 }
 
-/// Returns the index for a write's first element. In eventual mode it differs for each write, so that no place is
-/// reused: a concurrent pop of the old element would otherwise remove the new one. The log's own pops are never
-/// concurrent.
+/// Returns the index in the place of a write's first element.
+///
+/// A push after a pop may get the popped element's number and origin. If it got the same place, a concurrent pop of the
+/// old element at another node would remove the new one. So in eventual mode the index is a hash of the store's newest
+/// stamp, which differs for each write. In strong mode it is 0, because the log's pops are never concurrent.
 fn first_index(cx: &Execution<'_>) -> u32 {
     let newest = cx.store().filter(|_| cx.mode() == Mode::Eventual).and_then(Store::newest);
     newest.map_or(0, |stamp| {
         let numbers = [stamp.lamport.0, stamp.origin.0].map(u64::to_le_bytes);
+        // Drop one bit, to leave room for the indexes of the push's other elements.
         XxHash3_64::oneshot(numbers.as_flattened()) as u32 >> 1
     })
 }
@@ -354,6 +364,7 @@ fn pop(cx: &mut Execution<'_>, key: &[u8], end: End, count: u64) -> Result<Vec<V
     Ok(popped.into_iter().map(|(_, element)| element).collect())
 }
 
+/// Executes `LMOVE`.
 fn move_one(
     cx: &mut Execution<'_>,
     from: &[u8],
@@ -365,6 +376,7 @@ fn move_one(
     if !exists {
         return Ok(Answer::Nil);
     }
+    // Check the destination's type before anything is written.
     cx.read_as(to, Kind::List, |_| ())?;
     let (place, element, len) = cx
         .read_as(from, Kind::List, |view| {
@@ -379,6 +391,7 @@ fn move_one(
     Ok(Answer::Bulk(element))
 }
 
+/// Executes `LINSERT`. Answers with the new length, 0 if the list does not exist, or -1 if `pivot` is not in it.
 fn insert(
     cx: &mut Execution<'_>,
     key: &[u8],
@@ -399,18 +412,22 @@ fn insert(
         let end = if at == 0 { End::Left } else { End::Right };
         return push(cx, key, &[Argument(element)], end, false).map(Answer::count);
     }
-    // If there is no gap, renumber the fewest following elements that make enough room.
+    // The new element needs a number between those of its neighbours. If there is none, the fewest following elements
+    // that make enough room are `moved` too. All of them get numbers that are `step` apart, starting from the left
+    // neighbour's.
     let (left, step, moved) = cx.read(key, |view| {
         let mut elements = view.elements().skip(at - 1);
         let left = elements.next().map_or(0, |(place, _)| place.number);
         let mut moved = Vec::new();
         for (place, element) in elements {
+            // Try to keep this element in place. The new and the moved elements divide the gap before it evenly.
             let step = place.number.saturating_sub(left) / (moved.len() as i64 + 2);
             if step >= STEP_MIN || step > 0 && moved.is_empty() {
                 return (left, step, moved);
             }
             moved.push((place, element.to_vec()));
         }
+        // All following elements move, so there is unlimited room.
         (left, SPACING, moved)
     });
     // If an element moves into a place that another one vacates, its value replaces the tombstone.
@@ -428,6 +445,8 @@ fn insert(
     Ok(Answer::count(len + 1))
 }
 
+/// Executes `LPOS`. It compares at most `compared_max` elements, from the end if `rank` is negative, and skips the
+/// matches before match number `rank`.
 fn position(
     view: VisibleKey<'_>,
     element: &[u8],

@@ -1,8 +1,8 @@
 //! Operations: clients' commands on keys, and the single function that turns them into cells.
 //!
-//! [`execute`] takes an operation and the store, and returns the cells to write and the client's answer. Both modes
-//! call it. In eventual mode each node executes its own clients' operations. In strong mode every replica executes
-//! every entry of the replicated log: an encoded operation ([`Operation::encode`]) with its [`Moment`].
+//! [`execute`] takes an operation and the store, and returns the cells to write and the client's answer. Both modes use
+//! the same code. In eventual mode each node executes its own clients' operations. In strong mode every replica
+//! executes every entry of the replicated log: an encoded operation ([`Operation::encode`]) with its [`Moment`].
 //!
 //! Invariants:
 //! - The result depends only on the arguments and on visible cells. It never depends on tombstones, which a replica may
@@ -79,9 +79,9 @@ pub const BATCH_MAX: usize = 65_536;
 /// The initial buffer size for an encoded operation. Most operations fit, and so need only one allocation.
 const INITIAL_CAPACITY: usize = 192;
 
-/// The tag of a `SET` without options: the one byte that MessagePack never uses. It is followed by the key's length in
-/// one byte, the key and the value. In MessagePack, four variant names would take a fifth of the bytes, and every voter
-/// would have to parse them.
+/// The first byte of an encoded `SET` without options: the one byte that MessagePack never uses. It is followed by the
+/// key's length in one byte, the key and the value. In MessagePack, the names of four enum variants would take a fifth
+/// of a typical entry, and every voter would have to parse them.
 const PLAIN_SET: u8 = 0xc1;
 
 /// One argument of an operation, as borrowed bytes.
@@ -120,7 +120,7 @@ pub enum Operation<'a> {
 pub struct Moment {
     /// The wall-clock time at which the operation executes.
     pub wall: WallTime,
-    /// The seed for all random choices.
+    /// The random seed, from which all random choices derive.
     pub dice: u64,
 }
 
@@ -170,9 +170,9 @@ pub struct Executed {
     pub cells: Cells,
     /// The answer to send to the client once the cells are written.
     pub answer: Answer,
-    /// Always `None`; kept for programs written against 0.1.0.
+    /// Unused, and always `None`. It remains so that programs written against 0.1.0 compile.
     pub stands: Option<(Stamp, Dot)>,
-    /// Always `false`; kept for programs written against 0.1.0.
+    /// Unused, and always `false`. It remains so that programs written against 0.1.0 compile.
     pub renews: bool,
 }
 
@@ -181,7 +181,7 @@ pub struct Executed {
 pub struct Writer {
     /// This node's origin in eventual mode, the log's in strong mode.
     pub origin: Origin,
-    /// Ignored; kept for programs written against 0.1.0.
+    /// Ignored. It remains so that programs written against 0.1.0 compile.
     pub unsaid: u64,
 }
 
@@ -252,8 +252,8 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Whether the operation may use more memory, and so is refused at the memory limit. Operations that only remove
-    /// data or change a TTL are not. This matches Redis' `denyoom` flag.
+    /// Whether the operation may use more memory, and so is refused at the memory limit. It is false for operations
+    /// that only remove data or change a TTL. This matches Redis' `denyoom` flag.
     #[inline]
     pub fn may_grow(&self) -> bool {
         match self {
@@ -397,16 +397,18 @@ pub fn read(reader: &Reader, operation: &Operation<'_>, moment: Moment) -> Optio
     if operation.is_write() || operation.needs_store() {
         return None;
     }
+    // Strong mode refuses no operation, and the origin is never used, because nothing is written.
     let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0).into());
     Some(perform(&mut cx, operation))
 }
 
-/// Executes any operation as a read of `store`. The cells of a write are discarded.
+/// Returns the answer that an operation would get, without changing `store`. The cells of a write are discarded.
 pub fn look(store: &Store, operation: &Operation<'_>, moment: Moment) -> Answer {
     let read = read(store.reader(), operation, moment);
     read.unwrap_or_else(|| execute(store, operation, moment, Mode::Strong, Origin(0).into()).answer)
 }
 
+/// Executes an operation, unless it needs strong mode and the mode is eventual.
 fn perform(cx: &mut Execution<'_>, operation: &Operation<'_>) -> Answer {
     if cx.mode() == Mode::Eventual
         && let Some(why) = operation.needs_order()
@@ -421,6 +423,7 @@ pub(super) fn perform_in_any_mode(
     cx: &mut Execution<'_>,
     operation: &Operation<'_>,
 ) -> Result<Answer, Refused> {
+    // Name the keyspace events for the cells that the operation will write.
     let (of_values, of_tombstones) = operation.events();
     cx.set_events(of_values, of_tombstones);
     match operation {
@@ -436,6 +439,7 @@ pub(super) fn perform_in_any_mode(
             if !watched.iter().all(is_unchanged) {
                 return Ok(Answer::NilArray);
             }
+            // Let each operation read the writes of the earlier ones.
             cx.stage();
             let steps = operations.iter().map(|operation| {
                 let perform = move |cx: &mut Execution<'_>| {
@@ -462,7 +466,8 @@ pub(super) fn perform_transaction<'s>(
     for (operation, is_write, perform) in steps {
         let answer = match operation {
             // A scan's results differ between replicas, so their size must not decide whether the transaction is
-            // refused. Past their own limit, scans return an empty page with the same cursor.
+            // refused. Scans therefore have a separate limit, past which they return an empty page with the same
+            // cursor.
             Some(Operation::Keys(Keys::Scan { cursor, .. })) if scanned > ANSWER_BYTES_MAX / 2 => {
                 Answer::Array(vec![Answer::bulk(cursor.to_string()), Answer::Array(Vec::new())])
             }

@@ -1,4 +1,5 @@
-//! Helpers for hashes, sets and sorted sets: scan pages, random choices and the removal of duplicate arguments.
+//! Helpers for hashes, sets and sorted sets: scan pages (`Part`), random choices and the removal of duplicate
+//! arguments.
 //!
 //! A scan visits members in the order of their hashes, and its cursor is such a hash. So a member that exists
 //! throughout the scan is returned exactly once, whatever is added or removed meanwhile.
@@ -30,8 +31,8 @@ pub struct Part<'a> {
 }
 
 impl Part<'_> {
-    /// Returns the next cursor and the page's members, each followed by its value or score. `value` builds that from a
-    /// cell's bytes, or returns [`Answer::Nil`] to omit it.
+    /// Returns the next cursor and the page's members, each followed by its value or score. `value_answer` builds that
+    /// from a cell's bytes, or returns [`Answer::Nil`] to omit it.
     pub(super) fn answer(
         &self,
         view: VisibleKey<'_>,
@@ -42,6 +43,8 @@ impl Part<'_> {
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).max(1);
         let (mut items, mut next, mut examined, mut last) = (Vec::new(), 0, 0, None);
         let mut bytes = 0;
+        // A large key is sorted by hash in consecutive slices, so that a page has to sort only the slices that it
+        // reaches.
         let orders = Order::of_scan(view.count_of(kind), count, self.cursor);
         'page: for members in orders.filter_map(|by| view.ordered(kind, by)) {
             for (member, content) in
@@ -51,6 +54,7 @@ impl Part<'_> {
                     continue;
                 }
                 let is_full = examined >= count || bytes >= PAGE_BYTES;
+                // The cursor cannot point between two members with the same hash, so a page must not end there.
                 if is_full && last.map(hash) != Some(hash(member)) {
                     next = hash(member);
                     break 'page;
@@ -116,7 +120,8 @@ pub(super) fn choose(
     }
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(size);
     if count < size / 4 {
-        // Source: Bentley and Floyd 1987, "Programming Pearls: A Sample of Brilliance", CACM 30(9).
+        // For a small sample, Floyd's algorithm avoids listing all indexes. Source: Bentley and Floyd 1987,
+        // "Programming Pearls: A Sample of Brilliance", CACM 30(9).
         let mut taken = BTreeSet::new();
         let chosen = (size - count..size).map(|last| {
             let index = cx.random_below(last + 1);
@@ -126,6 +131,7 @@ pub(super) fn choose(
         });
         return Ok(chosen.collect());
     }
+    // For a large sample, run the first `count` steps of a Fisher-Yates shuffle.
     let mut all: Vec<usize> = (0..size).collect();
     for at in 0..count {
         let other = at + cx.random_below(size - at);

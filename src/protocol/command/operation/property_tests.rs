@@ -1,5 +1,9 @@
 //! Property tests of the data types in eventual mode. However messages are lost, duplicated or reordered, all nodes
 //! converge, and no update is lost needlessly.
+//!
+//! A run is a random list of `Step`s on three shards. A step names its operation by a number, its *kind*, which the
+//! function `operation` maps to a command. After the steps, `Cluster::settle` lets the nodes converge, and the test
+//! compares their answers with each other or with a small model.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,18 +23,19 @@ use crate::protocol::wire::outcome::Token;
 
 const NODES: usize = 3;
 
-/// The keys that get operations of every data type.
+/// The keys that get operations of every data type, so that concurrent writes leave values of several types.
 const MIXED: [&str; 2] = ["m", "n"];
 
 /// A step of a run.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A client sends operation number `kind` on one of the keys to a node.
+    /// A client sends an operation of this `kind` to a node. `key` and `name` are indexes that choose the key, and the
+    /// member, field or element.
     Execute { node: usize, kind: u8, key: u8, name: u8 },
     /// A node processes its accumulated output; with `may_batch`, it may hold pushes back. It also processes its
     /// output whenever it receives a message.
     ProcessOutput { node: usize, may_batch: bool },
-    /// The in-flight message at this index is handled next.
+    /// The network handles the in-flight message at this index.
     Deliver { at: prop::sample::Index, fate: MessageFate },
 }
 
@@ -43,12 +48,13 @@ enum MessageFate {
     IsLost,
 }
 
-/// The number of operation kinds that involve only a single key; see [`operation`].
+/// The kinds below this number involve only a single key.
 const SIMPLE_KINDS: u8 = 16;
 
 /// The total number of operation kinds.
 const ALL_KINDS: u8 = 26;
 
+/// Generates runs whose operations have kinds below `kinds`.
 fn steps(kinds: u8) -> impl Strategy<Value = Vec<Step>> {
     let execute = (0..NODES, 0..kinds, 0..2u8, 0..3u8);
     let execute =
@@ -62,12 +68,13 @@ fn steps(kinds: u8) -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(prop_oneof![4 => execute, 1 => process_output, 6 => deliver], 0..130)
 }
 
-/// Nodes whose messages wait until they are delivered.
+/// Connected nodes, whose messages stay in flight until the test delivers them.
 struct Cluster {
     now: Time,
     shards: Vec<Shard>,
     /// Each node's unprocessed output.
     outputs: Vec<Output>,
+    /// Each message's sender, receiver and encoded frame.
     in_flight: VecDeque<(usize, usize, Vec<u8>)>,
 }
 
@@ -98,6 +105,7 @@ impl Cluster {
         self.process_output(at);
     }
 
+    /// Puts the messages of a node's output in flight.
     fn process_output(&mut self, at: usize) {
         let mut output = std::mem::take(&mut self.outputs[at]);
         self.shards[at].finish(self.now, &mut output);
@@ -124,7 +132,8 @@ impl Cluster {
         self.execute_with_write(at, operation).0
     }
 
-    /// Executes an operation, and returns its answer and its write. The node's output is left unprocessed.
+    /// Executes an operation, and returns its answer with the stamp and dot of its write, if any. The node's output is
+    /// left unprocessed.
     fn execute_with_write(
         &mut self,
         at: usize,
@@ -139,10 +148,12 @@ impl Cluster {
         }
     }
 
+    /// Runs a step other than `Execute`, which each test runs by itself.
     fn step(&mut self, step: &Step) {
         match step {
             Step::Execute { .. } => {}
             Step::ProcessOutput { node, may_batch } => {
+                // `comes_back` allows the shard to batch pushes.
                 self.outputs[*node].comes_back = *may_batch;
                 self.process_output(*node);
             }
@@ -161,6 +172,7 @@ impl Cluster {
         }
     }
 
+    /// Delivers all messages and fires timers, without further faults, so that the nodes converge.
     fn settle(&mut self) {
         (0..NODES).for_each(|at| self.process_output(at));
         for _ in 0..200 {
@@ -193,7 +205,7 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// Returns operation number `kind`. Eventual mode accepts all of these.
+/// Returns the operation of this `kind`. Eventual mode accepts all of these.
 fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
     let other = if key == MIXED[0] { MIXED[1] } else { MIXED[0] }.into();
     let name: Argument<'static> = ["x", "y", "z"][usize::from(name)].into();
@@ -241,11 +253,12 @@ fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
             Operation::Keys(Keys::Expire { key, ends: expires, only })
         }
         25 => Operation::Keys(Keys::Persist(key)),
+        // Kinds 14 and 15, which also serve as the scores.
         _ => Operation::zadd(key, name, f64::from(kind)),
     }
 }
 
-/// Returns every kind of read of a key, except those with random answers.
+/// Returns one operation for every way to read a key, except those with random answers.
 pub(in crate::protocol) fn reads(key: &'static str) -> Vec<Operation<'static>> {
     let (key, member): (Argument<'static>, Argument<'static>) = (key.into(), "x".into());
     let part = Part { cursor: 0, count: 2, pattern: None };
@@ -332,7 +345,7 @@ pub(in crate::protocol) fn reads(key: &'static str) -> Vec<Operation<'static>> {
 /// Returns a node's answers to all reads of a key.
 fn answers(cluster: &mut Cluster, at: usize, key: &'static str) -> Vec<Answer> {
     let mut answers: Vec<_> = reads(key).iter().map(|read| cluster.execute(at, read)).collect();
-    // All nodes use the same seed, so they make the same random choices.
+    // Every operation gets the same random seed, so all nodes must make the same random choices.
     let (key, scores): (Argument<'static>, _) = (key.into(), true);
     let hash = Operation::Hash(Hash::Random { key, count: Some(2), values: true });
     let set = Operation::Sets(Sets::Random(key, Some(-2)));
@@ -361,6 +374,7 @@ proptest! {
                 Step::Execute { node, kind, key, name } => {
                     let key = MIXED[usize::from(key)];
                     cluster.execute(node, &operation(kind, key, name));
+                    // After every write, a set's size must match its members.
                     let members = cluster.execute(node, &Operation::Sets(Sets::Members(key.into())));
                     if let Answer::Set(members) = members {
                         let size = cluster.execute(node, &Operation::Sets(Sets::Size(key.into())));
@@ -420,8 +434,9 @@ proptest! {
         }
     }
 
-    /// A counter equals the result of the last `SET` or `DEL`, plus the increments of every per-node count that began
-    /// at a greater stamp. The model tracks which `SET` and `DEL` writes a node had received when its count began.
+    /// Each node sums its own increments in a *count*, which begins with its first increment after the newest *reset*
+    /// (`SET` or `DEL`) that it has received. A reset supersedes every count that began at a lower stamp. So a counter
+    /// must end as the value of the newest reset, plus the increments of all counts that began at a greater stamp.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn counter_keeps_every_increment_that_is_not_superseded(steps in steps(5)) {

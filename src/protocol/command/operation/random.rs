@@ -21,8 +21,10 @@ impl StableRng {
     /// Draws uniformly from `0..end`; 0 if that is empty.
     pub(in crate::protocol::command) fn below(&mut self, end: u64) -> u64 {
         let end = end.max(1);
+        // This is 2⁶⁴ mod `end`. Rejecting the fractions below it makes every result equally likely.
         let biased = end.wrapping_neg() % end;
         loop {
+            // One step of wyrand yields the 64 random bits `high ^ low`, which the second product scales to `0..end`.
             self.0 = self.0.wrapping_add(INCREMENT);
             let (high, low) = multiply(self.0, self.0 ^ MASK);
             let (number, fraction) = multiply(high ^ low, end);

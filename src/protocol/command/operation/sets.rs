@@ -1,8 +1,9 @@
 //! Set operations, with add-wins semantics: an add survives a removal that had not seen it.
 //!
 //! A member has one cell for each origin that has added it, and that origin rewrites the cell with every `SADD`. A
-//! removal writes tombstones into the cells that it sees; `role` defines which version wins. In strong mode below wire
-//! level 24, an existing member is not written again.
+//! removal writes tombstones into the cells that it sees, and records which adds those were. A later add by the same
+//! origin then wins over the tombstone, whatever the stamps (`model::role`). In strong mode below wire level 24, an
+//! existing member is not written again.
 
 use std::collections::BTreeSet;
 
@@ -35,10 +36,14 @@ pub enum Sets<'a> {
     Add(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
     Remove(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
     Members(#[serde(borrow)] Argument<'a>),
+    /// SISMEMBER.
     Contains(#[serde(borrow)] Argument<'a>, Argument<'a>),
+    /// SMISMEMBER.
     ContainsMany(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
+    /// SCARD.
     Size(#[serde(borrow)] Argument<'a>),
     Pop(#[serde(borrow)] Argument<'a>, Option<u64>),
+    /// SRANDMEMBER.
     Random(#[serde(borrow)] Argument<'a>, Option<i64>),
     Move {
         #[serde(borrow)]
@@ -46,6 +51,7 @@ pub enum Sets<'a> {
         to: Argument<'a>,
         member: Argument<'a>,
     },
+    /// SINTER, SUNION and SDIFF.
     Combine(Combine, #[serde(borrow)] Vec<Argument<'a>>),
     /// SINTERSTORE, SUNIONSTORE and SDIFFSTORE.
     Store {
@@ -60,6 +66,7 @@ pub enum Sets<'a> {
         keys: Vec<Argument<'a>>,
         limit: u64,
     },
+    /// SSCAN, with the cursor and options of one page.
     Scan(#[serde(borrow)] Argument<'a>, #[serde(borrow)] Part<'a>),
 }
 
@@ -82,6 +89,7 @@ impl<'a> Sets<'a> {
         matches!(self, Self::Add(..) | Self::Store { .. })
     }
 
+    /// Returns the reason why the operation needs the total order of strong mode, if it does.
     pub(super) fn needs_order(&self) -> Option<Why> {
         match self {
             Self::Pop(..) => Some(Why::Take),
@@ -219,6 +227,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usi
     let (origin, names) = (cx.origin(), part::dedup_names(names));
     let (found, is_absent) = cx.read_as(key, Kind::Set, |view| {
         let is_absent = view.kind().is_none();
+        // Returns this origin's field for a member, and whether any origin has added the member.
         let find = |name: &Argument<'_>| {
             let own = role::set_name(name, origin);
             let others = || view.has_member(role::set_prefix_of(own.as_bytes()));
@@ -252,6 +261,7 @@ fn remove_distinct(
     key: &[u8],
     names: &[Argument<'_>],
 ) -> Result<usize, Refused> {
+    // Find the cells of each member that exists: one for each origin that added it.
     let (found, mut left) = cx.read_as(key, Kind::Set, |view| {
         let is_absent = view.kind().is_none();
         let names = names.iter().filter(|_| !is_absent);
@@ -273,7 +283,8 @@ fn remove_distinct(
     Ok(found.len())
 }
 
-/// Returns randomly chosen members; see [`part::choose`].
+/// Returns randomly chosen members: one without a `count`, up to `count` distinct ones, or for a negative count exactly
+/// that many, with repeats.
 fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<Vec<u8>>, Refused> {
     let (size, cells) = cx.read_as(key, Kind::Set, |view| match view.kind() {
         Some(_) => (view.set_size(), view.count_of(Kind::Set)),
@@ -282,6 +293,7 @@ fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<
     let chosen = part::choose(cx, size, count)?;
     if size != cells {
         // Some members were added by several origins and have several cells, so cell indexes are not member indexes.
+        // Choose from a list of all members instead.
         let all: Vec<_> = members(cx, key)?.into_iter().collect();
         return copied(chosen.iter().filter_map(|at| all.get(*at).map(Vec::as_slice)));
     }

@@ -22,7 +22,7 @@ pub struct Score {
     pub open: bool,
 }
 
-/// A bound of a lexicographical range, for members that have the same score.
+/// A bound of a lexicographical range, as in `ZRANGEBYLEX`. Such a range is meant for members that have the same score.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Name<'a> {
     /// `-`: before all members.
@@ -58,14 +58,16 @@ pub enum Toward {
     Less,
 }
 
-/// An operation on sorted sets.
+/// An operation on sorted sets. In its variants, `score` and `scores` stand for `WITHSCORE` and `WITHSCORES`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each is the command of that name, its fields are its arguments")]
 pub enum Sorted<'a> {
     Add {
         #[serde(borrow)]
         key: Argument<'a>,
+        /// NX or XX.
         when: When,
+        /// GT or LT.
         toward: Toward,
         /// CH: returns the number of changed members instead of new ones.
         changed: bool,
@@ -78,6 +80,7 @@ pub enum Sorted<'a> {
     RemoveRange(#[serde(borrow)] Argument<'a>, #[serde(borrow)] By<'a>),
     Score(#[serde(borrow)] Argument<'a>, Argument<'a>),
     Scores(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
+    /// ZCARD.
     Size(#[serde(borrow)] Argument<'a>),
     /// ZCOUNT and ZLEXCOUNT.
     Count(#[serde(borrow)] Argument<'a>, #[serde(borrow)] By<'a>),
@@ -87,6 +90,7 @@ pub enum Sorted<'a> {
         #[serde(borrow)]
         by: By<'a>,
         reverse: bool,
+        /// LIMIT: the offset and the count. A negative count means no limit.
         limit: Option<(i64, i64)>,
         scores: bool,
         /// The destination key of ZRANGESTORE.
@@ -100,6 +104,7 @@ pub enum Sorted<'a> {
         reverse: bool,
         score: bool,
     },
+    /// ZPOPMIN, or with `greatest`, ZPOPMAX.
     Pop {
         #[serde(borrow)]
         key: Argument<'a>,
@@ -112,6 +117,7 @@ pub enum Sorted<'a> {
         count: Option<i64>,
         scores: bool,
     },
+    /// ZSCAN, with the cursor and options of one page.
     Scan(#[serde(borrow)] Argument<'a>, #[serde(borrow)] Part<'a>),
 }
 
@@ -129,6 +135,7 @@ impl<'a> Sorted<'a> {
         matches!(self, Self::Add { .. } | Self::Range { to: Some(_), .. })
     }
 
+    /// Returns the reason why the operation needs the total order of strong mode, if it does.
     pub(super) fn needs_order(&self) -> Option<Why> {
         match self {
             Self::Add { increment: true, .. } => Some(Why::Count),
@@ -278,6 +285,7 @@ impl<'a> Sorted<'a> {
         }
     }
 
+    /// Executes `ZADD` or `ZINCRBY`. `self` must be `Add`.
     fn add(&self, cx: &mut Execution<'_>) -> Result<Answer, Refused> {
         let Self::Add { key, when, toward, changed, increment, pairs } = self else {
             return Err(Refused::Syntax);
@@ -311,7 +319,8 @@ impl<'a> Sorted<'a> {
             score_now = Some(wanted);
             new_count += usize::from(old.is_none());
             changed_count += usize::from(old != Some(wanted));
-            // An unchanged score still has to beat a concurrent one.
+            // Write even an unchanged score if concurrent writes are possible, so that it wins over an older concurrent
+            // one.
             if old != Some(wanted) || cx.merges() {
                 scores.insert(name, wanted);
             }
@@ -339,6 +348,7 @@ fn put(cx: &mut Execution<'_>, key: &[u8], member: &[u8], score: f64) {
     cx.put(key, role::sorted_field(member), Content::from(&role::score_value(score)[..]));
 }
 
+/// Removes members, which must exist and be distinct.
 fn remove(cx: &mut Execution<'_>, key: &[u8], members: &[Vec<u8>]) {
     let all = cx.read(key, |view| view.count_of(Kind::Sorted));
     for member in members {
@@ -349,9 +359,11 @@ fn remove(cx: &mut Execution<'_>, key: &[u8], members: &[Vec<u8>]) {
     }
 }
 
-/// The members of a sorted set, ordered by score and then by name.
+/// The members of a sorted set, ordered by score and then by name; `None` if the key does not exist. A member's *rank*
+/// is its index in this order.
 struct Members<'a>(Option<Ordered<'a>>);
 
+/// Converts a member and its cell's value to (score, member).
 fn scored<'a>((member, value): (&'a [u8], &'a [u8])) -> (f64, &'a [u8]) {
     (role::score(value), member)
 }
@@ -365,6 +377,7 @@ impl<'a> Members<'a> {
         self.0.as_ref().map_or(0, Ordered::len)
     }
 
+    /// Counts the members before a point in the order: `edge` locates that point among the members with `score`.
     fn before(&self, score: f64, edge: Edge<'_>) -> usize {
         self.0.as_ref().map_or(0, |members| members.before_score(score, edge))
     }
@@ -391,8 +404,9 @@ impl<'a> Members<'a> {
             .map(|(one, _)| one.0)
     }
 
-    /// Returns the ranks that `by` selects. Returns `None` for a range of names over members with different scores,
-    /// which need not be contiguous.
+    /// Returns the ranks that `by` selects. With `reverse`, the bounds of `By::Rank` count from the highest score.
+    /// Returns `None` for a range of names over members with different scores, because its members need not be
+    /// adjacent.
     fn span(&self, by: &By<'_>, reverse: bool) -> Option<Range<usize>> {
         let all = self.len();
         let (from, to) = match by {
@@ -426,6 +440,7 @@ impl<'a> Members<'a> {
 }
 
 impl Name<'_> {
+    /// Whether `member` satisfies this bound as the lower bound of a range.
     fn is_at_or_before(&self, member: &[u8]) -> bool {
         match self {
             Self::First => true,
@@ -435,6 +450,7 @@ impl Name<'_> {
         }
     }
 
+    /// Whether `member` satisfies this bound as the upper bound of a range.
     fn is_at_or_after(&self, member: &[u8]) -> bool {
         match self {
             Self::First => false,
@@ -445,6 +461,8 @@ impl Name<'_> {
     }
 }
 
+/// Returns the scores and members that `by` selects, in descending order if `reverse`. `limit` is the offset and count
+/// within that result.
 fn ranged<'a>(
     view: VisibleKey<'a>,
     by: &By<'_>,

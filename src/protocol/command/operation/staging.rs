@@ -1,8 +1,12 @@
 //! Lets a transaction or script read its own writes before they are in the store.
 //!
-//! A small key is read from a copy. A large key is changed in place under a [`Loan`], which undoes the changes when it
-//! is dropped. Of two writes to one cell, only the later is kept. A write to a whole key drops the earlier writes to
-//! its fields: all of a task's cells get the same stamp, so it would not supersede them in a merge.
+//! To read a key that it has written, the task needs a *view* of the key with its writes applied. For a small key that
+//! is a private copy (`Draft`). Copying a large key would be too slow, so the store *lends* it: the key is changed in
+//! place under a [`Loan`], which undoes the changes when it is dropped.
+//!
+//! Of two writes to one cell, only the later is kept. A write to the whole key, such as `DEL`, also drops the task's
+//! earlier writes to the key's fields. A merge would not supersede them, because all of a task's cells get the same
+//! stamp.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -18,17 +22,21 @@ pub(super) struct Staging<'a> {
     reader: &'a Reader,
     origin: Origin,
     keys: BTreeMap<Key, Staged<'a>>,
-    /// Cells before this position may be needed again by a rollback.
+    /// The number of cells that were written before the current savepoint. A rollback may need their values again.
     pinned: usize,
-    /// Held while any key is lent. Declared after `keys`, so that it is dropped after the loans.
+    /// Held while any key is lent, so that other threads retry their reads instead of seeing uncommitted changes.
+    /// Declared after `keys`, so that it is dropped after the loans.
     lending: OnceCell<MultiCellWrite>,
 }
 
+/// A key that the task has written.
 #[derive(Default)]
 struct Staged<'a> {
     /// Created lazily on the first read, because most written keys are never read again.
     view: OnceCell<View<'a>>,
+    /// The index of the latest cell that the task has written to each field.
     cells: BTreeMap<Field, usize>,
+    /// Whether the key existed before the task's first write.
     existed: bool,
 }
 
@@ -59,7 +67,7 @@ impl<'a> Staging<'a> {
         live
     }
 
-    /// Keeps the first `count` cells intact.
+    /// Keeps `add` from freeing the values of the first `count` cells, until `unpin`.
     pub(super) fn pin(&mut self, count: usize) {
         self.pinned = count;
     }
@@ -68,11 +76,14 @@ impl<'a> Staging<'a> {
         self.pinned = 0;
     }
 
-    /// Stages a cell. Returns the replaced cells whose values can be freed.
+    /// Stages the task's cell number `index`. Returns the indexes of the cells that it replaces and whose values can be
+    /// freed.
     pub(super) fn add(&mut self, cell: &CellWrite, at: usize, now: WallTime) -> Vec<usize> {
         let (origin, pinned, CellWrite { key, field, content, .. }) =
             (self.origin, self.pinned, cell);
         let staged = self.entry_for(key, now);
+        // A whole-key write or the marker of an expiry clears the key, so its view starts empty. This also ends any
+        // loan.
         if role::clears_held_cells(field) && staged.view.get().is_some() {
             staged.view = OnceCell::from(View::Copy(Draft::default()));
         }
@@ -87,7 +98,8 @@ impl<'a> Staging<'a> {
         covered.into_values().chain(own).filter(|at| *at >= pinned).collect()
     }
 
-    /// Returns a copy of the key with its staged cells applied, or `None` if the store's own entry is up to date.
+    /// Returns a copy of the key with its staged cells applied. Returns `None` if the caller should read the store
+    /// instead, because the task has not written the key or has changed it in place.
     pub(super) fn copy_of(&self, key: &[u8], cells: &[CellWrite]) -> Option<&Draft> {
         let staged = self.keys.get(key)?;
         match staged.view.get_or_init(|| self.view(key, staged, cells)) {
@@ -103,9 +115,10 @@ impl<'a> Staging<'a> {
             .or_insert_with(|| Staged { existed: reader.contains(key, now), ..Staged::default() })
     }
 
+    /// Applies a key's staged cells: in place if the key is large, and otherwise to a copy.
     fn view(&self, key: &[u8], staged: &Staged<'a>, cells: &[CellWrite]) -> View<'a> {
         let is_new = staged.cells.keys().any(role::clears_held_cells);
-        // The cells are ordered by field, so the whole-key cell comes first.
+        // The cells are ordered by field, so the whole-key cell, whose field is empty, is applied first.
         let staged =
             staged.cells.iter().map(|(field, at)| (field.clone(), cells[*at].content.clone()));
         if let Some(mut loan) = self.reader.lend(key).filter(|_| !is_new) {

@@ -9,6 +9,7 @@ use crate::protocol::store::Kind;
 /// A store with a single writer, which executes one operation at a time.
 struct SingleWriter {
     store: Store,
+    /// The number of cells written so far. It serves as both the Lamport counter and the last sequence number.
     lamport: u64,
     mode: Mode,
 }
@@ -18,7 +19,10 @@ impl SingleWriter {
         Self { store: Store::new(1), lamport: 0, mode }
     }
 
+    /// Executes an operation at `wall` milliseconds since 1970, and merges its cells. The operation is first encoded
+    /// and decoded, as in the log.
     fn execute_at<'a>(&mut self, wall: u64, operation: impl Into<Operation<'a>>) -> Answer {
+        // `dice` is the random seed.
         let moment = Moment { wall: WallTime(wall), dice: 7 };
         let bytes = operation.into().encode();
         let operation = Operation::decode(&bytes).unwrap();
@@ -118,7 +122,8 @@ fn batch_reads_its_own_writes() {
     }
 }
 
-/// Repeated insertions at the same spots keep the list in order, although some elements must be renumbered, although a few elements must be renumbered.
+/// Repeated insertions at the same spots keep the list in order, although they use up the gaps between positions, so
+/// that some elements must be renumbered.
 #[test]
 fn repeated_insertions_keep_list_order() {
     let mut node = SingleWriter::new(Mode::Strong);
@@ -154,6 +159,7 @@ fn repeated_insertions_keep_list_order() {
     }
 }
 
+/// Returns the operation that adds the field or member `name` to the hash, set or sorted set `k`.
 fn add<'a>(kind: Kind, name: &'a str) -> Operation<'a> {
     let (key, name) = ("k".into(), Argument::from(name));
     match kind {
@@ -313,6 +319,7 @@ fn random_key_is_uniform() {
 #[ignore = "needs the optimised build of tests/run"]
 fn operation_with_an_oversized_answer_has_no_effect() {
     let mut node = SingleWriter::new(Mode::Strong);
+    // An answer is limited to 256 MiB, so 33 copies of this value are too many.
     let value = vec![b'v'; 8 << 20];
     node.execute_at(
         0,
@@ -341,6 +348,8 @@ fn operation_with_an_oversized_answer_has_no_effect() {
 #[ignore = "needs the optimised build of tests/run"]
 fn large_scans_do_not_fail_a_batch() {
     let mut node = SingleWriter::new(Mode::Strong);
+    // With names of 60,000 bytes, one page has 60 MB. The scans of a batch have their own limit of 128 MiB, which the
+    // third page exceeds, so the last three are empty.
     let names: Vec<String> = (0..1_000).map(|at| format!("{at:060000}")).collect();
     for names in names.chunks(100) {
         let pairs = names.iter().map(|name| (Argument(name.as_bytes()), "1".into())).collect();
@@ -387,10 +396,12 @@ fn a_plain_set_has_a_short_form() {
     }
 }
 
+/// A cursor from one replica is valid at another, although they have received their keys in different orders.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_scan_that_alternates_between_stores_returns_each_lasting_key_once() {
     let mut rng = fastrand::Rng::with_seed(7);
+    // Each store gets `lasting + deleted` keys, of which the last `deleted` are deleted before the scan.
     for (lasting, deleted) in [(0, 3_000), (5, 3_000), (700, 0), (20_000, 500)] {
         let mut names: Vec<_> = (0..lasting + deleted).map(|number| format!("k{number}")).collect();
         let mut expected: Vec<_> =

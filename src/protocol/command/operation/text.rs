@@ -1,8 +1,8 @@
 //! String and counter operations.
 //!
-//! A string is stored in the whole-key cell. `INCR` does not usually write that cell. Instead each origin has a
-//! *count*: a cell with the sum of its increments since the string was set. The visible value is the string plus all
-//! counts. So increments at different nodes add up, and a `SET` resets them.
+//! A string is stored in its key's *whole-key* cell, which supersedes the key's older cells. `INCR` does not usually
+//! write that cell. Instead each origin has a *count*: a cell with the sum of its increments since the string was set.
+//! The visible value is the string plus all counts. So increments at different nodes add up, and a `SET` resets them.
 
 use std::ops::Range;
 
@@ -25,7 +25,7 @@ pub enum Expiry {
     None,
     /// Keeps the current TTL.
     Keep,
-    /// Sets a new expiry time.
+    /// Sets a new expiry time, absolute or relative.
     Ends(Ends),
 }
 
@@ -52,7 +52,9 @@ pub enum Text<'a> {
         key: Argument<'a>,
         value: Argument<'a>,
         expiry: Expiry,
+        /// NX or XX.
         when: When,
+        /// GET: returns the old value.
         get: bool,
     },
     /// SETNX: like SET with NX, but returns an integer.
@@ -77,6 +79,7 @@ pub enum Text<'a> {
         key: Argument<'a>,
         value: Argument<'a>,
     },
+    /// STRLEN.
     Length(#[serde(borrow)] Argument<'a>),
     GetRange {
         #[serde(borrow)]
@@ -90,17 +93,19 @@ pub enum Text<'a> {
         offset: i64,
         value: Argument<'a>,
     },
+    /// INCR, DECR, INCRBY and DECRBY.
     Add {
         #[serde(borrow)]
         key: Argument<'a>,
         by: i64,
     },
+    /// INCRBYFLOAT.
     AddFloat {
         #[serde(borrow)]
         key: Argument<'a>,
         by: Argument<'a>,
     },
-    /// GETBIT. Bit 0 is the most significant bit of the first byte.
+    /// GETBIT. `at` is the bit offset, and bit 0 is the most significant bit of the first byte.
     GetBit {
         #[serde(borrow)]
         key: Argument<'a>,
@@ -137,6 +142,7 @@ impl<'a> Text<'a> {
         self.is_write() && !matches!(self, Self::Take(_) | Self::GetExpire { .. })
     }
 
+    /// Returns the reason why the operation needs the total order of strong mode, if it does.
     pub(super) fn needs_order(&self) -> Option<Why> {
         match self {
             Self::Set { when, get, .. } if *when != When::Always || *get => Some(Why::Condition),
@@ -271,6 +277,7 @@ fn bytes(cx: &Execution<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
     })
 }
 
+/// Refuses a string of `length + more` bytes if it would be too long.
 fn check_length(length: usize, more: usize) -> Result<(), Refused> {
     if length.checked_add(more).is_some_and(|sum| sum <= TEXT_BYTES_MAX) {
         Ok(())
@@ -386,12 +393,14 @@ fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
     all - (before.count_ones() + behind.count_ones()) as usize
 }
 
+/// Executes `INCRBY`: adds `by` to this origin's count, or in some cases of strong mode writes the result as a string.
 fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     let (before, own_count, is_absent, sum_fits) = cx.read_as(key, Kind::Text, |view| {
+        // The exact total of the string and all counts; `None` if the key has no counts.
         let sum = view.sum();
         let before = match (sum, cx.mode()) {
-            // Concurrent increments may have pushed the exact sum beyond the clamped visible value. Continue from the
-            // exact sum.
+            // Concurrent increments may have pushed the exact sum beyond 64 bits, where clients see a clamped value.
+            // Eventual mode continues from the exact sum, and strong mode from the clamped value.
             (Some(sum), Mode::Eventual) => Some(sum),
             (Some(sum), Mode::Strong) => Some(clamp_counter(sum).into()),
             (None, _) => view.text().map_or(Some(0), |text| integer(&text)).map(i128::from),
@@ -404,16 +413,20 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     })?;
     let sum = before? + i128::from(by);
     let after = clamp_counter(sum);
+    // A sum beyond 64 bits is an error only if this increment points away from zero, so that a counter which has
+    // overflowed can be brought back.
     let moves_away_from_zero = sum.signum() == i128::from(by).signum();
     if sum != after.into() && moves_away_from_zero {
         return Err(Refused::Overflow);
     }
-    // Continue this origin's visible count. A count that began before the last `SET` is superseded and invisible, so a
-    // new one starts.
+    // Continue this origin's visible count, and keep the stamp at which it began. A count that began before the last
+    // `SET` is superseded and invisible, so a new one starts. The result is `None` if the count would overflow.
     let count =
         own_count.map_or(Some((by, None)), |(sum, from)| Some((sum.checked_add(by)?, Some(from))));
-    // Strong mode writes a string if a count would overflow. Wire level 23 also does so for a key without counts, and
-    // earlier levels always do.
+    // Strong mode writes a string instead of a count:
+    // - if the total or this count does not fit 64 bits;
+    // - below wire level 24, if the key has no counts yet (`sum_fits` is `None`);
+    // - below wire level 23, always.
     let keeps_counts =
         sum_fits.unwrap_or(cx.merges()) && count.is_some() && cx.context.level >= Some(LEVEL_23);
     if cx.mode() == Mode::Strong && !keeps_counts {

@@ -1,4 +1,5 @@
-//! Parses the hash commands into operations.
+//! Parses the hash commands into operations. Each function is named after its command, and runs after the arity check.
+//! Argument 0 is the command's name.
 
 use super::reader::{CommandError, CommandRequest, ParsedOperation};
 use crate::protocol::command::operation::{Hash, Operation};

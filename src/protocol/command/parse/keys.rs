@@ -1,4 +1,5 @@
-//! Parses the commands on keys of any type into operations.
+//! Parses the commands on keys of any type into operations. Each public function is named after its command, and runs
+//! after the arity check. Argument 0 is the command's name.
 
 use super::reader::{CommandError, CommandRequest, ExpiryUnit, ParsedOperation};
 use crate::protocol::command::operation::{Inside, Keys, Only, Operation, Part, Refused};
@@ -47,6 +48,7 @@ pub(super) fn pexpireat<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a>
     expire_at(request, &ExpiryUnit { seconds: false, absolute: true })
 }
 
+/// Parses `key time [NX|XX|GT|LT]`, the arguments of `EXPIRE` and its variants.
 fn expire_at<'a>(request: &CommandRequest<'a>, unit: &ExpiryUnit) -> ParsedOperation<'a> {
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
     for at in 3..request.len() {
@@ -72,6 +74,7 @@ fn expire_at<'a>(request: &CommandRequest<'a>, unit: &ExpiryUnit) -> ParsedOpera
     let expires = request.time(2, unit)?;
     let only = match (nx, xx, gt, lt) {
         (true, ..) => Only::Absent,
+        // `GT` never applies to a key without a TTL, so `XX GT` is the same as `GT`.
         (_, _, true, _) => Only::Later,
         (_, true, _, true) => Only::PresentEarlier,
         (_, _, _, true) => Only::Earlier,
@@ -118,6 +121,7 @@ pub(super) fn object_idletime<'a>(request: &CommandRequest<'a>) -> ParsedOperati
 }
 
 pub(super) fn memory_usage<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+    // `SAMPLES count` is checked and then ignored, because the size is not sampled.
     for at in (3..request.len()).step_by(2) {
         if !request.is(at, "samples") || at + 1 == request.len() || request.integer(at + 1)? < 0 {
             return Err(Refused::Syntax.into());

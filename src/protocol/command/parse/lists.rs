@@ -1,4 +1,8 @@
-//! Parses the list commands into operations.
+//! Parses the list commands into operations. Most functions are named after their command, and run after the arity
+//! check. Argument 0 is the command's name.
+//!
+//! `check_key_first` defers a parse error for commands in which Redis looks at the key before the arguments. Its second
+//! argument gives the answer for a missing key.
 
 use super::reader::{CommandError, CommandRequest, ParsedOperation};
 use crate::protocol::command::operation::{Answer, End, Lists, Operation, Refused};
@@ -63,6 +67,7 @@ pub(in crate::protocol::command) fn pop_at<'a>(
     }))
 }
 
+/// Parses argument `index` as `LEFT` or `RIGHT`.
 pub(in crate::protocol::command) fn end(
     request: &CommandRequest<'_>,
     at: usize,

@@ -17,7 +17,7 @@ pub enum Refusal {
     Arity(&'static Command),
     /// A subcommand with more arguments than it takes.
     Surplus,
-    /// A command of Redis 7 that is not supported, in most cases only for now. A subcommand is named as
+    /// A command of Redis 7 that is not supported, though most may be added later. A subcommand is named as
     /// `container|subcommand`.
     NotYet(&'static str),
     /// A line of HTTP, which suggests a cross-protocol attack through a browser. The connection is closed, as in Redis.
@@ -71,10 +71,12 @@ enum Entry {
     Refused(Refusal),
 }
 
-/// Slots of the hash table; at about a quarter full nearly every name is found at its first slot.
+/// The size of the hash table, which uses linear probing. At about a quarter full, nearly every name is found at its
+/// first slot.
 const SLOTS: usize = 1024;
 
-/// The hash table. A slot holds 0 if it is empty, and otherwise one plus a position in `SERVED` followed by `NOT_YET`.
+/// The hash table. A slot holds 0 if it is empty, and otherwise one plus a command's *position*: its index in the
+/// concatenation of `SERVED` (the supported commands) and `NOT_YET` (the unsupported ones).
 static INDEX: [u16; SLOTS] = index();
 
 const fn index() -> [u16; SLOTS] {
@@ -107,6 +109,7 @@ const fn hash(name: &[u8]) -> usize {
         | (name[length / 2] as u64) << 16
         | (name[length - 1] as u64) << 24
         | (name[length.saturating_sub(2)] as u64) << 32;
+    // Setting bit 0x20 lowercases a letter. The multiplication is Fibonacci hashing, whose top bits select the slot.
     let signature = (letters | 0x20_2020_2020) | (length as u64) << 40;
     (signature.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - SLOTS.ilog2())) as usize
 }

@@ -1,7 +1,7 @@
 //! Parses a Redis command, given as a list of arguments, into its keys and its [`Operation`].
 //!
 //! [`Call`] is the entry point. It needs no connection and no node, so a listener, a script and a router
-//! can all use it. A caller without a RESP buffer collects its arguments into a [`OwnedArguments`].
+//! can all use it. A caller without a RESP buffer collects its arguments into an [`OwnedArguments`].
 //!
 //! `table` lists the commands, `spec` defines its rows and `lookup` searches it. `reader` and one file per
 //! data type parse the arguments.
@@ -60,6 +60,7 @@ impl<'a> Call<'_, 'a> {
 
     /// Returns the positions of the call's keys among the arguments.
     pub(crate) fn key_positions(&self) -> Option<SmallVec<[usize; 4]>> {
+        // A negative index in the command table counts from the end.
         let position = |index: i16| match usize::try_from(index) {
             Ok(index) => index,
             Err(_) => self.arguments.len() - usize::from(index.unsigned_abs()),
@@ -68,6 +69,7 @@ impl<'a> Call<'_, 'a> {
             (0, ..) => (0..0, 1),
             (first, last, step) => (position(first)..position(last) + 1, step.unsigned_abs()),
         };
+        // Movable keys are those whose positions depend on the arguments, such as the keys after `numkeys`.
         let movable = self.command.movable.map_or(Some(0..0), |it| it.positions(self.arguments))?;
         Some(fixed.step_by(step.into()).chain(movable).collect())
     }
@@ -80,8 +82,8 @@ impl<'a> Call<'_, 'a> {
             && matches!(self.command.name, "flushall" | "flushdb")
     }
 
-    /// Converts the call to a step for a shard. Returns `None` for a command that is not about keys. For `EVAL` and its
-    /// variants, `script` is the script to run.
+    /// Converts the call to the step of a task for a shard. Returns `None` for a command that is not about keys. For
+    /// `EVAL` and its variants, `script` is the script to run, and without one the result is `None` too.
     #[inline]
     pub(crate) fn step(
         &self,
@@ -139,6 +141,7 @@ mod tests {
 
     #[test]
     fn a_call_names_its_keys() {
+        // Every key is one letter, and `expected` is their concatenation.
         for (line, expected) in [
             ("get a", Some("a")),
             ("mset a 1 b 2", Some("ab")),

@@ -38,13 +38,14 @@ pub(super) struct OperationParser(
     pub(super) for<'a> fn(&CommandRequest<'a>) -> ParsedOperation<'a>,
 );
 
-/// A request to parse: its arguments, including the command's name, and its time of arrival.
+/// A request to parse: its arguments, and its time of arrival. Argument 0 is the command's name. A missing argument
+/// reads as empty.
 pub(in crate::protocol::command) struct CommandRequest<'a> {
     pub(in crate::protocol::command) arguments: Arguments<'a>,
     pub(in crate::protocol::command) now: WallTime,
 }
 
-/// An error in parsing a request, or in executing a direct command.
+/// An error in parsing a request, or in executing a *direct* command, which is parsed and executed in one function.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CommandError {
     /// An error that operations can return too.
@@ -183,8 +184,8 @@ impl<'a> CommandRequest<'a> {
             .collect())
     }
 
-    /// Parses `numkeys key [key ...]` at argument `at`. Returns the keys and the index after them, or `None` if there
-    /// are too few keys.
+    /// Parses `numkeys key [key ...]`, starting at argument `index`. Returns the keys and the index after them, or
+    /// `None` if fewer than `numkeys` arguments follow.
     pub(in crate::protocol::command) fn counted_keys(
         &self,
         at: usize,
@@ -196,7 +197,7 @@ impl<'a> CommandRequest<'a> {
         }))
     }
 
-    /// Parses `[COUNT count]` at the end of a pop from several keys.
+    /// Parses `[COUNT count]` at argument `index`, which must be the end of the command. The default is 1.
     pub(in crate::protocol::command) fn pop_count(&self, at: usize) -> Result<u64, CommandError> {
         let has_count = self.is(at, "count") && at + 1 < self.len();
         let count = if has_count {
@@ -219,8 +220,9 @@ impl<'a> CommandRequest<'a> {
         }
     }
 
-    /// Defers a parse error, for commands in which Redis checks the key first. The resulting operation reports the
-    /// error only if the key has type `kind`, and answers `absent` if the key does not exist.
+    /// Defers a parse error in `parsed`, for commands in which Redis checks the key first. The resulting operation
+    /// (`Keys::Faulty`) reports the error only if the key has type `kind`, and answers `absent` if the key does not
+    /// exist. Only `Refused` errors are deferred.
     pub(super) fn check_key_first(
         &self,
         kind: Kind,
@@ -244,6 +246,7 @@ impl<'a> CommandRequest<'a> {
     ) -> ParsedOperation<'a> {
         let cursor = self.cursor(2)?;
         let part = match self.scan_options(cursor, 3) {
+            // Only `SCAN` has the option `TYPE`.
             Ok((_, Some(_))) => Err(Refused::Syntax.into()),
             part => part.map(|(part, _)| scan(self.argument(1), part)),
         };
@@ -253,6 +256,7 @@ impl<'a> CommandRequest<'a> {
 
     /// Parses a scan cursor.
     pub(super) fn cursor(&self, at: usize) -> Result<u64, CommandError> {
+        // Invalid UTF-8 is replaced by a text that does not parse either.
         let text = std::str::from_utf8(self.arguments.at(at)).unwrap_or("none");
         // As with C's `strtoul`, an empty string is 0, and a negative number wraps around to a cursor past the end.
         let negative = || text.parse().ok().map(i64::cast_unsigned);
@@ -260,7 +264,8 @@ impl<'a> CommandRequest<'a> {
         cursor.ok_or(CommandError::Text("ERR invalid cursor"))
     }
 
-    /// Parses `[MATCH pattern] [COUNT count] [TYPE type]`, starting at argument `at`.
+    /// Parses `[MATCH pattern] [COUNT count] [TYPE type]`, starting at argument `start`. Returns the arguments of the
+    /// page, and the type name.
     pub(super) fn scan_options(
         &self,
         cursor: u64,
@@ -316,7 +321,9 @@ impl<'a> CommandRequest<'a> {
 /// The unit and reference point of an expiry argument.
 #[derive(PartialEq)]
 pub(super) struct ExpiryUnit {
+    /// Whether the unit is seconds rather than milliseconds.
     pub(super) seconds: bool,
+    /// Whether the time counts from 1970 rather than from now.
     pub(super) absolute: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Parses the sorted set commands into operations.
+//! Parses the sorted set commands into operations. Each public function is named after its command, and runs after the
+//! arity check. Argument 0 is the command's name.
 
 use super::reader::{CommandError, CommandRequest, ParsedOperation};
 use crate::protocol::command::operation::{
@@ -108,6 +109,7 @@ fn name_bound(bytes: &[u8]) -> Result<Name<'_>, CommandError> {
     }
 }
 
+/// Parses a range of scores from the arguments with the indexes `min` and `max`.
 fn by_score<'a>(
     request: &CommandRequest<'a>,
     min: usize,
@@ -117,6 +119,7 @@ fn by_score<'a>(
     Ok(By::Score(score_bound(min)?, score_bound(max)?))
 }
 
+/// Parses a lexicographical range from the arguments with the indexes `min` and `max`.
 fn by_name<'a>(
     request: &CommandRequest<'a>,
     min: usize,
@@ -126,6 +129,7 @@ fn by_name<'a>(
     Ok(By::Name(name_bound(min)?, name_bound(max)?))
 }
 
+/// Parses a range of ranks from the arguments with the indexes `start` and `end`.
 fn by_rank<'a>(
     request: &CommandRequest<'a>,
     start: usize,

@@ -7,8 +7,10 @@ use super::arguments::{Arguments, integer};
 use super::reader::{CommandError, CommandRequest, OperationParser};
 use crate::protocol::command::operation::{Answer, Execution, Why};
 
-/// Identifies a supported command, so that the session can dispatch on it. Variants that begin with `Own` are
-/// Quorumor's own commands.
+/// Identifies a supported command, so that the listener's session can dispatch on it. Variants that begin with `Own`
+/// are Quorumor's own `QUORUMOR.*` commands.
+///
+/// This type is public and cannot gain variants, so some commands borrow the verb of a similar one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is the command of that name; the table says what it does")]
 pub enum Verb {
@@ -31,6 +33,7 @@ pub enum Verb {
     ClientReply,
     ClientSetinfo,
     ClientSetname,
+    /// `CLIENT NO-EVICT` and `CLIENT NO-TOUCH`, which are accepted and have no effect.
     ClientToggle,
     ClientTracking,
     ClientTrackinginfo,
@@ -64,6 +67,7 @@ pub enum Verb {
     Mget,
     Latency,
     LatencyDoctor,
+    /// `LATENCY HISTORY` and `LATENCY LATEST`, which always return an empty array.
     LatencyEmpty,
     LatencyGraph,
     LatencyHelp,
@@ -123,7 +127,9 @@ pub(crate) enum Variant {
     Plain,
     /// The pub/sub command's counterpart for shard channels.
     Sharded,
+    /// `MONITOR`, which borrows `Verb::Client`.
     Monitor,
+    /// `SENTINEL` and its subcommands, which borrow `Verb::Config`.
     Sentinel,
 }
 
@@ -221,6 +227,7 @@ impl Flags {
         self.0 & other.0 == other.0
     }
 
+    /// Returns the names of the flags that are set and that clients are shown.
     pub(crate) fn names(self) -> impl Iterator<Item = &'static str> + Clone {
         let set = move |bit: &usize| self.0 & (1 << bit) != 0;
         (0..Self::NAMES.len()).filter(set).map(|bit| Self::NAMES[bit])
@@ -248,15 +255,17 @@ pub struct Command {
     pub summary: &'static str,
     /// The syntax of the arguments, for help texts.
     pub usage: &'static str,
-    /// First key, last key (negative: from the end) and step; zeros if there are none.
+    /// The positions of the keys among the arguments: the first, the last and the step between them. A negative
+    /// position counts from the end. All three are zero if no key has a fixed position.
     pub keys: (i16, i16, i16),
     /// The subcommands, if this is a container.
     pub subcommands: &'static [Command],
     /// The parser, if the command is an operation on keys.
     pub(super) parser: Option<OperationParser>,
-    /// How to execute a command on keys or scripts that is not an operation. Its `verb` is then [`Verb::Operate`].
+    /// How to execute a command on keys or scripts that is not an `Operation`. Its `verb` is then [`Verb::Operate`].
     pub(crate) run: Option<Run>,
-    /// Why eventual mode refuses the command, if it has `run`.
+    /// For a command with `run`: why it needs the total order of strong mode, if it does. An `Operation` says so
+    /// itself.
     pub(crate) needs_order: Option<Why>,
     /// The name of the documentation group, if [`Group`] has no variant for it.
     pub(crate) group_name: Option<&'static str>,
@@ -267,16 +276,15 @@ pub struct Command {
 /// How to execute a command that is not an `Operation`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Run {
+    /// One function parses and executes the command, at the replica.
     Direct(Direct),
     /// `EVAL`, `EVALSHA` and their read-only forms.
-    Eval {
-        by_sha: bool,
-    },
+    Eval { by_sha: bool },
     /// A subcommand of `SCRIPT`, which the listener answers.
     Script,
 }
 
-/// Parses and executes a command.
+/// A function that parses and executes a command.
 #[derive(Clone, Copy)]
 pub(crate) struct Direct(pub(in crate::protocol::command) DirectFn);
 
@@ -285,13 +293,13 @@ type DirectFn = fn(&mut Execution<'_>, &CommandRequest<'_>) -> Result<Answer, Co
 /// Keys whose positions depend on the arguments.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Movable {
-    /// The argument at this position is `numkeys`, and that many keys follow it.
+    /// The argument at this index is `numkeys`, and that many keys follow it.
     Counted(usize),
-    /// Like `Counted`, for a script, which may have no keys.
+    /// Like `Counted(2)`, but `numkeys` may be 0.
     OfScript,
     /// The first half of the arguments after `STREAMS`.
     Streams,
-    /// The argument after `STORE`, if any.
+    /// The argument after the last `STORE` option of `SORT`, if any.
     Stored,
 }
 
@@ -338,7 +346,7 @@ impl Movable {
 }
 
 impl Command {
-    /// Whether the command parses to a task for a shard.
+    /// Whether the command becomes a task for a shard: an `Operation`, a direct command or a script.
     pub(crate) fn is_operation(&self) -> bool {
         self.parser.is_some() || matches!(self.run, Some(Run::Direct(_) | Run::Eval { .. }))
     }
@@ -355,21 +363,25 @@ impl Command {
         self
     }
 
+    /// Declares that the first argument is the only key.
     pub(super) const fn one_key(mut self) -> Self {
         self.keys = (1, 1, 1);
         self
     }
 
+    /// Declares that the second argument is the only key, as after a subcommand.
     pub(super) const fn second_key(mut self) -> Self {
         self.keys = (2, 2, 1);
         self
     }
 
+    /// Declares that every `step`th argument is a key, starting with the first.
     pub(super) const fn all_keys(mut self, step: i16) -> Self {
         self.keys = (1, -1, step);
         self
     }
 
+    /// Declares that the arguments from `first` to `last` are keys. A negative `last` counts from the end.
     pub(super) const fn some_keys(mut self, first: i16, last: i16) -> Self {
         self.keys = (first, last, 1);
         self

@@ -1,8 +1,23 @@
 //! The command table: the supported commands, and the Redis commands that are not supported.
 //!
 //! Names, arities, flags and key positions are those of Redis 7, because clients read them through `COMMAND` and route
-//! by them. Every command of Redis 7 is in exactly one of the two lists, so a client never gets "unknown command" for a
-//! valid Redis command.
+//! by them. Every command of Redis 7 is in exactly one of the two lists, `SERVED` and `NOT_YET`, so a client never gets
+//! "unknown command" for a valid Redis command.
+//!
+//! A row begins with the function that says how the command is executed:
+//!
+//! | Function | The command is |
+//! |---|---|
+//! | `row` | Executed by the listener's session, which dispatches on the `Verb` |
+//! | `operation` | Parsed into an `Operation` for a shard |
+//! | `run`, `stream` | A *direct* command: one function parses and executes it at the replica |
+//! | `script` | A command about Lua scripts |
+//!
+//! Its other arguments are the name, arity, flags, documentation group, first Redis version and summary. The groups
+//! `Text`, `Together` and `Own` are the commands on strings, transactions and Quorumor's own commands.
+//!
+//! `Verb` is public and cannot gain variants, so some rows borrow the verb of a similar command: `XGROUP` uses
+//! `Verb::Object`, for example.
 
 use super::reader::{CommandError, CommandRequest, OperationParser, ParsedOperation};
 use super::spec::{Command, Direct, Flags, Group, Movable, Run, Variant, Verb};
@@ -15,6 +30,7 @@ use Group::{
     Bits, Connection, Generic, Hash, List, Own, Pubsub, Server, Set, Sorted, Text, Together,
 };
 
+// Common combinations of flags. `MEMORY` stands for `DENYOOM`: the command is refused at the memory limit.
 const READ: Flags = Flags::READONLY;
 const READ_FAST: Flags = Flags::READONLY.and(Flags::FAST);
 const WRITE: Flags = Flags::WRITE;
@@ -22,6 +38,7 @@ const WRITE_MEMORY: Flags = Flags::WRITE.and(Flags::DENYOOM);
 const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
 const WRITE_MEMORY_FAST: Flags = WRITE_MEMORY.and(Flags::FAST);
 const POP: Flags = WRITE.and(Flags::BLOCKING);
+/// Allowed even while the node's data is loading or stale.
 const ALWAYS: Flags = Flags::LOADING.and(Flags::STALE);
 const EXEC: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
 const TRANSACTION: Flags = EXEC.and(Flags::FAST).and(Flags::ALLOW_BUSY);
@@ -127,11 +144,13 @@ impl Command {
         self
     }
 
+    /// Declares that the command needs the total order of strong mode, for the reason `why`.
     const fn ordered(mut self, why: Why) -> Self {
         self.needs_order = Some(why);
         self
     }
 
+    /// Sets a documentation group for which `Group` has no variant. It overrides the row's group.
     const fn group_name(mut self, group_name: &'static str) -> Self {
         self.group_name = Some(group_name);
         self
@@ -699,6 +718,7 @@ static PUBSUB: &[Command] = &[
         .variant(Variant::Sharded).with_usage("[<shardchannel> ...]"),
 ];
 
+/// Builds a row for a subcommand of `SENTINEL`.
 const fn sentinel(name: &'static str, arity: i16, summary: &'static str) -> Command {
     row(Verb::Config, name, arity, ADMIN, Server, "2.8.4", summary).variant(Variant::Sentinel)
 }

@@ -1,4 +1,8 @@
-//! Parses the string commands into operations.
+//! Parses the string commands into operations. Each public function is named after its command, and runs after the
+//! arity check. Argument 0 is the command's name.
+//!
+//! `check_key_first` defers a parse error for commands in which Redis looks at the key before the arguments. Its second
+//! argument gives the answer for a missing key.
 
 use super::reader::{CommandError, CommandRequest, ExpiryUnit, ParsedOperation};
 use crate::protocol::command::operation::{
@@ -18,15 +22,16 @@ pub(super) fn mget<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
 /// repeated, its last value wins.
 #[derive(Default)]
 struct ExpiryOptions {
-    /// The unit of the time, and the position of its argument.
+    /// The unit of the time, and the index of its argument.
     time: Option<(ExpiryUnit, usize)>,
     /// Whether `KEEPTTL` or `PERSIST` was given.
     keyword: bool,
 }
 
 impl ExpiryOptions {
-    /// Consumes the option at argument `at`, and returns the position of the next option. Returns `None` if it is not
-    /// an expiry option, or conflicts with an earlier one.
+    /// Consumes the option at argument `index`, and returns the index of the next option. Returns `None` if it is not
+    /// an expiry option, or conflicts with an earlier one. `keyword` is the command's option without a time: `keepttl`
+    /// or `persist`.
     fn take(&mut self, request: &CommandRequest<'_>, at: usize, keyword: &str) -> Option<usize> {
         if request.is(at, keyword) && self.time.is_none() {
             self.keyword = true;
@@ -39,8 +44,8 @@ impl ExpiryOptions {
         Some(at + 2)
     }
 
-    /// Returns the resulting expiry: the given time, `keyword` for `KEEPTTL` or `PERSIST`, or `fallback` without any
-    /// option.
+    /// Returns the resulting expiry: the given time, `for_keyword` after `KEEPTTL` or `PERSIST`, or `fallback` without
+    /// any option.
     fn resolve(
         self,
         request: &CommandRequest<'_>,
@@ -114,6 +119,7 @@ pub(super) fn getex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
         at = options.take(request, at, "persist").ok_or(Refused::Syntax)?;
     }
     let get = match options.resolve(request, Expiry::None, Expiry::Keep) {
+        // `check_key_first` defers only `Refused` errors, so convert this one.
         Err(CommandError::BadTime) => Err(Refused::BadTime.into()),
         expiry => expiry
             .map(|expiry| Operation::Text(Text::GetExpire { key: request.argument(1), expiry })),
@@ -208,6 +214,7 @@ pub(super) fn bitcount<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> 
     request.check_key_first(Kind::Text, || Answer::Integer(0), bits(request))
 }
 
+/// Parses `key [start end [BYTE|BIT]]`.
 fn bits<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
     let range = match request.len() {
         2 => None,

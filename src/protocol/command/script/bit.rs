@@ -25,6 +25,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
         };
         bit.set(name, lua.create_function(fold)?)?;
     }
+    // As in LuaBitOp, only the low five bits of a shift count are used.
     let shifts: [(_, Binary); 5] = [
         ("lshift", |it, by| it << by),
         ("rshift", |it, by| (it.cast_unsigned() >> by).cast_signed()),
@@ -40,6 +41,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
             })?,
         )?;
     }
+    // `tohex` returns the last `digits` hex digits, in upper case if `digits` is negative.
     let to_hex = |_: &Lua, (number, digits): (f64, Option<f64>)| {
         let (all, digits) = (format!("{:08x}", to_bits(number)), digits.map_or(8, to_bits));
         let hex = &all[8 - digits.unsigned_abs().min(8) as usize..];

@@ -1,11 +1,17 @@
 //! The limits of one run of a script, and the errors that end it.
 //!
-//! *Work* is measured in units of about one Lua instruction. Library calls and commands are charged by size. One
-//! instruction can copy or compare a long string, so instructions also weigh more once a large allocation was seen.
-//! From wire level 22, the [meter](super::meter) adds the work that this misses. Nothing depends on a clock.
+//! Every voter runs a script, and all must stop it at the same point, so nothing here depends on a clock. *Work* is
+//! measured in units of about one Lua instruction, and has three parts:
 //!
-//! A *tick* is a check of the limits after a fixed number of instructions. A *trial* is a run in a reused interpreter,
-//! with lower limits (see `runtime`).
+//! - *Instructions* are counted in *ticks*: Lua calls `Budget::tick` after a fixed number of them.
+//! - *Charges* are for library calls and commands, by size. From wire level 22, the [meter](super::meter) adds charges
+//!   for work inside single instructions, such as hash collisions. It runs a script in an *estimated* pass first, and
+//!   in an *exact* pass if the estimate is too high.
+//! - *Surcharges* are derived from the heap's growth. For example, one instruction can copy or compare a long string,
+//!   so every instruction *weighs* more once a large allocation was seen.
+//!
+//! A script normally runs in a reused interpreter, whose heap differs between replicas. Such a run is a *trial*: it has
+//! much lower limits, and if it exceeds them, `runtime` repeats it in a fresh interpreter, where the real limits apply.
 
 use std::cell::{Cell, RefCell};
 
@@ -19,14 +25,15 @@ use crate::protocol::command::operation::{Answer, score};
 /// The work that a script may do: about half a second.
 pub(super) const WORK_MAX: u64 = 100_000_000;
 
-/// The instructions that `tables.lua` may spend on sampling, in addition to `WORK_MAX`. It spends two for each key of a
-/// rebuilt table.
+/// The instructions that the sandbox may spend on sampling, in addition to `WORK_MAX`. *Sampling* is how `tables.lua`
+/// detects that Lua has rebuilt a table inside one instruction. It then spends two instructions for each key of that
+/// table.
 const SAMPLING_MAX: u64 = 30_000_000;
 
 /// The memory that a script may use.
 pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
 
-/// How many instructions run between two checks.
+/// How many instructions are counted for one tick.
 pub(super) const TICK_INSTRUCTIONS: u32 = 200;
 
 /// Garbage is collected when the interpreter first holds this much, and then whenever it has grown by half.
@@ -35,19 +42,20 @@ const COLLECT_BYTES: usize = 24 << 20;
 /// Allocating or copying this many bytes costs one unit.
 pub(super) const BYTES_PER_UNIT: usize = 16;
 
-/// Each instruction costs one more unit per this many bytes of the largest allocation.
+/// The weight of instructions: each costs one more unit per this many bytes of the largest allocation.
 const WEIGHT_BYTES: usize = 32 << 10;
 
 /// Traversing this many bytes of a table's empty slots costs one unit.
 const SCANNED_BYTES_PER_UNIT: usize = 512;
 
-/// The instructions that a script needs to empty `SCANNED_BYTES_PER_UNIT` bytes of slots.
+/// The instructions that a script needs to empty `SCANNED_BYTES_PER_UNIT` bytes of a table's slots.
 const INSTRUCTIONS_PER_SCANNED_UNIT: u64 = 160;
 
-/// The work of turning a part of a reply other than a string into a Lua value.
+/// The work of converting an element of a reply to a Lua value, unless it is a string.
 const REPLY_PART_WORK: u64 = 10;
 
-/// Lua values that are built from up to this many input bytes take less than 1 MB.
+/// Lua values that are built from up to this many input bytes take less than 1 MB, so `build_within_limit` checks their
+/// memory only afterwards.
 const UNGUARDED_BYTES_MAX: usize = 4 << 10;
 
 /// The limits of a trial in a reused interpreter, whose heap is at most [`REUSED_BYTES_MAX`]. A run within these limits
@@ -83,7 +91,8 @@ pub(super) enum Abort {
     Estimate,
 }
 
-/// An error that a script can catch. Its text is passed on unchanged.
+/// An error that a script can catch, and whose text begins with its own Redis error code, such as `WRONGTYPE`. The text
+/// is passed on unchanged.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", String::from_utf8_lossy(.0))]
 pub(super) struct Fault(pub(super) Vec<u8>);
@@ -99,13 +108,16 @@ pub(super) fn script_line(lua: &Lua) -> Option<usize> {
     let line = |it: &mlua::debug::Debug<'_>| {
         it.current_line().filter(|_| it.source().source.is_some_and(|name| name == "@user_script"))
     };
+    // The innermost frames may belong to the sandbox's wrappers, so search the first few for the script's own.
     (0..8).map_while(|level| lua.inspect_stack(level, line)).flatten().next()
 }
 
-/// Runs `build`, which creates Lua values from `bytes` bytes of input and runs no script.
+/// Runs `build`, which creates Lua values from `bytes` bytes of input and runs no script, and enforces the
+/// interpreter's memory limit on it.
 ///
 /// Under a memory limit mlua wraps each string and table write in a protected call, which creates more garbage than the
-/// value itself. A small input cannot take much memory, so for those the limit is checked only once, afterwards.
+/// value itself. A small input cannot take much memory, so for such an input this lifts the limit, and checks it once
+/// afterwards.
 pub(super) fn bounded<T>(
     lua: &Lua,
     bytes: usize,
@@ -114,6 +126,7 @@ pub(super) fn bounded<T>(
     if bytes > UNGUARDED_BYTES_MAX {
         return build();
     }
+    // A limit of zero means none.
     let limit = lua.set_memory_limit(0)?;
     let built = build();
     lua.set_memory_limit(limit)?;
@@ -130,21 +143,29 @@ pub(super) struct Budget {
     pass: Pass,
     /// Whether the work inside table operations is sampled, as it is from wire level 23.
     pub(super) watches_tables: bool,
+    /// Whether the sandbox's sampling code is running, rather than the script.
     pub(super) is_sampling: Cell<bool>,
+    /// The instructions that sampling has used.
     sampling: Cell<u64>,
-    /// Tracks metatable chains. Only a fresh interpreter samples them.
+    /// Tracks chains of metatables, if tables are sampled. Only a fresh interpreter runs long enough to be charged for
+    /// them.
     pub(super) inheritance: RefCell<Option<Inheritance>>,
     meter: RefCell<Meter>,
+    /// The lists of this run whose elements are created only on access.
     pub(super) lazy: LazyLists,
     /// The length of the longest list in any command's reply.
     longest_list: Cell<usize>,
     is_trial: Cell<bool>,
     instructions: Cell<u64>,
     charges: Cell<u64>,
-    /// Work that depends on the allocator's statistics, and so counts only in a fresh interpreter.
+    /// Work that depends on the allocator's statistics. It counts towards `WORK_MAX` only in a fresh interpreter.
     surcharges: Cell<u64>,
+    /// The most bytes allocated within one tick, or the length of the longest string given to the script if that is
+    /// more.
     largest: Cell<usize>,
+    /// The heap size from which the next tick measures growth.
     last_used: Cell<usize>,
+    /// The heap size at which garbage is collected next.
     collect_at: Cell<usize>,
     aborted: Cell<Option<Abort>>,
 }
@@ -154,8 +175,8 @@ impl Budget {
         Self { pass, watches_tables, ..Self::default() }
     }
 
-    /// Returns the number of instructions in one tick. Sampling tables adds up to a quarter, which is not charged to
-    /// the script.
+    /// Returns after how many real instructions Lua must call `tick`. The guards for sampling tables add up to a
+    /// quarter to a script's instructions, so a tick is that much longer, and still counts as `TICK_INSTRUCTIONS`.
     pub(super) fn tick_length(&self) -> u32 {
         TICK_INSTRUCTIONS + u32::from(self.watches_tables) * TICK_INSTRUCTIONS / 4
     }
@@ -168,7 +189,7 @@ impl Budget {
         self.pass == Pass::Exact
     }
 
-    /// Starts a run.
+    /// Resets the budget for a new run.
     pub(super) fn start(&self, is_trial: bool) {
         self.is_trial.set(is_trial);
         self.is_sampling.set(false);
@@ -201,16 +222,19 @@ impl Budget {
         }
     }
 
+    /// Returns why the run was stopped, if it was.
     pub(super) fn aborted(&self) -> Option<Abort> {
         self.aborted.get()
     }
 
-    /// Stops the script.
+    /// Stops the script: records the reason, unless there is an earlier one, and returns the error to raise.
     pub(super) fn abort(&self, why: Abort) -> Error {
         self.aborted.set(self.aborted.get().or(Some(why)));
         Error::external(why)
     }
 
+    /// Adds `work` to the charges. Fails if the budget is used up or the run was stopped, so `charge(0)` only checks
+    /// that.
     pub(super) fn charge(&self, work: u64) -> mlua::Result<()> {
         self.charges.set(self.charges.get().saturating_add(work));
         match self.aborted.get() {
@@ -223,7 +247,8 @@ impl Budget {
         self.charge((bytes / BYTES_PER_UNIT) as u64)
     }
 
-    /// Charges the work that `measure` returns, unless the run is unmetered.
+    /// Charges the work that `measure` returns, unless the run is unmetered. Also stops an estimated pass whose
+    /// estimate has grown too large.
     pub(super) fn meter(&self, measure: impl FnOnce(&mut Meter) -> u64) -> mlua::Result<()> {
         if !self.is_metered() {
             return Ok(());
@@ -254,8 +279,11 @@ impl Budget {
         }
     }
 
-    /// Charges for the empty slots that a table traversal may visit, assuming the largest table that the script has
-    /// had.
+    /// Charges for the empty slots that a table traversal may visit.
+    ///
+    /// Lua skips empty slots inside one instruction, and does not report how many there are. So this charges an upper
+    /// bound: no more than the script has had the instructions to empty, and no more than its largest table could have.
+    /// A trial uses only the first bound, because it does not measure allocations.
     pub(super) fn charge_traversal(&self) -> mlua::Result<()> {
         if !self.is_metered() {
             return Ok(());
@@ -270,8 +298,8 @@ impl Budget {
         self.charge(0)
     }
 
-    /// Runs `build`, which creates Lua values from `bytes` bytes of input. Only their longest string, of `longest`
-    /// bytes, adds to the weight of instructions; their tables do not.
+    /// Runs `build`, which creates Lua values from `bytes` bytes of input. The next tick does not count their memory as
+    /// growth. Only their longest string, of `longest` bytes, adds to the weight of instructions.
     pub(super) fn build_values<T>(
         &self,
         lua: &Lua,
@@ -286,7 +314,8 @@ impl Budget {
         built
     }
 
-    /// Accounts for the instructions since the last call.
+    /// Accounts for the instructions since the last call, and fails if a limit is exceeded. In a fresh interpreter it
+    /// also adds the surcharges, and collects garbage when that is due.
     pub(super) fn tick(&self, lua: &Lua) -> mlua::Result<()> {
         if self.is_sampling.get() {
             self.sampling.set(self.sampling.get() + u64::from(self.tick_length()));
@@ -305,8 +334,8 @@ impl Budget {
         let used = lua.used_memory();
         let grown = used.saturating_sub(self.last_used.get());
         self.largest.set(self.largest.get().max(grown));
-        // Metered passes use a lower weight, because the meter charges for long strings itself and its guards add
-        // instructions.
+        // Instructions weigh less in metered passes, because the meter charges for long strings itself and its guards
+        // add instructions.
         let weight_bytes = match self.pass {
             Pass::Unmetered => WEIGHT_BYTES,
             Pass::Estimated => 2 * WEIGHT_BYTES,
@@ -314,6 +343,8 @@ impl Budget {
         };
         let mut surcharge =
             grown / BYTES_PER_UNIT + self.largest.get() / weight_bytes * TICK_INSTRUCTIONS as usize;
+        // A trial does not track metatable chains, so charge for them only after the point where a trial would have
+        // ended.
         if self.instructions.get() > TRIAL_INSTRUCTIONS_MAX
             && let Some(inheritance) = &mut *self.inheritance.borrow_mut()
         {
@@ -322,6 +353,8 @@ impl Budget {
         let has_many_collisions =
             self.meter.borrow().wants_collection((used / BYTES_PER_UNIT) as u64);
         if used >= self.collect_at.get() || has_many_collisions {
+            // A collection restarts Lua's automatic collector, which must stay off: only these points are the same at
+            // every replica.
             self.meter(|meter| meter.forgetting_work())?;
             lua.gc_collect()?;
             lua.gc_stop();

@@ -1,9 +1,13 @@
-//! Predicts the collisions in Lua 5.1's hash tables, which Lua does not report.
+//! Predicts the collisions in Lua 5.1's hash tables, so that the meter can charge a script for them. Lua does not
+//! report them.
 //!
-//! Lua keeps every string once, in a chained hash table, and hashes at most 32 of its bytes. Strings of one length
-//! that differ only elsewhere share a chain, and making another one compares it with all of them. Numbers can
-//! collide as table keys in the same way. The hash functions are part of the sandbox's behaviour: see `luaS_newlstr`
-//! and `hashnum` in Lua's source.
+//! Lua keeps every string once, in a chained hash table, and hashes at most 32 of its bytes. Strings of one length that
+//! differ only elsewhere share a *chain*, and creating another such string compares it with every *link* of that chain.
+//! Numbers can collide as table keys in the same way. The types here model the chains' lengths with copies of Lua's
+//! hash functions (`luaS_newlstr` and `hashnum`). Those copies decide what a script is charged, so they are part of the
+//! sandbox's behaviour.
+//!
+//! Costs are given as *work*, whose unit is about one Lua instruction.
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
@@ -19,6 +23,7 @@ const LINK_WORK: u64 = 2;
 /// link.
 pub(super) const COMPARED_BYTES_PER_UNIT: usize = 128;
 
+/// The initial size of a modelled table.
 const BUCKETS_MIN: usize = 64;
 
 /// The cost of adding a value to a hash table, and whether the value was new.
@@ -39,11 +44,14 @@ pub(super) struct Strings {
 #[derive(Default)]
 pub(super) struct Numbers(Chains<true>);
 
-/// The chain lengths of a table that doubles when it is full. With `IS_ODD`, it leaves its last bucket unused.
+/// The chain lengths of a hash table that doubles when it is full. Lua selects a string's bucket by the low bits of its
+/// hash. For numbers it divides by an odd number, the table's size minus one, which `HAS_ODD_MODULUS` models.
 #[derive(Default)]
 struct Chains<const IS_ODD: bool> {
-    /// Each member's fingerprint and hash. Their order has no effect.
+    /// For each member, a 64-bit *fingerprint* that identifies it, and its hash in Lua. The iteration order has no
+    /// effect on any result.
     members: HashTable<(u64, u32)>,
+    /// The number of members in each bucket.
     lengths: Vec<u32>,
 }
 
@@ -63,7 +71,8 @@ impl Strings {
         self.same_prefix.remove(fingerprint);
     }
 
-    /// Returns the collision work of creating this string.
+    /// Returns the work that collisions add to creating this string: following the links, and comparing with the
+    /// strings that share its prefix.
     pub(super) fn work(&self, bytes: &[u8]) -> u64 {
         let (hash, prefix) = hashes(bytes);
         let compared = prefix.map_or(0, |prefix| self.same_prefix.links(prefix));
@@ -132,6 +141,7 @@ fn hashes(bytes: &[u8]) -> (u32, Option<u32>) {
     (hash, prefix.map(|prefix| hash ^ XxHash3_64::oneshot(prefix) as u32))
 }
 
+/// Lua's string hash. It reads every `step`th byte, from the end.
 fn string_hash(bytes: &[u8]) -> u32 {
     let step = (bytes.len() >> 5) + 1;
     let (mut hash, mut end) = (bytes.len() as u32, bytes.len());
@@ -142,6 +152,7 @@ fn string_hash(bytes: &[u8]) -> u32 {
     hash
 }
 
+/// Lua's number hash: the sum of the two halves of the number's bits.
 fn number_hash(number: f64) -> u32 {
     (bits(number) as u32).wrapping_add((bits(number) >> 32) as u32)
 }

@@ -1,4 +1,8 @@
 //! Conversions between Lua values and replies, by Redis' rules.
+//!
+//! Replies without a counterpart in Lua are tables with one field: `{ok = text}` for a status, `{err = text}` for an
+//! error (`Answer::Misread` or `Answer::Refused`), and `{double = n}`, `{map = t}` and `{set = t}` for the types of
+//! RESP3.
 
 use mlua::{Error, Lua, Table, Value};
 
@@ -35,8 +39,9 @@ pub(super) fn kind(value: &Value) -> &'static str {
     }
 }
 
-/// Formats a number like C's `%.*g`.
+/// Formats a number like C's `%.*g`, with `digits` significant digits.
 pub(super) fn format(number: f64, digits: i32) -> String {
+    // Integers of up to 14 digits print in full, and the rest of this case is `inf` and `nan`.
     if number.fract() == 0.0 && number.abs() < 1e14 || !number.is_finite() {
         return number.to_string().to_ascii_lowercase();
     }
@@ -57,7 +62,8 @@ pub(super) fn format(number: f64, digits: i32) -> String {
     }
 }
 
-/// Returns the text of a value that a script has raised, and whether it has its own error code.
+/// Returns the text of a value that a script has raised, and whether that text begins with its own error code, as in
+/// `{err = text}`.
 pub(super) fn error_text(error: &Value) -> (Vec<u8>, bool) {
     match error {
         Value::Table(table) => match table.raw_get("err") {
@@ -149,7 +155,8 @@ pub(super) fn to_answer(lua: &Lua, value: &Value, budget: &Budget) -> mlua::Resu
     ScriptReplyBuilder { lua, budget, bytes: 0 }.convert(value, 0)
 }
 
-/// Builds a reply and limits its size, because a small table may refer to another many times.
+/// Builds a reply and limits its size. A small table may refer to another one many times, so a reply can be far larger
+/// than the script's memory.
 struct ScriptReplyBuilder<'a> {
     lua: &'a Lua,
     budget: &'a Budget,
@@ -183,14 +190,17 @@ impl ScriptReplyBuilder<'_> {
         }
     }
 
+    /// Makes sure that `table` really holds its elements, and charges for traversing it.
     fn traverse(&self, table: &Table) -> mlua::Result<()> {
         lazy::materialize(self.lua, self.budget, table)?;
         self.budget.charge_traversal()
     }
 
+    /// Converts a table to the reply that its special field selects, or else to an array that ends at the first nil.
     fn convert_table(&mut self, table: &Table, depth: usize) -> mlua::Result<Answer> {
         let mut all = Vec::new();
         self.budget.meter(|_| TABLE_WORK)?;
+        // A lazy list is an empty table that stands for a command's reply. Return that reply as Lua would have seen it.
         if let Some(elements) = self.budget.lazy.elements(table) {
             self.bytes += elements.iter().map(Answer::bytes).sum::<usize>();
             let plain = |element: &Answer| match element {

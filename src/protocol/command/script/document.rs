@@ -1,5 +1,5 @@
-//! Code shared by the Lua libraries `cjson` and `cmsgpack`: builds Lua values through serde, and distinguishes arrays
-//! from maps.
+//! Code shared by the Lua libraries `cjson` and `cmsgpack`. `Decoder` builds Lua values from a *document* in either
+//! format, through serde. `count_keys` lets the encoders distinguish arrays from maps.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -17,12 +17,14 @@ pub(super) const DEPTH_MAX: usize = 100;
 /// The work charged to the script's budget for encoding or decoding one value.
 pub(super) const VALUE_WORK: u64 = 20;
 
-/// Returns the number of keys in a table, and the highest key if all keys are positive integers.
+/// Returns the number of keys in a table, and the highest key if all keys are positive integers. Charges the budget for
+/// the traversal.
 pub(super) fn count_keys(
     lua: &Lua,
     budget: &Budget,
     table: &Table,
 ) -> mlua::Result<(Integer, Option<Integer>)> {
+    // A lazy list looks empty until its elements are created.
     lazy::materialize(lua, budget, table)?;
     budget.charge_traversal()?;
     let (mut count, mut highest_key) = (0, Some(0));
@@ -41,12 +43,14 @@ pub(super) fn count_keys(
 pub(super) struct Decoder<'a> {
     lua: &'a Lua,
     budget: &'a Budget,
+    /// The Lua value for the document's null.
     null: Value,
     /// Turns a decoded string into its bytes.
     unescape: fn(&str) -> Cow<'_, [u8]>,
     /// An error of Lua or of the budget, which serde's errors cannot carry.
     failure: RefCell<Option<mlua::Error>>,
-    /// The error text that a metered script gets for invalid input, in place of the parser's own text.
+    /// The error text for invalid input. From wire level 22 (a *metered* run) scripts get this text and not the
+    /// parser's own, which may change with the parser's version.
     problem: Cell<&'static str>,
 }
 
@@ -79,6 +83,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
+    /// Returns a serde error for input that is well-formed, but that Lua cannot hold.
     fn reject<E: de::Error>(&self, problem: &'static str) -> E {
         self.problem.set(problem);
         E::custom(problem)

@@ -1,4 +1,7 @@
 //! `string.format`, as Lua 5.1 computes it on Linux x86-64.
+//!
+//! Lua's own version calls C's `sprintf`, whose results differ between platforms, and all replicas must get the same
+//! text. This one keeps C's quirks, such as ending a string at a NUL byte.
 
 use fish_printf::{ToArg, printf_c_locale};
 use mlua::{Lua, MultiValue, Value};
@@ -22,6 +25,7 @@ struct FormatSpec<'a> {
     precision: Option<usize>,
 }
 
+/// Formats `values` by `template`, and charges the budget for it.
 pub(super) fn format(
     lua: &Lua,
     budget: &Budget,
@@ -74,6 +78,7 @@ pub(super) fn format(
     Ok(bytes)
 }
 
+/// Converts a number or a numeric string to a number. Returns `None` for any other value.
 fn number_of(lua: &Lua, budget: &Budget, value: &Value) -> mlua::Result<Option<f64>> {
     let Value::String(text) = value else { return Ok(convert::number(value)) };
     budget.charge(text.as_bytes().len() as u64)?;
@@ -101,6 +106,7 @@ impl<'a> FormatSpec<'a> {
         Ok((Self { flags, width, precision }, parsed_precision.map_or(rest, |(_, rest)| rest)))
     }
 
+    /// Implements `%s`.
     fn write_text(&self, text: &[u8], bytes: &mut Vec<u8>) {
         if self.precision.is_none() && text.len() >= WHOLE_BYTES_MIN {
             return bytes.extend_from_slice(text);
@@ -118,11 +124,13 @@ impl<'a> FormatSpec<'a> {
         }
     }
 
+    /// Implements the numeric conversion `letter`.
     fn write_number(&self, letter: u8, number: f64, bytes: &mut Vec<u8>) {
         let argument = match letter {
             b'c' => return bytes.extend_from_slice(before_nul(&self.padded(&[low_byte(number)]))),
             b'd' | b'i' => long(number).to_arg(),
             b'o' | b'u' | b'x' | b'X' => unsigned_long(number).to_arg(),
+            // A NaN's sign depends on the processor, so drop it.
             _ if number.is_nan() => f64::NAN.to_arg(),
             b'e' | b'E' | b'g' | b'G' if number.is_finite() => {
                 return bytes.extend(self.scientific(letter, number));
@@ -139,7 +147,8 @@ impl<'a> FormatSpec<'a> {
         bytes.extend(text.bytes());
     }
 
-    /// Formats `%e` and `%g`, whose last digit `fish_printf` can get wrong.
+    /// Formats a finite number for `%e` or `%g`. `fish_printf` is not used here, because it can get the last digit
+    /// wrong.
     fn scientific(&self, letter: u8, number: f64) -> Vec<u8> {
         let (is_general, has) = (letter | 0x20 == b'g', |flag| self.flags.contains(&flag));
         let places = self.precision.unwrap_or(6).saturating_sub(is_general.into());
@@ -170,10 +179,12 @@ fn before_nul(text: &[u8]) -> &[u8] {
     &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }
 
+/// Converts a number for `%c` as x86-64 does, where a number that does not fit an `int` yields a zero byte.
 fn low_byte(number: f64) -> u8 {
     i32::try_from(long(number)).unwrap_or(0) as u8
 }
 
+/// Converts a number to C's `unsigned long` as x86-64 does, by way of the signed conversion.
 fn unsigned_long(number: f64) -> u64 {
     if number >= LONG_LIMIT {
         long(number - LONG_LIMIT).cast_unsigned() ^ (1 << 63)

@@ -1,6 +1,7 @@
 //! The `redis` library of Lua scripts, and a deterministic `math.random`.
 //!
-//! Each command is charged to the script's budget as *work*, whose unit is about one Lua instruction.
+//! `Host` executes the commands that a script calls. Each is charged to the script's budget as *work*, whose unit is
+//! about one Lua instruction. `Budget::charge` always applies, and `Budget::meter` only from wire level 22.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -35,7 +36,8 @@ const COMBINING: [&str; 7] = ["sdiff", "sinter", "sort", "sunion", "zdiff", "zin
 /// The longest message that a script may publish, as for `PUBLISH`.
 const MESSAGE_BYTES_MAX: usize = 1_000_000;
 
-/// Commands whose time grows with their keys' sizes although their replies may be short. Sorted.
+/// Commands whose time grows with their keys' sizes although their replies may be short, so that charging for the reply
+/// is not enough. The list must be sorted.
 const LINEAR: &[&str] = &[
     "append",
     "bitcount",
@@ -79,10 +81,11 @@ pub(super) struct Host<'h, 'd> {
     cx: &'h mut Execution<'d>,
     invocation: &'h Invocation<'h>,
     budget: &'h Budget,
+    /// Whether the script has called a write command.
     has_written: bool,
     /// The memory that the run's published messages take outside the interpreter.
     bytes: usize,
-    /// The buffers for the arguments of a command.
+    /// The buffers for a command's arguments, which are reused: their bytes, and the range of each.
     request: (Vec<u8>, Vec<Span>),
 }
 
@@ -101,6 +104,7 @@ impl Random {
     }
 }
 
+/// Builds an error reply. `Answer::Misread` holds any error text.
 fn error(text: &str) -> Answer {
     Answer::Misread(text.as_bytes().to_vec())
 }
@@ -111,6 +115,7 @@ impl<'h, 'd> Host<'h, 'd> {
         invocation: &'h Invocation<'h>,
         budget: &'h Budget,
     ) -> Self {
+        // As in Redis, a script gets RESP2 replies by default, and its commands never block.
         (cx.context.is_resp3, cx.context.may_block) = (false, false);
         Self {
             cx,
@@ -166,6 +171,7 @@ impl<'h, 'd> Host<'h, 'd> {
         } else {
             answer
         };
+        // A long list of strings whose hashes collide may become a *lazy* list, whose elements are created on access.
         if let Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) =
             &answer
             && !self.cx.context.is_resp3
@@ -182,6 +188,7 @@ impl<'h, 'd> Host<'h, 'd> {
         }
     }
 
+    /// Executes one command. A command's own error is an answer; `Err` means that the script must be aborted.
     fn execute(&mut self, arguments: Arguments<'_>) -> mlua::Result<Answer> {
         self.budget.charge(COMMAND_WORK)?;
         let call = match Call::new(arguments) {
@@ -198,6 +205,8 @@ impl<'h, 'd> Host<'h, 'd> {
         if let Some(refusal) = self.refusal(&call) {
             return Ok(error(refusal));
         }
+        // A command that is not about keys has no step. `execute_keyless` refuses most of those, and any that Redis
+        // bans from scripts.
         let answer =
             match call.step(self.cx.now(), None).filter(|_| !command.flags.has(Flags::NOSCRIPT)) {
                 Some(Ok(step)) => self.perform(&call, &step)?,
@@ -208,7 +217,8 @@ impl<'h, 'd> Host<'h, 'd> {
             };
         let cells = self.cx.written() - written;
         self.has_written |= command.flags.has(Flags::WRITE);
-        // A stream read may find its reply too long only after it has marked entries as delivered.
+        // A stream read may find its reply too long only after it has marked entries as delivered. Aborting the script
+        // undoes that.
         let is_half_done = cells > 0 && answer == Answer::Refused(Refused::TooMuch);
         if is_half_done || self.cx.is_full() || self.bytes > MEMORY_BYTES_MAX {
             return Err(self.budget.abort(Abort::Memory));
@@ -225,6 +235,7 @@ impl<'h, 'd> Host<'h, 'd> {
         };
         if flags.has(Flags::WRITE) && self.invocation.is_read_only {
             Some("ERR Write commands are not allowed from read-only scripts.")
+        // As in Redis, a script that has begun to write may go on when the node is out of memory (`is_full`).
         } else if flags.has(Flags::DENYOOM)
             && context.is_full
             && !self.has_written
@@ -240,6 +251,7 @@ impl<'h, 'd> Host<'h, 'd> {
         }
     }
 
+    /// Executes a command on keys, after charging for the work that its reply will not show.
     fn perform(&mut self, call: &Call<'_, '_>, step: &Step<'_>) -> mlua::Result<Answer> {
         let (cx, name) = (&mut *self.cx, call.command.name);
         let describe_command =
@@ -260,7 +272,8 @@ impl<'h, 'd> Host<'h, 'd> {
             self.charge_linear(call)?;
         }
         let cx = &mut *self.cx;
-        // Each replica keeps its keys in its own order, so a scan returns them all, sorted.
+        // Each replica keeps its keys in its own order. So that a script sees the same everywhere, `KEYS` is sorted,
+        // and `SCAN` returns all keys in one sorted page.
         Ok(match step {
             Step::Operation(Operation::Keys(Keys::All { pattern })) => {
                 sorted_keys(cx, Some(pattern), None)
@@ -288,7 +301,8 @@ impl<'h, 'd> Host<'h, 'd> {
         let elements = sizes.iter().sum::<usize>() as u64;
         self.budget.charge(elements)?;
         if COMBINING.iter().any(|prefix| name.starts_with(prefix)) {
-            // `SINTER` and `SDIFF` copy one set and look up its members in the others.
+            // `SINTER` and `SDIFF` copy one set and look up its members in the others, so they are charged by that
+            // set's size. The first key of a `STORE` form is the destination, which is not read.
             let inputs = sizes.get(usize::from(name.ends_with("store"))..).unwrap_or_default();
             let copied = match name {
                 _ if name.starts_with("sinter") => inputs.iter().min(),
@@ -339,6 +353,7 @@ impl<'h, 'd> Host<'h, 'd> {
     }
 }
 
+/// Returns the sorted names of the keys that match `pattern` and the type name `kind`.
 fn sorted_keys(cx: &Execution<'_>, pattern: Option<&[u8]>, kind: Option<&[u8]>) -> Answer {
     let mut keys = Vec::new();
     cx.each_key(|key, of_kind| {
@@ -352,7 +367,8 @@ fn sorted_keys(cx: &Execution<'_>, pattern: Option<&[u8]>, kind: Option<&[u8]>) 
     Answer::bulks(keys)
 }
 
-/// Builds the Lua table `redis`. Its `call`, `pcall` and `setresp` are replaced for each run.
+/// Builds the Lua table `redis`. Its `call`, `pcall` and `setresp` are placeholders, which `runtime` replaces for each
+/// run.
 pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
     let constants = [
@@ -372,6 +388,8 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     ];
     constants.into_iter().try_for_each(|(name, value)| redis.set(name, value))?;
     redis.set("REDIS_VERSION", "7.0.15")?;
+    // Returns the function that builds `{field = text}`. As in Redis, an error loses a leading `-`, and gets the code
+    // `ERR` if it is a single word.
     let reply = |field: &'static str| {
         move |lua: &Lua, text: Value| {
             let (field, text) = match text {
@@ -414,6 +432,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
 pub(super) fn register_random(lua: &Lua, random: &Rc<Random>) -> mlua::Result<()> {
     let (math, rng): (Table, _) = (lua.globals().get("math")?, Rc::clone(random));
     let draw = move |lua: &Lua, bounds: (Option<f64>, Option<f64>)| {
+        // 53 random bits fill the mantissa of a number from 0 to just below 1.
         let fraction = rng.0.borrow_mut().below(1 << 53) as f64 / (1_u64 << 53) as f64;
         let (min, max) = match bounds {
             (None, _) => return Ok(fraction),

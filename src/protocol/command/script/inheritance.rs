@@ -1,8 +1,10 @@
 //! Charges a script for chains of `__index` and `__newindex` tables, which Lua follows inside one instruction. Applies
 //! from wire level 23.
 //!
-//! A script can change a metatable at any time, so the tables that most recently got a metatable are sampled while it
-//! runs. Sampling happens on *ticks*: the budget's checks, which run after a fixed number of instructions.
+//! A script can change a metatable at any time, so a chain cannot be measured once when it is built. Instead, the
+//! sandbox (`tables.lua`) remembers the tables that most recently got a metatable, and `Inheritance` measures their
+//! chains in turn while the script runs. It does so on *ticks*: the budget's checks, which run after a fixed number of
+//! instructions.
 
 use mlua::{Table, Value};
 
@@ -17,9 +19,11 @@ const SAMPLE_TICKS: usize = 4;
 
 /// Tracks the longest metatable chain seen in one run of a script.
 pub(super) struct Inheritance {
-    /// The tables that most recently got a metatable: `sampled` in `tables.lua`.
+    /// A ring buffer of the tables that most recently got a metatable, from index 1. `tables.lua` fills it as
+    /// `sampled`.
     tables: Table,
     ticks: usize,
+    /// The length of the longest chain so far.
     longest: usize,
 }
 

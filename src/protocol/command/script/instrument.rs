@@ -1,18 +1,22 @@
 //! Rewrites a Lua source so that its operators report to the [meter](super::meter) and are [portable](super::portable),
-//! and estimates the compiler's work. The inserted function calls are called *guards*. The meter defines the two
-//! passes, estimated and exact.
+//! and estimates the compiler's work.
 //!
-//! | Source | Becomes | In which pass |
-//! |---|---|---|
-//! | `a .. b` | `made(text(a) .. text(b))` | Both |
-//! | `a % b`, `a ^ b` | `(mod(a, b))`, `(pow(a, b))` | Both |
-//! | `...` | `many(...)` | Both |
-//! | `t.a[key(k)]` | `t.a[key(k, t, 'a')]` | Both, from wire level 23 |
-//! | `a + b`, `a < b` | `operand(a) + operand(b)`, `operand(a) < b` | Exact |
-//! | `t[k]` | `t[index(k)]` | Exact |
-//! | `#t` | `#sized(t)` | Exact |
+//! Lua has no hooks for operators, so the rewriter inserts calls of functions, called *guards*, which the sandbox
+//! defines under the prefix `__quorumor_`. A script first runs in the meter's *estimated* pass, which has few guards.
+//! If its estimated work is too high, it restarts in the *exact* pass, which has all of them.
 //!
-//! The rewriter finds expressions without parsing statements, and accepts any input. Line numbers stay the same.
+//! | Source | Becomes | The guard | In which pass |
+//! |---|---|---|---|
+//! | `a .. b` | `made(text(a) .. text(b))` | `made` reports the new string; `text` drops a NaN's sign | Both |
+//! | `a % b`, `a ^ b` | `(mod(a, b))`, `(pow(a, b))` | Computes the same result on every platform | Both |
+//! | `...` | `many(...)` | Charges for a long list of values | Both |
+//! | `t.a[key(k)]` | `t.a[key(k, t, 'a')]` | Samples the table; `source` has inserted `key` | Both, from wire level 23 |
+//! | `a + b`, `a < b` | `operand(a) + operand(b)`, `operand(a) < b` | Charges for converting or comparing a long string | Exact |
+//! | `t[k]` | `t[index(k)]` | Charges for the key's hash collisions | Exact |
+//! | `#t` | `#sized(t)` | Supplies the length of a lazy list | Exact |
+//!
+//! The rewriter is a recursive-descent reader that finds expressions without parsing statements, and accepts any input.
+//! It records its edits by token position, and `output` applies them. Line numbers stay the same.
 
 use std::ops::Range;
 
@@ -20,7 +24,7 @@ use super::chains::{Numbers, Strings};
 use super::meter::operand_work;
 use super::source::{GUARD, next_token};
 
-/// Lua refuses sources that nest more than 200 levels deep.
+/// The nesting depth at which the rewriter stops recursing. Lua itself refuses sources that nest more than 200 levels.
 const DEPTH_MAX: usize = 220;
 
 /// The longest table path that is passed to the key guard: a variable and two keys, as in `tables.lua`.
@@ -36,15 +40,18 @@ pub(super) struct Instrumented {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Cost {
     /// The compiler's work beyond reading the source: hash collisions among constants, and walks to the end of jump
-    /// lists.
+    /// lists. Lua walks such a list for each `and`, `or`, `elseif` and `break` that it appends, so the nth one costs n.
     pub(super) compiling: u64,
     /// The most extra work that the source's constants can cause inside one instruction.
     pub(super) hidden_work_max: u64,
 }
 
+/// Reads a source's tokens once, and collects the edits.
 struct Rewriter<'a> {
     source: &'a [u8],
+    /// The byte range of each token, without whitespace and comments.
     tokens: Vec<Range<usize>>,
+    /// The position of the next token to read.
     at: usize,
     depth: usize,
     is_exact: bool,
@@ -55,10 +62,13 @@ struct Rewriter<'a> {
     wraps: Vec<(Range<usize>, String)>,
     /// The positions of the operators that become commas.
     commas: Vec<usize>,
+    /// The number of `break` statements so far.
     breaks: u64,
     cost: Cost,
 }
 
+/// Rewrites `source` for the exact pass if `is_exact`, and otherwise for the estimated pass. With `samples_tables`, key
+/// guards also get the table that is stored into.
 pub(super) fn instrument(source: &[u8], is_exact: bool, watches_tables: bool) -> Instrumented {
     let (tokens, wraps, cost) = (tokens(source), Vec::new(), Cost::default());
     let mut rewriter = Rewriter {
@@ -81,6 +91,8 @@ pub(super) fn instrument(source: &[u8], is_exact: bool, watches_tables: bool) ->
     Instrumented { source: rewriter.output(), cost: rewriter.cost }
 }
 
+/// Returns the byte range of each token. `next_token` recognizes only strings and comments, so this adds numbers, names
+/// and the operators of several bytes.
 fn tokens(source: &[u8]) -> Vec<Range<usize>> {
     let is_identifier_byte = |byte: &&u8| byte.is_ascii_alphanumeric() || **byte == b'_';
     let (mut tokens, mut at) = (Vec::new(), 0);
@@ -111,6 +123,7 @@ fn is_number(token: &[u8]) -> bool {
 }
 
 fn is_string(token: &[u8]) -> bool {
+    // A `[` token of more than one byte is a long string, such as `[[text]]`.
     matches!(token, [b'"' | b'\'', ..] | [b'[', _, ..])
 }
 
@@ -137,18 +150,20 @@ impl<'a> Rewriter<'a> {
         self.token(self.at)
     }
 
+    /// Wraps a range of tokens in a call of `guard`.
     fn wrap(&mut self, tokens: Range<usize>, guard: &str) {
         self.enclose(tokens, format!(" __quorumor_{guard}("));
     }
 
+    /// Puts `opening` before a range of tokens, and `)` after it.
     fn enclose(&mut self, tokens: Range<usize>, opening: String) {
         if !tokens.is_empty() && tokens.end <= self.tokens.len() {
             self.wraps.push((tokens, opening));
         }
     }
 
-    /// Turns the binary operation from `start` to the current token into a call of `guard`. Extra parentheses prevent a
-    /// tail call, which would lose the line number.
+    /// Turns the binary operation from `start` to the current token into a call of `guard`, by replacing the token
+    /// `operator` with a comma. Extra parentheses prevent a tail call, which would lose the line number.
     fn rewrite_as_call(&mut self, start: usize, operator: usize, guard: &str) {
         self.commas.push(operator);
         self.wrap(start..self.at, guard);
@@ -156,7 +171,7 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Guards the operand of `..` from `start` to the current token, so that a NaN prints without a sign. A variable
-    /// stays in place, so that an error can name it.
+    /// gets an inline test instead of a call, so that Lua's error can still name it. A literal needs no guard.
     fn guard_concat_operand(&mut self, start: usize) {
         match self.token(start) {
             name if self.at == start + 1 && is_name(name) => {
@@ -168,6 +183,8 @@ impl<'a> Rewriter<'a> {
         }
     }
 
+    /// Adds the hash collisions among the source's numbers, strings and names to the compiler's cost, and records the
+    /// most work that one of them can hide in an instruction.
     fn measure_constants(&mut self) {
         let (mut strings, mut numbers) = (Strings::default(), Numbers::default());
         for token in self.tokens.iter().map(|range| &self.source[range.clone()]) {
@@ -183,7 +200,7 @@ impl<'a> Rewriter<'a> {
                 let text =
                     token.get(quotes..token.len().saturating_sub(quotes)).unwrap_or_default();
                 self.cost.compiling += strings.add(text).work;
-                // Any escape may stand for a zero byte.
+                // Any escape may stand for a zero byte, which `operand_work` would count as 2.
                 let work = operand_work(text) + 2 * memchr::memchr_iter(b'\\', text).count() as u64;
                 self.cost.hidden_work_max =
                     self.cost.hidden_work_max.max(work).max(strings.lookup_work(text));
@@ -204,6 +221,7 @@ impl<'a> Rewriter<'a> {
             if self.at > start {
                 continue;
             }
+            // No expression starts here, so this is a keyword or punctuation.
             self.at += 1;
             match token {
                 b"" | b")" | b"]" | b"}" | b"end" => break,
@@ -241,7 +259,8 @@ impl<'a> Rewriter<'a> {
             if !self.term() {
                 return;
             }
-            // A number cannot be compared with a string.
+            // Only a comparison of two strings hides work. So the left side needs no guard if either side is a length
+            // or a literal number.
             let may_be_string = self.token(start) != b"#"
                 && !(self.at == start + 1 && is_number(self.token(start)));
             if let Some(left) = compared.take().filter(|_| may_be_string && self.is_exact) {
@@ -260,7 +279,11 @@ impl<'a> Rewriter<'a> {
         }
     }
 
-    /// Reads operands joined by `..` and arithmetic operators. Returns false if an operand is missing.
+    /// Reads operands joined by `..` and arithmetic operators, and records their guards. Returns false if an operand is
+    /// missing.
+    ///
+    /// In Lua, `^` binds tightest and groups from the right. Then come `*`, `/` and `%`, which form a *product*, then
+    /// `+` and `-`, and last `..`.
     fn term(&mut self) -> bool {
         let (first, mut is_concatenation) = (self.at, false);
         // Where the current operand of `..` and the current product start, and the operators that await their right side.
@@ -275,6 +298,7 @@ impl<'a> Rewriter<'a> {
                 return false;
             }
             let before = if start > first { self.token(start - 1) } else { b"" };
+            // Arithmetic converts a string to a number, which can be slow.
             let is_converted =
                 before != b"not" && (is_arithmetic(before) || is_arithmetic(self.peek()));
             if self.is_exact && before == b"#" {
@@ -286,6 +310,7 @@ impl<'a> Rewriter<'a> {
             if next == b"^" {
                 powers.push((start, self.at));
             } else {
+                // This operand ends a chain of `^`, and so also the right side of a pending `%`.
                 powers
                     .drain(..)
                     .rev()
@@ -323,6 +348,7 @@ impl<'a> Rewriter<'a> {
             b"..." => self.wrap(self.at - 1..self.at, "many"),
             b"{" => self.block(),
             b"function" => {
+                // Skip the function's name and parameters.
                 while !matches!(self.token(self.at - 1), b")" | b"") {
                     self.at += 1;
                 }
@@ -345,8 +371,9 @@ impl<'a> Rewriter<'a> {
     /// Reads the field accesses, indexes and calls after a name or a closing parenthesis.
     fn suffixes(&mut self) {
         let text = |token: &[u8]| String::from_utf8_lossy(token).into_owned();
-        // The variable and keys that lead to the current value. `None` once it is no longer safe to evaluate them
-        // twice.
+        // The variable and keys that lead to the current value, such as `t` and `'a'` for `t.a`. A key guard gets them
+        // as extra arguments, to find the table. The path becomes `None` once it is too long, or has a part that is not
+        // safe to evaluate twice.
         let mut path =
             Some(self.token(self.at - 1)).filter(|it| is_name(it)).map(|it| vec![text(it)]);
         loop {

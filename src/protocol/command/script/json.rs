@@ -9,7 +9,8 @@ use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, fault};
 use super::convert::{format, kind, number};
 use super::document::{DEPTH_MAX, Decoder, VALUE_WORK, count_keys};
 
-/// cjson passes invalid UTF-8 bytes through. During parsing they are mapped to the private-use range that starts here.
+/// cjson passes invalid UTF-8 through, but `serde_json` rejects it. So for parsing, each invalid byte is mapped to a
+/// character of the private-use range that starts here, and afterwards back.
 const ESCAPED_BYTES: u32 = 0x10_fe00;
 
 const INVALID: &str = "the text is not valid JSON";
@@ -89,6 +90,7 @@ impl Encoder<'_> {
         match (value, number(value)) {
             (_, Some(number)) if number.is_finite() => self.text.extend(format(number, 14).bytes()),
             (_, Some(_)) => return Err(self.encode_error(value, "must not be NaN or Inf")),
+            // `cjson.null` is a light userdata.
             (Value::Nil | Value::LightUserData(_), _) => self.text.extend(b"null"),
             (Value::Boolean(boolean), _) => self.text.extend(boolean.to_string().bytes()),
             (Value::String(text), _) => self.string(&text.as_bytes())?,

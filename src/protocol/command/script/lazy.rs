@@ -1,9 +1,12 @@
-//! Lazy lists, whose strings are created in Lua one at a time. Only an [exact pass](super::meter) uses them.
+//! Lazy lists, whose strings are created in Lua one at a time.
 //!
-//! Creating 30,000 strings whose hashes [collide](super::chains) takes 450 million comparisons if all exist at once. A
-//! script that iterates over such a list needs only one string at a time. So it gets an empty table whose metatable
-//! fetches elements, and `exact.lua` hides the difference. An operation that needs the real table materializes it
-//! first.
+//! Lua compares each new string with all existing ones whose hashes [collide](super::chains). For a reply with 30,000
+//! such strings that makes 450 million comparisons, which exceeds a script's budget. But a script that iterates over
+//! the list needs only one string at a time. So it gets an empty table whose metatable fetches elements, and
+//! `exact.lua` hides the difference. An operation that needs the real table *materializes* it first.
+//!
+//! Only the [meter](super::meter)'s exact pass uses lazy lists. A script restarts in that pass once its collisions have
+//! cost too much.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -18,15 +21,16 @@ use crate::protocol::command::operation::Answer;
 /// A list is lazy if the collisions among its strings would cost more than this.
 const COLLISION_WORK_MAX: u64 = 100_000;
 
-/// Shorter lists are not examined.
+/// A shorter list is never lazy, so it is not examined for collisions.
 const ELEMENTS_MIN: usize = 256;
 
 /// The maximum number of lazy lists in a run. Each holds one of mlua's few thousand references.
 const LISTS_MAX: usize = 256;
 
-/// The work of examining one element.
+/// The work of examining one element for collisions, and of fetching one.
 const ELEMENT_WORK: u64 = 20;
 
+/// The name of the lazy lists' metatable in Lua's registry.
 const METATABLE: &str = "lazy";
 
 /// The lists that are not materialized yet.
@@ -81,7 +85,8 @@ pub(super) fn materialize(lua: &Lua, budget: &Budget, table: &Table) -> mlua::Re
     (1..).zip(&*elements).try_for_each(|(at, it)| table.raw_set(at, value(lua, budget, it)?))
 }
 
-/// Adds the metatable of lazy lists and the functions on them to `native`.
+/// Adds to `native`, the table of Rust functions for the sandbox, what `exact.lua` needs: the metatable of lazy lists
+/// (`lazy`), their length (`count`) and `materialize` (`fill`).
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
     let (metatable, shared_budget) = (lua.create_table()?, Rc::clone(budget));
     let element = move |lua: &Lua, (table, index): (Table, Value)| {

@@ -1,13 +1,14 @@
-//! Measures *hidden work*: the work inside single Lua instructions, which an instruction count misses. Applies from
-//! wire level 22.
+//! Measures *hidden work*: the work inside single Lua instructions, which an instruction count misses. Its unit is
+//! about one ordinary instruction. Applies from wire level 22.
 //!
 //! Every string that a script creates is charged for its hash [collisions](super::chains). Comparisons, conversions and
-//! table lookups are too frequent for that, so a script first runs with an *estimate*: each instruction is assumed to
-//! be the most expensive one possible with the values created so far. If the estimate grows too large, the script
-//! restarts in an *exact* pass, which charges each operand and garbage-collects colliding strings early.
+//! table lookups are too frequent to be charged one by one. So a script first runs in an *estimated* pass, which
+//! assumes that each instruction is the most expensive one possible with the values created so far. If that estimate
+//! grows too large, the script restarts in an *exact* pass, which charges each operand and garbage-collects colliding
+//! strings early.
 //!
-//! Nothing here depends on the allocator or on earlier scripts, except those garbage collections, which only an exact
-//! pass runs.
+//! All replicas must charge the same, so nothing here depends on the allocator or on earlier scripts. The exception is
+//! those garbage collections, but an exact pass always has a fresh interpreter.
 
 use std::rc::Rc;
 
@@ -20,7 +21,8 @@ use super::convert;
 /// The estimate above which a script restarts in an exact pass.
 const ESTIMATE_MAX: u64 = 50_000_000;
 
-/// Collisions count this many times in the estimate, so that most of the budget is left for the exact pass.
+/// Collisions count this many times in the estimate. The work of the estimated pass is charged to the exact pass too,
+/// so an early restart leaves most of the budget for it.
 const COLLISION_FACTOR: u64 = 8;
 
 /// The hidden work per instruction that the estimate ignores.
@@ -29,7 +31,8 @@ const HIDDEN_WORK_FREE: u64 = 8;
 /// The work of measuring a value. Recording a new value costs the same again.
 const VALUE_WORK: u64 = 20;
 
-/// The first few short strings of a run are not measured, which spares most scripts the cost. As in `meter.lua`.
+/// The first `UNMEASURED_STRINGS` strings of up to `SHORT_BYTES` in a run are not measured, which spares most scripts
+/// the cost. `meter.lua` has the same two numbers.
 const UNMEASURED_STRINGS: u32 = 64;
 const SHORT_BYTES: usize = 64;
 
@@ -39,7 +42,9 @@ pub(super) enum Pass {
     /// Ignores hidden work, as at wire level 21.
     #[default]
     Unmetered,
+    /// Charges for new strings and keys, and only estimates the hidden work of using them.
     Estimated,
+    /// Also charges each operand and lookup.
     Exact,
 }
 
@@ -47,21 +52,24 @@ pub(super) enum Pass {
 #[derive(Default)]
 pub(super) struct Meter {
     is_exact: bool,
+    /// How many short strings have gone unmeasured so far.
     unmeasured: u32,
     strings: Strings,
     numbers: Numbers,
     /// The most work that one instruction can hide.
     hidden_work_max: u64,
+    /// An upper bound on the hidden work so far.
     estimate: u64,
     /// In an exact pass, the strings in long hash chains. A garbage collection reveals which of them were unused.
     colliding: Vec<Vec<u8>>,
-    /// The work of collisions since the last garbage collection, and the amount that makes the next one worthwhile.
+    /// The work of collisions since the last garbage collection.
     collisions: u64,
+    /// The work of collisions below which another garbage collection is not worthwhile.
     collisions_min: u64,
 }
 
-/// Returns an upper bound on the work of comparing a string or converting it to a number. Lua compares strings in
-/// segments, from one zero byte to the next.
+/// Returns an upper bound on the work of comparing a string or converting it to a number. A conversion reads the
+/// leading digits. A comparison reads the whole string, with one C call for each segment up to a zero byte.
 pub(super) fn operand_work(bytes: &[u8]) -> u64 {
     let is_numeric = |byte: &&u8| {
         byte.is_ascii_hexdigit()
@@ -75,7 +83,8 @@ pub(super) fn operand_work(bytes: &[u8]) -> u64 {
     (bytes.len() / COMPARED_BYTES_PER_UNIT + digits / 4 + 2 * zeros) as u64
 }
 
-/// Adds to `native` the functions through which `meter.lua` and `exact.lua` report work.
+/// Adds the functions through which `meter.lua` and `exact.lua` report work to `native`, the table of Rust functions
+/// for the sandbox.
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
     let shared_budget = Rc::clone(budget);
     let record_string =
@@ -156,8 +165,8 @@ impl Meter {
         self.hidden_work_max.saturating_sub(HIDDEN_WORK_FREE) * u64::from(TICK_INSTRUCTIONS)
     }
 
-    /// Whether collisions have cost enough to justify a garbage collection that costs `work` and may shorten the
-    /// chains.
+    /// Whether collisions have cost enough to justify a garbage collection, which may shorten the chains. That is more
+    /// than twice the collection's own `work`.
     pub(super) fn wants_collection(&self, work: u64) -> bool {
         self.is_exact && self.collisions > self.collisions_min.max(2 * work)
     }
@@ -167,8 +176,9 @@ impl Meter {
         self.colliding.iter().map(|it| VALUE_WORK + self.strings.work(it) / 2).sum()
     }
 
-    /// Forgets the colliding strings that a garbage collection has just freed. A string was freed if creating it again
-    /// allocates memory.
+    /// Removes the colliding strings that a garbage collection has just freed from the model of Lua's string table. Lua
+    /// does not report them, so this creates each string again: if that allocates memory, the string had been freed. A
+    /// second collection then frees these probes.
     pub(super) fn forget_collected(&mut self, lua: &Lua) -> mlua::Result<()> {
         if self.colliding.is_empty() {
             return Ok(());
@@ -182,6 +192,8 @@ impl Meter {
                 self.colliding.push(bytes)
             }
         }
+        // The remaining strings are in use. Wait until collisions have cost several times as much as probing them
+        // again.
         (self.collisions, self.collisions_min) = (0, 4 * self.forgetting_work());
         lua.gc_collect()
     }

@@ -1,15 +1,15 @@
-//! Lua 5.1 scripts.
+//! Lua 5.1 scripts. `Script::compile` checks and prepares a source once, and an `Invocation` is one call of it.
 //!
 //! In strong mode every voter runs a script, so its result may depend only on its arguments, the keys and the
 //! [`Moment`](super::operation::Moment):
 //!
-//! | Source of difference | Remedy |
+//! | What could differ between replicas | Remedy (and where it is) |
 //! |---|---|
 //! | Table order and `#` depend on the addresses of keys | Tables and functions cannot be keys (`source`) |
-//! | Both also depend on when garbage is collected | Collection runs only at points that the script determines (`budget`) |
-//! | Addresses in `tostring` | Numbered in order of appearance |
-//! | Time, random numbers | From the moment |
-//! | Limits | Counted in instructions and bytes; only a fresh interpreter may decide that one is exceeded (`runtime`) |
+//! | Table order and `#` also depend on when garbage is collected | Collection runs only at points that the script determines (`budget`) |
+//! | Addresses in `tostring` | Objects are numbered in order of appearance (`prelude.lua`) |
+//! | Time, random numbers | Both come from the moment (`host`) |
+//! | When a limit is reached | Limits count instructions and bytes; only a fresh interpreter may decide that one is exceeded (`runtime`) |
 //! | Work inside one instruction, such as hash collisions | Predicted from the script's values (`meter`), or sampled (`tables.lua`, `inheritance`) |
 //! | The processor and the C library | Our own functions (`portable`), checked by [`fingerprint`] |
 //! | Error texts of dependencies | Replaced with our own (`runtime`, `document`) |
@@ -57,7 +57,7 @@ use crate::protocol::store::Store;
 /// The maximum size of a script's source.
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 
-/// The most work that compiling may take beyond reading the source.
+/// The most work, in about Lua instructions, that compiling may take beyond reading the source.
 const COMPILING_WORK_MAX: u64 = 20_000_000;
 
 /// A script whose source has been checked and prepared.
@@ -67,11 +67,13 @@ pub(crate) struct Script {
     /// The prepared source. It is deflated, because calls carry it through the log.
     #[serde(with = "serde_bytes")]
     code: Vec<u8>,
+    /// Whether the script's first line has the flag `no-writes`.
     is_read_only: bool,
+    /// Whether that line has the flag `allow-oom`.
     allows_oom: bool,
 }
 
-/// One call of a script.
+/// One call of a script. It carries the script's code, so that a replica can run it without a script cache.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Invocation<'a> {
     sha: &'a str,
@@ -88,8 +90,9 @@ pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
     HEXLOWER.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref())
 }
 
-/// Hashes the result, memory and work of `known.lua` in this build. Builds with different fingerprints must not run the
-/// same scripts.
+/// Hashes the result, memory and work of `known.lua` in this build. That script has the expressions whose results could
+/// differ between platforms, so builds with different fingerprints must not run the same scripts. Returns 0 if the
+/// script fails.
 pub(crate) fn fingerprint() -> u64 {
     let Ok(script) = Script::compile(include_bytes!("known.lua")) else { return 0 };
     let (sha, code, keys, arguments) =
@@ -175,6 +178,7 @@ impl<'a> Invocation<'a> {
 
     /// Runs the script. As in Redis, writes before an error are kept. A script that exceeds a limit writes nothing.
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
+        // A script's `SELECT` and `redis.setresp` must not outlast it.
         let context = cx.context;
         cx.stage();
         let answer = runtime::run(cx, self);

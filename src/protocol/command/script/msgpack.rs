@@ -79,6 +79,7 @@ fn unpack(
     Ok((if read == rest.len() { -1.0 } else { (from + read) as f64 }, values))
 }
 
+/// Appends a value to `bytes`. A number takes the shortest form that keeps its value, and a function becomes nil.
 fn pack(
     lua: &Lua,
     budget: &Budget,
@@ -91,7 +92,7 @@ fn pack(
         (Value::Integer(number), _) => {
             encode::write_sint(bytes, *number).map(|_| ()).map_err(Error::external)?
         }
-        // A NaN's bits depend on the processor.
+        // A NaN's bits depend on the processor, so from wire level 22 (a metered run) all NaNs are packed alike.
         (_, Some(number)) if number.is_nan() && budget.is_metered() => {
             encode::write_f64(bytes, f64::from_bits(0x7ff8 << 48)).map_err(Error::external)?
         }

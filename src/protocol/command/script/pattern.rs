@@ -1,10 +1,14 @@
 //! Lua 5.1's patterns (reference manual, section 5.4.1), with a step limit.
 //!
-//! Lua's own matcher backtracks in C, where nothing can interrupt it: a short pattern can run for years.
+//! Lua's own matcher backtracks in C, where nothing can interrupt it: a short pattern can run for years. This one
+//! backtracks in the same way, but counts its steps.
+//!
+//! An *item* is the part of a pattern that matches one byte: a literal, `.`, a class such as `%d`, or a set such as
+//! `[a-z]`.
 
 use std::ops::Range;
 
-/// Lua's limit on captures, and a limit on backtracking points that keeps the stack small.
+/// Lua's limit on captures.
 const CAPTURES_MAX: usize = 32;
 const DEPTH_MAX: usize = 200;
 
@@ -17,6 +21,7 @@ pub(super) enum Stop {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Capture {
+    /// A capture that starts at this offset, and whose `)` has not been reached.
     Open(usize),
     Text(Range<usize>),
     /// The position capture `()`, as a 0-based offset.
@@ -34,7 +39,8 @@ pub(super) struct Matcher<'a> {
 /// The end offset of a match, or `None` if the text does not match.
 type Matched = Result<Option<usize>, Stop>;
 
-/// Whether `byte` is in the class `%letter`.
+/// Whether `byte` is in the class `%letter`. An upper-case letter negates its class, and any other character stands for
+/// itself.
 fn is_in_class(letter: u8, byte: u8) -> bool {
     let is_in = match letter.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),
@@ -118,6 +124,8 @@ impl<'a> Matcher<'a> {
         Ok(self.text.get(at).is_some_and(|byte| accepts(item, *byte)))
     }
 
+    /// Matches `pattern`, the unmatched rest of the whole pattern, against the text from `offset` on. `depth` counts
+    /// the backtracking points on the stack.
     fn match_rest(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Matched {
         if depth > DEPTH_MAX {
             return Err(Stop::Malformed("pattern too complex"));
@@ -169,6 +177,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
+    /// Matches as many repetitions of `item` as `counts` allows, and then fewer, until the rest matches.
     fn match_greedy(
         &mut self,
         at: usize,
@@ -187,6 +196,7 @@ impl<'a> Matcher<'a> {
             .transpose()
     }
 
+    /// Matches as few repetitions of `item` as let the rest match.
     fn match_lazy(&mut self, mut at: usize, item: &[u8], rest: &[u8], depth: usize) -> Matched {
         loop {
             let end = self.match_rest(at, rest, depth + 1)?;
@@ -207,6 +217,7 @@ impl<'a> Matcher<'a> {
         Ok(end)
     }
 
+    /// Ends the innermost open capture at `offset` and matches the rest. Reopens the capture if that fails.
     fn close(&mut self, at: usize, rest: &[u8], depth: usize) -> Matched {
         let open = |(index, capture): (usize, &Capture)| {
             if let Capture::Open(start) = capture { Some((index, *start)) } else { None }

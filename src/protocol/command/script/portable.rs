@@ -1,4 +1,5 @@
-//! From wire level 22, replaces the Lua library functions whose results depend on the processor or the C library.
+//! Replaces the Lua library functions whose results depend on the processor or the C library, so that all replicas
+//! compute the same. An interpreter with these replacements is *portable*. They apply from wire level 22.
 //!
 //! | Functions | What differs |
 //! |---|---|
@@ -21,17 +22,17 @@ use super::{convert, format};
 /// The work charged to the script's budget for each element of `table.concat`.
 const ELEMENT_WORK: u64 = 12;
 
-/// 2⁶³.
+/// 2⁶³, the first number that does not fit a 64-bit `long`.
 pub(super) const LONG_LIMIT: f64 = 9_223_372_036_854_775_808.0;
 
 type Unary = fn(f64) -> f64;
 type Binary = fn(f64, f64) -> f64;
 type Edit = fn(&mut [u8]);
 
-/// Marks an interpreter in which these replacements apply.
+/// The app data that marks an interpreter as portable.
 struct Portable;
 
-/// A string argument, which may be given as a number.
+/// A string argument, which may be given as a number. In a portable interpreter, a NaN becomes `nan` without a sign.
 pub(super) struct Text(LuaString);
 
 impl FromLua for Text {
@@ -63,7 +64,8 @@ pub(super) fn long(number: f64) -> i64 {
     if number < LONG_LIMIT { number as i64 } else { i64::MIN }
 }
 
-/// Replaces the functions in the standard libraries, before the sandbox wraps them.
+/// Replaces the functions in the standard libraries, before the sandbox wraps them. Also adds `in_base`, which is
+/// `tonumber` with a base, to `native`, the table of Rust functions for the sandbox.
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
     lua.set_app_data(Portable);
     register_math(lua, &lua.globals().get("math")?)?;
@@ -175,6 +177,8 @@ fn register_math(lua: &Lua, math: &Table) -> mlua::Result<()> {
 /// `10^-5` equals `1e-5`.
 fn pow(base: f64, exponent: f64) -> f64 {
     let approximation = libm::pow(base, exponent);
+    // The exact method needs a small integer exponent, and a result far enough from overflow and underflow for its
+    // error terms.
     if exponent.fract() != 0.0
         || exponent.abs() > 1024.0
         || !(1e-280..1e280).contains(&approximation.abs())
@@ -192,6 +196,7 @@ fn pow(base: f64, exponent: f64) -> f64 {
     } else {
         (base, 0.0)
     };
+    // Square and multiply, from the exponent's highest bit down.
     let count = exponent.abs() as u32;
     let step = |power, bit: u32| match count >> bit & 1 {
         0 => multiply(power, power),
@@ -202,6 +207,7 @@ fn pow(base: f64, exponent: f64) -> f64 {
 
 /// Parses `text` as a 64-bit `strtoul` does. Returns `None` unless the whole text is a number.
 fn parse_unsigned(text: &[u8], base: u32) -> Option<u64> {
+    // A C string ends at its first zero byte.
     let text = text.split(|byte| *byte == 0).next()?;
     let text = str::from_utf8(text).ok()?.trim_matches([' ', '\t', '\n', '\x0b', '\x0c', '\r']);
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -210,10 +216,12 @@ fn parse_unsigned(text: &[u8], base: u32) -> Option<u64> {
     if digits.is_empty() || !digits.chars().all(|digit| digit.is_digit(base)) {
         return None;
     }
+    // `strtoul` wraps a negative number around, and saturates on overflow.
     let signed = |it: u64| if text.starts_with('-') { it.wrapping_neg() } else { it };
     Some(u64::from_str_radix(digits, base).map_or(u64::MAX, signed))
 }
 
+/// Implements `table.concat`.
 fn concat(
     lua: &Lua,
     budget: &Budget,

@@ -1,9 +1,17 @@
 //! Creates and reuses Lua interpreters, and runs scripts in them.
 //!
-//! Creating an interpreter and compiling a script take far longer than a typical run, so each thread keeps an
-//! interpreter. Its heap differs between replicas, and so does the point at which it would reach a memory limit. A run
-//! in a reused interpreter is therefore a *trial* with a small budget. A trial that exceeds the budget is rolled back
-//! and repeated in a fresh interpreter.
+//! Creating an interpreter and compiling a script take far longer than a typical run, so each thread reuses an
+//! interpreter. But its heap differs between replicas, and so does the point at which it would reach a memory limit. A
+//! script therefore runs up to three times, and each repetition first rolls back its writes:
+//!
+//! 1. As a *trial* in the reused interpreter, with a budget so small that the heap cannot matter. Most scripts end
+//!    here.
+//! 2. In a fresh interpreter with the full budget, if the trial exceeded its own.
+//! 3. In another fresh interpreter as an *exact* pass, if the meter's estimate of the work inside single instructions
+//!    was too high. The earlier runs are *estimated* passes (`meter`).
+//!
+//! The *sandbox* is the Lua code, from `prelude.lua` to `launch.lua`, that builds a script's read-only globals. It gets
+//! the functions that are written in Rust in the table `native`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -39,22 +47,25 @@ const GARBAGE_BYTES_MIN: usize = 128 << 10;
 const PREPARED_BYTES_MAX: usize = 8 * SOURCE_BYTES_MAX;
 
 thread_local! {
-    /// This thread's reused interpreters, one for each wire level that changed the sandbox.
+    /// This thread's reused interpreters, one for each version of the sandbox: wire level 21, 22, and from 23.
     static REUSED: RefCell<[Option<Runtime>; 3]> = const { RefCell::new([None, None, None]) };
 }
 
+/// An interpreter with its sandbox, and the state that its Rust functions share.
 struct Runtime {
     lua: Lua,
     budget: Rc<Budget>,
     random: Rc<Random>,
     /// The line at which the last uncaught error was raised.
     error_line: Rc<Cell<Option<usize>>>,
+    /// The Lua table `redis`, whose `call`, `pcall` and `setresp` are set for each run.
     redis: Table,
+    /// The sandbox's function that runs a compiled script with its `KEYS` and `ARGV`.
     launch: Function,
     /// Clears the state that `meter.lua` keeps for a run.
     reset: Option<Function>,
-    /// Compiled scripts by SHA-1. They are kept in Lua's registry, because a `Function` would hold one of the few
-    /// thousand slots that arguments need too.
+    /// Compiled scripts by SHA-1. They are kept in Lua's registry. A `Function` would hold one of mlua's few thousand
+    /// references, which a command's arguments need too.
     compiled: BTreeMap<String, (RegistryKey, Cost)>,
     /// The interpreter's heap size after its last garbage collection.
     live_bytes: usize,
@@ -68,15 +79,17 @@ enum ScriptResult {
     Aborted(Abort),
 }
 
-/// Runs a script. `cx` must be staging its writes, so that they can be rolled back.
+/// Runs a script, and returns its answer. `cx` must be staging its writes, so that they can be rolled back.
 pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer {
     if cx.work >= TRANSACTION_WORK_MAX {
+        // `Misread` is an error reply with any text.
         return Answer::Misread(
             b"ERR the scripts of this transaction have used up its 100 million steps".to_vec(),
         );
     }
     let (savepoint, context) = (cx.savepoint(), cx.context);
-    // In eventual mode no other replica runs the script.
+    // A log entry must run with the sandbox of its wire level. In eventual mode no other replica runs the script, so
+    // the latest sandbox is safe.
     let [is_metered, watches_tables] = [LEVEL_22, LEVEL_23]
         .map(|level| context.level >= Some(level) || cx.mode() == Mode::Eventual);
     let pass = if is_metered { Pass::Estimated } else { Pass::Unmetered };
@@ -104,6 +117,7 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
     if matches!(script_result, Some(ScriptResult::Aborted(Abort::Estimate))) {
         script_result = run_fresh(Pass::Exact);
     }
+    // No result means that no interpreter could be created.
     let answer = match script_result.unwrap_or(ScriptResult::Aborted(Abort::Memory)) {
         ScriptResult::Answered(answer) => answer,
         ScriptResult::NeedsStrong(answer) => {
@@ -112,6 +126,7 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
         }
         ScriptResult::Aborted(why) => {
             cx.roll_back(&savepoint);
+            // This keeps the transaction from starting another script.
             cx.work += WORK_MAX;
             Answer::Misread(why.to_string().into_bytes())
         }
@@ -150,11 +165,12 @@ pub(super) fn check_syntax(source: &[u8]) -> Result<(), CommandError> {
 }
 
 fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
+    // Automatic garbage collection must stay off, because its timing differs between replicas.
     lua.gc_stop();
     lua.load(source).set_name("@user_script").set_mode(ChunkMode::Text).into_function()
 }
 
-/// Returns the innermost cause of an error.
+/// Returns the innermost cause of an error. A `BadArgument` is kept for its position, unless memory ran out.
 fn root_cause(error: &Error) -> &Error {
     match error {
         Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => root_cause(cause),
@@ -165,7 +181,8 @@ fn root_cause(error: &Error) -> &Error {
     }
 }
 
-/// Returns the text of an error raised in Rust, and whether the text has its own error code.
+/// Returns the text of an error raised in Rust, and whether the text begins with its own error code. From wire level 22
+/// (a metered run), mlua's own texts are replaced.
 fn text_of(error: &Error, budget: &Budget) -> (Vec<u8>, bool) {
     match (root_cause(error), root_cause(error).downcast_ref::<Fault>()) {
         (_, Some(Fault(text))) => (text.clone(), true),
@@ -185,6 +202,7 @@ fn stable_error_text(error: &Error) -> String {
             };
             let expected = if to.eq_ignore_ascii_case("string") { "string" } else { "number" };
             match KINDS.iter().find(|kind| *kind == from) {
+                // A number was given where one was expected, so the conversion failed on its range.
                 None if matches!(*from, "integer" | "number") => {
                     format!("bad argument #{pos} (out of range)")
                 }
@@ -194,6 +212,7 @@ fn stable_error_text(error: &Error) -> String {
                 ),
             }
         }
+        // The source was checked before, so only the inserted guards can have caused this.
         Error::SyntaxError { .. } => {
             "the script is nested too deeply to be metered; simplify its expressions".to_owned()
         }
@@ -202,6 +221,8 @@ fn stable_error_text(error: &Error) -> String {
     }
 }
 
+/// Whether an error means that the interpreter has run out of memory or stack. Lua raises some of these as plain
+/// strings.
 fn is_out_of_memory(error: &Value) -> bool {
     match error {
         Value::Error(error) => {
@@ -216,6 +237,8 @@ fn is_out_of_memory(error: &Value) -> bool {
 }
 
 impl Runtime {
+    /// Creates an interpreter. Its sandbox is one chunk, joined from the Lua files that `pass` and `samples_tables`
+    /// need.
     fn new(pass: Pass, watches_tables: bool) -> mlua::Result<Self> {
         let lua =
             Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
@@ -273,7 +296,7 @@ impl Runtime {
         })
     }
 
-    /// Registers the functions that `prelude.lua` uses to charge work and handle errors.
+    /// Adds the functions with which the sandbox charges work and handles errors to `native`.
     fn register_guards(
         lua: &Lua,
         native: &Table,
@@ -285,7 +308,7 @@ impl Runtime {
             "charge",
             lua.create_function(move |_, work: f64| shared_budget.charge(work as u64))?,
         )?;
-        // C truncates larger numbers in ways that depend on the processor.
+        // `int` refuses large numbers, because C truncates them in ways that depend on the processor.
         let int = |lua: &Lua, number: f64| {
             if number.abs() < f64::from(1 << 30) {
                 Ok(number)
@@ -295,6 +318,8 @@ impl Runtime {
         };
         native.set("int", lua.create_function(int)?)?;
         let shared_budget = Rc::clone(budget);
+        // `explain` turns an error that `pcall` has caught into the value that the script sees. It raises the error
+        // again if the run must be aborted.
         let explain = move |lua: &Lua, error: Value| {
             if is_out_of_memory(&error) {
                 return Err(shared_budget.abort(Abort::Memory));
@@ -324,6 +349,7 @@ impl Runtime {
             }
         };
         native.set("explain", lua.create_function(explain)?)?;
+        // `locate` is the handler for uncaught errors. It records the script's line before the stack unwinds.
         let line = Rc::clone(line);
         let locate = move |lua: &Lua, error: Value| {
             line.set(budget::script_line(lua));
@@ -332,6 +358,8 @@ impl Runtime {
         native.set("locate", lua.create_function(locate)?)
     }
 
+    /// Returns the compiled script, from the cache if possible. Compiling is charged in both cases, so that the cache
+    /// does not affect the result.
     fn load_function(&mut self, invocation: &Invocation<'_>) -> mlua::Result<Function> {
         let charge = |cost: Cost| {
             self.budget.meter(|meter| {
@@ -401,6 +429,7 @@ impl Runtime {
                 cx.work += self.budget.work();
                 return ScriptResult::Answered(answer);
             }
+            // The script returned although it was aborted. The check below reports that, so the value does not matter.
             Ok(Ok(_)) => Value::Nil,
             Ok(Err(error)) => error,
             Err(error) => Value::Error(Box::new(error)),
@@ -428,6 +457,7 @@ impl Runtime {
         is_trial: bool,
         longest: usize,
     ) -> mlua::Result<Result<Answer, Value>> {
+        // A trial compiles under a limit that leaves `TRIAL_BYTES_MAX` for its run.
         self.lua.set_memory_limit(if is_trial {
             REUSED_BYTES_MAX - TRIAL_BYTES_MAX
         } else {
@@ -462,6 +492,7 @@ impl Runtime {
                 let every_tick = HookTriggers::new().every_nth_instruction(budget.tick_length());
                 lua.set_hook(every_tick, move |lua, _| budget.tick(lua).map(|()| VmState::Continue))
             })?;
+            // `launch` returns what `xpcall` does: whether the script succeeded, and its value or error.
             match self.launch.call((function, keys, arguments))? {
                 (true, value) => convert::to_answer(lua, &value, &self.budget).map(Ok),
                 (false, error) => Ok(Err(error)),
@@ -485,7 +516,8 @@ impl Runtime {
 
     /// Prepares a reused interpreter for its next run. Returns `None` if it is not worth keeping.
     fn recycle(mut self) -> Option<Self> {
-        // An aborted run may have grown the interpreter's stacks, which changes when they overflow.
+        // An aborted run may have grown the interpreter's stacks, which changes when they overflow. So drop the
+        // interpreter.
         if self.budget.aborted().is_some() {
             return None;
         }

@@ -1,6 +1,8 @@
 //! Deduplicates script code within a log entry: the code appears once, however many of the entry's calls run it.
 //!
-//! A call with empty code uses the code of the last earlier call with the same SHA-1 digest.
+//! The proposer calls `omit` for each task of the entry, which leaves later calls of a script with empty code. A
+//! replica calls `restore` for each task, which gives such a call the code of the last earlier call with the same SHA-1
+//! digest.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +17,7 @@ impl<'a> SharedCode<'a> {
     /// Re-encodes the entry's next task without its script code. Returns `None` unless an earlier task carries the same
     /// code.
     pub(crate) fn omit(&mut self, encoded: &'a [u8]) -> Option<Vec<u8>> {
+        // A task without the tag is a plain operation, and never a script.
         if !Task::is_tagged(encoded) {
             return None;
         }

@@ -1,8 +1,9 @@
 //! Prepares a script's source: drops comments and indentation, and guards the keys that it stores in tables.
 //!
 //! Lua hashes tables and functions by their addresses, so one such key would make a table's order and length differ
-//! between replicas. Lua has no hook for that, so `[key]` becomes `[guard(key)]` wherever `=` or `,` follows.
-//! Line numbers stay the same.
+//! between replicas. Lua has no hook for storing a key, so `prepare` inserts a *guard*, a call that refuses such keys:
+//! `t[k] = 1` becomes `t[guard(k)] = 1`. It does so wherever `=` or `,` follows the brackets, which covers assignments,
+//! multiple assignments and table constructors. Line numbers stay the same.
 
 use memchr::memmem;
 
@@ -11,6 +12,7 @@ use crate::protocol::command::parse::CommandError;
 /// The global that checks a key. `prelude.lua` defines it.
 pub(super) const GUARD: &[u8] = b"__quorumor_key";
 
+/// The flags that Redis accepts in a script's first line. Only the first two have an effect here.
 const FLAGS: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
@@ -55,6 +57,7 @@ pub(super) fn prepare(source: &[u8]) -> Result<Vec<u8>, CommandError> {
         let (token, is_blank) = next_token(rest);
         rest = &rest[token.len()..];
         if is_blank {
+            // Keep the line breaks, and at most one space to separate tokens.
             code.extend(token.iter().filter(|byte| matches!(byte, b'\n' | b'\r')));
             code.extend(
                 code.last().is_some_and(|last| !last.is_ascii_whitespace()).then_some(b' '),
@@ -106,10 +109,12 @@ pub(super) fn next_token(rest: &[u8]) -> (&[u8], bool) {
     (&rest[..length], is_blank)
 }
 
-/// Returns the length of the long bracket `[==[ ... ]==]` that `text` begins with.
+/// Returns the length of the long bracket `[==[ ... ]==]` that `text` begins with, if any. An unclosed one extends to
+/// the end of `text`.
 fn long_bracket(text: &[u8]) -> Option<usize> {
     let level = text.strip_prefix(b"[")?.iter().take_while(|byte| **byte == b'=').count();
     let inside = text[1 + level..].strip_prefix(b"[")?;
     let end = [&b"]"[..], &text[1..=level], b"]"].concat();
+    // The opening bracket is as long as the closing one.
     Some(memmem::find(inside, &end).map_or(text.len(), |at| at + 2 * end.len()))
 }

@@ -1,4 +1,5 @@
-//! Implements Lua's `string.find`, `match`, `gmatch` and `gsub` with the step-limited matcher in `pattern`.
+//! Implements Lua's `string.find`, `match`, `gmatch` and `gsub` with the step-limited matcher in `pattern`. Each
+//! matching step is charged to the script's budget.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -24,7 +25,7 @@ const CALLBACK_WORK: u64 = 40;
 /// The registry name of the function in `meter.lua` that gets a `gsub` replacement.
 pub(super) const REPLACE: &str = "replace";
 
-/// A text that a script searches.
+/// A text that a script searches, with the interpreter and budget for doing so.
 struct Search<'a> {
     lua: &'a Lua,
     budget: &'a Budget,
@@ -37,10 +38,12 @@ struct PatternMatch {
     captures: Vec<Capture>,
 }
 
-/// The arguments of `find` and `match`: text, pattern, start position and the `plain` flag.
+/// The arguments of `find` and `match`: text, pattern, start position and the `plain` flag. `Text` is a string argument
+/// that may be given as a number.
 type Arguments = (Text, Text, Option<f64>, Value);
 
-/// Adds `find`, `match`, `gsub`, and `seek` for the prelude's `gmatch`, to `native`.
+/// Adds `find`, `match`, `gsub` and `seek` to `native`, the table of Rust functions for the sandbox. `prelude.lua`
+/// builds `gmatch` from `seek`, which returns the offset for the next search and then the captures.
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
     for (name, is_find) in [("find", true), ("match", false)] {
         let budget = Rc::clone(budget);
@@ -86,7 +89,8 @@ fn split_anchor(pattern: &[u8]) -> (&[u8], bool) {
 }
 
 impl Search<'_> {
-    /// Returns the first match at or after `from`.
+    /// Returns the first match at or after `from`, or with `is_anchored` only a match at `from`. The matcher may use
+    /// all of the script's remaining budget.
     fn first(
         &self,
         pattern: &[u8],
@@ -125,6 +129,8 @@ impl Search<'_> {
         found.captures.iter().chain(&whole).map(|capture| self.value(capture)).collect()
     }
 
+    /// Implements `string.find` if `is_find`, and otherwise `string.match`. `from` counts from 1, or from the end if it
+    /// is negative.
     fn find(
         &self,
         pattern: &[u8],
@@ -158,6 +164,7 @@ impl Search<'_> {
         }
     }
 
+    /// Implements `string.gsub`. Returns the new text and the number of matches.
     fn substitute(
         &self,
         pattern: &[u8],
@@ -165,6 +172,7 @@ impl Search<'_> {
         count_max: usize,
     ) -> mlua::Result<(LuaString, usize)> {
         let (pattern, is_anchored) = split_anchor(pattern);
+        // A string or number is a template; a table or function is asked for each match.
         let template = self.lua.coerce_string(nan_to_string(self.lua, replacement.clone())?)?;
         if template.is_none() && !replacement.is_table() && !replacement.is_function() {
             return Err(fault(
@@ -189,6 +197,7 @@ impl Search<'_> {
         Ok((self.budget.string(self.lua, &result)?, count))
     }
 
+    /// Appends `bytes` to `result`, which lives outside the interpreter and so needs its own memory check.
     fn append(&self, bytes: &[u8], result: &mut Vec<u8>) -> mlua::Result<()> {
         if result.len() + bytes.len() > MEMORY_BYTES_MAX {
             return Err(self.budget.abort(Abort::Memory));
@@ -210,6 +219,7 @@ impl Search<'_> {
             let (is_escaped, byte) =
                 if byte == b'%' { (true, bytes.next().unwrap_or(0)) } else { (false, byte) };
             let capture = match byte {
+                // Without captures, `%1` is the whole match too.
                 b'0' | b'1' if is_escaped && (byte == b'0' || found.captures.is_empty()) => {
                     Capture::Text(found.range.clone())
                 }
@@ -232,7 +242,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Gets a replacement from a table or function in a protected call, and propagates an error as text.
+    /// Gets a replacement from a table or function in a protected call, and propagates an error as text. A direct call
+    /// through mlua would add a traceback and a table's address to the error, which differ between replicas.
     fn call_protected(&self, replacement: &Value, captures: MultiValue) -> mlua::Result<Value> {
         self.budget
             .meter(|meter| CALLBACK_WORK + captures.front().map_or(0, |it| meter.lookup(it)))?;
@@ -259,6 +270,7 @@ impl Search<'_> {
     ) -> mlua::Result<()> {
         let mut values = self.values(found, true)?;
         let value: Value = match replacement {
+            // Runs are metered from wire level 22. Level 21 must keep the direct calls below.
             _ if self.budget.is_metered() => self.call_protected(replacement, values)?,
             Value::Function(function) => function.call(values)?,
             Value::Table(table) => table.get(values.pop_front())?,

@@ -12,10 +12,12 @@ use crate::protocol::command::task::Task;
 use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 
+/// A store that executes commands as a replica would apply them from the log.
 struct Replica {
     store: Store,
     mode: Mode,
     cells: u64,
+    /// The wire level at which tasks are encoded.
     level: u8,
 }
 
@@ -28,10 +30,12 @@ impl Replica {
         Self { level, ..Self::new(Mode::Strong) }
     }
 
+    /// Parses, encodes, decodes and executes a command, and merges its cells.
     fn execute(&mut self, arguments: &[&str]) -> Answer {
         let owned: OwnedArguments = arguments.iter().map(|argument| argument.as_bytes()).collect();
         let script =
             (arguments[0] == "eval").then(|| Script::compile(arguments[1].as_bytes()).unwrap());
+        // `dice` is the random seed.
         let moment = Moment { wall: WallTime(1_000), dice: 7 };
         let step = Call::new(owned.arguments())
             .unwrap()
@@ -63,6 +67,7 @@ impl Replica {
         self.execute(&["eval", script, "0"])
     }
 
+    /// Asserts that a script fails with an error text that contains `expected`.
     #[track_caller]
     fn assert_fails(&mut self, script: &str, part: &str) {
         let answer = self.eval(script);
@@ -154,6 +159,8 @@ fn sandbox_blocks_system_access_and_global_state() {
 #[test]
 fn a_run_that_outgrows_the_reused_interpreter_takes_effect_once() {
     let (mut small, mut large) = (Replica::new(Mode::Strong), Replica::new(Mode::Strong));
+    // With a large `size`, the script exceeds the reused interpreter's memory, and runs again in a fresh one. The
+    // repetition must get the same random numbers, and must not increment twice.
     let script = |size: u32| {
         format!(
             "redis.call('incr', 'n') local first = math.random(1e9) local t = {{}} for i = 1, {size} do t[i] = 'x' .. i end \
@@ -173,6 +180,8 @@ fn many_small_replies_reach_the_memory_limit() {
     replica.assert_fails(script, "64 MiB of memory");
 }
 
+/// Arguments take slots from a pool of a few thousand in mlua. Cached scripts must not use that pool, or a replica's
+/// cache would decide whether a call succeeds.
 #[test]
 fn cached_scripts_do_not_change_how_many_arguments_a_call_takes() {
     let mut replica = Replica::new(Mode::Strong);
@@ -183,6 +192,7 @@ fn cached_scripts_do_not_change_how_many_arguments_a_call_takes() {
     assert_eq!([cold, replica.eval(script)], [Answer::count(0), Answer::count(0)]);
 }
 
+/// Generates commands on a few keys of several types. `N` stands for a random digit.
 fn command() -> impl Strategy<Value = String> {
     let templates = [
         "rpush l N",
@@ -233,6 +243,7 @@ proptest! {
         }
         let calls = inside.iter().map(call).collect::<Vec<_>>().join(", ");
         if is_aborted {
+            // The script exceeds its step limit after the calls, so it must leave no trace.
             scripted.assert_fails(&format!("local _ = {{{calls}}} return (''):rep(1e9)"), "steps");
         } else {
             let one_by_one = inside.iter().map(|line| plain.eval(&format!("return {}", call(line))));

@@ -1,4 +1,6 @@
-//! Adding, listing and removing the entries of a stream.
+//! The commands on a stream's entries: `XADD`, `XTRIM`, `XLEN`, `XRANGE`, `XREVRANGE`, `XDEL` and `XSETID`.
+//!
+//! Before it writes, a command calls `set_events` with the keyspace events for the cells that it sets and deletes.
 
 use super::id::Id;
 use super::layout::Stream;
@@ -13,6 +15,7 @@ const NOT_ABOVE_TOP: CommandError = CommandError::Text(
     "ERR The ID specified in XADD is equal or smaller than the target stream top item",
 );
 
+/// What a trim keeps: the newest entries up to a length (`MAXLEN`), or the entries from an ID on (`MINID`).
 #[derive(Clone, Copy)]
 enum Threshold {
     Length(u64),
@@ -22,8 +25,10 @@ enum Threshold {
 /// The ID that `XADD` asks for.
 #[derive(Clone, Copy, Default)]
 enum NewId {
+    /// `*`: the current time, or the next free ID if that is higher.
     #[default]
     Automatic,
+    /// `ms-*`: the next free sequence number within these milliseconds.
     AutomaticAt(u64),
     Given(Id),
 }
@@ -32,16 +37,19 @@ enum NewId {
 #[derive(Default)]
 struct Options {
     threshold: Option<Threshold>,
-    /// Whether `~` was given. The trim is still exact, up to the limit.
+    /// Whether `~` was given. Unlike in Redis the trim is still exact, but it removes at most `limit` entries, or by
+    /// default `APPROXIMATE_LIMIT`.
     is_approximate: bool,
     limit: Option<u64>,
+    /// Whether `NOMKSTREAM` was given.
     must_exist: bool,
     id: NewId,
-    /// The position of the first field.
+    /// The index of the argument with the entry's first field.
     fields_at: usize,
 }
 
 impl Options {
+    /// Parses the options of `XADD` if `is_add`, and otherwise those of `XTRIM`.
     fn parse(request: &CommandRequest<'_>, is_add: bool) -> Result<Self, CommandError> {
         let (mut options, mut at) = (Self::default(), 2);
         while at < request.len() {
@@ -58,6 +66,7 @@ impl Options {
             } else if is_add && request.is(at, "nomkstream") {
                 options.must_exist = true;
             } else if is_add {
+                // The first argument that is not an option is the ID, and the entry's fields follow it.
                 options.id = match argument.strip_suffix(b"-*") {
                     _ if *argument == *b"*" => NewId::Automatic,
                     Some(milliseconds) if !milliseconds.contains(&b'-') => {
@@ -86,7 +95,7 @@ impl Options {
         }))
     }
 
-    /// Parses `MAXLEN|MINID [=|~] threshold`. Returns the position of its last argument.
+    /// Parses `MAXLEN|MINID [=|~] threshold` at argument `index`. Returns the index of its last argument.
     fn parse_threshold(
         &mut self,
         request: &CommandRequest<'_>,
@@ -112,13 +121,16 @@ impl Options {
         Ok(last)
     }
 
-    /// Trims the stream and saves its metadata. Returns how many entries were removed.
+    /// Trims the stream, and returns how many entries were removed. Saves the stream's metadata if entries were
+    /// removed, or if the caller has changed it (`is_changed`).
     fn trim(&self, cx: &mut Execution<'_>, mut stream: Stream<'_>, is_changed: bool) -> usize {
+        // `LIMIT 0` means no limit.
         let limit = self
             .limit
             .or(self.is_approximate.then_some(APPROXIMATE_LIMIT))
             .filter(|limit| *limit > 0);
         let limit = limit.unwrap_or(u64::MAX);
+        // Remove up to `count` of the oldest entries, with IDs up to `last`.
         let (last, count) = match self.threshold {
             Some(Threshold::Length(length)) => (Id::MAX, stream.meta.length.saturating_sub(length)),
             Some(Threshold::MinId(id)) => (id, u64::MAX),

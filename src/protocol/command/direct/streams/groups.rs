@@ -1,4 +1,6 @@
-//! `XGROUP`, and the read progress of a consumer group.
+//! The subcommands of `XGROUP`, and the read progress of a consumer group.
+//!
+//! Before it writes, a subcommand calls `set_events` with the keyspace events for the cells that it sets and deletes.
 
 use super::id::Id;
 use super::layout::{Group, Meta, Stream, check_name_lengths};
@@ -12,9 +14,14 @@ const NO_KEY: CommandError = CommandError::Text(
      option to create an empty stream automatically.",
 );
 
-/// Counts how many entries a group has read. A deletion in the middle of the stream makes that unknown.
+/// Computes a group's `entries-read` and `lag`, by Redis' rules.
+///
+/// A group counts the entries that it reads, and its lag is the number of entries ever added minus that count. If
+/// `XDEL` has removed an entry ahead of the group, counting goes wrong. The count can then only be derived at the
+/// stream's first and last entry, and is unknown in between.
 pub(super) struct Progress {
     meta: Meta,
+    /// The ID of the stream's first entry.
     first: Id,
 }
 
@@ -45,24 +52,27 @@ impl Progress {
         )
     }
 
+    /// Whether `XDEL` has left a gap among the remaining entries, at or after `id`.
     fn has_deletion_from(&self, id: Id) -> bool {
         let Meta { length, max_deleted, .. } = self.meta;
         length > 0 && max_deleted != Id::MIN && self.first <= max_deleted && id <= max_deleted
     }
 
-    /// Returns how many entries were ever added up to `id`. That is known only at the ends of the stream.
+    /// Returns how many entries were ever added up to and including `id`. That is known only at the ends of the stream.
     fn added_up_to(&self, id: Id) -> Option<u64> {
         let Meta { length, last, max_deleted, added } = self.meta;
         if added == 0 || id == last || length == 0 && id < last {
             return Some(added);
         }
+        // If the stream has no gap, all removed entries came before its first one.
         let is_unbroken = max_deleted == Id::MIN || max_deleted < self.first;
         (id < last && id <= self.first && is_unbroken)
             .then(|| added.saturating_sub(length) + u64::from(id == self.first))
     }
 }
 
-/// Parses `[MKSTREAM] [ENTRIESREAD count]` after the ID.
+/// Parses `[MKSTREAM] [ENTRIESREAD count]` after the ID. Returns whether `MKSTREAM` was given, and the count. A count
+/// of -1 means unknown, and becomes `None`.
 fn options(request: &CommandRequest<'_>) -> Result<(bool, Option<u64>), CommandError> {
     let (mut makes_stream, mut entries_read, mut at) = (false, None, 5);
     while at < request.len() {
@@ -170,6 +180,7 @@ pub(in crate::protocol::command) fn delete_consumer(
 ) -> DirectResult {
     let (stream, group, consumer) =
         (with_group(cx, request)?, request.argument(3), request.argument(4));
+    // Deleting a consumer also drops its pending entries, and the reply is their number.
     let own = stream
         .pending_in(cx, &group, (Id::MIN, Id::MAX), usize::MAX, |it| **it.consumer == *consumer);
     cx.set_events("", "xgroup-delconsumer");

@@ -10,7 +10,7 @@ use crate::protocol::command::parse::CommandError;
 pub(super) const INVALID: CommandError =
     CommandError::Text("ERR Invalid stream ID specified as stream command argument");
 
-/// Milliseconds and a sequence number.
+/// The ID of a stream entry: a time in milliseconds, and a sequence number within that millisecond.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Id(pub(super) u64, pub(super) u64);
 

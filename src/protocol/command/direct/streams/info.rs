@@ -1,5 +1,4 @@
-//! `XINFO`. Streams use no radix tree here, so `radix-tree-keys` and `radix-tree-nodes` report the values that Redis
-//! would have with 100 entries per node.
+//! `XINFO GROUPS`, `XINFO CONSUMERS` and `XINFO STREAM`.
 
 use super::groups::Progress;
 use super::id::Id;
@@ -17,6 +16,7 @@ fn number(number: u64) -> Answer {
     Answer::Integer(number.cast_signed())
 }
 
+/// Opens the stream of `XINFO subcommand key`. Fails if it does not exist.
 fn open<'k>(cx: &Execution<'_>, request: &CommandRequest<'k>) -> Result<Stream<'k>, CommandError> {
     Ok(Stream::open(cx, request.argument(2).0)?.ok_or(Refused::NoKey)?)
 }
@@ -80,6 +80,7 @@ pub(in crate::protocol::command) fn stream(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let stream = open(cx, request)?;
+    // With `FULL`, the maximum length of each list in the reply, where 0 means no limit.
     let full = match request.len() {
         3 => None,
         4 if request.is(3, "full") => Some(10),
@@ -128,6 +129,7 @@ pub(in crate::protocol::command) fn stream(
     Ok(joined([totals, details]))
 }
 
+/// Describes a group for `XINFO STREAM FULL`. Each list of pending entries (Redis' *PEL*) has at most `count` rows.
 fn group_in_full(
     cx: &Execution<'_>,
     stream: Stream<'_>,

@@ -1,4 +1,7 @@
-//! The cells of a stream. This is a storage format: values are MessagePack arrays of the fields below.
+//! Maps a stream to the cells of its key, and gives the stream commands typed access to them through `Stream`.
+//!
+//! The table is a storage format. A field begins with the byte `x` (`STREAM`) and a tag letter. Values are MessagePack,
+//! and a struct is an array of its fields in their declared order.
 //!
 //! | Field | Value |
 //! |---|---|
@@ -8,7 +11,7 @@
 //! | `xc` length group `00` consumer | When the consumer was last seen, in milliseconds since 1970 |
 //! | `xp` length group ID | [`Pending`] |
 //!
-//! An ID takes 16 bytes and a group's length 2, both big-endian.
+//! An ID takes 16 bytes, and the length of a group's name 2. Both are big-endian, so fields sort by ID.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -27,12 +30,15 @@ const META: [u8; 2] = [STREAM, b'm'];
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Meta {
     pub(super) length: u64,
+    /// The highest ID that was ever assigned, even if that entry was removed.
     pub(super) last: Id,
     /// The highest ID that `XDEL` has removed.
     pub(super) max_deleted: Id,
+    /// How many entries were ever added.
     pub(super) added: u64,
 }
 
+/// The state of a consumer group.
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Group {
     pub(super) last_delivered: Id,
@@ -44,6 +50,7 @@ pub(super) struct Group {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Pending {
     pub(super) consumer: ByteBuf,
+    /// The time of the last delivery, in milliseconds since 1970.
     pub(super) delivered_at: u64,
     pub(super) deliveries: u64,
 }
@@ -63,11 +70,13 @@ fn group_name(group: &[u8]) -> Vec<u8> {
     [&[STREAM, b'g'], group].concat()
 }
 
+/// Builds the field `x`, `tag`, length of `group`, `group`, `rest`.
 fn within_group(tag: u8, group: &[u8], rest: &[u8]) -> Vec<u8> {
     [&[STREAM, tag][..], &u16::try_from(group.len()).unwrap_or(u16::MAX).to_be_bytes(), group, rest]
         .concat()
 }
 
+/// The zero byte before the name gives `Stream::consumers` a range of fields to read.
 fn consumer_name(group: &[u8], consumer: &[u8]) -> Vec<u8> {
     within_group(b'c', group, &[&[0], consumer].concat())
 }
@@ -76,6 +85,7 @@ fn pending_name(group: &[u8], id: Id) -> Vec<u8> {
     within_group(b'p', group, &id.to_bytes())
 }
 
+/// Decodes a cell's value. A malformed value yields the default.
 fn decode<T: DeserializeOwned + Default>(value: &[u8]) -> T {
     msgpack::decode(value).unwrap_or_default()
 }
@@ -94,6 +104,7 @@ pub(super) fn check_name_lengths(group: &[u8], consumer: &[u8]) -> Result<(), Re
 }
 
 impl<'k> Stream<'k> {
+    /// Returns `None` if the key does not exist, and fails if it is not a stream (`Kind::Other`).
     pub(super) fn open(cx: &Execution<'_>, key: &'k [u8]) -> Result<Option<Self>, Refused> {
         cx.read_as(key, Kind::Other, |view| {
             view.kind().map(|_| Self {
@@ -130,7 +141,8 @@ impl<'k> Stream<'k> {
             .is_some()
     }
 
-    /// Returns each field name in a range, without the prefix `from`, with its decoded value.
+    /// Reads the cells with fields from `prefix` to `end`. Returns the rest of each field after `prefix`, with its
+    /// decoded value.
     fn all<T: DeserializeOwned + Default>(
         &self,
         cx: &Execution<'_>,
@@ -171,7 +183,7 @@ impl<'k> Stream<'k> {
         })
     }
 
-    /// Returns up to `count` entries of a range, as replies.
+    /// Returns up to `count` entries of a range, as replies. Fails if they are too large for one answer.
     pub(super) fn entries(
         &self,
         cx: &Execution<'_>,
@@ -191,6 +203,7 @@ impl<'k> Stream<'k> {
         }
     }
 
+    /// Returns the IDs of up to `count` entries of a range.
     pub(super) fn ids(
         &self,
         cx: &Execution<'_>,
@@ -210,6 +223,7 @@ impl<'k> Stream<'k> {
         self.get(cx, &group_name(name), decode)
     }
 
+    /// Returns all groups with their names. The range ends at `h`, the byte after their tag.
     pub(super) fn groups(&self, cx: &Execution<'_>) -> Vec<(Vec<u8>, Group)> {
         self.all(cx, &[STREAM, b'g'], &[STREAM, b'h'])
     }
@@ -218,6 +232,7 @@ impl<'k> Stream<'k> {
         self.put(cx, &group_name(name), &group);
     }
 
+    /// Deletes a group with its consumers and pending entries. Returns whether it existed.
     pub(super) fn remove_group(&self, cx: &mut Execution<'_>, name: &[u8]) -> bool {
         for (consumer, _) in self.consumers(cx, name) {
             self.remove_consumer(cx, name, &consumer);
@@ -240,6 +255,7 @@ impl<'k> Stream<'k> {
     /// Creates a consumer, or updates its last-seen time.
     pub(super) fn touch_consumer(&self, cx: &mut Execution<'_>, group: &[u8], consumer: &[u8]) {
         let is_new = !self.has_consumer(cx, group, consumer);
+        // Only a new consumer causes a keyspace event, and the caller's later writes must not repeat it.
         cx.set_events(if is_new { "xgroup-createconsumer" } else { "" }, "");
         self.put(cx, &consumer_name(group, consumer), &cx.now().0);
         cx.set_events("", "");
@@ -283,6 +299,7 @@ impl<'k> Stream<'k> {
         self.put(cx, &pending_name(group, id), pending);
     }
 
+    /// Removes an entry from a group's pending entries. Returns whether it was pending.
     pub(super) fn acknowledge(&self, cx: &mut Execution<'_>, group: &[u8], id: Id) -> bool {
         self.remove(cx, &pending_name(group, id))
     }

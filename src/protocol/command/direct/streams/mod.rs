@@ -16,7 +16,8 @@ use crate::protocol::command::parse::CommandError;
 /// The maximum length of a key or group name that is quoted in an error.
 const SHOWN_BYTES_MAX: usize = 1_024;
 
-/// Builds an error by replacing the two `{}` in `template` with names from the client.
+/// Builds an error by replacing the two `{}` in `template` with names from the client, which need not be UTF-8. For an
+/// error with only one name, end the template with `{}` and pass an empty second name.
 fn error_with(template: &str, names: [&[u8]; 2]) -> CommandError {
     let names =
         names.map(|name| &name[..name.len().min(SHOWN_BYTES_MAX)]).into_iter().chain([&b""[..]]);

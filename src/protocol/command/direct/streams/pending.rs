@@ -1,4 +1,5 @@
-//! The pending entries of a consumer group: `XACK`, `XPENDING`, `XCLAIM` and `XAUTOCLAIM`.
+//! The commands on a consumer group's *pending* entries, which were delivered but not acknowledged: `XACK`, `XPENDING`,
+//! `XCLAIM` and `XAUTOCLAIM`.
 
 use std::collections::BTreeMap;
 
@@ -17,12 +18,17 @@ struct Claim<'a> {
     stream: Stream<'a>,
     group: Argument<'a>,
     consumer: Argument<'a>,
+    /// Only entries that have been idle for this many milliseconds are claimed.
     min_idle: u64,
+    /// The delivery time to record, in milliseconds since 1970.
     delivered_at: u64,
+    /// The delivery count to record (`RETRYCOUNT`). Without it, a claim counts as one more delivery.
     deliveries: Option<u64>,
+    /// `JUSTID`: the reply has only IDs, and the claim does not count as a delivery.
     wants_ids: bool,
 }
 
+/// Parses an integer argument, or fails with the text `error`.
 fn integer_or(
     request: &CommandRequest<'_>,
     at: usize,
@@ -43,6 +49,7 @@ fn with_group<'k>(
 }
 
 impl Pending {
+    /// Returns the milliseconds since the last delivery.
     pub(super) fn idle(&self, cx: &Execution<'_>) -> u64 {
         cx.now().0.saturating_sub(self.delivered_at)
     }
@@ -69,7 +76,7 @@ impl<'a> Claim<'a> {
         })
     }
 
-    /// Claims an entry, and returns its part of the reply.
+    /// Transfers a pending entry to the claiming consumer, and returns its part of the reply.
     fn take(&self, cx: &mut Execution<'_>, id: Id, pending: &Pending, entry: Answer) -> Answer {
         let deliveries = self
             .deliveries
@@ -141,6 +148,8 @@ pub(super) fn by_consumer(all: &[(Id, Pending)]) -> BTreeMap<&[u8], usize> {
     counts
 }
 
+/// Builds the short reply of `XPENDING`: the number of pending entries, the first and last ID, and each consumer's
+/// count.
 fn summary(all: &[(Id, Pending)]) -> Answer {
     let (Some((first, _)), Some((last, _))) = (all.first(), all.last()) else {
         return Answer::Array(vec![Answer::Integer(0), Answer::Nil, Answer::Nil, Answer::NilArray]);
@@ -156,6 +165,7 @@ fn summary(all: &[(Id, Pending)]) -> Answer {
     ])
 }
 
+/// `XCLAIM key group consumer min-idle id [id ...] [options]`.
 pub(in crate::protocol::command) fn xclaim(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
@@ -167,12 +177,15 @@ pub(in crate::protocol::command) fn xclaim(
         stream,
         integer_or(request, 4, "ERR Invalid min-idle-time argument for XCLAIM")?,
     )?;
+    // The options begin at the first argument that is not an ID.
     let ids: Vec<_> = request.arguments_from(5).iter().map_while(|id| Id::parse(id).ok()).collect();
     let (now, mut is_forced, mut last, mut at) = (cx.now().0, false, Id::MIN, 5 + ids.len());
+    // A negative or future delivery time becomes the current time.
     let in_the_past = |time: i64| u64::try_from(time).map_or(now, |time| time.min(now));
     while at < request.len() {
         let (option, has_value) =
             (request.argument(at).to_ascii_lowercase(), at + 1 < request.len());
+        // Skip the option and its value now. Below, the value is at `index - 1`.
         at += if matches!(&option[..], b"force" | b"justid") { 1 } else { 2 };
         match (&option[..], has_value) {
             (b"force", _) => is_forced = true,
@@ -212,12 +225,14 @@ pub(in crate::protocol::command) fn xclaim(
         stream.save_group(cx, &claim.group, state);
     }
     let claimed = ids.into_iter().filter_map(|id| {
+        // As in Redis, an entry that was deleted from the stream stops being pending.
         let Some(entry) = stream.entry(cx, id) else {
             stream.acknowledge(cx, &claim.group, id);
             return None;
         };
         let pending = match stream.pending(cx, &claim.group, id) {
             Some(pending) => Some(pending).filter(|it| it.idle(cx) >= claim.min_idle),
+            // `FORCE` also claims an entry that is not pending.
             None => is_forced.then(|| Pending { deliveries: 1, ..Pending::default() }),
         };
         Some(claim.take(cx, id, &pending?, entry))
@@ -248,6 +263,7 @@ pub(in crate::protocol::command) fn xautoclaim(
     let (stream, _) = with_group(cx, request)?;
     let claim = Claim { wants_ids, ..Claim::new(cx, request, stream, min_idle)? };
     let attempts = count.saturating_mul(ATTEMPTS_PER_CLAIM);
+    // List one more entry than may be examined, to get the cursor for the next call.
     let mut listed = stream
         .pending_in(cx, &claim.group, (start, Id::MAX), attempts.saturating_add(1), |_| true)
         .into_iter();

@@ -1,4 +1,5 @@
-//! `XREAD` and `XREADGROUP`.
+//! `XREAD` and `XREADGROUP`. With `BLOCK`, a read that finds nothing does not wait here. It reports that its client
+//! should wait, and the listener sends it again later.
 
 use std::time::Duration;
 
@@ -16,18 +17,21 @@ use crate::protocol::command::parse::{CommandError, CommandRequest};
 
 #[derive(Default)]
 struct Options<'a> {
+    /// The maximum number of entries per stream.
     count: usize,
     block: Option<Duration>,
-    /// The group and the consumer.
+    /// The group and the consumer of `XREADGROUP`.
     reader: Option<(Argument<'a>, Argument<'a>)>,
+    /// `NOACK`: delivered entries do not become pending.
     needs_no_ack: bool,
-    /// The position of the first key, and the number of keys. One ID per key follows them.
+    /// The index of the first key among the arguments, and the number of keys. One ID per key follows the keys.
     streams: (usize, usize),
 }
 
 /// Where to read from in one stream.
 #[derive(Clone, Copy)]
 enum Position {
+    /// `XREAD`: the entries after this ID.
     After(Id),
     /// `>`: the entries that were never delivered to the group.
     Undelivered,
@@ -40,6 +44,7 @@ impl<'a> Options<'a> {
         let is_group = request.is(0, "xreadgroup");
         let (mut options, mut at) = (Self { count: usize::MAX, ..Self::default() }, 1);
         loop {
+            // Match on the option and the number of arguments after it. Each arm yields how many arguments it has used.
             at += match (
                 &request.argument(at).to_ascii_lowercase()[..],
                 request.len().saturating_sub(at + 1),
@@ -94,6 +99,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
+    /// Parses the ID argument for the stream at `key`. For `XREADGROUP`, also checks that the group exists.
     fn position(
         &self,
         cx: &Execution<'_>,
@@ -131,6 +137,7 @@ impl<'a> Options<'a> {
         stream: Stream<'_>,
         position: Position,
     ) -> Result<Option<Vec<Answer>>, Refused> {
+        // `XREAD` has no group. It reads only `Position::After`, which does not use these placeholders.
         let (group, consumer) = self.reader.unwrap_or((Argument(b""), Argument(b"")));
         let state = stream.group(cx, &group).unwrap_or_default();
         let after = match position {
@@ -165,6 +172,8 @@ impl<'a> Options<'a> {
         Ok(Some(entries))
     }
 
+    /// Returns the consumer's pending entries after the ID `after`, and counts another delivery of each. An entry that
+    /// was deleted from the stream is listed with nil in place of its fields.
     fn history(
         &self,
         cx: &mut Execution<'_>,
@@ -222,6 +231,7 @@ pub(in crate::protocol::command) fn xread(
         () => Answer::Array(found.into_iter().map(|pair| Answer::Array(pair.into())).collect()),
     };
     let Some(timeout) = options.block else { return Ok(answer) };
+    // Later attempts must use the IDs of this one. Otherwise `$` would move on, and skip the entries added meanwhile.
     let resolved = positions.into_iter().filter_map(|(at, position)| match position {
         Position::After(id) => Some((at + count, id.to_string())),
         _ => None,

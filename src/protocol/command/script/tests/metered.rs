@@ -1,10 +1,15 @@
-//! Tests of script metering, added in wire level 22: work inside single Lua instructions is charged, the meter's exact
-//! pass changes no result, and error texts are stable.
+//! Tests of script metering, which applies from wire level 22: work inside single Lua instructions is charged, metering
+//! changes no result, and error texts are stable.
+//!
+//! The meter first runs a script with an estimate of that work, and repeats it in an *exact pass* if the estimate is
+//! too high. Both passes insert calls, *guards*, into the source. `LEVEL_FIRST` (21) has no meter, so it serves as the
+//! reference. An error that contains "steps" means that the script exceeded its work limit.
 
 use super::*;
 use crate::protocol::model::level::LEVEL_22;
 
-/// A script prefix that forces an exact pass, by creating a string whose estimated cost is too high.
+/// A script prefix that forces an exact pass. It creates a long string of zero bytes, which is so slow to compare that
+/// the estimate becomes too high.
 const FORCE_EXACT: &str = "local _ = ('\\0'):rep(2e5) ";
 
 /// Returns JSON jobs of 512 bytes that collide, because they differ only in bytes that Lua does not hash.
@@ -12,6 +17,7 @@ fn jobs(count: usize) -> Vec<String> {
     (0..count).map(|id| format!(r#"{{"id":"{id:05}","data":"{}"}}"#, "x".repeat(488))).collect()
 }
 
+/// Returns `replica` with `jobs` in its list `jobs`.
 fn with_jobs(mut replica: Replica, jobs: &[String]) -> Replica {
     for chunk in jobs.chunks(5_000) {
         let push = ["rpush", "jobs"].into_iter().chain(chunk.iter().map(String::as_str));
@@ -34,6 +40,7 @@ fn colliding_jobs_can_be_read_one_by_one_but_not_kept() {
 #[ignore = "needs the optimised build of tests/run"]
 fn work_inside_one_instruction_is_charged() {
     let mut replica = Replica::new(Mode::Strong);
+    // Keeps 12,001 strings with colliding hashes, each built by the expression `value`.
     let keep = |value: &str| {
         format!(
             "local t, pad = {{}}, ('x'):rep(500) for i = 10000, 22000 do t[#t + 1] = {value} end"
@@ -47,6 +54,7 @@ fn work_inside_one_instruction_is_charged() {
         keep("cjson.encode({i, pad})"),
         keep("cmsgpack.pack(tostring(i), pad)"),
         keep("(pad:gsub('^', i))"),
+        // These numbers all have the same hash.
         "local t = {} for i = 1, 30000 do t[2 ^ 52 + i * (2 ^ 32 - 1)] = i end".to_owned(),
         repeat("local a, b = ('\\0'):rep(1e4), ('\\0'):rep(1e4 + 1)", "local _ = a < b"),
         repeat("local s = (' '):rep(3e4) .. 1", "local _ = s + 1"),
@@ -60,6 +68,7 @@ fn work_inside_one_instruction_is_charged() {
     }
 }
 
+/// Long constants collide in the compiler's hash table, and a chain of conditions takes quadratic time.
 #[test]
 fn a_source_that_compiles_slowly_is_refused() {
     let constants: String =
@@ -95,6 +104,7 @@ fn guards_change_no_result() {
     }
 }
 
+/// In an exact pass, a long list of colliding strings is *lazy*: an empty table whose elements are created on access.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_lazy_list_behaves_like_a_table() {
@@ -178,6 +188,8 @@ fn an_intersection_is_charged_by_its_smallest_set() {
     }
 }
 
+/// Lua rebuilds a table when it has no unused slot, even if removals keep its size the same. At exactly 4,096 keys that
+/// happens on every store, and at 3,000 only rarely.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn rebuilding_a_table_is_charged() {
@@ -198,6 +210,7 @@ fn rebuilding_a_table_is_charged() {
     }
 }
 
+/// A lookup follows a whole chain of `__index` tables inside one instruction. Level 22 does not charge for that.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_chain_of_metatables_is_charged() {
@@ -219,6 +232,7 @@ fn a_chain_of_metatables_is_charged() {
     assert_eq!(Replica::new(Mode::Strong).eval(objects), Answer::Integer(1));
 }
 
+/// From level 23 the sandbox samples tables to detect rebuilds and long chains of metatables.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn sampling_tables_changes_no_result() {

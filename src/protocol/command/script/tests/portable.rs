@@ -2,13 +2,15 @@
 
 use super::*;
 
+/// The script behind `fingerprint`. Each of its cases is a line that ends in ` --> ` and the expected text.
 const KNOWN: &str = include_str!("../known.lua");
 
-/// Runs a script in the meter's estimated pass and in its exact pass. Returns the answer, which must be the same in
-/// both.
+/// Runs a script in both passes of the work meter, which rewrite its source differently: the usual estimated pass, and
+/// the exact pass. Returns the answer, which must be the same in both.
 fn in_both_passes(script: &str) -> Answer {
     let mut replica = Replica::new(Mode::Strong);
     let answer = replica.eval(script);
+    // A long string of zero bytes is slow to compare, which forces the exact pass.
     assert_eq!(replica.eval(&format!("local _ = ('\\0'):rep(2e5) {script}")), answer, "{script}");
     answer
 }
@@ -23,7 +25,8 @@ fn known_answer_script_matches() {
     assert!(wrong.is_empty() && actual.len() == cases.len(), "{wrong:#?}");
 }
 
-/// Voters with another fingerprint refuse scripts. After a release, change the sandbox only at a new wire level.
+/// Members with different fingerprints refuse scripts that write, so this number must never change. After a release,
+/// change the sandbox only at a new wire level.
 #[test]
 fn fingerprint_is_equal_on_all_platforms() {
     assert_eq!(fingerprint(), 10_858_146_644_534_677_289);
@@ -62,13 +65,15 @@ fn an_operator_reports_its_error_at_the_line_of_the_script() {
     );
 }
 
-/// Compares with the C functions, which wire level 21 still calls. They are the reference only on this platform.
+/// Compares the portable functions with C's, which wire level 21 (`LEVEL_FIRST`) still calls. C's are the reference
+/// only on this platform.
 #[cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
 mod beside_c {
     use super::*;
 
     /// Asserts that an expression fails at both the first and the latest wire level, or returns the same values at
-    /// both.
+    /// both. It may use the variables `a`, `b` and `t`, and `...`. Numbers are compared to 13 digits, and NaNs without
+    /// their sign.
     fn assert_same(expression: &str) {
         let script = format!(
             "local a, b, t = 7, -2.5, setmetatable({{3}}, {{__mod = function() return 1 end, __pow = function() return 2 end}}) \
@@ -85,6 +90,7 @@ mod beside_c {
         );
     }
 
+    /// Generates numbers as Lua source text.
     fn number() -> impl Strategy<Value = String> {
         let edges = "0 -1 255 0.5 2.5 -1.5 1e14 1e15 2147483648 9223372036854775808 1e19 1e20 -1e20 1/0 -1/0 '12'";
         let edges: Vec<_> = edges.split(' ').map(str::to_owned).collect();
@@ -123,6 +129,7 @@ mod beside_c {
             other in number(),
             base in prop::sample::select(vec![1, 2, 10, 16, 36]),
         ) {
+            // `X` and `Y` stand for the two numbers, and `s` is the text.
             for call in [
                 "s:format(s, X), s:upper(), s:lower(), s:reverse(), s:len()",
                 "('%q|%5s|%-5.2s|%s'):format(s, s, s, s:rep(60))",
