@@ -85,13 +85,13 @@ pub(super) fn perform(
         if is_reserved(key) {
             return Ok(Answer::Nil);
         }
-        let ((database, name), target) =
+        let ((database, name), orphans) =
             (Database::split(key), MergedOrphans::of(cells, history.as_ref()));
         cx.with_database(database, |cx| {
-            let plan = cx.read(name, |view| target.plan(view));
+            let plan = cx.read(name, |view| orphans.plan(view));
             match plan.conflict.filter(|_| !overwrites) {
                 Some(conflict) => Ok(Answer::Integer(conflict as i64)),
-                None => target.write(cx, name, &plan).map(|()| Answer::Nil),
+                None => orphans.write(cx, name, &plan).map(|()| Answer::Nil),
             }
         })
     });
@@ -109,14 +109,14 @@ struct MergedOrphans<'a> {
     /// The writes to the key that the orphans' writers had seen. `None` below wire level 23.
     seen: Option<&'a Seen>,
     /// The sequence number of each writer's last orphan.
-    latest: BTreeMap<Origin, u64>,
+    last_seq_by_writer: BTreeMap<Origin, u64>,
 }
 
 /// The changes that applying a [`MergedOrphans`] makes to the key's current content.
 #[derive(Default)]
 struct Plan {
     /// Whether the key's current content is deleted first.
-    replaces: bool,
+    replaces_key: bool,
     /// The fields to write.
     fields: Vec<Field>,
     conflict: Option<Conflict>,
@@ -130,7 +130,7 @@ impl<'a> MergedOrphans<'a> {
             .iter()
             .filter(|(stamp, field, content)| {
                 role_of(field) != Role::EndMarker
-                    && Some(floor(role_of(field), *stamp, content)) >= whole
+                    && Some(floor(role_of(field), *stamp, content)) >= whole_key_stamp
             })
             .collect();
         // Of several orphans for one field, the map below keeps the last. So sort by stamp, but put the adds of set
@@ -144,27 +144,39 @@ impl<'a> MergedOrphans<'a> {
         // Concurrent writers may have left values of several types, of which only the newest type was visible. Values
         // of the other types become tombstones.
         let cells = live.into_iter().map(|(stamp, field, content)| {
-            let is_hidden = kind_of(field).is_some_and(|own| Some(own) != kind);
-            (canonical(field), (*stamp, if is_hidden { &Content::Tombstone } else { content }))
+            let is_hidden = kind_of(field).is_some_and(|field_kind| Some(field_kind) != kind);
+            (
+                canonical_field(field),
+                (*stamp, if is_hidden { &Content::Tombstone } else { content }),
+            )
         });
         // Orphans come in the order of their dots, so the map keeps the dot of each field's latest orphan.
-        let dots = history.into_iter().flat_map(|it| {
-            orphans.iter().map(|(_, field, _)| canonical(field)).zip(it.dots.iter().copied())
+        let dots = history.into_iter().flat_map(|history| {
+            orphans
+                .iter()
+                .map(|(_, field, _)| canonical_field(field))
+                .zip(history.dots.iter().copied())
         });
-        let (dots, mut latest) = (dots.collect::<BTreeMap<_, _>>(), BTreeMap::new());
+        let (dots, mut last_seq_by_writer) = (dots.collect::<BTreeMap<_, _>>(), BTreeMap::new());
         for dot in dots.values() {
-            let last = latest.entry(dot.origin).or_insert(dot.seq);
+            let last = last_seq_by_writer.entry(dot.origin).or_insert(dot.seq);
             *last = dot.seq.max(*last);
         }
-        Self { cells: cells.collect(), kind, dots, latest, seen: history.map(|it| &it.seen) }
+        Self {
+            cells: cells.collect(),
+            kind,
+            dots,
+            last_seq_by_writer,
+            seen: history.map(|history| &history.seen),
+        }
     }
 
     /// Returns `stamp`, the stamp of the visible cell in `field`, if that cell can conflict with the orphans. It cannot
     /// if the orphans' writers had seen the cell, or the orphan from which an earlier `Adopt` wrote it.
-    fn unseen(&self, view: VisibleKey<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
+    fn stamp_if_unseen(&self, view: VisibleKey<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
         let is_seen = |dot: Dot| {
             self.seen.is_some_and(|seen| seen.contains(dot))
-                || self.latest.get(&dot.origin).is_some_and(|last| *last >= dot.seq)
+                || self.last_seq_by_writer.get(&dot.origin).is_some_and(|last| *last >= dot.seq)
         };
         let is_known =
             view.dot(field).is_some_and(is_seen) || view.source_orphan(field).is_some_and(is_seen);
@@ -174,18 +186,22 @@ impl<'a> MergedOrphans<'a> {
     /// Whether the key already contains this orphan, or a later version of its count.
     fn is_applied(&self, view: VisibleKey<'_>, field: &Field, content: &Content) -> bool {
         // A count keeps growing, so its value does not show whether it includes the orphan. Its dot does.
-        let is_own =
+        let is_writers_own_count =
             |dot: &&Dot| *field == role::count_field(dot.origin) && content.value().is_some();
-        match self.dots.get(field).filter(is_own) {
+        match self.dots.get(field).filter(is_writers_own_count) {
             Some(dot) if !role::is_merged_count(content) => view.has_counted(*dot),
-            _ => is_same(field, visible(view, field).map(|(value, _)| value), content.value()),
+            _ => looks_the_same(
+                field,
+                visible_cell(view, field).map(|(value, _)| value),
+                content.value(),
+            ),
         }
     }
 
     /// Whether applying the orphaned count `content` could add increments that were already merged or deleted, or would
     /// hide a non-numeric string.
     fn may_double_count(view: VisibleKey<'_>, field: &Field, content: &Content) -> bool {
-        let is_text = |(text, _)| integer(text).is_none();
+        let is_not_a_number = |(text, _)| integer(text).is_none();
         match view.cell(field) {
             _ if role::is_merged_count(content) => true,
             // The orphan replaces an earlier version of the same count, which is safe unless that version is merged.
@@ -193,7 +209,7 @@ impl<'a> MergedOrphans<'a> {
             // If the count had earlier versions, they have since been deleted or merged elsewhere.
             None => {
                 !role::is_first_count(content)
-                    || view.cell(&Field::whole_key()).is_some_and(is_text)
+                    || view.cell(&Field::whole_key()).is_some_and(is_not_a_number)
             }
         }
     }
@@ -206,16 +222,20 @@ impl<'a> MergedOrphans<'a> {
             .filter(|(field, (_, content))| !self.is_applied(view, field, content));
         let changes: Vec<_> = changes.collect();
         // The visible cells that are not copies of orphans.
-        let others = || {
+        let other_cells = || {
             view.cells().filter(|(field, value, _)| {
-                let orphan = self.cells.get(&canonical(field));
-                !orphan.is_some_and(|(_, content)| is_same(field, Some(value), content.value()))
+                let orphan = self.cells.get(&canonical_field(field));
+                !orphan
+                    .is_some_and(|(_, content)| looks_the_same(field, Some(value), content.value()))
             })
         };
-        let newest_other =
-            || others().filter_map(|(field, _, stamp)| self.unseen(view, &field, stamp)).max();
-        let replace = |conflict| Plan {
-            replaces: true,
+        let newest_unseen_stamp = || {
+            other_cells()
+                .filter_map(|(field, _, stamp)| self.stamp_if_unseen(view, &field, stamp))
+                .max()
+        };
+        let replace_key = |conflict| Plan {
+            replaces_key: true,
             fields: self.cells.keys().cloned().collect(),
             conflict,
         };
@@ -224,40 +244,42 @@ impl<'a> MergedOrphans<'a> {
         let is_whole_key_applied =
             view.source_orphan(&whole).is_some_and(|dot| self.dots.get(&whole) == Some(&dot));
         if let Some((stamp, _)) = self.cells.get(&whole).filter(|_| !is_whole_key_applied) {
-            return if changes.is_empty() && others().next().is_none() {
+            return if changes.is_empty() && other_cells().next().is_none() {
                 Plan::default()
             } else {
-                replace((newest_other() > Some(*stamp)).then_some(Conflict::Newer))
+                replace_key((newest_unseen_stamp() > Some(*stamp)).then_some(Conflict::Newer))
             };
         }
         // Any other orphan conflicts with a newer write to its own field. TTLs and counts have stricter rules.
-        let stamp_of = |field: &Field| {
-            visible(view, field).and_then(|(_, stamp)| self.unseen(view, field, stamp))
+        let unseen_stamp_of = |field: &Field| {
+            visible_cell(view, field)
+                .and_then(|(_, stamp)| self.stamp_if_unseen(view, field, stamp))
         };
         let conflict = changes.iter().find_map(|(field, (stamp, content))| match role_of(field) {
-            Role::Deadline => (newest_other() > Some(*stamp)).then_some(Conflict::Newer),
+            Role::Deadline => (newest_unseen_stamp() > Some(*stamp)).then_some(Conflict::Newer),
             // From wire level 23, the orphans' history allows an exact check of a count.
             Role::Count if self.seen.is_some() && content.value().is_some() => {
                 Self::may_double_count(view, field, content).then_some(Conflict::Counter)
             }
             // Without the history, assume that a string which is newer than the count's start includes the count.
             Role::Count
-                if stamp_of(&Field::whole_key()) > Some(floor(Role::Count, *stamp, content)) =>
+                if unseen_stamp_of(&Field::whole_key())
+                    > Some(floor(Role::Count, *stamp, content)) =>
             {
                 Some(Conflict::Counter)
             }
-            _ => (stamp_of(field) > Some(*stamp)).then_some(Conflict::Newer),
+            _ => (unseen_stamp_of(field) > Some(*stamp)).then_some(Conflict::Newer),
         });
         if view.kind().zip(self.kind).is_some_and(|(now, then)| now != then) {
             // The orphans' writer may have emptied the key before it gave the key another type. Then every current
             // element has an orphan that removes it, and the change of type is no conflict.
             let is_emptied = view.cells().all(|(field, ..)| {
-                kind_of(&field).is_none() || self.cells.contains_key(&canonical(&field))
+                kind_of(&field).is_none() || self.cells.contains_key(&canonical_field(&field))
             });
-            return replace(if is_emptied { conflict } else { Some(Conflict::OtherType) });
+            return replace_key(if is_emptied { conflict } else { Some(Conflict::OtherType) });
         }
         let fields = changes.into_iter().map(|(field, _)| field.clone()).collect();
-        Plan { replaces: false, fields, conflict }
+        Plan { replaces_key: false, fields, conflict }
     }
 
     /// Carries out `plan`. Writes values before removals, so that a key that keeps elements never looks empty, which
@@ -266,29 +288,29 @@ impl<'a> MergedOrphans<'a> {
     /// Each new cell records the dot of its orphan as its `source`, by which later runs recognize the orphan as
     /// applied.
     fn write(&self, cx: &mut Execution<'_>, key: &[u8], plan: &Plan) -> Result<(), Refused> {
-        if plan.replaces {
+        if plan.replaces_key {
             let whole = self.cells.get(&Field::whole_key());
             let content = whole.map_or(Content::Tombstone, |(_, content)| (*content).clone());
             let source = self.dots.get(&Field::whole_key()).copied();
-            cx.made_from(source, |cx| cx.put(key, Field::whole_key(), content));
+            cx.with_source(source, |cx| cx.put(key, Field::whole_key(), content));
         } else if self.kind.is_some() {
-            let first = self.cells.iter().min_by_key(|(_, (stamp, _))| *stamp);
-            let source = first.and_then(|(field, _)| self.dots.get(field).copied());
-            cx.made_from(source, |cx| cx.prepare_new_key(key));
+            let oldest = self.cells.iter().min_by_key(|(_, (stamp, _))| *stamp);
+            let source = oldest.and_then(|(field, _)| self.dots.get(field).copied());
+            cx.with_source(source, |cx| cx.prepare_new_key(key));
         }
         let cells = plan.fields.iter().filter_map(|field| Some((field, self.cells.get(field)?.1)));
         let elements =
             cells.clone().filter(|(field, _)| !field.is_whole_key() && kind_of(field).is_some());
         let (values, removals): (Vec<_>, Vec<_>) =
             elements.partition(|(_, content)| content.value().is_some());
-        let removals = removals.into_iter().filter(|_| !plan.replaces);
+        let removals = removals.into_iter().filter(|_| !plan.replaces_key);
         for (field, content) in values.into_iter().chain(removals) {
             let source = self.dots.get(field).copied();
-            cx.made_from(source, |cx| write_element(cx, key, field, content, source.is_some()))?;
+            cx.with_source(source, |cx| write_element(cx, key, field, content, source.is_some()))?;
         }
         let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
         match deadline.map(|(_, content)| content.value()) {
-            Some(Some(at)) if cx.kind(key).is_some() => cx.expire(key, role::deadline(at)),
+            Some(Some(value)) if cx.kind(key).is_some() => cx.expire(key, role::deadline(value)),
             // The orphan is a `PERSIST`. This call only removes the TTL.
             Some(None) => cx.on_key_emptied(key),
             _ => {}
@@ -323,7 +345,7 @@ fn write_element(
             // If the field holds a merged count, that includes other origins' increments, so add the orphan to it.
             let merged =
                 cx.read(key, |view| view.cell(field).map(|(value, _)| Content::from(value)));
-            let merged = merged.filter(|it| has_history && role::is_merged_count(it));
+            let merged = merged.filter(|count| has_history && role::is_merged_count(count));
             let others = merged.as_ref().and_then(Content::value).map_or(0, role::count_sum);
             let sum = role::count_sum(value).saturating_add(others);
             cx.put(key, field.clone(), role::count_value(sum, None));
@@ -359,12 +381,12 @@ fn member_of(field: &Field) -> Option<&[u8]> {
 
 /// Maps all adds of one set member to the same field, by replacing the adding origin with 0. Returns any other field
 /// unchanged.
-fn canonical(field: &Field) -> Field {
+fn canonical_field(field: &Field) -> Field {
     member_of(field).map_or_else(|| field.clone(), |member| role::set_field(member, Origin(0)))
 }
 
 /// Returns the value in a field and its stamp. For a set member, returns the newest add.
-fn visible<'a>(view: VisibleKey<'a>, field: &Field) -> Option<(&'a [u8], Stamp)> {
+fn visible_cell<'a>(view: VisibleKey<'a>, field: &Field) -> Option<(&'a [u8], Stamp)> {
     if role_of(field) != Role::Set {
         return view.cell(field);
     }
@@ -373,7 +395,7 @@ fn visible<'a>(view: VisibleKey<'a>, field: &Field) -> Option<(&'a [u8], Stamp)>
 }
 
 /// Whether two contents of a field look the same to a client.
-fn is_same(field: &Field, one: Option<&[u8]>, other: Option<&[u8]>) -> bool {
+fn looks_the_same(field: &Field, one: Option<&[u8]>, other: Option<&[u8]>) -> bool {
     match role_of(field) {
         Role::Count => one.map(role::count_sum) == other.map(role::count_sum),
         _ => one == other,
@@ -392,13 +414,13 @@ mod tests {
 
     /// The cluster may have deleted the earlier increments of a count, so applying the whole count needs `overwrites`.
     #[test]
-    fn a_running_total_without_its_earlier_part_needs_overwrite() {
+    fn a_count_whose_earlier_increments_are_missing_is_applied_only_with_overwrites() {
         let origin = Origin(7);
         let stamp = |lamport| Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin };
         // Applies a count that began at the stamp `start`, or with its own write, to an empty store. Returns the
         // conflict, and whether nothing was written.
-        let apply = |mode, from, overwrites| {
-            let cells = vec![(stamp(9), role::count_field(origin), role::count_value(105, from))];
+        let apply = |mode, start, overwrites| {
+            let cells = vec![(stamp(9), role::count_field(origin), role::count_value(105, start))];
             let history =
                 Some(History { dots: vec![Dot { origin, seq: 2 }], seen: Seen::default() });
             let keys = vec![OrphanedKey { key: Argument(b"n"), cells, history }];

@@ -19,7 +19,7 @@ pub(crate) const REPLACED: &str = "replaced";
 /// The events that hints can name, each with its class letter in Redis' `notify-keyspace-events`. A hint's code is its
 /// index in this list, so new events must be appended.
 #[rustfmt::skip]
-const HINTED: &[(&str, char)] = &[
+const HINT_EVENTS: &[(&str, char)] = &[
     (REPLACED, 'g'), (EVICTED, 'e'), ("rename_from", 'g'), ("rename_to", 'g'), ("move_from", 'g'), ("move_to", 'g'),
     ("copy_to", 'g'), ("set", '$'), ("incrby", '$'), ("incrbyfloat", '$'), ("append", '$'), ("setrange", '$'),
     ("setbit", '$'), ("pfadd", '$'), ("hincrby", 'h'), ("hincrbyfloat", 'h'), ("spop", 's'), ("sinterstore", 's'),
@@ -34,12 +34,14 @@ const HINTED: &[(&str, char)] = &[
 /// Attaches a hint to a cell: `value_event` if the cell has a value, and otherwise `tombstone_event`. Attaches none if
 /// that name is empty or is the cell's default event.
 #[inline]
-pub(crate) fn hint(cell: &mut CellWrite, of_value: &str, of_tombstone: &str) {
-    let name = if cell.content.value().is_some() { of_value } else { of_tombstone };
-    if name.is_empty() || Change::of(&cell.field, &cell.content).is_some_and(|it| it.name == name) {
+pub(crate) fn hint(cell: &mut CellWrite, value_event: &str, tombstone_event: &str) {
+    let name = if cell.content.value().is_some() { value_event } else { tombstone_event };
+    if name.is_empty()
+        || Change::of(&cell.field, &cell.content).is_some_and(|default| default.name == name)
+    {
         return;
     }
-    let code = HINTED.iter().position(|(known, _)| *known == name);
+    let code = HINT_EVENTS.iter().position(|(known, _)| *known == name);
     debug_assert!(code.is_some(), "the event {name} has no code");
     // The hint travels as a special entry in the cell's causal context.
     code.into_iter().for_each(|code| cell.seen.insert_event(code as u64));
@@ -71,7 +73,7 @@ impl Change {
         content: &Content,
         is_last: bool,
     ) -> Option<Self> {
-        match hint.and_then(|code| HINTED.get(usize::try_from(code).ok()?)) {
+        match hint.and_then(|code| HINT_EVENTS.get(usize::try_from(code).ok()?)) {
             Some((REPLACED, _)) if !is_last => Some(Self::SILENT),
             Some((REPLACED, _)) | None => Self::of(field, content),
             Some(&(name, class)) => Some(Self { name, class }),

@@ -30,7 +30,7 @@ impl Flush {
     }
 
     pub(crate) fn databases(self) -> impl Iterator<Item = Database> {
-        Database::all().filter(move |it| self.includes(*it))
+        Database::all().filter(move |database| self.includes(*database))
     }
 
     fn includes(self, database: Database) -> bool {
@@ -40,7 +40,9 @@ impl Flush {
     /// Hides the keys with marks. Deletes them at once instead in three cases: if they are few, in eventual mode, and
     /// in a transaction or script, whose other writes would have the same stamp as a mark.
     pub(super) fn begin(self, cx: &mut Execution<'_>) -> Answer {
-        let sizes = self.databases().map(|it| (it, cx.with_database(it, |cx| cx.key_count())));
+        let sizes = self
+            .databases()
+            .map(|database| (database, cx.with_database(database, |cx| cx.key_count())));
         let non_empty: Vec<_> = sizes.filter(|(_, keys)| *keys > 0).collect();
         let keys: usize = non_empty.iter().map(|(_, keys)| keys).sum();
         if keys > AT_ONCE_MAX && cx.mode() == Mode::Strong && !cx.is_staged() {
@@ -65,7 +67,7 @@ pub(super) fn sweep(cx: &mut Execution<'_>, stored: &[Argument<'_>]) -> Answer {
         cx.put_stored(key, Field::whole_key(), Content::Tombstone, None);
     }
     if stored.is_empty() {
-        for (database, _) in store.unswept(now).filter(|(_, keys)| *keys == 0) {
+        for (database, _) in store.unswept(now).filter(|(_, hidden_keys)| *hidden_keys == 0) {
             cx.put_stored(MARKS_KEY, mark_field(database), Content::Tombstone, None);
         }
     }
@@ -85,6 +87,9 @@ pub(crate) fn remainder(store: &Store, now: WallTime) -> [Vec<CellWrite>; 2] {
     keys.sort_unstable();
     [
         keys.into_iter().map(|(key, _)| tombstone(key, Field::whole_key())).collect(),
-        store.unswept(now).map(|(it, _)| tombstone(Key::from(MARKS_KEY), mark_field(it))).collect(),
+        store
+            .unswept(now)
+            .map(|(database, _)| tombstone(Key::from(MARKS_KEY), mark_field(database)))
+            .collect(),
     ]
 }

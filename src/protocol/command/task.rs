@@ -164,14 +164,16 @@ impl<'a> Step<'a> {
 
     /// Whether the answer may contain a key's remaining TTL.
     pub(crate) fn reads_ttl(&self) -> bool {
-        self.any_operation(|it| matches!(it, Operation::Keys(Keys::TimeToLive { .. })))
+        self.any_operation(|operation| {
+            matches!(operation, Operation::Keys(Keys::TimeToLive { .. }))
+        })
     }
 
     /// Whether the step may set or report a relative TTL, and so depends on `Context::ttl_start`.
     pub(crate) fn uses_ttl_start(&self) -> bool {
         use operation::{Ends, Expiry};
         self.has_script()
-            || self.any_operation(|it| match it {
+            || self.any_operation(|operation| match operation {
                 Operation::Text(Text::Set { expiry, .. } | Text::GetExpire { expiry, .. }) => {
                     matches!(expiry, Expiry::Ends(Ends::After(_)))
                 }
@@ -246,7 +248,7 @@ impl<'a> Step<'a> {
             Self::Script(invocation) => invocation.keys.clone(),
             Self::Select(_) | Self::Flush { .. } => Vec::new(),
             Self::Sweep(keys) | Self::Evict { keys, .. } => keys.clone(),
-            Self::Adopt { keys, .. } => keys.iter().map(|it| it.key).collect(),
+            Self::Adopt { keys, .. } => keys.iter().map(|orphaned| orphaned.key).collect(),
             Self::Batch { watched, steps } => watched
                 .iter()
                 .map(|(_, key, _)| *key)
@@ -285,7 +287,7 @@ impl<'a> Step<'a> {
             Self::Evict { keys, is_volatile } => {
                 // Report the keyspace event `evicted` for the tombstones.
                 cx.set_events("", EVICTED);
-                remove(cx, keys, *is_volatile)
+                evict(cx, keys, *is_volatile)
             }
             Self::Batch { watched, steps } => {
                 let is_unchanged =
@@ -373,13 +375,13 @@ impl<'a> Task<'a> {
 
     /// Encodes the task for a log entry or another node. `is_out_of_memory` is this node's state, by which a script's
     /// writes are refused at every replica alike.
-    pub(crate) fn encode(&self, is_full: bool) -> Vec<u8> {
-        self.encode_at(self.context.level.unwrap_or_default(), is_full)
+    pub(crate) fn encode(&self, is_out_of_memory: bool) -> Vec<u8> {
+        self.encode_at(self.context.level.unwrap_or_default(), is_out_of_memory)
     }
 
     /// Encodes the task for a log at wire level `level`. A plain operation carries no level. The exception is an
     /// increment from level 23, because the cells that it writes depend on the level.
-    pub(crate) fn encode_at(&self, level: u8, is_full: bool) -> Vec<u8> {
+    pub(crate) fn encode_at(&self, level: u8, is_out_of_memory: bool) -> Vec<u8> {
         if let Step::Operation(operation) = &self.step
             && self.context == Context::default()
             && (level < LEVEL_23 || !operation.increments())
@@ -435,7 +437,7 @@ impl<'a> Task<'a> {
         let mut cx = Execution::new(store.reader(), Some(store), moment, mode, origin.into());
         cx.context = Context { is_full: is_full || self.context.is_full, ..self.context };
         cx.hint_events();
-        self.finish(cx)
+        self.run(cx)
     }
 
     /// Executes a read without the shard's lock. Returns `None` if the task writes or needs more than the keys that it
@@ -459,7 +461,7 @@ impl<'a> Task<'a> {
             _ => Extent::Whole(0),
         };
         cx.limit = limit.is_on().then(|| (limit, extent()));
-        Some(self.finish(cx))
+        Some(self.run(cx))
     }
 
     /// Raises the task's wire level to at least `level`. Plain operations carry no level, and take the level of their
@@ -475,12 +477,12 @@ impl<'a> Task<'a> {
         // No other replica has to reproduce the result, so the latest level is safe.
         cx.context = Context { level: Some(LEVEL_MAX), ..self.context };
         cx.hint_events();
-        self.finish(cx)
+        self.run(cx)
     }
 
     /// Performs the step in `cx`, and collects the result. A refused task has no cells and no effects.
     #[inline]
-    fn finish(&self, mut cx: Execution<'_>) -> TaskResult {
+    fn run(&self, mut cx: Execution<'_>) -> TaskResult {
         let answer = self.step.perform(&mut cx);
         let (effects, work) = (std::mem::take(&mut cx.effects), cx.work);
         let (cells, answer) = cx.finish(answer);
@@ -491,7 +493,7 @@ impl<'a> Task<'a> {
 
 /// Deletes the keys with these stored names, or with `is_volatile` those of them that have a TTL. Answers with the
 /// number deleted.
-fn remove(cx: &mut Execution<'_>, stored: &[Argument<'_>], is_volatile: bool) -> Answer {
+fn evict(cx: &mut Execution<'_>, stored: &[Argument<'_>], is_volatile: bool) -> Answer {
     let mut stored = stored.to_vec();
     stored.sort_unstable();
     stored.dedup();

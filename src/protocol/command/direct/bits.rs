@@ -43,8 +43,8 @@ enum Access {
 }
 
 /// Bits beyond the end of `text` count as 0.
-fn bit(text: &[u8], at: usize) -> bool {
-    text.get(at / 8).is_some_and(|byte| byte & (0x80 >> (at % 8)) != 0)
+fn is_bit_set(text: &[u8], offset: usize) -> bool {
+    text.get(offset / 8).is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0)
 }
 
 /// `BITOP AND|OR|XOR|NOT destination key [key ...]`.
@@ -65,8 +65,8 @@ pub(in crate::protocol::command) fn bitop(
         }
         _ => return Err(Refused::Syntax.into()),
     };
-    let mut result = cx.read_as(&request.argument(3), Kind::Text, |it| {
-        it.text().unwrap_or_default().into_owned()
+    let mut result = cx.read_as(&request.argument(3), Kind::Text, |view| {
+        view.text().unwrap_or_default().into_owned()
     })?;
     for key in request.arguments_from(4) {
         cx.read_as(&key, Kind::Text, |view| {
@@ -106,22 +106,24 @@ pub(in crate::protocol::command) fn bitpos(
             return Err(Refused::Syntax.into());
         }
         let end = if request.len() > 4 { Some(request.integer(4)?) } else { None };
-        let unit = if request.is(5, "bit") { 1 } else { 8 };
-        let length = (text.len() * 8 / unit) as i64;
-        let resolve = |at: i64| if at < 0 { (at + length).max(0) } else { at };
+        let bits_per_unit = if request.is(5, "bit") { 1 } else { 8 };
+        let length = (text.len() * 8 / bits_per_unit) as i64;
+        let resolve = |index: i64| if index < 0 { (index + length).max(0) } else { index };
         let (first, last) = (resolve(start), end.map_or(length - 1, resolve).min(length - 1));
         if first > last {
             return Ok(Answer::Integer(-1));
         }
-        let (mut at, stop) = (first as usize * unit, (last as usize + 1) * unit);
+        let (mut position, stop) =
+            (first as usize * bits_per_unit, (last as usize + 1) * bits_per_unit);
         // A byte without the wanted bit is skipped in one step.
-        let other = if wanted { 0 } else { 0xff };
-        while at < stop && bit(&text, at) != wanted {
-            at += if at % 8 == 0 && text[at / 8] == other { 8 } else { 1 };
+        let skippable_byte = if wanted { 0 } else { 0xff };
+        while position < stop && is_bit_set(&text, position) != wanted {
+            position +=
+                if position % 8 == 0 && text[position / 8] == skippable_byte { 8 } else { 1 };
         }
         // Without an `end` argument, the string counts as padded with zeros.
-        Ok(if at < stop || !wanted && end.is_none() {
-            Answer::count(at)
+        Ok(if position < stop || !wanted && end.is_none() {
+            Answer::count(position)
         } else {
             Answer::Integer(-1)
         })
@@ -129,22 +131,22 @@ pub(in crate::protocol::command) fn bitpos(
 }
 
 impl Bitfield {
-    /// Parses `type offset`, starting at argument `at`.
-    fn parse(request: &CommandRequest<'_>, at: usize) -> Result<Self, CommandError> {
-        let (is_signed, bits) = match request.argument(at).split_first() {
+    /// Parses `type offset`, starting at argument `index`.
+    fn parse(request: &CommandRequest<'_>, index: usize) -> Result<Self, CommandError> {
+        let (is_signed, bits) = match request.argument(index).split_first() {
             Some((b'i', bits)) => (true, integer(bits).filter(|bits| (1..=64).contains(bits))),
             Some((b'u', bits)) => (false, integer(bits).filter(|bits| (1..=63).contains(bits))),
             _ => (false, None),
         };
-        let (bits, argument) = (bits.ok_or(BAD_TYPE)?, request.argument(at + 1));
+        let (bits, argument) = (bits.ok_or(BAD_TYPE)?, request.argument(index + 1));
         // `#n` means the nth bitfield of this width.
         let offset = match argument.strip_prefix(b"#") {
-            Some(index) => integer(index).and_then(|index| index.checked_mul(bits)),
+            Some(nth) => integer(nth).and_then(|nth| nth.checked_mul(bits)),
             None => integer(&argument),
         };
         let offset = offset
-            .and_then(|it| u64::try_from(it).ok())
-            .filter(|it| *it < OFFSET_END)
+            .and_then(|offset| u64::try_from(offset).ok())
+            .filter(|offset| *offset < OFFSET_END)
             .ok_or(BAD_OFFSET)?;
         Ok(Self { offset: offset as usize, bits: bits as usize, is_signed })
     }
@@ -163,16 +165,20 @@ impl Bitfield {
 
     fn get(self, text: &[u8]) -> i128 {
         self.wrap(
-            (0..self.bits)
-                .fold(0, |value, at| value << 1 | i128::from(bit(text, self.offset + at))),
+            (0..self.bits).fold(0, |value, index| {
+                value << 1 | i128::from(is_bit_set(text, self.offset + index))
+            }),
         )
     }
 
     fn set(self, text: &mut [u8], value: i128) {
-        for (at, shift) in (self.offset..).zip((0..self.bits).rev()) {
-            let mask = 0x80 >> (at % 8);
-            text[at / 8] =
-                if value >> shift & 1 == 1 { text[at / 8] | mask } else { text[at / 8] & !mask };
+        for (position, shift) in (self.offset..).zip((0..self.bits).rev()) {
+            let mask = 0x80 >> (position % 8);
+            text[position / 8] = if value >> shift & 1 == 1 {
+                text[position / 8] | mask
+            } else {
+                text[position / 8] & !mask
+            };
         }
     }
 
@@ -200,36 +206,38 @@ impl Bitfield {
 fn parse_accesses(
     request: &CommandRequest<'_>,
 ) -> Result<Vec<(Bitfield, Access, Overflow)>, CommandError> {
-    let (mut all, mut overflow, mut at) = (Vec::new(), Overflow::Wrap, 2);
-    while at < request.len() {
+    let (mut accesses, mut overflow, mut index) = (Vec::new(), Overflow::Wrap, 2);
+    while index < request.len() {
         // Match on the subcommand and the number of arguments after it. Each arm yields how many arguments it has used.
-        at += match (&request.argument(at).to_ascii_lowercase()[..], request.len() - at - 1) {
-            (b"get", 2..) => {
-                all.push((Bitfield::parse(request, at + 1)?, Access::Get, overflow));
-                3
-            }
-            (name @ (b"set" | b"incrby"), 3..) => {
-                let (field, value) = (Bitfield::parse(request, at + 1)?, request.integer(at + 3)?);
-                all.push((
-                    field,
-                    if name == b"set" { Access::Set(value) } else { Access::Add(value) },
-                    overflow,
-                ));
-                4
-            }
-            (b"overflow", 1..) => {
-                overflow = match &request.argument(at + 1).to_ascii_lowercase()[..] {
-                    b"wrap" => Overflow::Wrap,
-                    b"sat" => Overflow::Saturate,
-                    b"fail" => Overflow::Fail,
-                    _ => return Err(CommandError::Text("ERR Invalid OVERFLOW type specified")),
-                };
-                2
-            }
-            _ => return Err(Refused::Syntax.into()),
-        };
+        index +=
+            match (&request.argument(index).to_ascii_lowercase()[..], request.len() - index - 1) {
+                (b"get", 2..) => {
+                    accesses.push((Bitfield::parse(request, index + 1)?, Access::Get, overflow));
+                    3
+                }
+                (name @ (b"set" | b"incrby"), 3..) => {
+                    let (field, value) =
+                        (Bitfield::parse(request, index + 1)?, request.integer(index + 3)?);
+                    accesses.push((
+                        field,
+                        if name == b"set" { Access::Set(value) } else { Access::Add(value) },
+                        overflow,
+                    ));
+                    4
+                }
+                (b"overflow", 1..) => {
+                    overflow = match &request.argument(index + 1).to_ascii_lowercase()[..] {
+                        b"wrap" => Overflow::Wrap,
+                        b"sat" => Overflow::Saturate,
+                        b"fail" => Overflow::Fail,
+                        _ => return Err(CommandError::Text("ERR Invalid OVERFLOW type specified")),
+                    };
+                    2
+                }
+                _ => return Err(Refused::Syntax.into()),
+            };
     }
-    Ok(all)
+    Ok(accesses)
 }
 
 /// `BITFIELD` and `BITFIELD_RO`.
@@ -237,27 +245,27 @@ pub(in crate::protocol::command) fn bitfield(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (key, all) = (request.argument(1), parse_accesses(request)?);
-    let writes = all.iter().filter(|(_, access, _)| *access != Access::Get);
+    let (key, accesses) = (request.argument(1), parse_accesses(request)?);
+    let writes = accesses.iter().filter(|(_, access, _)| *access != Access::Get);
     // The string length that the writes need; 0 if there are only reads.
-    let length =
+    let required_length =
         writes.map(|(field, ..)| (field.offset + field.bits).div_ceil(8)).max().unwrap_or(0);
-    if length > 0 && request.is(0, "bitfield_ro") {
+    if required_length > 0 && request.is(0, "bitfield_ro") {
         return Err(CommandError::Text("ERR BITFIELD_RO only supports the GET subcommand"));
-    } else if length > TEXT_BYTES_MAX {
+    } else if required_length > TEXT_BYTES_MAX {
         return Err(Refused::TooLong.into());
     }
     let (answers, changed) = cx.read_as(&key, Kind::Text, |view| {
         let before = view.text().unwrap_or_default();
         let mut text = Cow::Borrowed(&*before);
-        if text.len() < length {
-            text.to_mut().resize(length, 0);
+        if text.len() < required_length {
+            text.to_mut().resize(required_length, 0);
         }
-        let answers = all
+        let answers = accesses
             .iter()
             .map(|(field, access, overflow)| field.access(&mut text, *access, *overflow))
             .collect();
-        (answers, (length > 0 && *text != *before).then(|| text.into_owned()))
+        (answers, (required_length > 0 && *text != *before).then(|| text.into_owned()))
     })?;
     if let Some(text) = changed {
         // Report the keyspace event `setbit` for the new value.

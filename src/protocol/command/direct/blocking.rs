@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::{operate, sorted};
+use super::{perform_operation, sorted};
 use crate::protocol::command::context::Blocked;
 use crate::protocol::command::operation::{
     Answer, End, Execution, Lists, Mode, Moment, Operation, Refused, Sorted, float,
@@ -58,7 +58,7 @@ impl<'a> DryRun<'a> {
         };
         cx.context.database = database;
         // `XREAD` and `XREADGROUP` pop nothing, the `BZ` commands pop from sorted sets, and the others from lists.
-        let kind = match call.command.name.as_bytes() {
+        let popped_kind = match call.command.name.as_bytes() {
             [b'x', ..] => None,
             [b'b', b'z', ..] => Some(Kind::Sorted),
             _ => Some(Kind::List),
@@ -81,13 +81,13 @@ impl<'a> DryRun<'a> {
     }
 
     pub(crate) fn has_written(&self) -> bool {
-        self.0.written() > 0
+        self.0.cells_written() > 0
     }
 }
 
 /// Parses a timeout in seconds, which may have a fraction.
-fn timeout(request: &CommandRequest<'_>, at: usize) -> Result<Duration, CommandError> {
-    let seconds = float(&request.argument(at))
+fn parse_timeout(request: &CommandRequest<'_>, index: usize) -> Result<Duration, CommandError> {
+    let seconds = float(&request.argument(index))
         .ok_or(CommandError::Text("ERR timeout is not a float or out of range"))?;
     match (seconds * 1_000.0).ceil() {
         milliseconds if milliseconds < 0.0 => Err(CommandError::Text("ERR timeout is negative")),
@@ -108,7 +108,7 @@ pub(super) fn block_on_nil(cx: &mut Execution<'_>, answer: Answer, blocked: Bloc
 }
 
 /// Like `block_on_nil`, for a command whose arguments stay the same in later attempts.
-fn or_block(cx: &mut Execution<'_>, answer: Answer, timeout: Duration) -> DirectResult {
+fn answer_or_block(cx: &mut Execution<'_>, answer: Answer, timeout: Duration) -> DirectResult {
     Ok(block_on_nil(cx, answer, Blocked { timeout, resolved: Vec::new() }))
 }
 
@@ -121,21 +121,21 @@ fn pop_first(
     from_front: bool,
 ) -> DirectResult {
     let timeout = timeout(request, request.len() - 1)?;
-    for key in (1..request.len() - 1).map(|at| request.argument(at)) {
+    for key in (1..request.len() - 1).map(|index| request.argument(index)) {
         if cx.read_as(&key, kind, |view| view.kind().is_some())? {
             let (end, count) = (if from_front { End::Left } else { End::Right }, None);
             let pop = match kind {
                 Kind::List => Operation::Lists(Lists::Pop { key, end, count }),
                 _ => Operation::Sorted(Sorted::Pop { key, greatest: !from_front, count }),
             };
-            let popped = match operate(cx, &pop)? {
+            let popped = match perform_operation(cx, &pop)? {
                 Answer::Array(member_and_score) => member_and_score,
                 element => vec![element],
             };
             return Ok(Answer::Array([Answer::bulk(key)].into_iter().chain(popped).collect()));
         }
     }
-    or_block(cx, Answer::NilArray, timeout)
+    answer_or_block(cx, Answer::NilArray, timeout)
 }
 
 pub(in crate::protocol::command) fn blpop(
@@ -174,7 +174,7 @@ fn move_element(
     to_end: End,
 ) -> DirectResult {
     let timeout = timeout(request, request.len() - 1)?;
-    let moved = operate(
+    let moved = perform_operation(
         cx,
         &Operation::Lists(Lists::Move {
             from: request.argument(1),
@@ -190,7 +190,7 @@ fn move_element(
     {
         return Ok(wrong_destination());
     }
-    or_block(cx, moved?, timeout)
+    answer_or_block(cx, moved?, timeout)
 }
 
 /// Returns the error for a move whose source has an element, but whose destination is not a list.
@@ -220,9 +220,9 @@ pub(in crate::protocol::command) fn blmpop(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (pop, timeout) = (list_pop_at(request, 2)?, timeout(request, 1)?);
-    let popped = operate(cx, &pop)?;
-    or_block(cx, popped, timeout)
+    let (pop, parse_timeout) = (list_pop_at(request, 2)?, parse_timeout(request, 1)?);
+    let popped = perform_operation(cx, &pop)?;
+    answer_or_block(cx, popped, timeout)
 }
 
 pub(in crate::protocol::command) fn bzmpop(
@@ -230,7 +230,7 @@ pub(in crate::protocol::command) fn bzmpop(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let (keys, next) = request.counted_keys(2)?.ok_or(Refused::Syntax)?;
-    let (pop, timeout) = (sorted::Pop::parse(request, next)?, timeout(request, 1)?);
+    let (pop, parse_timeout) = (sorted::Pop::parse(request, next)?, parse_timeout(request, 1)?);
     let popped = pop.pop_from_first(cx, &keys)?;
-    or_block(cx, popped, timeout)
+    answer_or_block(cx, popped, timeout)
 }

@@ -66,7 +66,7 @@ impl Sketch {
     /// Merges a sparse sketch. Runs are `00llllll` or `01llllll llllllll` for zeros, and `1vvvvvll` for a value.
     /// Lengths `l` and values `v` are stored minus one.
     fn merge_sparse(&mut self, body: &[u8]) -> Option<()> {
-        let (mut bytes, mut at) = (body.iter().map(|byte| usize::from(*byte)), 0);
+        let (mut bytes, mut index) = (body.iter().map(|byte| usize::from(*byte)), 0);
         while let Some(byte) = bytes.next() {
             let (value, length) = match byte >> 6 {
                 0 => (0, byte + 1),
@@ -74,12 +74,12 @@ impl Sketch {
                 _ => ((byte >> 2 & 31) as u8 + 1, (byte & 3) + 1),
             };
             self.0
-                .get_mut(at..at + length)?
+                .get_mut(index..index + length)?
                 .iter_mut()
                 .for_each(|register| *register = value.max(*register));
-            at += length;
+            index += length;
         }
-        (at == REGISTERS).then_some(())
+        (index == REGISTERS).then_some(())
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -90,8 +90,9 @@ impl Sketch {
         // Set the header's last bit, which tells Redis that the cached estimate is stale.
         text.push(0x80);
         text.extend(sparse.unwrap_or_else(|| {
-            let pack =
-                |four: &[u8]| four.iter().rev().fold(0, |packed, it| packed << 6 | u32::from(*it));
+            let pack = |four: &[u8]| {
+                four.iter().rev().fold(0, |packed, rank| packed << 6 | u32::from(*rank))
+            };
             self.0.chunks(4).flat_map(|four| pack(four).to_le_bytes().into_iter().take(3)).collect()
         }));
         text
@@ -99,7 +100,7 @@ impl Sketch {
 
     /// Encodes the registers as the runs that `merge_sparse` describes. Returns `None` if a value exceeds 32, which a
     /// run cannot hold, or if the result is too long.
-    fn sparse(&self) -> Option<Vec<u8>> {
+    fn encode_sparse(&self) -> Option<Vec<u8>> {
         let mut body = Vec::new();
         for run in self.0.chunk_by(PartialEq::eq) {
             match (run[0], run.len() - 1) {
@@ -128,14 +129,17 @@ impl Sketch {
 
     /// Estimates the number of distinct elements by Ertl's formula, from the number of registers with each rank.
     fn estimate(&self) -> i64 {
-        let mut counts = [0.0; 64];
-        self.0.iter().for_each(|rank| counts[usize::from(*rank)] += 1.0);
-        let all = REGISTERS as f64;
-        let saturated = all * tau(1.0 - counts[RANK_MAX] / all);
-        let sum =
-            counts[1..RANK_MAX].iter().rev().fold(saturated, |sum, count| (sum + count) / 2.0);
-        (0.5 / std::f64::consts::LN_2 * all * all / (sum + all * sigma(counts[0] / all))).round()
-            as i64
+        let mut registers_by_rank = [0.0; 64];
+        self.0.iter().for_each(|rank| registers_by_rank[usize::from(*rank)] += 1.0);
+        let registers = REGISTERS as f64;
+        let saturated = registers * tau(1.0 - registers_by_rank[RANK_MAX] / registers);
+        let sum = registers_by_rank[1..RANK_MAX]
+            .iter()
+            .rev()
+            .fold(saturated, |sum, count| (sum + count) / 2.0);
+        (0.5 / std::f64::consts::LN_2 * registers * registers
+            / (sum + registers * sigma(registers_by_rank[0] / registers)))
+        .round() as i64
     }
 }
 
@@ -168,23 +172,23 @@ fn tau(share: f64) -> f64 {
 /// Austin Appleby's MurmurHash64A with Redis' seed.
 fn murmur64a(bytes: &[u8]) -> u64 {
     const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
-    let fold = |number: u64| number ^ number >> 47;
+    let xor_shift = |number: u64| number ^ number >> 47;
     let word = |bytes: &[u8]| bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
     let hash = bytes.chunks(8).fold(
         0xadc8_3b19 ^ (bytes.len() as u64).wrapping_mul(FACTOR),
         |hash, chunk| {
             let mixed = match chunk.len() {
-                8 => fold(word(chunk).wrapping_mul(FACTOR)).wrapping_mul(FACTOR),
+                8 => xor_shift(word(chunk).wrapping_mul(FACTOR)).wrapping_mul(FACTOR),
                 _ => word(chunk),
             };
             (hash ^ mixed).wrapping_mul(FACTOR)
         },
     );
-    fold(fold(hash).wrapping_mul(FACTOR))
+    xor_shift(xor_shift(hash).wrapping_mul(FACTOR))
 }
 
 /// Writes a sketch, with the keyspace event `pfadd`.
-fn store(cx: &mut Execution<'_>, key: &[u8], sketch: &Sketch) {
+fn write_sketch(cx: &mut Execution<'_>, key: &[u8], sketch: &Sketch) {
     cx.set_events("pfadd", "");
     write_text(cx, key, &sketch.encode(), Expiry::Keep);
 }
@@ -197,7 +201,7 @@ pub(in crate::protocol::command) fn pfadd(
     let (mut sketch, mut is_changed) = (Sketch::union(cx, &[key])?, cx.kind(&key).is_none());
     request.arguments_from(2).iter().for_each(|element| is_changed |= sketch.add(element));
     if is_changed {
-        store(cx, &key, &sketch);
+        write_sketch(cx, &key, &sketch);
     }
     Ok(Answer::flag(is_changed))
 }
@@ -214,6 +218,6 @@ pub(in crate::protocol::command) fn pfmerge(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let sketch = Sketch::union(cx, &request.arguments_from(1))?;
-    store(cx, &request.argument(1), &sketch);
+    write_sketch(cx, &request.argument(1), &sketch);
     Ok(Answer::Ok)
 }

@@ -1,16 +1,16 @@
 //! `COPY`, `MOVE` and `FLUSHDB`: the key commands that depend on database numbers.
 
-use crate::protocol::command::operation::{Answer, Execution, Refused, Snapshot};
+use crate::protocol::command::operation::{Answer, Execution, KeyCopy, Refused};
 use crate::protocol::command::parse::DirectResult;
 use crate::protocol::command::parse::{CommandError, CommandRequest};
 use crate::protocol::model::database::Database;
 
-/// Parses argument `at` as a database index.
+/// Parses argument `index` as a database index.
 pub(in crate::protocol::command) fn database_at(
     request: &CommandRequest<'_>,
-    at: usize,
+    index: usize,
 ) -> Result<Database, CommandError> {
-    Database::try_from(i64::from(request.int32(at)?))
+    Database::try_from(i64::from(request.int32(index)?))
         .map_err(|error| CommandError::Owned(error.to_string().into_bytes()))
 }
 
@@ -20,25 +20,25 @@ pub(in crate::protocol::command) fn copy(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let (from, to) = (request.argument(1), request.argument(2));
-    let (mut target, mut replace, mut at) = (cx.context.database, false, 3);
-    while at < request.len() {
-        if request.is(at, "replace") {
+    let (mut target, mut replace, mut index) = (cx.context.database, false, 3);
+    while index < request.len() {
+        if request.is(index, "replace") {
             replace = true;
-        } else if request.is(at, "db") && at + 1 < request.len() {
-            at += 1;
-            target = database_at(request, at)?;
+        } else if request.is(index, "db") && index + 1 < request.len() {
+            index += 1;
+            target = database_at(request, index)?;
         } else {
             return Err(Refused::Syntax.into());
         }
-        at += 1;
+        index += 1;
     }
     if (target, to) == (cx.context.database, from) {
         return Err(Refused::SameKey.into());
     }
     let is_copied = cx.kind(&from).is_some()
-        && (replace || cx.with_database(target, |it| it.kind(&to).is_none()));
+        && (replace || cx.with_database(target, |cx| cx.kind(&to).is_none()));
     if is_copied {
-        let value = Snapshot::of(cx, &from);
+        let value = KeyCopy::of(cx, &from);
         // The last argument names the keyspace event.
         cx.with_database(target, |cx| value.write(cx, &to, "copy_to"));
     }
@@ -55,9 +55,9 @@ pub(in crate::protocol::command) fn move_key(
         return Err(Refused::SameKey.into());
     }
     let is_moved =
-        cx.kind(&key).is_some() && cx.with_database(target, |it| it.kind(&key).is_none());
+        cx.kind(&key).is_some() && cx.with_database(target, |cx| cx.kind(&key).is_none());
     if is_moved {
-        let value = Snapshot::of(cx, &key);
+        let value = KeyCopy::of(cx, &key);
         // Report the keyspace event `move_from` for the tombstone.
         cx.set_events("", "move_from");
         cx.delete(&key);

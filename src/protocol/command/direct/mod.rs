@@ -48,16 +48,16 @@ impl<'a> ArgumentList<'a> {
 
     /// Whether the answer may contain the current time or an idle time.
     pub(crate) fn reads_clock(&self) -> bool {
-        let is = |name: &[u8]| {
+        let is_named = |name: &[u8]| {
             self.0.first().is_some_and(|argument| argument.eq_ignore_ascii_case(name))
         };
-        is(b"xpending") || is(b"xinfo") || is(b"time")
+        is_named(b"xpending") || is_named(b"xinfo") || is_named(b"time")
     }
 
     /// Returns how much of its keys the command touches, if it is a read: only their cheap metadata (`HEADER`), or
     /// possibly all their cells (`Whole`).
     pub(super) fn extent(&self) -> Extent {
-        match self.command().map(|it| it.name) {
+        match self.command().map(|command| command.name) {
             Some("xlen" | "bitfield_ro") => Extent::HEADER,
             _ => Extent::Whole(0),
         }
@@ -70,7 +70,7 @@ impl<'a> ArgumentList<'a> {
         };
         self.0.len() <= 2
             && self.0.iter().skip(1).all(is_option)
-            && self.command().is_some_and(|it| it.name == "flushdb")
+            && self.command().is_some_and(|command| command.name == "flushdb")
     }
 
     /// Returns the reason why the command needs the total order of strong mode, if it does.
@@ -86,7 +86,7 @@ impl<'a> ArgumentList<'a> {
     pub(crate) fn keys(&self) -> Vec<Argument<'a>> {
         let owned = self.to_owned_arguments();
         let positions = Call::new(owned.arguments()).ok().and_then(|call| call.key_positions());
-        positions.into_iter().flatten().filter_map(|at| self.0.get(at).copied()).collect()
+        positions.into_iter().flatten().filter_map(|index| self.0.get(index).copied()).collect()
     }
 
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
@@ -124,7 +124,7 @@ pub(crate) fn needs_strong(command_name: &str) -> String {
 }
 
 /// Performs an operation as part of a direct command, without checking whether the consistency mode allows it.
-fn operate(cx: &mut Execution<'_>, operation: &Operation<'_>) -> DirectResult {
+fn perform_operation(cx: &mut Execution<'_>, operation: &Operation<'_>) -> DirectResult {
     match perform_in_any_mode(cx, operation)? {
         Answer::Refused(refused) => Err(refused.into()),
         answer => Ok(answer),
@@ -132,6 +132,6 @@ fn operate(cx: &mut Execution<'_>, operation: &Operation<'_>) -> DirectResult {
 }
 
 /// Builds a RESP3 map from named values. RESP2 encodes it as a flat array.
-fn named<const N: usize>(fields: [(&str, Answer); N]) -> Answer {
+fn map_answer<const N: usize>(fields: [(&str, Answer); N]) -> Answer {
     Answer::Map(fields.into_iter().flat_map(|(name, value)| [Answer::bulk(name), value]).collect())
 }

@@ -26,11 +26,14 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn parse(request: &CommandRequest<'a>, is_partitioned: bool) -> Result<Self, CommandError> {
-        let (mut options, mut at) = (Self::default(), 2);
-        while at < request.len() {
-            let value = request.argument(at + 1);
+        let (mut options, mut index) = (Self::default(), 2);
+        while index < request.len() {
+            let value = request.argument(index + 1);
             // Match on the option and the number of arguments after it. Each arm yields how many arguments it has used.
-            at += match (&request.argument(at).to_ascii_lowercase()[..], request.len() - at - 1) {
+            index += match (
+                &request.argument(index).to_ascii_lowercase()[..],
+                request.len() - index - 1,
+            ) {
                 (order @ (b"asc" | b"desc"), _) => {
                     options.is_descending = order == b"desc";
                     1
@@ -40,7 +43,8 @@ impl<'a> Options<'a> {
                     1
                 }
                 (b"limit", 2..) => {
-                    options.limit = Some((request.integer(at + 1)?, request.integer(at + 2)?));
+                    options.limit =
+                        Some((request.integer(index + 1)?, request.integer(index + 2)?));
                     3
                 }
                 (b"store", 1..) if request.is(0, "sort") => {
@@ -78,19 +82,19 @@ fn look_up(cx: &Execution<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>
     }
     let star = memchr::memchr(b'*', pattern)?;
     let rest = &pattern[star + 1..];
-    let arrow = memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len());
+    let arrow = memchr::memmem::find(rest, b"->").filter(|arrow| arrow + 2 < rest.len());
     let key = [&pattern[..star], element, &rest[..arrow.unwrap_or(rest.len())]].concat();
     cx.read(&key, |view| match (view.kind()?, arrow) {
         (Kind::Text, None) => view.text().map(|text| text.into_owned()),
-        (Kind::Hash, Some(at)) => {
-            view.value(&role::hash_field(&rest[at + 2..])).map(<[u8]>::to_vec)
+        (Kind::Hash, Some(arrow)) => {
+            view.value(&role::hash_field(&rest[arrow + 2..])).map(<[u8]>::to_vec)
         }
         _ => None,
     })
 }
 
 /// Returns the elements of a list, or the members of a set or sorted set.
-fn elements(cx: &Execution<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
+fn read_elements(cx: &Execution<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
     cx.read(key, |view| match view.kind() {
         None => Ok(Vec::new()),
         Some(Kind::List) => Ok(view.elements().map(|(_, element)| element.to_vec()).collect()),
@@ -106,7 +110,7 @@ fn elements(cx: &Execution<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
 
 /// Sorts elements by their *weights*: the values that the `BY` pattern names, or else the elements themselves. Weights
 /// compare as numbers, or with `ALPHA` as bytes. Ties are broken by element.
-fn sorted(
+fn sort_ascending(
     cx: &Execution<'_>,
     elements: Vec<Vec<u8>>,
     options: &Options<'_>,
@@ -145,7 +149,7 @@ pub(in crate::protocol::command) fn sort(
     let options = Options::parse(request, cx.context.slots.is_some())?;
     let mut elements = elements(cx, &request.argument(1))?;
     if !options.keeps_order {
-        elements = sorted(cx, elements, &options)?;
+        elements = sort_ascending(cx, elements, &options)?;
     } else if cx.kind(&request.argument(1)) == Some(Kind::Set) {
         // A set has no order of its own, so give it a fixed one.
         elements.sort_unstable();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::operate;
+use super::perform_operation;
 use crate::protocol::command::change::REPLACED;
 use crate::protocol::command::operation::{
     Answer, Argument, Combine, Execution, Operation, Refused, Sorted, exact_score,
@@ -40,12 +40,12 @@ struct Options {
 }
 
 impl Pop {
-    /// Parses `MIN|MAX [COUNT count]`, starting at argument `at`.
-    pub(super) fn parse(request: &CommandRequest<'_>, at: usize) -> Result<Self, CommandError> {
-        if !request.is(at, "min") && !request.is(at, "max") {
+    /// Parses `MIN|MAX [COUNT count]`, starting at argument `index`.
+    pub(super) fn parse(request: &CommandRequest<'_>, index: usize) -> Result<Self, CommandError> {
+        if !request.is(index, "min") && !request.is(index, "max") {
             return Err(Refused::Syntax.into());
         }
-        Ok(Self { greatest: request.is(at, "max"), count: request.pop_count(at + 1)? })
+        Ok(Self { greatest: request.is(index, "max"), count: request.pop_count(index + 1)? })
     }
 
     /// Pops from the first of `keys` that has members. Answers with that key and the (member, score) pairs, or with
@@ -57,7 +57,7 @@ impl Pop {
     ) -> DirectResult {
         for &key in keys {
             let pop = Sorted::Pop { key, greatest: self.greatest, count: Some(self.count) };
-            if let Answer::Pairs(flat) = operate(cx, &Operation::Sorted(pop))?
+            if let Answer::Pairs(flat) = perform_operation(cx, &Operation::Sorted(pop))?
                 && !flat.is_empty()
             {
                 let pairs = flat.chunks(2).map(|pair| Answer::Array(pair.to_vec()));
@@ -72,39 +72,39 @@ impl Options {
     /// Parses the options from argument `index` on, for a command with `source_count` source keys.
     fn parse(
         request: &CommandRequest<'_>,
-        mut at: usize,
-        sources: usize,
+        mut index: usize,
+        source_count: usize,
         how: Combine,
         output: Output,
     ) -> Result<Self, CommandError> {
         let mut options =
-            Self { weights: vec![1.0; sources], aggregate: sum, with_scores: false, limit: 0 };
+            Self { weights: vec![1.0; source_count], aggregate: sum, with_scores: false, limit: 0 };
         let is_weighted = how != Combine::Diff && output != Output::Count;
-        while at < request.len() {
-            let values = request.len() - at - 1;
-            if is_weighted && request.is(at, "weights") && values >= sources {
+        while index < request.len() {
+            let remaining = request.len() - index - 1;
+            if is_weighted && request.is(index, "weights") && remaining >= source_count {
                 for weight in &mut options.weights {
-                    at += 1;
-                    *weight = exact_score(&request.argument(at))
+                    index += 1;
+                    *weight = exact_score(&request.argument(index))
                         .ok_or(CommandError::Text("ERR weight value is not a float"))?;
                 }
-            } else if is_weighted && request.is(at, "aggregate") && values > 0 {
-                at += 1;
-                options.aggregate = match &request.argument(at).to_ascii_lowercase()[..] {
+            } else if is_weighted && request.is(index, "aggregate") && remaining > 0 {
+                index += 1;
+                options.aggregate = match &request.argument(index).to_ascii_lowercase()[..] {
                     b"sum" => sum,
                     b"min" => f64::min,
                     b"max" => f64::max,
                     _ => return Err(Refused::Syntax.into()),
                 };
-            } else if output == Output::Members && request.is(at, "withscores") {
+            } else if output == Output::Members && request.is(index, "withscores") {
                 options.with_scores = true;
-            } else if output == Output::Count && request.is(at, "limit") && values > 0 {
-                at += 1;
-                options.limit = request.at_least(0, at, "ERR LIMIT can't be negative")?;
+            } else if output == Output::Count && request.is(index, "limit") && remaining > 0 {
+                index += 1;
+                options.limit = request.at_least(0, index, "ERR LIMIT can't be negative")?;
             } else {
                 return Err(Refused::Syntax.into());
             }
-            at += 1;
+            index += 1;
         }
         Ok(options)
     }
@@ -135,22 +135,24 @@ fn score_in(view: VisibleKey<'_>, member: &[u8]) -> Option<f64> {
 }
 
 /// Combines the `sources`, given as (key, weight), and returns each member's score.
-fn combined(
+fn combine_scores(
     cx: &Execution<'_>,
     sources: &[(Argument<'_>, f64)],
     how: Combine,
     options: &Options,
 ) -> BTreeMap<Vec<u8>, f64> {
     let mut scores = BTreeMap::new();
-    for (at, (key, weight)) in sources.iter().enumerate() {
+    for (index, (key, weight)) in sources.iter().enumerate() {
         cx.read(key, |view| match how {
-            _ if at == 0 || how == Combine::Union => members(view).for_each(|(member, score)| {
-                let score = zero_if_nan(score * weight);
-                let total = scores.entry(member.to_vec());
-                total
-                    .and_modify(|total| *total = (options.aggregate)(*total, score))
-                    .or_insert(score);
-            }),
+            _ if index == 0 || how == Combine::Union => {
+                members(view).for_each(|(member, score)| {
+                    let score = zero_if_nan(score * weight);
+                    let total = scores.entry(member.to_vec());
+                    total
+                        .and_modify(|total| *total = (options.aggregate)(*total, score))
+                        .or_insert(score);
+                })
+            }
             Combine::Diff => scores.retain(|member, _| score_in(view, member).is_none()),
             // An intersection keeps the members that this source has too, and aggregates their scores.
             _ => scores.retain(|member, total| {
@@ -164,21 +166,22 @@ fn combined(
 }
 
 /// Executes `command [destination] numkeys key [key ...] [options]`.
-fn combine(
+fn perform_combination(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
     how: Combine,
     output: Output,
 ) -> DirectResult {
-    let first = if output == Output::Stored { 3 } else { 2 };
-    let Some(count) = usize::try_from(request.integer(first - 1)?).ok().filter(|count| *count > 0)
+    let first_key = if output == Output::Stored { 3 } else { 2 };
+    let Some(count) =
+        usize::try_from(request.integer(first_key - 1)?).ok().filter(|count| *count > 0)
     else {
         let name = String::from_utf8_lossy(&request.argument(0)).to_ascii_lowercase();
         return Err(CommandError::Owned(
             format!("ERR at least 1 input key is needed for '{name}' command").into_bytes(),
         ));
     };
-    if count > request.len() - first {
+    if count > request.len() - first_key {
         return Err(Refused::Syntax.into());
     }
     let size = |key: &Argument<'_>| {
@@ -188,23 +191,23 @@ fn combine(
             Some(_) => Err(Refused::WrongKind),
         })
     };
-    let keys = (first..first + count).map(|at| request.argument(at));
+    let keys = (first_key..first_key + count).map(|index| request.argument(index));
     // As in Redis, a key of the wrong type is reported before an invalid option.
     keys.clone().try_for_each(|key| size(&key).map(drop))?;
-    let options = Options::parse(request, first + count, count, how, output)?;
+    let options = Options::parse(request, first_key + count, count, how, output)?;
     let mut sources: Vec<_> = keys.zip(options.weights.iter().copied()).collect();
     if how != Combine::Diff {
         // Sort by size. Redis adds scores in this order, which affects rounding, and an intersection is fastest if it
         // starts with its smallest set.
         sources.sort_by_cached_key(|(key, _)| size(key).unwrap_or(0));
     }
-    let scores = combined(cx, &sources, how, &options);
+    let scores = combine_scores(cx, &sources, how, &options);
     Ok(match output {
         Output::Count if options.limit > 0 => {
             Answer::count(scores.len().min(options.limit as usize))
         }
         Output::Count => Answer::count(scores.len()),
-        Output::Stored => store(cx, &request.argument(1), &scores, how),
+        Output::Stored => store_result(cx, &request.argument(1), &scores, how),
         Output::Members => {
             // Adding zero turns -0 into 0. The sort is stable, so members with equal scores stay ordered by name.
             let mut ranked: Vec<_> =
@@ -221,7 +224,7 @@ fn combine(
 }
 
 /// Replaces `key` with a sorted set of `scores`, and answers with its size.
-fn store(
+fn store_result(
     cx: &mut Execution<'_>,
     key: &[u8],
     scores: &BTreeMap<Vec<u8>, f64>,
@@ -258,7 +261,7 @@ pub(in crate::protocol::command) fn combination(
         () if name.ends_with(b"card") => Output::Count,
         () => Output::Members,
     };
-    combine(cx, request, how, output)
+    perform_combination(cx, request, how, output)
 }
 
 pub(in crate::protocol::command) fn zmpop(

@@ -60,7 +60,7 @@ pub(in crate::protocol::command) struct Execution<'a> {
     staging: Option<Staging<'a>>,
     /// The indexes of the staged cells that get their causal context in `finish`, each with the value of
     /// `latest_expiry` when it was written.
-    unprepared: Vec<(usize, WallTime)>,
+    awaiting_context: Vec<(usize, WallTime)>,
     /// The keyspace events to attach to the next values and tombstones; `None` if this execution attaches none.
     events: Option<(&'static str, &'static str)>,
     /// Whether the task has written a key that is reserved for the store itself. `finish` then refuses the task.
@@ -69,10 +69,10 @@ pub(in crate::protocol::command) struct Execution<'a> {
 
 /// A point that an [`Execution`] can return to.
 pub(in crate::protocol::command) struct Savepoint {
-    length: usize,
+    cell_count: usize,
     random: StableRng,
     latest_expiry: WallTime,
-    published: usize,
+    published_count: usize,
     has_written_reserved: bool,
 }
 
@@ -99,7 +99,7 @@ impl<'a> Execution<'a> {
             bytes: 0,
             latest_expiry: WallTime(0),
             staging: None,
-            unprepared: Vec::new(),
+            awaiting_context: Vec::new(),
             events: None,
             has_written_reserved: false,
         }
@@ -119,16 +119,18 @@ impl<'a> Execution<'a> {
         let Some(live) = self.staging.take().map(|staging| staging.live_cells()) else {
             return (self.cells, answer);
         };
-        for (at, end) in std::mem::take(&mut self.unprepared) {
-            if live.binary_search(&at).is_ok() {
-                let cell = &self.cells[at];
-                let (key, seen) = self.prepare(&cell.key, &cell.field, &cell.content, end);
-                self.cells[at].key = key;
-                self.cells[at].seen.merge(&seen);
+        for (index, latest_expiry) in std::mem::take(&mut self.awaiting_context) {
+            if live.binary_search(&index).is_ok() {
+                let cell = &self.cells[index];
+                let (key, seen) =
+                    self.causal_context(&cell.key, &cell.field, &cell.content, latest_expiry);
+                self.cells[index].key = key;
+                self.cells[index].seen.merge(&seen);
             }
         }
-        let mut places = 0..;
-        self.cells.retain(|_| places.next().is_some_and(|at| live.binary_search(&at).is_ok()));
+        let mut indexes = 0..;
+        self.cells
+            .retain(|_| indexes.next().is_some_and(|index| live.binary_search(&index).is_ok()));
         (self.cells, answer)
     }
 
@@ -144,7 +146,7 @@ impl<'a> Execution<'a> {
     /// Whether the cells must be chosen so that they merge well with concurrent writes. That holds in eventual mode,
     /// and in strong mode from wire level 24, where late writes may still be merged. Older log entries assume that no
     /// concurrent write exists.
-    pub(in crate::protocol::command) fn merges(&self) -> bool {
+    pub(in crate::protocol::command) fn must_merge(&self) -> bool {
         self.mode == Mode::Eventual || self.context.level >= Some(LEVEL_24)
     }
 
@@ -190,9 +192,9 @@ impl<'a> Execution<'a> {
     /// Returns a savepoint for `roll_back`. Staging must have started. Until `release`, the cells written so far keep
     /// their values even if they are overwritten, because a rollback needs them.
     pub(in crate::protocol::command) fn savepoint(&mut self) -> Savepoint {
-        self.staging.iter_mut().for_each(|it| it.pin(self.cells.len()));
+        self.staging.iter_mut().for_each(|staging| staging.pin(self.cells.len()));
         Savepoint {
-            length: self.cells.len(),
+            cell_count: self.cells.len(),
             random: self.random.clone(),
             latest_expiry: self.latest_expiry,
             published: self.effects.published.len(),
@@ -201,33 +203,36 @@ impl<'a> Execution<'a> {
     }
 
     /// Undoes everything since a savepoint.
-    pub(in crate::protocol::command) fn roll_back(&mut self, to: &Savepoint) {
+    pub(in crate::protocol::command) fn roll_back(&mut self, savepoint: &Savepoint) {
         self.staging = None;
-        self.cells.truncate(to.length);
-        self.unprepared.retain(|(at, _)| *at < to.length);
-        self.effects.published.truncate(to.published);
+        self.cells.truncate(savepoint.cell_count);
+        self.awaiting_context.retain(|(index, _)| *index < savepoint.cell_count);
+        self.effects.published.truncate(savepoint.published);
         (self.random, self.latest_expiry, self.has_written_reserved) =
-            (to.random.clone(), to.latest_expiry, to.has_written_reserved);
+            (savepoint.random.clone(), savepoint.latest_expiry, savepoint.has_written_reserved);
         // Rebuild the staging area from the cells that remain.
         let mut staging = Staging::new(self.reader, self.origin());
-        self.cells.iter().enumerate().for_each(|(at, cell)| drop(staging.add(cell, at, self.now)));
-        staging.pin(to.length);
+        self.cells
+            .iter()
+            .enumerate()
+            .for_each(|(index, cell)| drop(staging.add(cell, index, self.now)));
+        staging.pin(savepoint.cell_count);
         self.staging = Some(staging);
         self.bytes = self.cells.iter().map(value_bytes).sum();
     }
 
     /// Ends the savepoint, after which the values of overwritten cells may be freed again.
-    pub(in crate::protocol::command) fn release(&mut self) {
+    pub(in crate::protocol::command) fn release_savepoint(&mut self) {
         self.staging.iter_mut().for_each(Staging::unpin);
     }
 
     /// Returns how many cells were written so far, including overwritten ones.
-    pub(in crate::protocol::command) fn written(&self) -> usize {
+    pub(in crate::protocol::command) fn cells_written(&self) -> usize {
         self.cells.len()
     }
 
     /// Whether the task's values have exceeded `BATCH_BYTES_MAX`.
-    pub(in crate::protocol::command) fn is_full(&self) -> bool {
+    pub(in crate::protocol::command) fn exceeds_write_limit(&self) -> bool {
         self.bytes > BATCH_BYTES_MAX
     }
 
@@ -247,14 +252,14 @@ impl<'a> Execution<'a> {
     #[inline]
     pub(in crate::protocol::command) fn set_events(
         &mut self,
-        of_values: &'static str,
-        of_tombstones: &'static str,
+        value_event: &'static str,
+        tombstone_event: &'static str,
     ) {
-        self.events = self.events.and(Some((of_values, of_tombstones)));
+        self.events = self.events.and(Some((value_event, tombstone_event)));
     }
 
     /// Calls `visit` with the stored name of every key in all databases, taking staged writes into account.
-    fn each_stored(&self, mut visit: impl FnMut(&Key, Kind)) {
+    fn each_stored_key(&self, mut visit: impl FnMut(&Key, Kind)) {
         let Some(store) = self.store else { return };
         store
             .scan(0, usize::MAX, self.now, |key, kind| self.visit_key(key, Some(kind), &mut visit));
@@ -263,14 +268,14 @@ impl<'a> Execution<'a> {
 
     /// Calls `visit` with the client's name of every key in the selected database.
     pub(in crate::protocol::command) fn each_key(&self, visit: impl FnMut(&[u8], Kind)) {
-        self.each_stored(self.selected(visit));
+        self.each_stored_key(self.in_selected_database(visit));
     }
 
     /// Calls `visit` with the keys of one `SCAN` page of the selected database. Returns the next cursor.
     pub(super) fn scan(&self, cursor: u64, count: usize, visit: impl FnMut(&[u8], Kind)) -> u64 {
         let Some(store) = self.store else { return 0 };
         let page = store.page(Position::from_cursor(cursor), count, SCANNED_MAX, self.now);
-        let mut visit = self.selected(visit);
+        let mut visit = self.in_selected_database(visit);
         page.keys.iter().for_each(|(key, kind)| self.visit_key(key, Some(*kind), &mut visit));
         // Add the keys that this task has created and that fall into the page.
         let new = self.new_keys().filter(|key| page.range.contains(&Position::of(key)));
@@ -295,7 +300,7 @@ impl<'a> Execution<'a> {
 
     /// Adapts `visit` to take stored names: it skips the keys of other databases, and gets the client's name of the
     /// rest.
-    fn selected(&self, mut visit: impl FnMut(&[u8], Kind)) -> impl FnMut(&Key, Kind) {
+    fn in_selected_database(&self, mut visit: impl FnMut(&[u8], Kind)) -> impl FnMut(&Key, Kind) {
         let selected = self.context.database;
         move |key, kind| {
             let (database, name) = Database::split(key);
@@ -316,10 +321,10 @@ impl<'a> Execution<'a> {
                 .flat_map(Staging::keys)
                 .filter(|(key, _)| Database::of(key) == database)
         };
-        let before = staged().filter(|(_, existed)| *existed).count();
-        let after =
+        let existed_before = staged().filter(|(_, existed)| *existed).count();
+        let exist_now =
             staged().filter(|(key, _)| self.read_stored(key, |view| view.kind().is_some())).count();
-        (store.keys_in(database, self.now).0 + after).saturating_sub(before)
+        (store.keys_in(database, self.now).0 + exist_now).saturating_sub(existed_before)
     }
 
     /// Counts the keys of all databases, which is how many a full scan visits.
@@ -330,7 +335,7 @@ impl<'a> Execution<'a> {
     /// Deletes the keys whose stored names `covers` accepts.
     pub(in crate::protocol::command) fn flush(&mut self, covers: impl Fn(&[u8]) -> bool) {
         let mut keys = Vec::new();
-        self.each_stored(|key, _| keys.extend(covers(key).then(|| key.clone())));
+        self.each_stored_key(|key, _| keys.extend(covers(key).then(|| key.clone())));
         // The order in which the keys were found differs between replicas. Sort them, so that all replicas write the
         // same cells under the same dots.
         keys.sort_unstable();
@@ -339,7 +344,7 @@ impl<'a> Execution<'a> {
     }
 
     #[inline]
-    fn stored<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
+    fn stored_name<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
         self.context.database.stored(key)
     }
 
@@ -358,7 +363,7 @@ impl<'a> Execution<'a> {
         key: &[u8],
         read: impl FnOnce(VisibleKey<'_>) -> T,
     ) -> T {
-        self.read_stored(&self.stored(key), read)
+        self.read_stored(&self.stored_name(key), read)
     }
 
     /// Like [`Execution::read`], but fails with `WRONGTYPE` if the key has a type other than `kind`.
@@ -386,26 +391,26 @@ impl<'a> Execution<'a> {
 
     /// Writes one cell.
     pub(in crate::protocol::command) fn put(&mut self, key: &[u8], field: Field, content: Content) {
-        self.put_over(key, field, content, None);
+        self.put_replacing(key, field, content, None);
     }
 
     /// Writes one cell, and adds `replaced_dot`, the dot of the version that it replaces, to its causal context.
     #[inline]
-    pub(in crate::protocol::command) fn put_over(
+    pub(in crate::protocol::command) fn put_replacing(
         &mut self,
         key: &[u8],
         field: Field,
         content: Content,
-        over: Option<Dot>,
+        replaced_dot: Option<Dot>,
     ) {
         self.has_written_reserved |=
             self.context.database == Database::DEFAULT && key.starts_with(RESERVED_PREFIX);
-        self.put_stored(&self.stored(key), field, content, over);
+        self.put_stored(&self.stored_name(key), field, content, replaced_dot);
     }
 
     /// Runs `write`, and adds the dot `source` to the causal context of the cells that it writes. This records from
     /// which orphan they were made.
-    pub(in crate::protocol::command) fn made_from<T>(
+    pub(in crate::protocol::command) fn with_source<T>(
         &mut self,
         source: Option<Dot>,
         write: impl FnOnce(&mut Self) -> T,
@@ -424,30 +429,34 @@ impl<'a> Execution<'a> {
         key: &[u8],
         field: Field,
         content: Content,
-        over: Option<Dot>,
+        replaced_dot: Option<Dot>,
     ) {
-        let at = self.cells.len();
+        let index = self.cells.len();
         let (key, mut seen) = match self.mode {
             Mode::Eventual if !self.is_staged() => {
-                self.prepare(key, &field, &content, self.latest_expiry)
+                self.causal_context(key, &field, &content, self.latest_expiry)
             }
             // The store may hold this task's own staged changes now, so `finish` adds the context.
             Mode::Eventual => {
-                self.unprepared.push((at, self.latest_expiry));
+                self.awaiting_context.push((index, self.latest_expiry));
                 (Key::from(key), Seen::default())
             }
             // Replicas may have seen different versions of the cell, so strong writes take no context from the store.
             Mode::Strong => (Key::from(key), Seen::default()),
         };
-        if let Some(over) = over.filter(|over| over.origin != self.origin()) {
-            seen.insert(over);
+        if let Some(replaced_dot) =
+            replaced_dot.filter(|replaced_dot| replaced_dot.origin != self.origin())
+        {
+            seen.insert(replaced_dot);
         }
         let mut cell = CellWrite { key, field, content, seen };
-        if let Some((of_values, of_tombstones)) = self.events {
-            change::hint(&mut cell, of_values, of_tombstones);
+        if let Some((value_event, tombstone_event)) = self.events {
+            change::hint(&mut cell, value_event, tombstone_event);
         }
         self.bytes += value_bytes(&cell);
-        for replaced in self.staging.iter_mut().flat_map(|it| it.add(&cell, at, self.now)) {
+        for replaced in
+            self.staging.iter_mut().flat_map(|staging| staging.add(&cell, index, self.now))
+        {
             // Free the overwritten value now: it may be large, and every operation of the transaction may write
             // another. `finish` drops the cell itself.
             self.bytes -= value_bytes(&self.cells[replaced]);
@@ -459,12 +468,18 @@ impl<'a> Execution<'a> {
     /// Returns the key, sharing the store's allocation where possible, and the causal context for writing a cell in
     /// eventual mode.
     #[inline]
-    fn prepare(&self, key: &[u8], field: &Field, content: &Content, end: WallTime) -> (Key, Seen) {
+    fn causal_context(
+        &self,
+        key: &[u8],
+        field: &Field,
+        content: &Content,
+        latest_expiry: WallTime,
+    ) -> (Key, Seen) {
         let (key, mut seen) = self.reader.prepare_for(key, field, content, self.origin(), self.now);
         // An end marker spares only the cells whose writers knew of the expiry. So a cell of a recreated key must know
         // a time that is at least that of this task's own marker.
         if seen.expired_until() > WallTime(0) {
-            seen.insert_expired_until(end);
+            seen.insert_expired_until(latest_expiry);
         }
         (key, seen)
     }
@@ -503,7 +518,7 @@ impl<'a> Execution<'a> {
                 store.is_flushing()
             }
         };
-        if !self.merges() || self.store.is_some_and(is_flushing) {
+        if !self.must_merge() || self.store.is_some_and(is_flushing) {
             return self.prepare_new_key_exclusive(key);
         }
         let leftover_ttl =
@@ -514,60 +529,65 @@ impl<'a> Execution<'a> {
             return;
         };
         let (now, stored) = (self.now, self.stored(key));
-        let is_first = self.staging.as_ref().is_none_or(|it| !it.has_written(&stored));
+        let is_first_write =
+            self.staging.as_ref().is_none_or(|staging| !staging.has_written(&stored));
         match leftover_ttl {
             // The key has not expired, but it is empty and only its TTL is left. Remove that TTL.
             Some((deadline, _)) if deadline > now => {
-                return self.put_quietly(key, role::deadline_field());
+                return self.put_tombstone_quietly(key, role::deadline_field());
             }
-            Some((_, end)) => {
-                self.latest_expiry = self.latest_expiry.max(end);
+            Some((_, marker_time)) => {
+                self.latest_expiry = self.latest_expiry.max(marker_time);
                 // If all members have agreed to purge the key, some may have done so already, and a real marker would
                 // supersede their new writes. So write a blank marker, which supersedes nothing.
                 let is_agreed = self.store.is_some_and(|store| store.is_agreed_purgeable(&stored));
-                return self.put_quietly(
+                return self.put_tombstone_quietly(
                     key,
-                    role::end_marker_field(if is_agreed { role::BLANK_END_DEADLINE } else { end }),
+                    role::end_marker_field(if is_agreed {
+                        role::BLANK_END_DEADLINE
+                    } else {
+                        marker_time
+                    }),
                 );
             }
             None => {}
         }
-        if self.mode == Mode::Strong && is_first {
-            self.put_quietly(key, role::filler_field());
+        if self.mode == Mode::Strong && is_first_write {
+            self.put_tombstone_quietly(key, role::filler_field());
         }
     }
 
     /// Like [`Self::prepare_new_key`], for a value that cannot merge: it supersedes concurrent writes to the key.
     pub(in crate::protocol::command) fn prepare_new_key_exclusive(&mut self, key: &[u8]) {
         if self.kind(key).is_none() {
-            self.put_quietly(key, Field::whole_key());
+            self.put_tombstone_quietly(key, Field::whole_key());
         }
     }
 
     /// Writes a tombstone without a keyspace event hint.
-    fn put_quietly(&mut self, key: &[u8], field: Field) {
+    fn put_tombstone_quietly(&mut self, key: &[u8], field: Field) {
         let events = self.events.take();
         self.put(key, field, Content::Tombstone);
         self.events = events;
     }
 
     /// Sets the expiry time of an existing key, in milliseconds since 1970. A time in the past deletes the key.
-    pub(in crate::protocol::command) fn expire(&mut self, key: &[u8], at: u64) {
-        if at <= self.now.0 {
+    pub(in crate::protocol::command) fn expire(&mut self, key: &[u8], deadline: u64) {
+        if deadline <= self.now.0 {
             self.put(key, Field::whole_key(), Content::Tombstone);
         } else {
-            let value = Content::from(&role::deadline_value(at)[..]);
+            let value = Content::from(&role::deadline_value(deadline)[..]);
             self.put(key, role::deadline_field(), value);
         }
     }
 
     /// Removes a key's TTL. Returns whether it had one.
     pub(in crate::protocol::command) fn persist(&mut self, key: &[u8]) -> bool {
-        let had = self.read(key, |view| view.kind().is_some() && view.deadline().is_some());
-        if had {
+        let had_ttl = self.read(key, |view| view.kind().is_some() && view.deadline().is_some());
+        if had_ttl {
             self.put(key, role::deadline_field(), Content::Tombstone);
         }
-        had
+        had_ttl
     }
 
     /// Removes the TTL of a key that has lost its last element.
@@ -575,7 +595,7 @@ impl<'a> Execution<'a> {
         // With staging, the key already looks absent here, so `persist` does nothing. Remove the TTL that it has left
         // behind.
         let has_leftover_ttl = |view: VisibleKey<'_>| view.leftover_deadline().is_some();
-        if !self.persist(key) && self.merges() && self.read(key, has_leftover_ttl) {
+        if !self.persist(key) && self.must_merge() && self.read(key, has_leftover_ttl) {
             self.put(key, role::deadline_field(), Content::Tombstone);
         }
     }
@@ -583,8 +603,8 @@ impl<'a> Execution<'a> {
     /// Like `on_key_emptied`, for a collection of `kind`. If the collection was hiding a concurrent value of another
     /// type, deletes the whole key instead, so that this value does not appear.
     pub(in crate::protocol::command) fn on_collection_emptied(&mut self, key: &[u8], kind: Kind) {
-        if self.merges() && self.read(key, |view| view.has_other_than(kind)) {
-            self.put_quietly(key, Field::whole_key())
+        if self.must_merge() && self.read(key, |view| view.has_other_than(kind)) {
+            self.put_tombstone_quietly(key, Field::whole_key())
         } else {
             self.on_key_emptied(key)
         }

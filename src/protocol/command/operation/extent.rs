@@ -35,7 +35,7 @@ impl Operation<'_> {
             Self::Text(
                 Text::GetRange { start, end, .. }
                 | Text::CountBits { range: Some((start, end)), .. },
-            ) => span(*start, *end).map_or(Extent::STRING, Extent::Text),
+            ) => range_length(*start, *end).map_or(Extent::STRING, Extent::Text),
 
             Self::Hash(Hash::Get(..)) => Extent::Named(1),
             Self::Hash(Hash::GetMany(_, names)) | Self::Sorted(Sorted::Scores(_, names)) => {
@@ -43,15 +43,17 @@ impl Operation<'_> {
             }
 
             Self::Lists(Lists::Index(..)) => Extent::Ordered(Order::Place, 1),
-            Self::Lists(Lists::Range(_, start, end)) => ordered(Order::Place, span(*start, *end)),
+            Self::Lists(Lists::Range(_, start, end)) => {
+                ordered_extent(Order::Place, range_length(*start, *end))
+            }
             Self::Sorted(Sorted::Rank { .. } | Sorted::Count(_, By::Score(..))) => {
                 Extent::Ordered(Order::Score, 0)
             }
             Self::Sorted(Sorted::Range { by: By::Rank(start, end), .. }) => {
-                ordered(Order::Score, span(*start, *end))
+                ordered_extent(Order::Score, range_length(*start, *end))
             }
             Self::Sorted(Sorted::Range { by: By::Score(..), limit: Some((_, count)), .. }) => {
-                ordered(Order::Score, usize::try_from(*count).ok())
+                ordered_extent(Order::Score, usize::try_from(*count).ok())
             }
 
             // A negative count allows repeats, so the reply may have more elements than the key.
@@ -67,13 +69,13 @@ impl Operation<'_> {
 
 /// Returns an upper bound on the length of the range from `start` to `end`, if both indexes have the same sign.
 /// Otherwise the length depends on the key's size.
-fn span(start: i64, end: i64) -> Option<usize> {
+fn range_length(start: i64, end: i64) -> Option<usize> {
     let length = usize::try_from(end.checked_sub(start)?).ok()?.checked_add(1)?;
     ((start < 0) == (end < 0)).then_some(length)
 }
 
 /// Returns the extent of reading `cells` cells in the order `by`, or the whole key if their number is unknown.
-fn ordered(by: Order, cells: Option<usize>) -> Extent {
+fn ordered_extent(by: Order, cells: Option<usize>) -> Extent {
     cells.map_or(Extent::Whole(0), |cells| Extent::Ordered(by, cells))
 }
 
@@ -118,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_is_slow_by_the_data_that_it_touches() {
+    fn a_read_is_slow_only_if_it_touches_much_data() {
         let pairs: String = (0..3_000).map(|n| format!(" {n} {n}")).collect();
         let long = "x".repeat(600_000);
         let store = store_of(&[

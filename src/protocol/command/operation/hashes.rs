@@ -105,20 +105,22 @@ impl<'a> Hash<'a> {
             Self::Set(_, pairs) => Ok(Answer::count(set(cx, &key, pairs)?)),
             Self::SetMany(_, pairs) => set(cx, &key, pairs).map(|_| Answer::Ok),
             Self::SetAbsent(_, name, value) => {
-                let absent = field(cx, &key, name)?.is_none();
+                let absent = read_field(cx, &key, name)?.is_none();
                 if absent {
                     set(cx, &key, &[(*name, *value)])?;
                 }
                 Ok(Answer::flag(absent))
             }
-            Self::Get(_, name) => read_hash(cx, &|view| Answer::bulk_or_nil(value(view, name))),
+            Self::Get(_, name) => {
+                read_hash(cx, &|view| Answer::bulk_or_nil(field_value(view, name)))
+            }
             Self::GetMany(_, names) => read_hash(cx, &|view| {
-                let values = names.iter().map(|name| Answer::bulk_or_nil(value(view, name)));
+                let values = names.iter().map(|name| Answer::bulk_or_nil(field_value(view, name)));
                 Answer::collect_bounded(Answer::Array, values)
             }),
             Self::Delete(_, names) => delete(cx, &key, names),
             Self::Exists(_, name) => {
-                read_hash(cx, &|view| Answer::flag(value(view, name).is_some()))
+                read_hash(cx, &|view| Answer::flag(field_value(view, name).is_some()))
             }
             Self::Size(_) => read_hash(cx, &|view| Answer::count(view.count_of(Kind::Hash))),
             Self::Names(_) => {
@@ -132,10 +134,10 @@ impl<'a> Hash<'a> {
                 Answer::collect_bounded(Answer::Map, pairs.map(Answer::bulk))
             }),
             Self::Length(_, name) => {
-                read_hash(cx, &|view| Answer::count(value(view, name).map_or(0, <[u8]>::len)))
+                read_hash(cx, &|view| Answer::count(field_value(view, name).map_or(0, <[u8]>::len)))
             }
             Self::Add(_, name, by) => {
-                let before = field(cx, &key, name)?;
+                let before = read_field(cx, &key, name)?;
                 let before = before.map_or(Some(0), |text| integer(&text));
                 let before = before.ok_or(Refused::HashNotInteger)?;
                 let after = before.checked_add(*by).ok_or(Refused::Overflow)?;
@@ -143,7 +145,7 @@ impl<'a> Hash<'a> {
                 Ok(Answer::Integer(after))
             }
             Self::AddFloat(_, name, by) => {
-                let before = field(cx, &key, name)?.unwrap_or_else(|| b"0".to_vec());
+                let before = read_field(cx, &key, name)?.unwrap_or_else(|| b"0".to_vec());
                 let after = number::sum(&before, by).map_err(|error| match error {
                     FloatSumError::NotFloat => Refused::HashNotFloat,
                     FloatSumError::NotFinite => Refused::NotFinite,
@@ -151,7 +153,7 @@ impl<'a> Hash<'a> {
                 set(cx, &key, &[(*name, Argument(after.as_bytes()))])?;
                 Ok(Answer::bulk(after))
             }
-            Self::Random { count, values, .. } => random(cx, &key, *count, *values),
+            Self::Random { count, values, .. } => random_fields(cx, &key, *count, *values),
             Self::Scan(_, part) => {
                 read_hash(cx, &|view| part.answer(view, Kind::Hash, |value| Answer::bulk(value)))
             }
@@ -159,12 +161,12 @@ impl<'a> Hash<'a> {
     }
 }
 
-fn value<'a>(view: VisibleKey<'a>, name: &[u8]) -> Option<&'a [u8]> {
+fn field_value<'a>(view: VisibleKey<'a>, name: &[u8]) -> Option<&'a [u8]> {
     view.kind().and_then(|_| view.value(&role::hash_field(name)))
 }
 
 /// Returns a copy of a field's value. Fails if the key is not a hash.
-fn field(cx: &Execution<'_>, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
+fn read_field(cx: &Execution<'_>, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
     cx.read_as(key, Kind::Hash, |view| value(view, name).map(<[u8]>::to_vec))
 }
 
@@ -175,10 +177,10 @@ fn set(
     pairs: &[(Argument<'_>, Argument<'_>)],
 ) -> Result<usize, Refused> {
     check_names(pairs.iter().map(|(name, _)| name))?;
-    let last = part::dedup_pairs(pairs);
-    let fields = last.iter().map(|(name, value)| (role::hash_field(name), value));
+    let distinct = part::dedup_pairs(pairs);
+    let fields = distinct.iter().map(|(name, value)| (role::hash_field(name), value));
     let fields: smallvec::SmallVec<[_; 1]> = fields.collect();
-    let (new, is_absent) = cx.read_as(key, Kind::Hash, |view| {
+    let (new_count, is_absent) = cx.read_as(key, Kind::Hash, |view| {
         let is_absent = view.kind().is_none();
         let is_new = |field| is_absent || view.value(field).is_none();
         (fields.iter().filter(|(field, _)| is_new(field)).count(), is_absent)
@@ -189,36 +191,36 @@ fn set(
     for (field, value) in fields {
         cx.put(key, field, Content::from(&**value));
     }
-    Ok(new)
+    Ok(new_count)
 }
 
 fn delete(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<Answer, Refused> {
     let names = part::dedup_names(names);
-    let (found, all) = cx.read_as(key, Kind::Hash, |view| {
-        let found = names.iter().copied().filter(|name| value(view, name).is_some());
+    let (found, size) = cx.read_as(key, Kind::Hash, |view| {
+        let found = names.iter().copied().filter(|name| field_value(view, name).is_some());
         (found.collect::<Vec<_>>(), view.count_of(Kind::Hash))
     })?;
     for name in &found {
         cx.put(key, role::hash_field(name), Content::Tombstone);
     }
-    if !found.is_empty() && found.len() == all {
+    if !found.is_empty() && found.len() == size {
         cx.on_collection_emptied(key, Kind::Hash);
     }
     Ok(Answer::count(found.len()))
 }
 
 /// Executes `HRANDFIELD`.
-fn random(
+fn random_fields(
     cx: &mut Execution<'_>,
     key: &[u8],
     count: Option<i64>,
-    values: bool,
+    with_values: bool,
 ) -> Result<Answer, Refused> {
     let size = cx.read_as(key, Kind::Hash, |view| match view.kind() {
         Some(_) => view.count_of(Kind::Hash),
         None => 0,
     })?;
-    let chosen = part::choose(cx, size, count)?;
+    let chosen = part::choose_indexes(cx, size, count)?;
     cx.read_as(key, Kind::Hash, |view| {
         let fields = view.ordered(Kind::Hash, Order::Hash);
         let chosen = fields.map(|fields| fields.at_indexes(&chosen)).unwrap_or_default();
@@ -226,7 +228,7 @@ fn random(
         if count.is_none() {
             return Answer::bulk_or_nil(chosen.next().map(|(name, _)| name));
         }
-        if values {
+        if with_values {
             let flat = chosen.flat_map(|(name, value)| [name, value]);
             Answer::collect_bounded(Answer::Pairs, flat.map(Answer::bulk))
         } else {

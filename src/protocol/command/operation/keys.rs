@@ -23,7 +23,7 @@ use super::execution::SCANNED_MAX;
 
 /// How many random slots `RANDOMKEY` probes before it scans for the next slot with a key. A *slot* here is an index
 /// into the store's table of keys, and may be empty.
-const TRIES_MAX: usize = 1_000;
+const RANDOM_PROBES_MAX: usize = 1_000;
 
 /// The condition under which `EXPIRE` sets a TTL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -54,9 +54,9 @@ pub enum Ends {
 
 impl Ends {
     /// Returns the expiry time in milliseconds since 1970.
-    pub(super) fn at(self, cx: &Execution<'_>) -> u64 {
+    pub(super) fn deadline(self, cx: &Execution<'_>) -> u64 {
         match self {
-            Self::At(at) => u64::try_from(at).unwrap_or(0),
+            Self::At(time) => u64::try_from(time).unwrap_or(0),
             // A TTL that is not positive must end at once, so it counts from the task's time, and not from `ttl_start`,
             // which may be later.
             Self::After(after @ ..=0) => cx.now().0.saturating_add_signed(after),
@@ -233,7 +233,7 @@ impl<'a> Keys<'a> {
                 }
                 let copied = cx.kind(from).is_some() && (*replace || cx.kind(to).is_none());
                 if copied {
-                    Snapshot::of(cx, from).write(cx, to, "copy_to");
+                    KeyCopy::of(cx, from).write(cx, to, "copy_to");
                 }
                 Answer::flag(copied)
             }
@@ -279,12 +279,14 @@ impl<'a> Keys<'a> {
                 Answer::Array(keys.iter().map(version).collect())
             }
             Self::Size => Answer::count(cx.key_count()),
-            Self::Random => random(cx),
-            Self::All { pattern } => matching(Some(*pattern), None, |found| cx.each_key(found))?.1,
+            Self::Random => random_key(cx),
+            Self::All { pattern } => {
+                collect_matching(Some(*pattern), None, |found| cx.each_key(found))?.1
+            }
             Self::Scan { cursor, count, pattern, kind } => {
                 let count = usize::try_from(*count).unwrap_or(SCANNED_MAX);
                 let (next, names) =
-                    matching(*pattern, *kind, |found| cx.scan(*cursor, count, found))?;
+                    collect_matching(*pattern, *kind, |visit| cx.scan(*cursor, count, visit))?;
                 Answer::Array(vec![Answer::bulk(next.to_string()), names])
             }
             Self::Flush => {
@@ -315,43 +317,48 @@ fn expire(cx: &mut Execution<'_>, key: &[u8], expires: Ends, only: Only) -> Answ
     }
     let at = expires.at(cx);
     let old = cx.read(key, |view| view.deadline());
-    let done = match (only, old) {
+    let is_allowed = match (only, old) {
         (Only::Always, _) => true,
         (Only::Absent, old) => old.is_none(),
         (Only::Present, old) => old.is_some(),
-        (Only::Later, old) => old.is_some_and(|old| at > old),
-        (Only::Earlier, old) => old.is_none_or(|old| at < old),
-        (Only::PresentEarlier, old) => old.is_some_and(|old| at < old),
+        (Only::Later, old) => old.is_some_and(|old| deadline > old),
+        (Only::Earlier, old) => old.is_none_or(|old| deadline < old),
+        (Only::PresentEarlier, old) => old.is_some_and(|old| deadline < old),
     };
-    if done {
-        cx.expire(key, at);
+    if is_allowed {
+        cx.expire(key, deadline);
     }
-    Answer::flag(done)
+    Answer::flag(is_allowed)
 }
 
 /// Executes `RENAME`, or with `only_if_absent`, `RENAMENX`.
-fn rename(cx: &mut Execution<'_>, from: &[u8], to: &[u8], absent: bool) -> Result<Answer, Refused> {
+fn rename(
+    cx: &mut Execution<'_>,
+    from: &[u8],
+    to: &[u8],
+    only_if_absent: bool,
+) -> Result<Answer, Refused> {
     if cx.kind(from).is_none() {
         return Err(Refused::NoKey);
     }
-    let done = !absent || cx.kind(to).is_none();
-    if done && from != to {
-        let value = Snapshot::of(cx, from);
+    let is_allowed = !only_if_absent || cx.kind(to).is_none();
+    if is_allowed && from != to {
+        let value = KeyCopy::of(cx, from);
         // Report the keyspace events `rename_from` for the source's tombstone, and `rename_to` for the destination.
         cx.set_events("", "rename_from");
         cx.delete(from);
         value.write(cx, to, "rename_to");
     }
-    Ok(if absent { Answer::flag(done) } else { Answer::Ok })
+    Ok(if only_if_absent { Answer::flag(is_allowed) } else { Answer::Ok })
 }
 
 /// A copy of a key's value and deadline, for writing them to another key.
-pub(in crate::protocol::command) struct Snapshot {
+pub(in crate::protocol::command) struct KeyCopy {
     cells: Vec<(Field, Vec<u8>)>,
     deadline: Option<u64>,
 }
 
-impl Snapshot {
+impl KeyCopy {
     pub(in crate::protocol::command) fn of(cx: &Execution<'_>, key: &[u8]) -> Self {
         cx.read(key, |view| Self { cells: view.copied(cx.origin()), deadline: view.deadline() })
     }
@@ -381,7 +388,7 @@ impl Snapshot {
 }
 
 /// Executes `RANDOMKEY`.
-fn random(cx: &mut Execution<'_>) -> Answer {
+fn random_key(cx: &mut Execution<'_>) -> Answer {
     if !cx.is_staged()
         && let Some(store) = cx.store()
     {
@@ -391,10 +398,10 @@ fn random(cx: &mut Execution<'_>) -> Answer {
         let (database, now) = (cx.context.database, cx.now());
         let name_in = |slot| {
             let (stored, _) = store.visible_key_in(slot, now)?;
-            let (of, name) = Database::split(&stored);
-            (of == database).then(|| name.to_vec())
+            let (key_database, name) = Database::split(&stored);
+            (key_database == database).then(|| name.to_vec())
         };
-        for _ in 0..TRIES_MAX {
+        for _ in 0..RANDOM_PROBES_MAX {
             if let Some(name) = name_in(cx.random_below(store.slots())) {
                 return Answer::bulk(name);
             }
@@ -411,14 +418,14 @@ fn random(cx: &mut Execution<'_>) -> Answer {
     if keys.is_empty() {
         return Answer::Nil;
     }
-    let at = cx.random_below(keys.len());
-    let (_, key, _) = keys.select_nth_unstable(at);
+    let index = cx.random_below(keys.len());
+    let (_, key, _) = keys.select_nth_unstable(index);
     Answer::bulk(&**key)
 }
 
 /// Runs `walk`, which calls its argument with the name and type of each key. Returns the result of `walk`, and the
 /// names that match `pattern` and the type name `kind`.
-fn matching<T>(
+fn collect_matching<T>(
     pattern: Option<Argument<'_>>,
     kind: Option<Argument<'_>>,
     walk: impl FnOnce(&mut dyn FnMut(&[u8], Kind)) -> T,
@@ -426,8 +433,8 @@ fn matching<T>(
     let (mut names, mut bytes) = (Vec::new(), 0);
     // A pattern that matches everything need not be tried.
     let pattern = pattern.filter(|pattern| pattern.0 != b"*");
-    let next = walk(&mut |key, of_kind| {
-        let wanted = kind.is_none_or(|kind| of_kind.name().as_bytes().eq_ignore_ascii_case(&kind));
+    let result = walk(&mut |key, key_kind| {
+        let wanted = kind.is_none_or(|kind| key_kind.name().as_bytes().eq_ignore_ascii_case(&kind));
         if wanted && pattern.is_none_or(|pattern| glob::matches(&pattern, key)) {
             bytes += key.len();
             if bytes <= ANSWER_BYTES_MAX {
@@ -435,5 +442,9 @@ fn matching<T>(
             }
         }
     });
-    if bytes > ANSWER_BYTES_MAX { Err(Refused::TooMuch) } else { Ok((next, Answer::Array(names))) }
+    if bytes > ANSWER_BYTES_MAX {
+        Err(Refused::TooMuch)
+    } else {
+        Ok((result, Answer::Array(names)))
+    }
 }

@@ -185,7 +185,9 @@ impl<'a> Lists<'a> {
             Self::Set(key, index, element) => {
                 let found = cx.read_as(key, Kind::List, |view| match view.kind() {
                     None => Err(Refused::NoKey),
-                    Some(_) => at(view, *index).map(|(place, _)| place).ok_or(Refused::NoIndex),
+                    Some(_) => {
+                        element_at(view, *index).map(|(place, _)| place).ok_or(Refused::NoIndex)
+                    }
                 })??;
                 cx.put(key, role::list_field(found), Content::from(&**element));
                 Ok(Answer::Ok)
@@ -225,7 +227,7 @@ impl<'a> Lists<'a> {
             Self::Move { from, to, from_end, to_end } => move_one(cx, from, to, *from_end, *to_end),
             Self::Position { key, element, rank, count, compared_max } => {
                 cx.read_as(key, Kind::List, |view| {
-                    position(view, element, *rank, *count, *compared_max)
+                    find_positions(view, element, *rank, *count, *compared_max)
                 })
             }
         }
@@ -237,7 +239,7 @@ fn length(view: VisibleKey<'_>) -> usize {
 }
 
 /// Returns the element at a list index, which counts from the end if it is negative.
-fn at(view: VisibleKey<'_>, index: i64) -> Option<(ListPosition, &[u8])> {
+fn element_at(view: VisibleKey<'_>, index: i64) -> Option<(ListPosition, &[u8])> {
     let length = length(view);
     let span = span(index, index, length).filter(|_| index >= -(length as i64))?;
     // Walk from the nearer end.
@@ -275,19 +277,19 @@ fn push(
     key: &[u8],
     elements: &[Argument<'_>],
     end: End,
-    present: bool,
+    only_if_present: bool,
 ) -> Result<usize, Refused> {
-    let (number, before) =
+    let (number, old_length) =
         cx.read_as(key, Kind::List, |view| (next_push_number(view, end), length(view)))?;
-    if present && before == 0 {
+    if only_if_present && old_length == 0 {
         return Ok(0);
     }
-    if before == 0 {
+    if old_length == 0 {
         cx.prepare_new_key(key);
     }
     if cx.context.is_copy && end == End::Right {
         append_copy(cx, key, elements, number);
-        return Ok(before + elements.len());
+        return Ok(old_length + elements.len());
     }
     let origin = cx.origin();
     let last = elements.len().saturating_sub(1);
@@ -298,12 +300,12 @@ fn push(
             ListPosition { number, origin, index: u32::try_from(first + at).unwrap_or(u32::MAX) };
         cx.put(key, role::list_field(place), Content::from(&**element));
     }
-    Ok(before + elements.len())
+    Ok(old_length + elements.len())
 }
 
 /// Appends elements of a copy, at places that do not depend on how the copy is divided into pushes. `next_number` is
 /// the number that a push at the list's end would take.
-fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], free: i64) {
+fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], next_number: i64) {
     // If the list ends with a run of the copy, continue that run: get its number, next index and size.
     let open_run = cx.read(key, |view| {
         let (last, _) = view.elements().next_back().filter(|it| it.0.origin == COPY_ORIGIN)?;
@@ -311,7 +313,7 @@ fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], fr
         let bytes: usize = run.map(|(_, element)| element.len()).sum();
         Some((last.number, last.index.saturating_add(1), bytes))
     });
-    let (mut number, mut index, mut bytes) = open_run.unwrap_or((free, 0, 0));
+    let (mut number, mut index, mut bytes) = open_run.unwrap_or((next_number, 0, 0));
     for element in elements {
         if index >= COPY_RUN_ELEMENTS_MAX || bytes >= COPY_RUN_BYTES_MAX {
             (number, index, bytes) = (step_towards(number, End::Right), 0, 0);
@@ -327,7 +329,7 @@ fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], fr
 /// A push after a pop may get the popped element's number and origin. If it got the same place, a concurrent pop of the
 /// old element at another node would remove the new one. So in eventual mode the index is a hash of the store's newest
 /// stamp, which differs for each write. In strong mode it is 0, because the log's pops are never concurrent.
-fn first_index(cx: &Execution<'_>) -> u32 {
+fn first_place_index(cx: &Execution<'_>) -> u32 {
     let newest = cx.store().filter(|_| cx.mode() == Mode::Eventual).and_then(Store::newest);
     newest.map_or(0, |stamp| {
         let numbers = [stamp.lamport.0, stamp.origin.0].map(u64::to_le_bytes);
@@ -381,8 +383,9 @@ fn move_one(
     let (place, element, len) = cx
         .read_as(from, Kind::List, |view| {
             let mut elements = view.elements();
-            let one = if from_end == End::Left { elements.next() } else { elements.next_back() };
-            one.map(|(place, element)| (place, element.to_vec(), length(view)))
+            let outermost =
+                if from_end == End::Left { elements.next() } else { elements.next_back() };
+            outermost.map(|(place, element)| (place, element.to_vec(), length(view)))
         })?
         .ok_or(Refused::NoKey)?;
     // Push before removing, so that rotating a list of one element never empties it.
@@ -415,26 +418,26 @@ fn insert(
     // The new element needs a number between those of its neighbours. If there is none, the fewest following elements
     // that make enough room are `moved` too. All of them get numbers that are `step` apart, starting from the left
     // neighbour's.
-    let (left, step, moved) = cx.read(key, |view| {
-        let mut elements = view.elements().skip(at - 1);
-        let left = elements.next().map_or(0, |(place, _)| place.number);
+    let (left_number, step, moved) = cx.read(key, |view| {
+        let mut elements = view.elements().skip(new_index - 1);
+        let left_number = elements.next().map_or(0, |(place, _)| place.number);
         let mut moved = Vec::new();
         for (place, element) in elements {
             // Try to keep this element in place. The new and the moved elements divide the gap before it evenly.
-            let step = place.number.saturating_sub(left) / (moved.len() as i64 + 2);
+            let step = place.number.saturating_sub(left_number) / (moved.len() as i64 + 2);
             if step >= STEP_MIN || step > 0 && moved.is_empty() {
-                return (left, step, moved);
+                return (left_number, step, moved);
             }
             moved.push((place, element.to_vec()));
         }
         // All following elements move, so there is unlimited room.
-        (left, SPACING, moved)
+        (left_number, SPACING, moved)
     });
     // If an element moves into a place that another one vacates, its value replaces the tombstone.
     let mut places: BTreeMap<_, _> =
         moved.iter().map(|(place, _)| (*place, Content::Tombstone)).collect();
     let elements = moved.into_iter().map(|(_, element)| element);
-    let (origin, index, mut number) = (cx.origin(), first_index(cx), left);
+    let (origin, index, mut number) = (cx.origin(), first_place_index(cx), left_number);
     for element in std::iter::once(element.to_vec()).chain(elements) {
         number = number.saturating_add(step);
         places.insert(ListPosition { number, origin, index }, element.into());
@@ -447,7 +450,7 @@ fn insert(
 
 /// Executes `LPOS`. It compares at most `compared_max` elements, from the end if `rank` is negative, and skips the
 /// matches before match number `rank`.
-fn position(
+fn find_positions(
     view: VisibleKey<'_>,
     element: &[u8],
     rank: i64,
@@ -460,20 +463,20 @@ fn position(
         bound => usize::try_from(bound).unwrap_or(usize::MAX),
     };
     let skipped = usize::try_from(rank.unsigned_abs()).unwrap_or(usize::MAX).saturating_sub(1);
-    let wanted = count.map_or(1, bound);
+    let wanted = count.map_or(1, zero_as_unlimited);
     let equal = |it: &(usize, (ListPosition, &[u8]))| it.1.1 == element;
-    let compared = bound(compared_max);
+    let compared = zero_as_unlimited(compared_max);
     let elements = view.elements().take(len);
     let found: Vec<_> = if rank < 0 {
         let elements: Vec<_> = elements.enumerate().collect();
         let backwards = elements.into_iter().rev().take(compared).filter(equal);
-        backwards.skip(skipped).take(wanted).map(|(at, _)| at).collect()
+        backwards.skip(skipped).take(wanted).map(|(index, _)| index).collect()
     } else {
         let numbered = elements.enumerate().take(compared).filter(equal);
-        numbered.skip(skipped).take(wanted).map(|(at, _)| at).collect()
+        numbered.skip(skipped).take(wanted).map(|(index, _)| index).collect()
     };
     match count {
-        None => found.first().map_or(Answer::Nil, |at| Answer::count(*at)),
+        None => found.first().map_or(Answer::Nil, |index| Answer::count(*index)),
         Some(_) => Answer::collect_bounded(Answer::Array, found.into_iter().map(Answer::count)),
     }
 }

@@ -51,7 +51,7 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Reader, Store};
 
 pub(in crate::protocol::command) use execution::{Execution, check_names};
-pub(in crate::protocol::command) use keys::Snapshot;
+pub(in crate::protocol::command) use keys::KeyCopy;
 pub(in crate::protocol::command) use random::StableRng;
 pub(in crate::protocol::command) use text::write as write_text;
 
@@ -371,7 +371,7 @@ impl<'a> Operation<'a> {
     pub(super) fn is_well_formed(&self) -> bool {
         let Self::Batch { operations, .. } = self else { return true };
         operations.len() <= BATCH_MAX
-            && !operations.iter().any(|it| matches!(it, Self::Batch { .. }))
+            && !operations.iter().any(|operation| matches!(operation, Self::Batch { .. }))
     }
 }
 
@@ -424,8 +424,8 @@ pub(super) fn perform_in_any_mode(
     operation: &Operation<'_>,
 ) -> Result<Answer, Refused> {
     // Name the keyspace events for the cells that the operation will write.
-    let (of_values, of_tombstones) = operation.events();
-    cx.set_events(of_values, of_tombstones);
+    let (value_event, tombstone_event) = operation.events();
+    cx.set_events(value_event, tombstone_event);
     match operation {
         Operation::Keys(operation) => operation.perform(cx),
         Operation::Text(operation) => operation.perform(cx),
@@ -462,24 +462,26 @@ pub(super) fn perform_transaction<'s>(
         Item = (Option<&'s Operation<'s>>, bool, impl FnOnce(&mut Execution<'_>) -> Answer),
     >,
 ) -> Result<Answer, Refused> {
-    let (mut answers, mut bytes, mut scanned) = (Vec::with_capacity(steps.len()), 0, 0);
+    let (mut answers, mut answer_bytes, mut scan_bytes) = (Vec::with_capacity(steps.len()), 0, 0);
     for (operation, is_write, perform) in steps {
         let answer = match operation {
             // A scan's results differ between replicas, so their size must not decide whether the transaction is
             // refused. Scans therefore have a separate limit, past which they return an empty page with the same
             // cursor.
-            Some(Operation::Keys(Keys::Scan { cursor, .. })) if scanned > ANSWER_BYTES_MAX / 2 => {
+            Some(Operation::Keys(Keys::Scan { cursor, .. }))
+                if scan_bytes > ANSWER_BYTES_MAX / 2 =>
+            {
                 Answer::Array(vec![Answer::bulk(cursor.to_string()), Answer::Array(Vec::new())])
             }
-            _ if cx.is_full() && is_write => Refused::TooLong.into(),
+            _ if cx.exceeds_write_limit() && is_write => Refused::TooLong.into(),
             _ => perform(cx),
         };
         match operation {
-            Some(Operation::Keys(Keys::Scan { .. })) => scanned += answer.bytes(),
+            Some(Operation::Keys(Keys::Scan { .. })) => scan_bytes += answer.bytes(),
             _ if answer == Answer::Refused(Refused::TooMuch) => return Err(Refused::TooMuch),
-            _ => bytes += answer.bytes(),
+            _ => answer_bytes += answer.bytes(),
         }
-        if bytes > ANSWER_BYTES_MAX {
+        if answer_bytes > ANSWER_BYTES_MAX {
             return Err(Refused::TooMuch);
         }
         answers.push(answer);

@@ -41,7 +41,7 @@ impl Part<'_> {
         value: impl Fn(&[u8]) -> Answer,
     ) -> Answer {
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).max(1);
-        let (mut items, mut next, mut examined, mut last) = (Vec::new(), 0, 0, None);
+        let (mut items, mut next_cursor, mut examined, mut previous) = (Vec::new(), 0, 0, None);
         let mut bytes = 0;
         // A large key is sorted by hash in consecutive slices, so that a page has to sort only the slices that it
         // reaches.
@@ -50,16 +50,16 @@ impl Part<'_> {
             for (member, content) in
                 members.part(members.before_hash(kind, self.cursor)..members.len())
             {
-                if last == Some(member) {
+                if previous == Some(member) {
                     continue;
                 }
                 let is_full = examined >= count || bytes >= PAGE_BYTES;
                 // The cursor cannot point between two members with the same hash, so a page must not end there.
-                if is_full && last.map(hash) != Some(hash(member)) {
-                    next = hash(member);
+                if is_full && previous.map(hash) != Some(hash(member)) {
+                    next_cursor = hash(member);
                     break 'page;
                 }
-                (examined, last) = (examined + 1, Some(member));
+                (examined, previous) = (examined + 1, Some(member));
                 if self.pattern.is_none_or(|pattern| glob::matches(&pattern, member)) {
                     bytes += member.len() + content.len();
                     items.push(Answer::bulk(member));
@@ -67,7 +67,7 @@ impl Part<'_> {
                 }
             }
         }
-        Answer::Array(vec![Answer::bulk(next.to_string()), Answer::Array(items)])
+        Answer::Array(vec![Answer::bulk(next_cursor.to_string()), Answer::Array(items)])
     }
 }
 
@@ -76,11 +76,11 @@ pub(super) fn check_answer_size<'a>(
     mut all: impl Iterator<Item = &'a [u8]>,
 ) -> Result<(), Refused> {
     let mut bytes = 0;
-    let is_short = all.all(|item| {
+    let fits = all.all(|item| {
         bytes += item.len();
         bytes <= ANSWER_BYTES_MAX
     });
-    if is_short { Ok(()) } else { Err(Refused::TooMuch) }
+    if fits { Ok(()) } else { Err(Refused::TooMuch) }
 }
 
 /// Removes pairs with duplicate names, keeping the last value of each.
@@ -103,7 +103,7 @@ pub(super) fn dedup_names<'a, 'p>(names: &'p [Argument<'a>]) -> Cow<'p, [Argumen
 
 /// Chooses random indexes below `size`: one without a `count`, and otherwise up to `count` distinct ones. A negative
 /// count chooses exactly that many, and allows repeats.
-pub(super) fn choose(
+pub(super) fn choose_indexes(
     cx: &mut Execution<'_>,
     size: usize,
     count: Option<i64>,
@@ -133,9 +133,9 @@ pub(super) fn choose(
     }
     // For a large sample, run the first `count` steps of a Fisher-Yates shuffle.
     let mut all: Vec<usize> = (0..size).collect();
-    for at in 0..count {
-        let other = at + cx.random_below(size - at);
-        all.swap(at, other);
+    for index in 0..count {
+        let other = index + cx.random_below(size - index);
+        all.swap(index, other);
     }
     all.truncate(count);
     Ok(all)

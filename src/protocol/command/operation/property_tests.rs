@@ -24,7 +24,7 @@ use crate::protocol::wire::outcome::Token;
 const NODES: usize = 3;
 
 /// The keys that get operations of every data type, so that concurrent writes leave values of several types.
-const MIXED: [&str; 2] = ["m", "n"];
+const MIXED_TYPE_KEYS: [&str; 2] = ["m", "n"];
 
 /// A step of a run.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ enum Step {
     /// output whenever it receives a message.
     ProcessOutput { node: usize, may_batch: bool },
     /// The network handles the in-flight message at this index.
-    Deliver { at: prop::sample::Index, fate: MessageFate },
+    Deliver { index: prop::sample::Index, fate: MessageFate },
 }
 
 /// The network's treatment of a message.
@@ -61,7 +61,7 @@ fn steps(kinds: u8) -> impl Strategy<Value = Vec<Step>> {
         execute.prop_map(|(node, kind, key, name)| Step::Execute { node, kind, key, name });
     let fate = prop_oneof![3 => Just(MessageFate::Arrives), 1 => Just(MessageFate::IsDuplicated), 1 => Just(MessageFate::IsLost)];
     let deliver = (any::<prop::sample::Index>(), fate);
-    let deliver = deliver.prop_map(|(at, fate)| Step::Deliver { at, fate });
+    let deliver = deliver.prop_map(|(index, fate)| Step::Deliver { index, fate });
     let process_output = (0..NODES, any::<bool>());
     let process_output =
         process_output.prop_map(|(node, may_batch)| Step::ProcessOutput { node, may_batch });
@@ -78,78 +78,78 @@ struct Cluster {
     in_flight: VecDeque<(usize, usize, Vec<u8>)>,
 }
 
-fn id(at: usize) -> NodeId {
-    NodeId(at as u128 + 1)
+fn node_id(node: usize) -> NodeId {
+    NodeId(node as u128 + 1)
 }
 
 impl Cluster {
     fn new() -> Self {
-        let shards = (0..NODES).map(|at| {
-            let mut config = Config::new(id(at), Origin(at as u64 + 1), at as u64);
+        let shards = (0..NODES).map(|node| {
+            let mut config = Config::new(node_id(node), Origin(node as u64 + 1), node as u64);
             config.roster = false;
             Shard::new(config)
         });
         let (shards, in_flight) = (shards.collect(), VecDeque::new());
         let outputs = (0..NODES).map(|_| Output::default()).collect();
         let mut cluster = Self { now: Time::START, shards, outputs, in_flight };
-        for at in 0..NODES {
-            for other in (0..NODES).filter(|other| *other != at) {
-                cluster.handle(at, Input::PeerUp(id(other), Duration::from_millis(1)));
+        for node in 0..NODES {
+            for other in (0..NODES).filter(|other| *other != node) {
+                cluster.handle(node, Input::PeerUp(node_id(other), Duration::from_millis(1)));
             }
         }
         cluster
     }
 
-    fn handle(&mut self, at: usize, input: Input<'_>) {
-        self.shards[at].handle(self.now, input, &mut self.outputs[at]);
-        self.process_output(at);
+    fn handle(&mut self, node: usize, input: Input<'_>) {
+        self.shards[node].handle(self.now, input, &mut self.outputs[node]);
+        self.process_output(node);
     }
 
     /// Puts the messages of a node's output in flight.
-    fn process_output(&mut self, at: usize) {
-        let mut output = std::mem::take(&mut self.outputs[at]);
-        self.shards[at].finish(self.now, &mut output);
+    fn process_output(&mut self, node: usize) {
+        let mut output = std::mem::take(&mut self.outputs[node]);
+        self.shards[node].finish(self.now, &mut output);
         for send in output.send {
             let frame = codec::encode(&send.envelope);
             for to in send.to.iter() {
-                self.in_flight.push_back((at, to.0 as usize - 1, frame.clone()));
+                self.in_flight.push_back((node, to.0 as usize - 1, frame.clone()));
             }
         }
     }
 
-    fn deliver(&mut self, at: usize) {
-        let Some((from, to, frame)) = self.in_flight.remove(at) else { return };
+    fn deliver(&mut self, index: usize) {
+        let Some((from, to, frame)) = self.in_flight.remove(index) else { return };
         self.handle(
             to,
             Input::Message(
-                id(from),
+                node_id(from),
                 codec::decode(&frame).expect("what was encoded can be decoded"),
             ),
         );
     }
 
-    fn execute(&mut self, at: usize, operation: &Operation<'_>) -> Answer {
-        self.execute_with_write(at, operation).0
+    fn execute(&mut self, node: usize, operation: &Operation<'_>) -> Answer {
+        self.execute_with_write(node, operation).0
     }
 
     /// Executes an operation, and returns its answer with the stamp and dot of its write, if any. The node's output is
     /// left unprocessed.
     fn execute_with_write(
         &mut self,
-        at: usize,
+        node: usize,
         operation: &Operation<'_>,
     ) -> (Answer, Option<(Stamp, Dot)>) {
         let moment = Moment { wall: WallTime(1_000), dice: 3 };
         let request = Input::Request(Token(0), Request::Operate { operation, moment });
-        self.shards[at].handle(self.now, request, &mut self.outputs[at]);
-        match self.outputs[at].reply.pop() {
+        self.shards[node].handle(self.now, request, &mut self.outputs[node]);
+        match self.outputs[node].reply.pop() {
             Some((_, Reply::Operated { answer, written })) => (answer, written),
             other => panic!("{other:?}"),
         }
     }
 
     /// Runs a step other than `Execute`, which each test runs by itself.
-    fn step(&mut self, step: &Step) {
+    fn run_network_step(&mut self, run_network_step: &Step) {
         match step {
             Step::Execute { .. } => {}
             Step::ProcessOutput { node, may_batch } => {
@@ -158,15 +158,15 @@ impl Cluster {
                 self.process_output(*node);
             }
             Step::Deliver { .. } if self.in_flight.is_empty() => {}
-            Step::Deliver { at, fate } => {
-                let at = at.index(self.in_flight.len());
+            Step::Deliver { index, fate } => {
+                let index = index.index(self.in_flight.len());
                 match fate {
-                    MessageFate::Arrives => self.deliver(at),
+                    MessageFate::Arrives => self.deliver(index),
                     MessageFate::IsDuplicated => {
-                        self.in_flight.push_back(self.in_flight[at].clone());
-                        self.deliver(at);
+                        self.in_flight.push_back(self.in_flight[index].clone());
+                        self.deliver(index);
                     }
-                    MessageFate::IsLost => drop(self.in_flight.remove(at)),
+                    MessageFate::IsLost => drop(self.in_flight.remove(index)),
                 }
             }
         }
@@ -174,16 +174,16 @@ impl Cluster {
 
     /// Delivers all messages and fires timers, without further faults, so that the nodes converge.
     fn settle(&mut self) {
-        (0..NODES).for_each(|at| self.process_output(at));
+        (0..NODES).for_each(|node| self.process_output(node));
         for _ in 0..200 {
             while !self.in_flight.is_empty() {
                 self.deliver(0);
             }
             let wakes = self.shards.iter().enumerate();
-            let wakes = wakes.filter_map(|(at, shard)| Some((shard.next_wake()?, at)));
-            let Some((time, at)) = wakes.min() else { return };
+            let wakes = wakes.filter_map(|(node, shard)| Some((shard.next_wake()?, node)));
+            let Some((time, node)) = wakes.min() else { return };
             self.now = self.now.max(time);
-            self.handle(at, Input::Wake(WallTime(0)));
+            self.handle(node, Input::Wake(WallTime(0)));
         }
     }
 }
@@ -207,7 +207,8 @@ impl<'a> Operation<'a> {
 
 /// Returns the operation of this `kind`. Eventual mode accepts all of these.
 fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
-    let other = if key == MIXED[0] { MIXED[1] } else { MIXED[0] }.into();
+    let other =
+        if key == MIXED_TYPE_KEYS[0] { MIXED_TYPE_KEYS[1] } else { MIXED_TYPE_KEYS[0] }.into();
     let name: Argument<'static> = ["x", "y", "z"][usize::from(name)].into();
     let key: Argument<'static> = key.into();
     match kind {
@@ -343,17 +344,17 @@ pub(in crate::protocol) fn reads(key: &'static str) -> Vec<Operation<'static>> {
 }
 
 /// Returns a node's answers to all reads of a key.
-fn answers(cluster: &mut Cluster, at: usize, key: &'static str) -> Vec<Answer> {
-    let mut answers: Vec<_> = reads(key).iter().map(|read| cluster.execute(at, read)).collect();
+fn answers(cluster: &mut Cluster, node: usize, key: &'static str) -> Vec<Answer> {
+    let mut answers: Vec<_> = reads(key).iter().map(|read| cluster.execute(node, read)).collect();
     // Every operation gets the same random seed, so all nodes must make the same random choices.
     let (key, scores): (Argument<'static>, _) = (key.into(), true);
     let hash = Operation::Hash(Hash::Random { key, count: Some(2), values: true });
     let set = Operation::Sets(Sets::Random(key, Some(-2)));
     let sorted = Operation::Sorted(Sorted::Random { key, count: Some(2), scores });
-    answers.extend([hash, set, sorted].iter().map(|read| cluster.execute(at, read)));
+    answers.extend([hash, set, sorted].iter().map(|read| cluster.execute(node, read)));
     // Each node lists its keys in a different order.
     let Answer::Array(mut keys) =
-        cluster.execute(at, &Operation::Keys(Keys::All { pattern: "*".into() }))
+        cluster.execute(node, &Operation::Keys(Keys::All { pattern: "*".into() }))
     else {
         panic!("keys are an array")
     };
@@ -372,7 +373,7 @@ proptest! {
         for step in steps {
             match step {
                 Step::Execute { node, kind, key, name } => {
-                    let key = MIXED[usize::from(key)];
+                    let key = MIXED_TYPE_KEYS[usize::from(key)];
                     cluster.execute(node, &operation(kind, key, name));
                     // After every write, a set's size must match its members.
                     let members = cluster.execute(node, &Operation::Sets(Sets::Members(key.into())));
@@ -385,10 +386,10 @@ proptest! {
             }
         }
         cluster.settle();
-        for key in MIXED {
+        for key in MIXED_TYPE_KEYS {
             let first = answers(&mut cluster, 0, key);
-            for at in 1..NODES {
-                prop_assert_eq!(&answers(&mut cluster, at, key), &first, "node {} on {}", at, key);
+            for node in 1..NODES {
+                prop_assert_eq!(&answers(&mut cluster, node, key), &first, "node {} on {}", node, key);
             }
         }
         let fingerprints: BTreeSet<_> =
@@ -420,16 +421,16 @@ proptest! {
             }
         }
         cluster.settle();
-        for at in 0..NODES {
-            let count = cluster.execute(at, &Operation::Text(Text::Get("count".into())));
+        for node in 0..NODES {
+            let count = cluster.execute(node, &Operation::Text(Text::Get("count".into())));
             let expected = match sum {
                 0 => Answer::Nil,
                 sum => Answer::bulk(sum.to_string()),
             };
             prop_assert_eq!(count, expected);
-            let size = cluster.execute(at, &Operation::Sets(Sets::Size("set".into())));
+            let size = cluster.execute(node, &Operation::Sets(Sets::Size("set".into())));
             prop_assert_eq!(size, Answer::count(members.len()));
-            let length = cluster.execute(at, &Operation::Lists(Lists::Length("list".into())));
+            let length = cluster.execute(node, &Operation::Lists(Lists::Length("list".into())));
             prop_assert_eq!(length, Answer::count(pushed));
         }
     }
@@ -477,9 +478,9 @@ proptest! {
             (None, 0) => Answer::Nil,
             (base_value, sum) => Answer::bulk((base_value.unwrap_or_default() + sum).to_string()),
         };
-        for at in 0..NODES {
-            let count = cluster.execute(at, &Operation::Text(Text::Get("count".into())));
-            prop_assert_eq!(&count, &expected, "at node {}", at);
+        for node in 0..NODES {
+            let count = cluster.execute(node, &Operation::Text(Text::Get("count".into())));
+            prop_assert_eq!(&count, &expected, "at node {}", node);
         }
     }
 
@@ -500,20 +501,20 @@ proptest! {
                     deleted = deleted.max(written.map(|(stamp, _)| stamp));
                 }
                 Step::Execute { node, kind: kind @ 8..=11, name, .. } => {
-                    let before = cluster.shards[node].vector().clone();
+                    let received = cluster.shards[node].vector().clone();
                     let (_, written) = cluster.execute_with_write(node, &operation(kind, "set", name));
                     if kind == 11 {
                         // Seeing an add implies seeing the same origin's earlier adds of that member, which it
                         // replaced.
                         let has_seen = |dot: &Dot| {
-                            let held = before.origin(dot.origin);
-                            let at_least = (dot.seq..).map(|seq| Dot { seq, ..*dot });
+                            let held = received.origin(dot.origin);
+                            let this_and_later = (dot.seq..).map(|seq| Dot { seq, ..*dot });
                             let last = held.map_or(0, Intervals::last);
-                            at_least.take_while(|it| it.seq <= last).any(|it| {
-                                adds.get(&it) == Some(&name) && before.contains(it)
+                            this_and_later.take_while(|later| later.seq <= last).any(|later| {
+                                adds.get(&later) == Some(&name) && received.contains(later)
                             })
                         };
-                        let seen = adds.iter().filter(|(dot, of)| **of == name && has_seen(dot));
+                        let seen = adds.iter().filter(|(dot, member)| **member == name && has_seen(dot));
                         removed.extend(seen.map(|(dot, _)| *dot));
                     } else {
                         // The dot may be that of an existing add, but never of one that a removal has seen.
@@ -531,11 +532,11 @@ proptest! {
             !removed.contains(*dot) && stamps.get(*dot).copied() > deleted
         });
         let surviving: BTreeSet<u8> = surviving.map(|(_, name)| *name).collect();
-        for at in 0..NODES {
+        for node in 0..NODES {
             for name in &surviving {
                 let member: Argument<'static> = ["x", "y", "z"][usize::from(*name)].into();
-                let answer = cluster.execute(at, &Operation::Sets(Sets::Contains("set".into(), member)));
-                prop_assert_eq!(answer, Answer::flag(true), "member {} at node {}", name, at);
+                let answer = cluster.execute(node, &Operation::Sets(Sets::Contains("set".into(), member)));
+                prop_assert_eq!(answer, Answer::flag(true), "member {} at node {}", name, node);
             }
         }
     }

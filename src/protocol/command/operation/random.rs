@@ -22,13 +22,13 @@ impl StableRng {
     pub(in crate::protocol::command) fn below(&mut self, end: u64) -> u64 {
         let end = end.max(1);
         // This is 2⁶⁴ mod `end`. Rejecting the fractions below it makes every result equally likely.
-        let biased = end.wrapping_neg() % end;
+        let rejection_threshold = end.wrapping_neg() % end;
         loop {
             // One step of wyrand yields the 64 random bits `high ^ low`, which the second product scales to `0..end`.
             self.0 = self.0.wrapping_add(INCREMENT);
             let (high, low) = multiply(self.0, self.0 ^ MASK);
             let (number, fraction) = multiply(high ^ low, end);
-            if fraction >= biased {
+            if fraction >= rejection_threshold {
                 return number;
             }
         }
@@ -47,7 +47,7 @@ mod tests {
 
     /// Stored logs depend on these numbers. The last range rejects about every second draw.
     #[test]
-    fn known_answers() {
+    fn sequence_for_a_seed_never_changes() {
         for (seed, end, expected) in [
             (0, 1000, [602, 4, 94, 304]),
             (7, 3, [2, 0, 2, 1]),

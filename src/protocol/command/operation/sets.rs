@@ -153,9 +153,9 @@ impl<'a> Sets<'a> {
                 }
                 Answer::flag(is_member)
             }
-            Self::Combine(how, keys) => to_answer(&combined(cx, *how, keys)?),
+            Self::Combine(how, keys) => to_answer(&combine_sets(cx, *how, keys)?),
             Self::Store { how, to, keys } => {
-                let members = combined(cx, *how, keys)?;
+                let members = combine_sets(cx, *how, keys)?;
                 let existed = cx.kind(to).is_some();
                 if existed || !members.is_empty() {
                     cx.put(to, Field::whole_key(), Content::Tombstone);
@@ -166,7 +166,7 @@ impl<'a> Sets<'a> {
                 Answer::count(members.len())
             }
             Self::InterSize { keys, limit } => {
-                let size = combined(cx, Combine::Inter, keys)?.len();
+                let size = combine_sets(cx, Combine::Inter, keys)?.len();
                 let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
                 Answer::count(if limit == 0 { size } else { size.min(limit) })
             }
@@ -193,19 +193,23 @@ fn size(cx: &Execution<'_>, key: &[u8]) -> Result<usize, Refused> {
 }
 
 fn contains(cx: &Execution<'_>, key: &[u8], member: &[u8]) -> Result<bool, Refused> {
-    cx.read_as(key, Kind::Set, |view| has(&view, member))
+    cx.read_as(key, Kind::Set, |view| is_member_of(&view, member))
 }
 
-fn has(view: &VisibleKey<'_>, member: &[u8]) -> bool {
+fn is_member_of(view: &VisibleKey<'_>, member: &[u8]) -> bool {
     view.kind().is_some() && view.has_member(&role::set_prefix(member))
 }
 
-fn combined(cx: &Execution<'_>, how: Combine, keys: &[Argument<'_>]) -> Result<Members, Refused> {
+fn combine_sets(
+    cx: &Execution<'_>,
+    how: Combine,
+    keys: &[Argument<'_>],
+) -> Result<Members, Refused> {
     let mut keys = keys.to_vec();
     if how == Combine::Inter {
         // Copy only the smallest set, and look up its members in the others.
         let sizes = keys.iter().map(|key| size(cx, key)).collect::<Result<Vec<_>, _>>()?;
-        let smallest = (0..keys.len()).min_by_key(|at| sizes[*at]).unwrap_or_default();
+        let smallest = (0..keys.len()).min_by_key(|index| sizes[*index]).unwrap_or_default();
         keys.swap(0, smallest);
     }
     let Some((first, others)) = keys.split_first() else { return Ok(Members::new()) };
@@ -214,7 +218,7 @@ fn combined(cx: &Execution<'_>, how: Combine, keys: &[Argument<'_>]) -> Result<M
         match how {
             Combine::Union => all.extend(members(cx, key)?),
             Combine::Inter | Combine::Diff => cx.read_as(key, Kind::Set, |view| {
-                all.retain(|member| has(&view, member) == (how == Combine::Inter));
+                all.retain(|member| is_member_of(&view, member) == (how == Combine::Inter));
             })?,
         }
     }
@@ -229,10 +233,10 @@ fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usi
         let is_absent = view.kind().is_none();
         // Returns this origin's field for a member, and whether any origin has added the member.
         let find = |name: &Argument<'_>| {
-            let own = role::set_name(name, origin);
-            let others = || view.has_member(role::set_prefix_of(own.as_bytes()));
-            let is_member = view.has(own.as_bytes()) || !is_absent && others();
-            (own, is_member)
+            let own_field = role::set_name(name, origin);
+            let has_any_add = || view.has_member(role::set_prefix_of(own_field.as_bytes()));
+            let is_member = view.has(own_field.as_bytes()) || !is_absent && has_any_add();
+            (own_field, is_member)
         };
         (names.iter().map(find).collect::<SmallVec<[_; 1]>>(), is_absent)
     })?;
@@ -240,11 +244,11 @@ fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usi
         cx.prepare_new_key(key);
     }
     let mut added = 0;
-    for (own, is_member) in found {
+    for (own_field, is_member) in found {
         added += usize::from(!is_member);
         // Write an existing member again, so that it survives a concurrent removal.
-        if !is_member || cx.merges() {
-            cx.put(key, own.field(), Content::from(&b""[..]));
+        if !is_member || cx.must_merge() {
+            cx.put(key, own_field.field(), Content::from(&b""[..]));
         }
     }
     Ok(added)
@@ -262,7 +266,7 @@ fn remove_distinct(
     names: &[Argument<'_>],
 ) -> Result<usize, Refused> {
     // Find the cells of each member that exists: one for each origin that added it.
-    let (found, mut left) = cx.read_as(key, Kind::Set, |view| {
+    let (found, mut cells_left) = cx.read_as(key, Kind::Set, |view| {
         let is_absent = view.kind().is_none();
         let names = names.iter().filter(|_| !is_absent);
         let adds = names.map(|name| {
@@ -274,10 +278,10 @@ fn remove_distinct(
         (found, view.count_of(Kind::Set))
     })?;
     for (field, dot) in found.iter().flatten() {
-        cx.put_over(key, field.clone(), Content::Tombstone, Some(*dot));
-        left = left.saturating_sub(1);
+        cx.put_replacing(key, field.clone(), Content::Tombstone, Some(*dot));
+        cells_left = cells_left.saturating_sub(1);
     }
-    if !found.is_empty() && left == 0 {
+    if !found.is_empty() && cells_left == 0 {
         cx.on_collection_emptied(key, Kind::Set);
     }
     Ok(found.len())
@@ -285,12 +289,16 @@ fn remove_distinct(
 
 /// Returns randomly chosen members: one without a `count`, up to `count` distinct ones, or for a negative count exactly
 /// that many, with repeats.
-fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<Vec<u8>>, Refused> {
+fn random_members(
+    cx: &mut Execution<'_>,
+    key: &[u8],
+    count: Option<i64>,
+) -> Result<Vec<Vec<u8>>, Refused> {
     let (size, cells) = cx.read_as(key, Kind::Set, |view| match view.kind() {
         Some(_) => (view.set_size(), view.count_of(Kind::Set)),
         None => (0, 0),
     })?;
-    let chosen = part::choose(cx, size, count)?;
+    let chosen = part::choose_indexes(cx, size, count)?;
     if size != cells {
         // Some members were added by several origins and have several cells, so cell indexes are not member indexes.
         // Choose from a list of all members instead.
@@ -300,12 +308,12 @@ fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<
     cx.read_as(key, Kind::Set, |view| {
         let members = view.ordered(Kind::Set, Order::Hash);
         let chosen = members.map(|members| members.at_indexes(&chosen)).unwrap_or_default();
-        copied(chosen.into_iter().map(|(member, _)| member))
+        copy_names(chosen.into_iter().map(|(member, _)| member))
     })?
 }
 
 /// Copies names after checking their total size, because a name may repeat many times.
-fn copied<'a>(names: impl Iterator<Item = &'a [u8]> + Clone) -> Result<Vec<Vec<u8>>, Refused> {
+fn copy_names<'a>(names: impl Iterator<Item = &'a [u8]> + Clone) -> Result<Vec<Vec<u8>>, Refused> {
     part::check_answer_size(names.clone())?;
     Ok(names.map(<[u8]>::to_vec).collect())
 }

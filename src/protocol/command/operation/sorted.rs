@@ -180,7 +180,7 @@ impl<'a> Sorted<'a> {
             }
             Self::RemoveRange(key, by) => {
                 let found = cx.read_as(key, Kind::Sorted, |view| {
-                    let found = ranged(view, by, false, None);
+                    let found = select_range(view, by, false, None);
                     found.into_iter().map(|(_, member)| member.to_vec()).collect::<Vec<_>>()
                 })?;
                 remove(cx, key, &found);
@@ -191,7 +191,9 @@ impl<'a> Sorted<'a> {
             }),
             Self::Scores(key, names) => cx.read_as(key, Kind::Sorted, |view| {
                 let scores = names.iter().map(|name| score(view, name));
-                Answer::Array(scores.map(|it| it.map_or(Answer::Nil, Answer::Double)).collect())
+                Answer::Array(
+                    scores.map(|score| score.map_or(Answer::Nil, Answer::Double)).collect(),
+                )
             }),
             Self::Size(key) => cx.read_as(key, Kind::Sorted, |view| {
                 Answer::count(view.kind().map_or(0, |_| view.count_of(Kind::Sorted)))
@@ -200,17 +202,17 @@ impl<'a> Sorted<'a> {
                 let members = Members::of(view);
                 let span = members.span(by, false);
                 Answer::count(
-                    span.map_or_else(|| ranged(view, by, false, None).len(), |it| it.len()),
+                    span.map_or_else(|| select_range(view, by, false, None).len(), |it| it.len()),
                 )
             }),
             Self::Range { key, by, reverse, limit, scores, to } => {
                 let Some(to) = to else {
                     return cx.read_as(key, Kind::Sorted, |view| {
-                        to_answer(ranged(view, by, *reverse, *limit), *scores)
+                        to_answer(select_range(view, by, *reverse, *limit), *scores)
                     });
                 };
                 let found = cx.read_as(key, Kind::Sorted, |view| {
-                    let found = ranged(view, by, *reverse, *limit);
+                    let found = select_range(view, by, *reverse, *limit);
                     let owned = found.into_iter().map(|(score, member)| (score, member.to_vec()));
                     owned.collect::<Vec<_>>()
                 })?;
@@ -229,8 +231,9 @@ impl<'a> Sorted<'a> {
                         return if *with_score { Answer::NilArray } else { Answer::Nil };
                     };
                     let members = Members::of(view);
-                    let at = members.before(score, Edge::At(member));
-                    let rank = if *reverse { members.len() - 1 - at } else { at };
+                    let ascending_rank = members.count_before(score, Edge::At(member));
+                    let rank =
+                        if *reverse { members.len() - 1 - ascending_rank } else { ascending_rank };
                     if *with_score {
                         Answer::Array(vec![Answer::count(rank), Answer::Double(score)])
                     } else {
@@ -292,11 +295,11 @@ impl<'a> Sorted<'a> {
         };
         check_names(pairs.iter().map(|(name, _)| name))?;
         // Apply the pairs in order, as Redis does: with `GT`, a member that is given twice gets the greater score.
-        let mut scores = BTreeMap::new();
-        let (mut new_count, mut changed_count, mut score_now) = (0, 0, None);
+        let mut new_scores = BTreeMap::new();
+        let (mut new_count, mut changed_count, mut last_score) = (0, 0, None);
         for &(name, wanted) in pairs {
-            let before = cx.read_as(key, Kind::Sorted, |view| score(view, &name))?;
-            let old = scores.get(&name).copied().or(before);
+            let stored = cx.read_as(key, Kind::Sorted, |view| score(view, &name))?;
+            let old = new_scores.get(&name).copied().or(stored);
             let wanted = match (increment, old) {
                 (true, Some(old)) => old + wanted,
                 _ => wanted,
@@ -316,23 +319,23 @@ impl<'a> Sorted<'a> {
             if !allowed {
                 continue;
             }
-            score_now = Some(wanted);
+            last_score = Some(wanted);
             new_count += usize::from(old.is_none());
             changed_count += usize::from(old != Some(wanted));
             // Write even an unchanged score if concurrent writes are possible, so that it wins over an older concurrent
             // one.
-            if old != Some(wanted) || cx.merges() {
-                scores.insert(name, wanted);
+            if old != Some(wanted) || cx.must_merge() {
+                new_scores.insert(name, wanted);
             }
         }
-        if !scores.is_empty() {
+        if !new_scores.is_empty() {
             cx.prepare_new_key(key);
         }
-        for (name, score) in scores {
+        for (name, score) in new_scores {
             put(cx, key, &name, score);
         }
         Ok(match (increment, changed) {
-            (true, _) => score_now.map_or(Answer::Nil, Answer::Double),
+            (true, _) => last_score.map_or(Answer::Nil, Answer::Double),
             (false, true) => Answer::count(changed_count),
             (false, false) => Answer::count(new_count),
         })
@@ -350,11 +353,11 @@ fn put(cx: &mut Execution<'_>, key: &[u8], member: &[u8], score: f64) {
 
 /// Removes members, which must exist and be distinct.
 fn remove(cx: &mut Execution<'_>, key: &[u8], members: &[Vec<u8>]) {
-    let all = cx.read(key, |view| view.count_of(Kind::Sorted));
+    let size = cx.read(key, |view| view.count_of(Kind::Sorted));
     for member in members {
         cx.put(key, role::sorted_field(member), Content::Tombstone);
     }
-    if !members.is_empty() && members.len() == all {
+    if !members.is_empty() && members.len() == size {
         cx.on_collection_emptied(key, Kind::Sorted);
     }
 }
@@ -364,7 +367,7 @@ fn remove(cx: &mut Execution<'_>, key: &[u8], members: &[Vec<u8>]) {
 struct Members<'a>(Option<Ordered<'a>>);
 
 /// Converts a member and its cell's value to (score, member).
-fn scored<'a>((member, value): (&'a [u8], &'a [u8])) -> (f64, &'a [u8]) {
+fn decode_score<'a>((member, value): (&'a [u8], &'a [u8])) -> (f64, &'a [u8]) {
     (role::score(value), member)
 }
 
@@ -378,18 +381,18 @@ impl<'a> Members<'a> {
     }
 
     /// Counts the members before a point in the order: `edge` locates that point among the members with `score`.
-    fn before(&self, score: f64, edge: Edge<'_>) -> usize {
+    fn count_before(&self, score: f64, edge: Edge<'_>) -> usize {
         self.0.as_ref().map_or(0, |members| members.before_score(score, edge))
     }
 
-    fn chosen(&self, numbers: &[usize]) -> Vec<(f64, &'a [u8])> {
-        let chosen = self.0.as_ref().map(|members| members.at_indexes(numbers));
-        chosen.unwrap_or_default().into_iter().map(scored).collect()
+    fn at_ranks(&self, ranks: &[usize]) -> Vec<(f64, &'a [u8])> {
+        let chosen = self.0.as_ref().map(|members| members.at_indexes(ranks));
+        chosen.unwrap_or_default().into_iter().map(decode_score).collect()
     }
 
     /// Returns the members whose ranks are in `span`, in descending order if `reverse`.
     fn part(&self, span: Range<usize>, reverse: bool) -> Vec<(f64, &'a [u8])> {
-        let part = self.0.iter().flat_map(|members| members.part(span.clone())).map(scored);
+        let part = self.0.iter().flat_map(|members| members.part(span.clone())).map(decode_score);
         if reverse { part.rev().collect() } else { part.collect() }
     }
 
@@ -407,16 +410,17 @@ impl<'a> Members<'a> {
     /// Returns the ranks that `by` selects. With `reverse`, the bounds of `By::Rank` count from the highest score.
     /// Returns `None` for a range of names over members with different scores, because its members need not be
     /// adjacent.
-    fn span(&self, by: &By<'_>, reverse: bool) -> Option<Range<usize>> {
-        let all = self.len();
+    fn ranks(&self, by: &By<'_>, reverse: bool) -> Option<Range<usize>> {
+        let len = self.len();
         let (from, to) = match by {
             By::Rank(start, end) => {
-                let span = span(*start, *end, all).unwrap_or(0..0);
-                return Some(if reverse { all - span.end..all - span.start } else { span });
+                let span = span(*start, *end, len).unwrap_or(0..0);
+                return Some(if reverse { len - span.end..len - span.start } else { span });
             }
             By::Score(min, max) => {
-                let from = self.before(min.at, if min.open { Edge::Last } else { Edge::First });
-                (from, self.before(max.at, if max.open { Edge::First } else { Edge::Last }))
+                let from =
+                    self.count_before(min.at, if min.open { Edge::Last } else { Edge::First });
+                (from, self.count_before(max.at, if max.open { Edge::First } else { Edge::Last }))
             }
             By::Name(min, max) => {
                 let score = self.common_score()?;
@@ -432,7 +436,7 @@ impl<'a> Members<'a> {
                     Name::Closed(name) => Edge::After(name),
                     Name::Open(name) => Edge::At(name),
                 };
-                (self.before(score, from), self.before(score, to))
+                (self.count_before(score, from), self.count_before(score, to))
             }
         };
         Some(from..to.max(from))
@@ -441,7 +445,7 @@ impl<'a> Members<'a> {
 
 impl Name<'_> {
     /// Whether `member` satisfies this bound as the lower bound of a range.
-    fn is_at_or_before(&self, member: &[u8]) -> bool {
+    fn admits_as_min(&self, member: &[u8]) -> bool {
         match self {
             Self::First => true,
             Self::Last => false,
@@ -451,7 +455,7 @@ impl Name<'_> {
     }
 
     /// Whether `member` satisfies this bound as the upper bound of a range.
-    fn is_at_or_after(&self, member: &[u8]) -> bool {
+    fn admits_as_max(&self, member: &[u8]) -> bool {
         match self {
             Self::First => false,
             Self::Last => true,
@@ -463,7 +467,7 @@ impl Name<'_> {
 
 /// Returns the scores and members that `by` selects, in descending order if `reverse`. `limit` is the offset and count
 /// within that result.
-fn ranged<'a>(
+fn select_range<'a>(
     view: VisibleKey<'a>,
     by: &By<'_>,
     reverse: bool,
@@ -476,7 +480,7 @@ fn ranged<'a>(
     let Some(span) = members.span(by, reverse) else {
         let By::Name(min, max) = by else { return Vec::new() };
         let mut all = members.part(0..members.len(), reverse);
-        all.retain(|(_, member)| min.is_at_or_before(member) && max.is_at_or_after(member));
+        all.retain(|(_, member)| min.admits_as_min(member) && max.admits_as_max(member));
         return all.into_iter().skip(offset).take(count).collect();
     };
     let (from, to) = (offset.min(span.len()), offset.saturating_add(count).min(span.len()));
@@ -485,8 +489,8 @@ fn ranged<'a>(
     members.part(part, reverse)
 }
 
-fn to_answer(found: Vec<(f64, &[u8])>, scores: bool) -> Answer {
-    if scores {
+fn to_answer(found: Vec<(f64, &[u8])>, with_scores: bool) -> Answer {
+    if with_scores {
         let pair = |(score, member)| [Answer::bulk(member), Answer::Double(score)];
         Answer::collect_bounded(Answer::Pairs, found.into_iter().flat_map(pair))
     } else {

@@ -21,7 +21,7 @@ use crate::protocol::store::{Draft, Loan, MultiCellWrite, Reader};
 pub(super) struct Staging<'a> {
     reader: &'a Reader,
     origin: Origin,
-    keys: BTreeMap<Key, Staged<'a>>,
+    keys: BTreeMap<Key, StagedKey<'a>>,
     /// The number of cells that were written before the current savepoint. A rollback may need their values again.
     pinned: usize,
     /// Held while any key is lent, so that other threads retry their reads instead of seeing uncommitted changes.
@@ -31,7 +31,7 @@ pub(super) struct Staging<'a> {
 
 /// A key that the task has written.
 #[derive(Default)]
-struct Staged<'a> {
+struct StagedKey<'a> {
     /// Created lazily on the first read, because most written keys are never read again.
     view: OnceCell<View<'a>>,
     /// The index of the latest cell that the task has written to each field.
@@ -62,7 +62,7 @@ impl<'a> Staging<'a> {
     /// Returns the indexes of the cells that were not overwritten, in ascending order.
     pub(super) fn live_cells(&self) -> Vec<usize> {
         let mut live: Vec<_> =
-            self.keys.values().flat_map(|it| it.cells.values().copied()).collect();
+            self.keys.values().flat_map(|staged| staged.cells.values().copied()).collect();
         live.sort_unstable();
         live
     }
@@ -78,7 +78,7 @@ impl<'a> Staging<'a> {
 
     /// Stages the task's cell number `index`. Returns the indexes of the cells that it replaces and whose values can be
     /// freed.
-    pub(super) fn add(&mut self, cell: &CellWrite, at: usize, now: WallTime) -> Vec<usize> {
+    pub(super) fn add(&mut self, cell: &CellWrite, index: usize, now: WallTime) -> Vec<usize> {
         let (origin, pinned, CellWrite { key, field, content, .. }) =
             (self.origin, self.pinned, cell);
         let staged = self.entry_for(key, now);
@@ -88,14 +88,14 @@ impl<'a> Staging<'a> {
             staged.view = OnceCell::from(View::Copy(Draft::default()));
         }
         match staged.view.get_mut() {
-            Some(View::Copy(entry)) => entry.stage(field.clone(), content.clone(), origin),
+            Some(View::Copy(draft)) => draft.stage(field.clone(), content.clone(), origin),
             Some(View::Lent(loan)) => loan.stage(field.clone(), content.clone(), origin),
             None => {}
         }
-        let covered =
+        let cleared =
             if field.is_whole_key() { std::mem::take(&mut staged.cells) } else { BTreeMap::new() };
-        let own = staged.cells.insert(field.clone(), at);
-        covered.into_values().chain(own).filter(|at| *at >= pinned).collect()
+        let overwritten = staged.cells.insert(field.clone(), index);
+        cleared.into_values().chain(overwritten).filter(|index| *index >= pinned).collect()
     }
 
     /// Returns a copy of the key with its staged cells applied. Returns `None` if the caller should read the store
@@ -103,31 +103,34 @@ impl<'a> Staging<'a> {
     pub(super) fn copy_of(&self, key: &[u8], cells: &[CellWrite]) -> Option<&Draft> {
         let staged = self.keys.get(key)?;
         match staged.view.get_or_init(|| self.view(key, staged, cells)) {
-            View::Copy(entry) => Some(entry),
+            View::Copy(draft) => Some(draft),
             View::Lent(_) => None,
         }
     }
 
-    fn entry_for(&mut self, key: &Key, now: WallTime) -> &mut Staged<'a> {
+    fn entry_for(&mut self, key: &Key, now: WallTime) -> &mut StagedKey<'a> {
         let reader = self.reader;
-        self.keys
-            .entry(key.clone())
-            .or_insert_with(|| Staged { existed: reader.contains(key, now), ..Staged::default() })
+        self.keys.entry(key.clone()).or_insert_with(|| StagedKey {
+            existed: reader.contains(key, now),
+            ..StagedKey::default()
+        })
     }
 
     /// Applies a key's staged cells: in place if the key is large, and otherwise to a copy.
-    fn view(&self, key: &[u8], staged: &Staged<'a>, cells: &[CellWrite]) -> View<'a> {
-        let is_new = staged.cells.keys().any(role::clears_held_cells);
+    fn build_view(&self, key: &[u8], staged: &StagedKey<'a>, cells: &[CellWrite]) -> View<'a> {
+        let is_cleared = staged.cells.keys().any(role::clears_held_cells);
         // The cells are ordered by field, so the whole-key cell, whose field is empty, is applied first.
-        let staged =
-            staged.cells.iter().map(|(field, at)| (field.clone(), cells[*at].content.clone()));
-        if let Some(mut loan) = self.reader.lend(key).filter(|_| !is_new) {
+        let staged = staged
+            .cells
+            .iter()
+            .map(|(field, index)| (field.clone(), cells[*index].content.clone()));
+        if let Some(mut loan) = self.reader.lend(key).filter(|_| !is_cleared) {
             self.lending.get_or_init(|| self.reader.begin_multi_cell_write());
             staged.for_each(|(field, content)| loan.stage(field, content, self.origin));
             return View::Lent(loan);
         }
-        let mut entry = if is_new { Draft::default() } else { self.reader.copy(key) };
-        staged.for_each(|(field, content)| entry.stage(field, content, self.origin));
-        View::Copy(entry)
+        let mut draft = if is_cleared { Draft::default() } else { self.reader.copy(key) };
+        staged.for_each(|(field, content)| draft.stage(field, content, self.origin));
+        View::Copy(draft)
     }
 }

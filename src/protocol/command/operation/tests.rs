@@ -27,11 +27,11 @@ impl SingleWriter {
         let bytes = operation.into().encode();
         let operation = Operation::decode(&bytes).unwrap();
         let executed = execute(&self.store, &operation, moment, self.mode, Origin(1).into());
-        let first = self.lamport + 1;
+        let first_seq = self.lamport + 1;
         self.lamport += executed.cells.len() as u64;
         let lamport = Lamport(self.lamport);
         let stamp = Stamp { epoch: Epoch(0), lamport, origin: Origin(1) };
-        for (seq, cell) in (first..).zip(executed.cells) {
+        for (seq, cell) in (first_seq..).zip(executed.cells) {
             self.store.merge(stamp, seq, cell);
         }
         executed.answer
@@ -63,8 +63,8 @@ fn key_expires_without_a_write() {
             Answer::Integer(0)
         );
         assert_eq!(node.execute_at(100, incr("k")), Answer::Integer(1));
-        let left = Keys::TimeToLive { key: "k".into(), milliseconds: true };
-        assert_eq!(node.execute_at(100, Operation::Keys(left)), Answer::Integer(-1));
+        let ttl = Keys::TimeToLive { key: "k".into(), milliseconds: true };
+        assert_eq!(node.execute_at(100, Operation::Keys(ttl)), Answer::Integer(-1));
     }
 }
 
@@ -140,8 +140,8 @@ fn repeated_insertions_keep_list_order() {
         let key = "l".into();
         let insert =
             Lists::Insert { key, before, pivot: pivot_argument, element: element_argument };
-        let at = expected.iter().position(|it| *it == pivot).unwrap();
-        expected.insert(at + usize::from(!before), element.clone());
+        let pivot_index = expected.iter().position(|element| *element == pivot).unwrap();
+        expected.insert(pivot_index + usize::from(!before), element.clone());
         assert_eq!(node.execute_at(0, Operation::Lists(insert)), Answer::count(expected.len()));
         let all = node.execute_at(0, Operation::Lists(Lists::Range("l".into(), 0, -1)));
         assert_eq!(all, Answer::bulks(&expected), "round {round}");
@@ -174,7 +174,7 @@ fn add<'a>(kind: Kind, name: &'a str) -> Operation<'a> {
 #[test]
 fn scans_return_each_member_once() {
     let names: Vec<_> = (0..1_000).map(|number| number.to_string()).collect();
-    for (kind, changes) in [Kind::Hash, Kind::Set, Kind::Sorted]
+    for (kind, is_changing) in [Kind::Hash, Kind::Set, Kind::Sorted]
         .into_iter()
         .flat_map(|kind| [(kind, false), (kind, true)])
     {
@@ -198,14 +198,14 @@ fn scans_return_each_member_once() {
                 panic!("{answer:?}")
             };
             // Except in a set, each name is followed by its value or score.
-            let names_of = page.iter().step_by(if kind == Kind::Set { 1 } else { 2 });
-            returned.extend(names_of.cloned());
+            let page_names = page.iter().step_by(if kind == Kind::Set { 1 } else { 2 });
+            returned.extend(page_names.cloned());
             pages += 1;
             cursor = std::str::from_utf8(next).unwrap().parse().unwrap();
             if cursor == 0 {
                 break;
             }
-            if changes {
+            if is_changing {
                 node.execute_at(0, add(kind, &format!("new {pages}")));
                 let (key, gone) = ("k".into(), vec![Argument::from(names[pages].as_str())]);
                 node.execute_at(
@@ -218,18 +218,21 @@ fn scans_return_each_member_once() {
                 );
             }
         }
-        let different: std::collections::BTreeSet<_> =
+        let distinct: std::collections::BTreeSet<_> =
             returned.iter().map(|name| format!("{name:?}")).collect();
-        assert_eq!(different.len(), returned.len(), "{kind:?}: one was told twice");
-        let stay = if changes { &names[pages..] } else { &names };
-        assert!(stay.iter().all(|name| returned.contains(&Answer::bulk(name))), "{kind:?}");
-        assert!(changes || pages == 100, "{kind:?}: {pages} pages");
+        assert_eq!(distinct.len(), returned.len(), "{kind:?}: one was told twice");
+        let never_removed = if is_changing { &names[pages..] } else { &names };
+        assert!(
+            never_removed.iter().all(|name| returned.contains(&Answer::bulk(name))),
+            "{kind:?}"
+        );
+        assert!(is_changing || pages == 100, "{kind:?}: {pages} pages");
     }
 }
 
 /// Commands on the whole database see the keys that the batch has created, and not those that it has deleted.
 #[test]
-fn a_batch_sees_all_its_keys() {
+fn whole_database_commands_in_a_batch_see_its_writes() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut node = SingleWriter::new(mode);
         for key in ["a", "b"] {
@@ -240,7 +243,7 @@ fn a_batch_sees_all_its_keys() {
             Operation::Keys(Keys::Scan { cursor, count, pattern: None, kind: None })
         };
         // Of the three keys, `a` comes last in scan order.
-        let at_a = crate::protocol::store::scan::Position::of(b"a").cursor();
+        let cursor_of_a = crate::protocol::store::scan::Position::of(b"a").cursor();
         let operations = vec![
             Operation::Keys(Keys::Size),
             Operation::Keys(Keys::Delete(vec!["a".into()])),
@@ -249,7 +252,7 @@ fn a_batch_sees_all_its_keys() {
             Operation::Keys(Keys::Size),
             all(),
             scan(0, 1),
-            scan(at_a, 1),
+            scan(cursor_of_a, 1),
             Operation::Keys(Keys::Delete(vec!["b".into()])),
             Operation::Keys(Keys::Random),
             Operation::Keys(Keys::Flush),
@@ -269,7 +272,7 @@ fn a_batch_sees_all_its_keys() {
             Answer::Ok,
             Answer::Integer(2),
             Answer::bulks(["b", "c"]),
-            scanned(&at_a.to_string(), &["b", "c"]),
+            scanned(&cursor_of_a.to_string(), &["b", "c"]),
             scanned("0", &[]),
             Answer::Integer(1),
             Answer::bulk("c"),
@@ -290,7 +293,7 @@ fn a_batch_sees_all_its_keys() {
 #[ignore = "needs the optimised build of tests/run"]
 fn random_key_is_uniform() {
     let mut node = SingleWriter::new(Mode::Eventual);
-    let names: Vec<String> = (0..1_000).map(|at| at.to_string()).collect();
+    let names: Vec<String> = (0..1_000).map(|number| number.to_string()).collect();
     for name in &names {
         let (key, value) = (Argument(name.as_bytes()), "1".into());
         node.execute_at(0, Operation::Text(Text::SetMany(vec![(key, value)])));
@@ -350,7 +353,7 @@ fn large_scans_do_not_fail_a_batch() {
     let mut node = SingleWriter::new(Mode::Strong);
     // With names of 60,000 bytes, one page has 60 MB. The scans of a batch have their own limit of 128 MiB, which the
     // third page exceeds, so the last three are empty.
-    let names: Vec<String> = (0..1_000).map(|at| format!("{at:060000}")).collect();
+    let names: Vec<String> = (0..1_000).map(|number| format!("{number:060000}")).collect();
     for names in names.chunks(100) {
         let pairs = names.iter().map(|name| (Argument(name.as_bytes()), "1".into())).collect();
         node.execute_at(0, Operation::Text(Text::SetMany(pairs)));
@@ -405,8 +408,8 @@ fn a_scan_that_alternates_between_stores_returns_each_lasting_key_once() {
     for (lasting, deleted) in [(0, 3_000), (5, 3_000), (700, 0), (20_000, 500)] {
         let mut names: Vec<_> = (0..lasting + deleted).map(|number| format!("k{number}")).collect();
         let mut expected: Vec<_> =
-            names[..lasting].iter().map(|it| it.clone().into_bytes()).collect();
-        let doomed = names[lasting..].to_vec();
+            names[..lasting].iter().map(|name| name.clone().into_bytes()).collect();
+        let to_delete = names[lasting..].to_vec();
         let mut stores = [(); 2].map(|()| {
             let mut node = SingleWriter::new(Mode::Eventual);
             rng.shuffle(&mut names);
@@ -415,7 +418,9 @@ fn a_scan_that_alternates_between_stores_returns_each_lasting_key_once() {
             }
             node.execute_at(
                 0,
-                Operation::Keys(Keys::Delete(doomed.iter().map(|it| it.as_str().into()).collect())),
+                Operation::Keys(Keys::Delete(
+                    to_delete.iter().map(|name| name.as_str().into()).collect(),
+                )),
             );
             node
         });

@@ -227,7 +227,7 @@ impl<'a> Text<'a> {
                 Ok(answer)
             }
             Self::Append { key, value } => {
-                let mut text = bytes(cx, key)?.unwrap_or_default();
+                let mut text = copy_text(cx, key)?.unwrap_or_default();
                 check_length(text.len(), value.len())?;
                 text.extend_from_slice(value);
                 let length = text.len();
@@ -240,7 +240,7 @@ impl<'a> Text<'a> {
             Self::GetRange { key, start, end } => cx.read_as(key, Kind::Text, |view| {
                 let text = view.text().unwrap_or_default();
                 Answer::bulk(
-                    number::text_span(*start, *end, text.len()).map_or(&[][..], |it| &text[it]),
+                    number::text_span(*start, *end, text.len()).map_or(&[][..], |span| &text[span]),
                 )
             }),
             Self::SetRange { key, offset, value } => set_range(cx, key, *offset, value),
@@ -255,9 +255,13 @@ impl<'a> Text<'a> {
             Self::CountBits { key, range, by_bits } => cx.read_as(key, Kind::Text, |view| {
                 let text = view.text().unwrap_or_default();
                 let (start, end) = range.unwrap_or((0, -1));
-                let unit = if *by_bits { 1 } else { 8 };
-                let span = number::text_span(start, end, text.len() * 8 / unit).unwrap_or(0..0);
-                Answer::count(count_bits(&text, span.start * unit..span.end * unit))
+                let bits_per_unit = if *by_bits { 1 } else { 8 };
+                let span =
+                    number::text_span(start, end, text.len() * 8 / bits_per_unit).unwrap_or(0..0);
+                Answer::count(count_bits(
+                    &text,
+                    span.start * bits_per_unit..span.end * bits_per_unit,
+                ))
             }),
         }
     }
@@ -271,7 +275,7 @@ fn get(cx: &Execution<'_>, key: &[u8]) -> Result<Answer, Refused> {
 }
 
 /// Returns a copy of the string at `key`.
-fn bytes(cx: &Execution<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
+fn copy_text(cx: &Execution<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
     cx.read_as(key, Kind::Text, |view| {
         view.kind().and_then(|_| view.text()).map(|text| text.into_owned())
     })
@@ -316,18 +320,18 @@ fn set(
     value: &[u8],
     expiry: Expiry,
     when: When,
-    gets: bool,
+    returns_old: bool,
 ) -> Result<Answer, Refused> {
-    let before = if gets { get(cx, key)? } else { Answer::Nil };
-    let done = match when {
+    let before = if returns_old { get(cx, key)? } else { Answer::Nil };
+    let is_allowed = match when {
         When::Always => true,
         When::Absent => cx.kind(key).is_none(),
         When::Present => cx.kind(key).is_some(),
     };
-    if done {
+    if is_allowed {
         write(cx, key, value, expiry);
     }
-    Ok(if gets || !done { before } else { Answer::Ok })
+    Ok(if returns_old || !is_allowed { before } else { Answer::Ok })
 }
 
 /// Sets several strings. If a key is given twice, its last value wins.
@@ -345,7 +349,7 @@ fn set_range(
     value: &[u8],
 ) -> Result<Answer, Refused> {
     let offset = usize::try_from(offset).map_err(|_| Refused::BadOffset)?;
-    let mut text = bytes(cx, key)?.unwrap_or_default();
+    let mut text = copy_text(cx, key)?.unwrap_or_default();
     if value.is_empty() {
         return Ok(Answer::count(text.len()));
     }
@@ -359,22 +363,22 @@ fn set_range(
     Ok(Answer::count(text.len()))
 }
 
-/// Returns the mask of bit `at` within its byte.
-fn mask(at: u64) -> u8 {
-    0x80 >> (at % 8)
+/// Returns the mask of bit `offset` within its byte.
+fn mask(offset: u64) -> u8 {
+    0x80 >> (offset % 8)
 }
 
-fn set_bit(cx: &mut Execution<'_>, key: &[u8], at: u64, on: bool) -> Result<Answer, Refused> {
-    let mut text = bytes(cx, key)?.unwrap_or_default();
-    let place = usize::try_from(at / 8).map_err(|_| Refused::BadOffset)?;
-    check_length(place, 1)?;
-    let grows = text.len() <= place;
+fn set_bit(cx: &mut Execution<'_>, key: &[u8], offset: u64, on: bool) -> Result<Answer, Refused> {
+    let mut text = copy_text(cx, key)?.unwrap_or_default();
+    let byte_index = usize::try_from(offset / 8).map_err(|_| Refused::BadOffset)?;
+    check_length(byte_index, 1)?;
+    let grows = text.len() <= byte_index;
     if grows {
-        text.resize(place + 1, 0);
+        text.resize(byte_index + 1, 0);
     }
-    let was_on = text[place] & mask(at) != 0;
+    let was_on = text[byte_index] & mask(offset) != 0;
     if was_on != on {
-        text[place] ^= mask(at);
+        text[byte_index] ^= mask(offset);
     }
     if grows || was_on != on {
         write(cx, key, &text, Expiry::Keep);
@@ -389,8 +393,8 @@ fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
     let all: usize = bytes.iter().map(|byte| byte.count_ones() as usize).sum();
     // Subtract the bits of the first and last byte that lie outside the range.
     let before = u32::from(*first) >> (8 - bits.start % 8);
-    let behind = u32::from(*last) & ((1 << (bits.end.next_multiple_of(8) - bits.end)) - 1);
-    all - (before.count_ones() + behind.count_ones()) as usize
+    let after = u32::from(*last) & ((1 << (bits.end.next_multiple_of(8) - bits.end)) - 1);
+    all - (before.count_ones() + after.count_ones()) as usize
 }
 
 /// Executes `INCRBY`: adds `by` to this origin's count, or in some cases of strong mode writes the result as a string.
@@ -421,28 +425,29 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     }
     // Continue this origin's visible count, and keep the stamp at which it began. A count that began before the last
     // `SET` is superseded and invisible, so a new one starts. The result is `None` if the count would overflow.
-    let count =
-        own_count.map_or(Some((by, None)), |(sum, from)| Some((sum.checked_add(by)?, Some(from))));
+    let count = own_count
+        .map_or(Some((by, None)), |(sum, start)| Some((sum.checked_add(by)?, Some(start))));
     // Strong mode writes a string instead of a count:
     // - if the total or this count does not fit 64 bits;
     // - below wire level 24, if the key has no counts yet (`sum_fits` is `None`);
     // - below wire level 23, always.
-    let keeps_counts =
-        sum_fits.unwrap_or(cx.merges()) && count.is_some() && cx.context.level >= Some(LEVEL_23);
-    if cx.mode() == Mode::Strong && !keeps_counts {
+    let may_write_count = sum_fits.unwrap_or(cx.must_merge())
+        && count.is_some()
+        && cx.context.level >= Some(LEVEL_23);
+    if cx.mode() == Mode::Strong && !may_write_count {
         write(cx, key, after.to_string().as_bytes(), Expiry::Keep);
     } else {
-        let (sum, from) = count.ok_or(Refused::Overflow)?;
+        let (sum, start) = count.ok_or(Refused::Overflow)?;
         if is_absent {
             cx.prepare_new_key(key);
         }
-        cx.put(key, role::count_field(cx.origin()), role::count_value(sum, from));
+        cx.put(key, role::count_field(cx.origin()), role::count_value(sum, start));
     }
     Ok(Answer::Integer(after))
 }
 
 fn add_float(cx: &mut Execution<'_>, key: &[u8], by: &[u8]) -> Result<Answer, Refused> {
-    let before = bytes(cx, key)?.unwrap_or_else(|| b"0".to_vec());
+    let before = copy_text(cx, key)?.unwrap_or_else(|| b"0".to_vec());
     let after = number::sum(&before, by).map_err(|error| match error {
         FloatSumError::NotFloat => Refused::NotFloat,
         FloatSumError::NotFinite => Refused::NotFinite,

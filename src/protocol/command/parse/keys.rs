@@ -33,33 +33,33 @@ pub(super) fn renamenx<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> 
 }
 
 pub(super) fn expire<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    expire_at(request, &ExpiryUnit { seconds: true, absolute: false })
+    parse_expire(request, &ExpiryUnit { seconds: true, absolute: false })
 }
 
 pub(super) fn pexpire<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    expire_at(request, &ExpiryUnit { seconds: false, absolute: false })
+    parse_expire(request, &ExpiryUnit { seconds: false, absolute: false })
 }
 
 pub(super) fn expireat<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    expire_at(request, &ExpiryUnit { seconds: true, absolute: true })
+    parse_expire(request, &ExpiryUnit { seconds: true, absolute: true })
 }
 
 pub(super) fn pexpireat<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    expire_at(request, &ExpiryUnit { seconds: false, absolute: true })
+    parse_expire(request, &ExpiryUnit { seconds: false, absolute: true })
 }
 
 /// Parses `key time [NX|XX|GT|LT]`, the arguments of `EXPIRE` and its variants.
-fn expire_at<'a>(request: &CommandRequest<'a>, unit: &ExpiryUnit) -> ParsedOperation<'a> {
+fn parse_expire<'a>(request: &CommandRequest<'a>, unit: &ExpiryUnit) -> ParsedOperation<'a> {
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
-    for at in 3..request.len() {
+    for index in 3..request.len() {
         let known = [("nx", &mut nx), ("xx", &mut xx), ("gt", &mut gt), ("lt", &mut lt)];
         let mut found = false;
         for (option, flag) in known {
-            *flag |= request.is(at, option);
-            found |= request.is(at, option);
+            *flag |= request.is(index, option);
+            found |= request.is(index, option);
         }
         if !found {
-            return Err(CommandError::Option(request.arguments.at(at).to_vec()));
+            return Err(CommandError::Option(request.arguments.at(index).to_vec()));
         }
     }
     if nx && (xx || gt || lt) {
@@ -71,7 +71,7 @@ fn expire_at<'a>(request: &CommandRequest<'a>, unit: &ExpiryUnit) -> ParsedOpera
             "ERR GT and LT options at the same time are not compatible",
         ));
     }
-    let expires = request.time(2, unit)?;
+    let expires = request.expiry_time(2, unit)?;
     let only = match (nx, xx, gt, lt) {
         (true, ..) => Only::Absent,
         // `GT` never applies to a key without a TTL, so `XX GT` is the same as `GT`.
@@ -122,8 +122,11 @@ pub(super) fn object_idletime<'a>(request: &CommandRequest<'a>) -> ParsedOperati
 
 pub(super) fn memory_usage<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
     // `SAMPLES count` is checked and then ignored, because the size is not sampled.
-    for at in (3..request.len()).step_by(2) {
-        if !request.is(at, "samples") || at + 1 == request.len() || request.integer(at + 1)? < 0 {
+    for index in (3..request.len()).step_by(2) {
+        if !request.is(index, "samples")
+            || index + 1 == request.len()
+            || request.integer(index + 1)? < 0
+        {
             return Err(Refused::Syntax.into());
         }
     }

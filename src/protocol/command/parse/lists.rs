@@ -51,15 +51,15 @@ pub(super) fn rpop<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
 }
 
 pub(super) fn lmpop<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    pop_at(request, 1)
+    list_pop_at(request, 1)
 }
 
-/// Parses `numkeys key [key ...] LEFT|RIGHT [COUNT count]`, starting at argument `at`.
-pub(in crate::protocol::command) fn pop_at<'a>(
+/// Parses `numkeys key [key ...] LEFT|RIGHT [COUNT count]`, starting at argument `index`.
+pub(in crate::protocol::command) fn list_pop_at<'a>(
     request: &CommandRequest<'a>,
-    at: usize,
+    index: usize,
 ) -> ParsedOperation<'a> {
-    let (keys, next) = request.counted_keys(at)?.ok_or(Refused::Syntax)?;
+    let (keys, next) = request.counted_keys(index)?.ok_or(Refused::Syntax)?;
     Ok(Operation::Lists(Lists::PopFirst {
         keys,
         end: end(request, next)?,
@@ -68,11 +68,11 @@ pub(in crate::protocol::command) fn pop_at<'a>(
 }
 
 /// Parses argument `index` as `LEFT` or `RIGHT`.
-pub(in crate::protocol::command) fn end(
+pub(in crate::protocol::command) fn end_at(
     request: &CommandRequest<'_>,
-    at: usize,
+    index: usize,
 ) -> Result<End, CommandError> {
-    match (request.is(at, "left"), request.is(at, "right")) {
+    match (request.is(index, "left"), request.is(index, "right")) {
         (true, _) => Ok(End::Left),
         (_, true) => Ok(End::Right),
         _ => Err(Refused::Syntax.into()),
@@ -93,14 +93,14 @@ pub(super) fn llen<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
 
 pub(super) fn lindex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
     let element =
-        request.integer(2).map(|at| Operation::Lists(Lists::Index(request.argument(1), at)));
+        request.integer(2).map(|index| Operation::Lists(Lists::Index(request.argument(1), index)));
     request.check_key_first(Kind::List, || Answer::Nil, element)
 }
 
 pub(super) fn lset<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
     let set = request
         .integer(2)
-        .map(|at| Operation::Lists(Lists::Set(request.argument(1), at, request.argument(3))));
+        .map(|index| Operation::Lists(Lists::Set(request.argument(1), index, request.argument(3))));
     request.check_key_first(Kind::List, || Refused::NoKey.into(), set)
 }
 
@@ -126,7 +126,7 @@ pub(super) fn ltrim<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
 }
 
 pub(super) fn lmove<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    let (from_end, to_end) = (end(request, 3)?, end(request, 4)?);
+    let (from_end, to_end) = (end_at(request, 3)?, end_at(request, 4)?);
     Ok(Operation::Lists(Lists::Move {
         from: request.argument(1),
         to: request.argument(2),
@@ -142,22 +142,22 @@ pub(super) fn rpoplpush<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a>
 
 pub(super) fn lpos<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
     let (mut rank, mut count, mut compared_max) = (1, None, 0);
-    for at in (3..request.len()).step_by(2) {
-        if at + 1 == request.len() {
+    for index in (3..request.len()).step_by(2) {
+        if index + 1 == request.len() {
             return Err(Refused::Syntax.into());
         }
-        if request.is(at, "rank") {
-            rank = request.integer(at + 1)?;
+        if request.is(index, "rank") {
+            rank = request.integer(index + 1)?;
             if rank == 0 {
                 return Err(CommandError::Text(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
                      second ... or use negative to start from the end of the list",
                 ));
             }
-        } else if request.is(at, "count") {
-            count = Some(request.at_least(0, at + 1, "ERR COUNT can't be negative")?);
-        } else if request.is(at, "maxlen") {
-            compared_max = request.at_least(0, at + 1, "ERR MAXLEN can't be negative")?;
+        } else if request.is(index, "count") {
+            count = Some(request.at_least(0, index + 1, "ERR COUNT can't be negative")?);
+        } else if request.is(index, "maxlen") {
+            compared_max = request.at_least(0, index + 1, "ERR MAXLEN can't be negative")?;
         } else {
             return Err(Refused::Syntax.into());
         }

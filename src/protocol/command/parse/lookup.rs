@@ -32,28 +32,28 @@ pub fn find(arguments: Arguments<'_>) -> Result<&'static Command, Refusal> {
     let command = match lookup(arguments.at(0)) {
         Some(Entry::Served(command)) => command,
         Some(Entry::Refused(refusal)) => return Err(refusal),
-        None => return Err(unknown(arguments.at(0))),
+        None => return Err(refuse_unknown(arguments.at(0))),
     };
     let command = if command.subcommands.is_empty() || arguments.len() == 1 {
         command
     } else {
         command
             .subcommand(arguments.at(1))
-            .ok_or_else(|| no_subcommand(command, arguments.at(1)))?
+            .ok_or_else(|| refuse_subcommand(command, arguments.at(1)))?
     };
     if command.accepts_arity(arguments.len()) { Ok(command) } else { Err(Refusal::Arity(command)) }
 }
 
 /// Returns the refusal for a name that is not in the command table.
 #[cold]
-fn unknown(name: &[u8]) -> Refusal {
-    let http = [&b"post"[..], b"host:"].iter().any(|prefix| prefix.eq_ignore_ascii_case(name));
-    if http { Refusal::OtherProtocol } else { Refusal::Unknown }
+fn refuse_unknown(name: &[u8]) -> Refusal {
+    let is_http = [&b"post"[..], b"host:"].iter().any(|prefix| prefix.eq_ignore_ascii_case(name));
+    if is_http { Refusal::OtherProtocol } else { Refusal::Unknown }
 }
 
 /// Returns the refusal for a subcommand that `container` does not serve.
 #[cold]
-fn no_subcommand(container: &'static Command, name: &[u8]) -> Refusal {
+fn refuse_subcommand(container: &'static Command, name: &[u8]) -> Refusal {
     let is_match = |full_name: &&&str| {
         full_name.split_once('|').is_some_and(|(parent, subcommand)| {
             parent == container.name && subcommand.as_bytes().eq_ignore_ascii_case(name)
@@ -77,9 +77,9 @@ const SLOTS: usize = 1024;
 
 /// The hash table. A slot holds 0 if it is empty, and otherwise one plus a command's *position*: its index in the
 /// concatenation of `SERVED` (the supported commands) and `NOT_YET` (the unsupported ones).
-static INDEX: [u16; SLOTS] = index();
+static INDEX: [u16; SLOTS] = build_index();
 
-const fn index() -> [u16; SLOTS] {
+const fn build_index() -> [u16; SLOTS] {
     let mut slots = [0; SLOTS];
     let mut position = 0;
     while position < SERVED.len() + NOT_YET.len() {

@@ -70,7 +70,8 @@ impl<'a> Call<'_, 'a> {
             (first, last, step) => (position(first)..position(last) + 1, step.unsigned_abs()),
         };
         // Movable keys are those whose positions depend on the arguments, such as the keys after `numkeys`.
-        let movable = self.command.movable.map_or(Some(0..0), |it| it.positions(self.arguments))?;
+        let movable =
+            self.command.movable.map_or(Some(0..0), |movable| movable.positions(self.arguments))?;
         Some(fixed.step_by(step.into()).chain(movable).collect())
     }
 
@@ -117,13 +118,14 @@ mod tests {
     use super::*;
     use crate::protocol::command::operation::{Argument, Text};
 
-    fn owned(line: &str) -> OwnedArguments {
+    fn split_arguments(line: &str) -> OwnedArguments {
         line.split(' ').map(str::as_bytes).collect()
     }
 
     #[test]
     fn a_list_of_arguments_parses_without_a_connection() {
-        let (get, bad, ping) = (owned("GET k"), owned("set k v ex 0"), owned("ping"));
+        let (get, bad, ping) =
+            (split_arguments("GET k"), split_arguments("set k v ex 0"), split_arguments("ping"));
         let operation =
             |owned| Call::new(OwnedArguments::arguments(owned)).unwrap().operation(WallTime(0));
         let Some(Ok(Operation::Text(Text::Get(Argument(key))))) = operation(&get) else {
@@ -132,7 +134,7 @@ mod tests {
         assert_eq!(key, b"k");
         assert!(matches!(operation(&bad), Some(Err(CommandError::BadTime))));
         assert!(operation(&ping).is_none());
-        assert!(matches!(Call::new(owned("get").arguments()), Err(Refusal::Arity(_))));
+        assert!(matches!(Call::new(split_arguments("get").arguments()), Err(Refusal::Arity(_))));
         assert!(matches!(
             Call::new(OwnedArguments::from_iter([]).arguments()),
             Err(Refusal::Unknown)

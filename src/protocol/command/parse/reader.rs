@@ -30,7 +30,7 @@ pub(crate) const NOT_INT32: &str =
 pub(in crate::protocol::command) type ParsedOperation<'a> = Result<Operation<'a>, CommandError>;
 
 /// The largest count that can be doubled within an `i64`.
-const HALF_MAX: u64 = i64::MAX as u64 / 2;
+const DOUBLED_COUNT_MAX: u64 = i64::MAX as u64 / 2;
 
 /// A function that parses a request into an operation.
 #[derive(Clone, Copy)]
@@ -130,7 +130,8 @@ impl<'a> CommandRequest<'a> {
         index: usize,
         text: &'static str,
     ) -> Result<u64, CommandError> {
-        let number = integer(self.arguments.at(index)).and_then(|it| u64::try_from(it).ok());
+        let number =
+            integer(self.arguments.at(index)).and_then(|number| u64::try_from(number).ok());
         number.filter(|number| *number >= min).ok_or(CommandError::Text(text))
     }
 
@@ -158,7 +159,7 @@ impl<'a> CommandRequest<'a> {
             2 | 3 => Ok((count, false)),
             // The option doubles the reply's length, which must still fit an `i64`.
             4 if self.is(3, option) => match count.map_or(0, i64::unsigned_abs) {
-                ..=HALF_MAX => Ok((count, true)),
+                ..=DOUBLED_COUNT_MAX => Ok((count, true)),
                 _ => Err(CommandError::Text("ERR value is out of range")),
             },
             _ => Err(Refused::Syntax.into()),
@@ -167,7 +168,9 @@ impl<'a> CommandRequest<'a> {
 
     /// Whether argument `index` equals `option`, ignoring case.
     pub(in crate::protocol::command) fn is(&self, index: usize, option: &str) -> bool {
-        self.arguments.get(index).is_some_and(|it| it.eq_ignore_ascii_case(option.as_bytes()))
+        self.arguments
+            .get(index)
+            .is_some_and(|argument| argument.eq_ignore_ascii_case(option.as_bytes()))
     }
 
     /// Parses the arguments from index `from` on as one or more pairs.
@@ -180,7 +183,7 @@ impl<'a> CommandRequest<'a> {
         }
         Ok((from..self.len())
             .step_by(2)
-            .map(|at| (self.argument(at), self.argument(at + 1)))
+            .map(|index| (self.argument(index), self.argument(index + 1)))
             .collect())
     }
 
@@ -188,20 +191,23 @@ impl<'a> CommandRequest<'a> {
     /// `None` if fewer than `numkeys` arguments follow.
     pub(in crate::protocol::command) fn counted_keys(
         &self,
-        at: usize,
+        index: usize,
     ) -> Result<Option<(Vec<Argument<'a>>, usize)>, CommandError> {
-        let count = self.at_least(1, at, "ERR numkeys should be greater than 0")?;
-        let count = usize::try_from(count).ok().filter(|count| *count < self.len() - at);
+        let count = self.at_least(1, index, "ERR numkeys should be greater than 0")?;
+        let count = usize::try_from(count).ok().filter(|count| *count < self.len() - index);
         Ok(count.map(|count| {
             ((at + 1..=at + count).map(|at| self.argument(at)).collect(), at + 1 + count)
         }))
     }
 
     /// Parses `[COUNT count]` at argument `index`, which must be the end of the command. The default is 1.
-    pub(in crate::protocol::command) fn pop_count(&self, at: usize) -> Result<u64, CommandError> {
-        let has_count = self.is(at, "count") && at + 1 < self.len();
+    pub(in crate::protocol::command) fn pop_count(
+        &self,
+        index: usize,
+    ) -> Result<u64, CommandError> {
+        let has_count = self.is(index, "count") && index + 1 < self.len();
         let count = if has_count {
-            self.at_least(1, at + 1, "ERR count should be greater than 0")?
+            self.at_least(1, index + 1, "ERR count should be greater than 0")?
         } else {
             1
         };
@@ -245,19 +251,19 @@ impl<'a> CommandRequest<'a> {
         scan: impl FnOnce(Argument<'a>, Part<'a>) -> Operation<'a>,
     ) -> ParsedOperation<'a> {
         let cursor = self.cursor(2)?;
-        let part = match self.scan_options(cursor, 3) {
+        let operation = match self.scan_options(cursor, 3) {
             // Only `SCAN` has the option `TYPE`.
             Ok((_, Some(_))) => Err(Refused::Syntax.into()),
             part => part.map(|(part, _)| scan(self.argument(1), part)),
         };
         let empty_page = || Answer::Array(vec![Answer::bulk("0"), Answer::Array(Vec::new())]);
-        self.check_key_first(kind, empty_page, part)
+        self.check_key_first(kind, empty_page, operation)
     }
 
     /// Parses a scan cursor.
-    pub(super) fn cursor(&self, at: usize) -> Result<u64, CommandError> {
+    pub(super) fn cursor(&self, index: usize) -> Result<u64, CommandError> {
         // Invalid UTF-8 is replaced by a text that does not parse either.
-        let text = std::str::from_utf8(self.arguments.at(at)).unwrap_or("none");
+        let text = std::str::from_utf8(self.arguments.at(index)).unwrap_or("none");
         // As with C's `strtoul`, an empty string is 0, and a negative number wraps around to a cursor past the end.
         let negative = || text.parse().ok().map(i64::cast_unsigned);
         let cursor = if text.is_empty() { Some(0) } else { text.parse().ok().or_else(negative) };
@@ -269,20 +275,20 @@ impl<'a> CommandRequest<'a> {
     pub(super) fn scan_options(
         &self,
         cursor: u64,
-        at: usize,
+        start: usize,
     ) -> Result<(Part<'a>, Option<Argument<'a>>), CommandError> {
         let (mut part, mut kind) = (Part { cursor, count: 10, pattern: None }, None);
         for at in (at..self.len()).step_by(2) {
-            if at + 1 == self.len() {
+            if index + 1 == self.len() {
                 return Err(Refused::Syntax.into());
-            } else if self.is(at, "match") {
-                part.pattern = Some(self.pattern(at + 1)?);
-            } else if self.is(at, "count") {
-                let count = self.integer(at + 1)?;
+            } else if self.is(index, "match") {
+                part.pattern = Some(self.pattern(index + 1)?);
+            } else if self.is(index, "count") {
+                let count = self.integer(index + 1)?;
                 part.count =
-                    u64::try_from(count).ok().filter(|it| *it > 0).ok_or(Refused::Syntax)?;
-            } else if self.is(at, "type") {
-                kind = Some(self.argument(at + 1));
+                    u64::try_from(count).ok().filter(|count| *count > 0).ok_or(Refused::Syntax)?;
+            } else if self.is(index, "type") {
+                kind = Some(self.argument(index + 1));
             } else {
                 return Err(Refused::Syntax.into());
             }
@@ -291,7 +297,11 @@ impl<'a> CommandRequest<'a> {
     }
 
     /// Parses an expiry time in seconds or milliseconds, relative to now or to 1970.
-    pub(super) fn time(&self, index: usize, unit: &ExpiryUnit) -> Result<Ends, CommandError> {
+    pub(super) fn expiry_time(
+        &self,
+        index: usize,
+        unit: &ExpiryUnit,
+    ) -> Result<Ends, CommandError> {
         let number = self.integer(index)?;
         let milliseconds = if unit.seconds { number.checked_mul(1_000) } else { Some(number) };
         let milliseconds = milliseconds.ok_or(CommandError::BadTime)?;
@@ -313,7 +323,7 @@ impl<'a> CommandRequest<'a> {
     ) -> Result<Expiry, CommandError> {
         match self.integer(index)? {
             ..=0 => Err(CommandError::BadTime),
-            _ => self.time(index, unit).map(Expiry::Ends),
+            _ => self.expiry_time(index, unit).map(Expiry::Ends),
         }
     }
 }

@@ -92,11 +92,11 @@ pub(super) fn sintercard<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a
     let too_many = CommandError::Text("ERR Number of keys can't be greater than number of args");
     let (keys, next) = request.counted_keys(1)?.ok_or(too_many)?;
     let mut limit = 0;
-    for at in (next..request.len()).step_by(2) {
-        if !request.is(at, "limit") || at + 1 == request.len() {
+    for index in (next..request.len()).step_by(2) {
+        if !request.is(index, "limit") || index + 1 == request.len() {
             return Err(Refused::Syntax.into());
         }
-        limit = request.at_least(0, at + 1, "ERR LIMIT can't be negative")?;
+        limit = request.at_least(0, index + 1, "ERR LIMIT can't be negative")?;
     }
     Ok(Operation::Sets(Sets::InterSize { keys, limit }))
 }

@@ -15,8 +15,8 @@ pub(super) fn zadd<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
 fn add<'a>(request: &CommandRequest<'a>, mut increment: bool) -> ParsedOperation<'a> {
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
     let mut changed = false;
-    let mut at = 2;
-    while at < request.len() {
+    let mut index = 2;
+    while index < request.len() {
         let flags = [
             ("nx", &mut nx),
             ("xx", &mut xx),
@@ -25,14 +25,15 @@ fn add<'a>(request: &CommandRequest<'a>, mut increment: bool) -> ParsedOperation
             ("ch", &mut changed),
             ("incr", &mut increment),
         ];
-        let Some((_, flag)) = flags.into_iter().find(|(option, _)| request.is(at, option)) else {
+        let Some((_, flag)) = flags.into_iter().find(|(option, _)| request.is(index, option))
+        else {
             break;
         };
         *flag = true;
-        at += 1;
+        index += 1;
     }
-    let rest = request.len() - at;
-    if rest == 0 || !rest.is_multiple_of(2) {
+    let remaining = request.len() - index;
+    if remaining == 0 || !remaining.is_multiple_of(2) {
         return Err(Refused::Syntax.into());
     }
     if nx && xx {
@@ -43,12 +44,13 @@ fn add<'a>(request: &CommandRequest<'a>, mut increment: bool) -> ParsedOperation
         let text = "ERR GT, LT, and/or NX options at the same time are not compatible";
         return Err(CommandError::Text(text));
     }
-    if increment && rest > 2 {
+    if increment && remaining > 2 {
         let text = "ERR INCR option supports a single increment-element pair";
         return Err(CommandError::Text(text));
     }
-    let pairs =
-        (at..request.len()).step_by(2).map(|at| Ok((request.argument(at + 1), request.score(at)?)));
+    let pairs = (index..request.len())
+        .step_by(2)
+        .map(|index| Ok((request.argument(index + 1), request.score(index)?)));
     let pairs = pairs.collect::<Result<Vec<_>, CommandError>>()?;
     let when = if nx {
         When::Absent
@@ -175,28 +177,28 @@ fn range<'a>(
     stores: bool,
 ) -> ParsedOperation<'a> {
     let (mut by, mut limit, mut scores) = (fixed, None, false);
-    let mut at = key + 3;
-    while at < request.len() {
-        if request.is(at, "withscores") && !stores {
+    let mut index = key_index + 3;
+    while index < request.len() {
+        if request.is(index, "withscores") && !stores {
             scores = true;
-        } else if request.is(at, "limit") && at + 2 < request.len() {
-            limit = Some((request.integer(at + 1)?, request.integer(at + 2)?));
-            at += 2;
-        } else if request.is(at, "byscore") && by == RangeKind::Unspecified {
+        } else if request.is(index, "limit") && index + 2 < request.len() {
+            limit = Some((request.integer(index + 1)?, request.integer(index + 2)?));
+            index += 2;
+        } else if request.is(index, "byscore") && by == RangeKind::Unspecified {
             by = RangeKind::Score;
-        } else if request.is(at, "bylex") && by == RangeKind::Unspecified {
+        } else if request.is(index, "bylex") && by == RangeKind::Unspecified {
             by = RangeKind::Name;
-        } else if request.is(at, "rev") && fixed == RangeKind::Unspecified && !reverse {
+        } else if request.is(index, "rev") && implied == RangeKind::Unspecified && !reverse {
             reverse = true;
         } else {
             return Err(Refused::Syntax.into());
         }
-        at += 1;
+        index += 1;
     }
-    let ranked = matches!(by, RangeKind::Unspecified | RangeKind::Rank);
+    let is_by_rank = matches!(by, RangeKind::Unspecified | RangeKind::Rank);
     // A range of ranks accepts `LIMIT` only with the count -1, meaning no limit, and then ignores the offset.
-    let limit = limit.filter(|(_, count)| !ranked || *count != -1);
-    if limit.is_some() && ranked {
+    let limit = limit.filter(|(_, count)| !is_by_rank || *count != -1);
+    if limit.is_some() && is_by_rank {
         return Err(CommandError::Text(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
@@ -207,9 +209,10 @@ fn range<'a>(
         ));
     }
     // In a reversed range the upper bound comes first.
-    let (min, max) = if reverse { (key + 2, key + 1) } else { (key + 1, key + 2) };
+    let (min, max) =
+        if reverse { (key_index + 2, key_index + 1) } else { (key_index + 1, key_index + 2) };
     let by = match by {
-        RangeKind::Unspecified | RangeKind::Rank => by_rank(request, key + 1, key + 2)?,
+        RangeKind::Unspecified | RangeKind::Rank => by_rank(request, key_index + 1, key_index + 2)?,
         RangeKind::Score => by_score(request, min, max)?,
         RangeKind::Name => by_name(request, min, max)?,
     };

@@ -229,8 +229,8 @@ impl Flags {
 
     /// Returns the names of the flags that are set and that clients are shown.
     pub(crate) fn names(self) -> impl Iterator<Item = &'static str> + Clone {
-        let set = move |bit: &usize| self.0 & (1 << bit) != 0;
-        (0..Self::NAMES.len()).filter(set).map(|bit| Self::NAMES[bit])
+        let is_set = move |bit: &usize| self.0 & (1 << bit) != 0;
+        (0..Self::NAMES.len()).filter(is_set).map(|bit| Self::NAMES[bit])
     }
 }
 
@@ -331,15 +331,16 @@ impl Movable {
             Some(at + 1).filter(|next| *next < arguments.len())
         };
         match self {
-            Self::Counted(at) => counted(at, 1),
+            Self::Counted(index) => counted(index, 1),
             Self::OfScript => counted(2, 0),
-            Self::Streams => {
-                after(1, b"streams").map(|first| first..first + (arguments.len() - first) / 2)
-            }
+            Self::Streams => after_keyword(1, b"streams")
+                .map(|first| first..first + (arguments.len() - first) / 2),
             Self::Stored => {
-                let last =
-                    std::iter::successors(after(2, b"store"), |at| after(at + 1, b"store")).last();
-                Some(last.map_or(0..0, |at| at..at + 1))
+                let last = std::iter::successors(after_keyword(2, b"store"), |index| {
+                    after_keyword(index + 1, b"store")
+                })
+                .last();
+                Some(last.map_or(0..0, |index| index..index + 1))
             }
         }
     }

@@ -37,7 +37,7 @@ const WRITE: Flags = Flags::WRITE;
 const WRITE_MEMORY: Flags = Flags::WRITE.and(Flags::DENYOOM);
 const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
 const WRITE_MEMORY_FAST: Flags = WRITE_MEMORY.and(Flags::FAST);
-const POP: Flags = WRITE.and(Flags::BLOCKING);
+const WRITE_BLOCKING: Flags = WRITE.and(Flags::BLOCKING);
 /// Allowed even while the node's data is loading or stale.
 const ALWAYS: Flags = Flags::LOADING.and(Flags::STALE);
 const EXEC: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
@@ -432,21 +432,21 @@ pub(crate) static SERVED: &[Command] = &[
         .with_usage("numkeys key [key ...] [LIMIT limit]"),
     run(direct::sorted::zmpop, "zmpop", -4, WRITE, Sorted, "7.0.0", "Pops members from the first sorted set that exists.").counted_keys().ordered(Why::Take)
         .with_usage("numkeys key [key ...] MIN|MAX [COUNT count]"),
-    run(blocking::blpop, "blpop", -3, POP, List, "2.0.0", "Pops the first element, or waits for one.").some_keys(1, -2).ordered(Why::Take)
+    run(blocking::blpop, "blpop", -3, WRITE_BLOCKING, List, "2.0.0", "Pops the first element, or waits for one.").some_keys(1, -2).ordered(Why::Take)
         .with_usage("key [key ...] timeout"),
-    run(blocking::brpop, "brpop", -3, POP, List, "2.0.0", "Pops the last element, or waits for one.").some_keys(1, -2).ordered(Why::Take)
+    run(blocking::brpop, "brpop", -3, WRITE_BLOCKING, List, "2.0.0", "Pops the last element, or waits for one.").some_keys(1, -2).ordered(Why::Take)
         .with_usage("key [key ...] timeout"),
-    run(blocking::blmove, "blmove", 6, POP.and(Flags::DENYOOM), List, "6.2.0", "Moves an element to another list, or waits for one.").some_keys(1, 2).ordered(Why::Take)
+    run(blocking::blmove, "blmove", 6, WRITE_BLOCKING.and(Flags::DENYOOM), List, "6.2.0", "Moves an element to another list, or waits for one.").some_keys(1, 2).ordered(Why::Take)
         .with_usage("source destination LEFT|RIGHT LEFT|RIGHT timeout"),
-    run(blocking::brpoplpush, "brpoplpush", 4, POP.and(Flags::DENYOOM), List, "2.2.0", "Moves the last element to the front of a list, or waits for one.").some_keys(1, 2).ordered(Why::Take)
+    run(blocking::brpoplpush, "brpoplpush", 4, WRITE_BLOCKING.and(Flags::DENYOOM), List, "2.2.0", "Moves the last element to the front of a list, or waits for one.").some_keys(1, 2).ordered(Why::Take)
         .with_usage("source destination timeout"),
-    run(blocking::blmpop, "blmpop", -5, POP, List, "7.0.0", "Pops elements from the first list that exists, or waits.").no_key().and_keys(Movable::Counted(2)).ordered(Why::Take)
+    run(blocking::blmpop, "blmpop", -5, WRITE_BLOCKING, List, "7.0.0", "Pops elements from the first list that exists, or waits.").no_key().and_keys(Movable::Counted(2)).ordered(Why::Take)
         .with_usage("timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]"),
-    run(blocking::bzpopmin, "bzpopmin", -3, POP.and(Flags::FAST), Sorted, "5.0.0", "Pops the member with the lowest score, or waits for one.").some_keys(1, -2).ordered(Why::Take)
+    run(blocking::bzpopmin, "bzpopmin", -3, WRITE_BLOCKING.and(Flags::FAST), Sorted, "5.0.0", "Pops the member with the lowest score, or waits for one.").some_keys(1, -2).ordered(Why::Take)
         .with_usage("key [key ...] timeout"),
-    run(blocking::bzpopmax, "bzpopmax", -3, POP.and(Flags::FAST), Sorted, "5.0.0", "Pops the member with the highest score, or waits for one.").some_keys(1, -2).ordered(Why::Take)
+    run(blocking::bzpopmax, "bzpopmax", -3, WRITE_BLOCKING.and(Flags::FAST), Sorted, "5.0.0", "Pops the member with the highest score, or waits for one.").some_keys(1, -2).ordered(Why::Take)
         .with_usage("key [key ...] timeout"),
-    run(blocking::bzmpop, "bzmpop", -5, POP, Sorted, "7.0.0", "Pops members from the first sorted set that exists, or waits.").no_key().and_keys(Movable::Counted(2)).ordered(Why::Take)
+    run(blocking::bzmpop, "bzmpop", -5, WRITE_BLOCKING, Sorted, "7.0.0", "Pops members from the first sorted set that exists, or waits.").no_key().and_keys(Movable::Counted(2)).ordered(Why::Take)
         .with_usage("timeout numkeys key [key ...] MIN|MAX [COUNT count]"),
     run(bits::bitop, "bitop", -4, WRITE_MEMORY, Bits, "2.6.0", "Stores a bitwise combination of strings.").some_keys(2, -1)
         .with_usage("AND|OR|XOR|NOT destkey key [key ...]"),
@@ -484,7 +484,7 @@ pub(crate) static SERVED: &[Command] = &[
         .with_usage("key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]"),
     stream(reading::xread, "xread", -4, READ.and(Flags::BLOCKING), "Returns newer entries, or waits for some.").no_key().and_keys(Movable::Streams)
         .with_usage("[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"),
-    stream(reading::xread, "xreadgroup", -7, POP, "Delivers entries to a consumer of a group, or waits for some.").no_key().and_keys(Movable::Streams)
+    stream(reading::xread, "xreadgroup", -7, WRITE_BLOCKING, "Delivers entries to a consumer of a group, or waits for some.").no_key().and_keys(Movable::Streams)
         .with_usage("GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]"),
     stream(pending::xack, "xack", -4, WRITE_FAST, "Acknowledges pending entries.")
         .with_usage("key group id [id ...]"),

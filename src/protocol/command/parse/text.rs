@@ -25,20 +25,25 @@ struct ExpiryOptions {
     /// The unit of the time, and the index of its argument.
     time: Option<(ExpiryUnit, usize)>,
     /// Whether `KEEPTTL` or `PERSIST` was given.
-    keyword: bool,
+    has_keyword: bool,
 }
 
 impl ExpiryOptions {
     /// Consumes the option at argument `index`, and returns the index of the next option. Returns `None` if it is not
     /// an expiry option, or conflicts with an earlier one. `keyword` is the command's option without a time: `keepttl`
     /// or `persist`.
-    fn take(&mut self, request: &CommandRequest<'_>, at: usize, keyword: &str) -> Option<usize> {
-        if request.is(at, keyword) && self.time.is_none() {
-            self.keyword = true;
-            return Some(at + 1);
+    fn parse_option(
+        &mut self,
+        request: &CommandRequest<'_>,
+        index: usize,
+        keyword: &str,
+    ) -> Option<usize> {
+        if request.is(index, keyword) && self.time.is_none() {
+            self.has_keyword = true;
+            return Some(index + 1);
         }
-        let unit = ExpiryUnit::of(request.arguments.at(at))
-            .filter(|_| !self.keyword && at + 1 < request.len())?;
+        let unit = ExpiryUnit::of(request.arguments.at(index))
+            .filter(|_| !self.has_keyword && index + 1 < request.len())?;
         let is_same = self.time.as_ref().is_none_or(|(before, _)| *before == unit);
         is_same.then(|| self.time = Some((unit, at + 1)))?;
         Some(at + 2)
@@ -49,11 +54,11 @@ impl ExpiryOptions {
     fn resolve(
         self,
         request: &CommandRequest<'_>,
-        keyword: Expiry,
+        for_keyword: Expiry,
         fallback: Expiry,
     ) -> Result<Expiry, CommandError> {
         match self.time {
-            Some((unit, at)) => request.positive_expiry(at, &unit),
+            Some((unit, index)) => request.positive_expiry(index, &unit),
             None if self.keyword => Ok(keyword),
             None => Ok(fallback),
         }
@@ -62,19 +67,19 @@ impl ExpiryOptions {
 
 pub(super) fn set<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
     let (mut options, mut when, mut get) = (ExpiryOptions::default(), When::Always, false);
-    let mut at = 3;
-    while at < request.len() {
-        if request.is(at, "nx") && when != When::Present {
+    let mut index = 3;
+    while index < request.len() {
+        if request.is(index, "nx") && when != When::Present {
             when = When::Absent;
-        } else if request.is(at, "xx") && when != When::Absent {
+        } else if request.is(index, "xx") && when != When::Absent {
             when = When::Present;
-        } else if request.is(at, "get") {
+        } else if request.is(index, "get") {
             get = true;
         } else {
-            at = options.take(request, at, "keepttl").ok_or(Refused::Syntax)?;
+            index = options.parse_option(request, index, "keepttl").ok_or(Refused::Syntax)?;
             continue;
         }
-        at += 1;
+        index += 1;
     }
     let expiry = options.resolve(request, Expiry::Keep, Expiry::None)?;
     Ok(Operation::Text(Text::Set {
@@ -114,9 +119,9 @@ pub(super) fn getdel<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
 }
 
 pub(super) fn getex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    let (mut options, mut at) = (ExpiryOptions::default(), 2);
-    while at < request.len() {
-        at = options.take(request, at, "persist").ok_or(Refused::Syntax)?;
+    let (mut options, mut index) = (ExpiryOptions::default(), 2);
+    while index < request.len() {
+        index = options.parse_option(request, index, "persist").ok_or(Refused::Syntax)?;
     }
     let get = match options.resolve(request, Expiry::None, Expiry::Keep) {
         // `check_key_first` defers only `Refused` errors, so convert this one.
@@ -189,8 +194,8 @@ const READ_BYTES_MAX: usize = 512 << 20;
 /// Parses a bit offset, which must lie within a string of `bytes_max` bytes.
 fn bit_offset(request: &CommandRequest<'_>, bytes_max: usize) -> Result<u64, CommandError> {
     let text = "ERR bit offset is not an integer or out of range";
-    let at = request.at_least(0, 2, text)?;
-    if at / 8 < bytes_max as u64 { Ok(at) } else { Err(CommandError::Text(text)) }
+    let offset = request.at_least(0, 2, text)?;
+    if offset / 8 < bytes_max as u64 { Ok(offset) } else { Err(CommandError::Text(text)) }
 }
 
 pub(super) fn getbit<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
@@ -211,11 +216,11 @@ pub(super) fn setbit<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
 }
 
 pub(super) fn bitcount<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    request.check_key_first(Kind::Text, || Answer::Integer(0), bits(request))
+    request.check_key_first(Kind::Text, || Answer::Integer(0), parse_bitcount(request))
 }
 
 /// Parses `key [start end [BYTE|BIT]]`.
-fn bits<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
+fn parse_bitcount<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
     let range = match request.len() {
         2 => None,
         4 | 5 => Some((request.integer(2)?, request.integer(3)?)),

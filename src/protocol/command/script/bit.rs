@@ -13,7 +13,7 @@ fn to_bits(number: f64) -> i32 {
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let bit = lua.create_table()?;
     let unary: [(_, Unary); 3] =
-        [("tobit", |it| it), ("bnot", |it| !it), ("bswap", i32::swap_bytes)];
+        [("tobit", |bits| bits), ("bnot", |bits| !bits), ("bswap", i32::swap_bytes)];
     for (name, apply) in unary {
         bit.set(name, lua.create_function(move |_, number: f64| Ok(apply(to_bits(number))))?)?;
     }
@@ -27,11 +27,11 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     }
     // As in LuaBitOp, only the low five bits of a shift count are used.
     let shifts: [(_, Binary); 5] = [
-        ("lshift", |it, by| it << by),
-        ("rshift", |it, by| (it.cast_unsigned() >> by).cast_signed()),
-        ("arshift", |it, by| it >> by),
-        ("rol", |it, by| it.rotate_left(by.cast_unsigned())),
-        ("ror", |it, by| it.rotate_right(by.cast_unsigned())),
+        ("lshift", |bits, by| bits << by),
+        ("rshift", |bits, by| (bits.cast_unsigned() >> by).cast_signed()),
+        ("arshift", |bits, by| bits >> by),
+        ("rol", |bits, by| bits.rotate_left(by.cast_unsigned())),
+        ("ror", |bits, by| bits.rotate_right(by.cast_unsigned())),
     ];
     for (name, apply) in shifts {
         bit.set(

@@ -95,18 +95,20 @@ pub(super) enum Abort {
 /// is passed on unchanged.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", String::from_utf8_lossy(.0))]
-pub(super) struct Fault(pub(super) Vec<u8>);
+pub(super) struct CodedError(pub(super) Vec<u8>);
 
 /// Creates a library function's error, prefixed with the script's position as in Lua.
-pub(super) fn fault(lua: &Lua, text: impl AsRef<[u8]>) -> Error {
+pub(super) fn library_error(lua: &Lua, text: impl AsRef<[u8]>) -> Error {
     let position = script_line(lua).map(|line| format!("user_script:{line}: ")).unwrap_or_default();
     Error::runtime(position + &String::from_utf8_lossy(text.as_ref()))
 }
 
 /// Returns the current line number of the running script.
 pub(super) fn script_line(lua: &Lua) -> Option<usize> {
-    let line = |it: &mlua::debug::Debug<'_>| {
-        it.current_line().filter(|_| it.source().source.is_some_and(|name| name == "@user_script"))
+    let line = |frame: &mlua::debug::Debug<'_>| {
+        frame
+            .current_line()
+            .filter(|_| frame.source().source.is_some_and(|name| name == "@user_script"))
     };
     // The innermost frames may belong to the sandbox's wrappers, so search the first few for the script's own.
     (0..8).map_while(|level| lua.inspect_stack(level, line)).flatten().next()
@@ -118,7 +120,7 @@ pub(super) fn script_line(lua: &Lua) -> Option<usize> {
 /// Under a memory limit mlua wraps each string and table write in a protected call, which creates more garbage than the
 /// value itself. A small input cannot take much memory, so for such an input this lifts the limit, and checks it once
 /// afterwards.
-pub(super) fn bounded<T>(
+pub(super) fn build_within_limit<T>(
     lua: &Lua,
     bytes: usize,
     build: impl FnOnce() -> mlua::Result<T>,
@@ -142,11 +144,11 @@ pub(super) fn bounded<T>(
 pub(super) struct Budget {
     pass: Pass,
     /// Whether the work inside table operations is sampled, as it is from wire level 23.
-    pub(super) watches_tables: bool,
+    pub(super) samples_tables: bool,
     /// Whether the sandbox's sampling code is running, rather than the script.
     pub(super) is_sampling: Cell<bool>,
     /// The instructions that sampling has used.
-    sampling: Cell<u64>,
+    sampling_instructions: Cell<u64>,
     /// Tracks chains of metatables, if tables are sampled. Only a fresh interpreter runs long enough to be charged for
     /// them.
     pub(super) inheritance: RefCell<Option<Inheritance>>,
@@ -162,23 +164,23 @@ pub(super) struct Budget {
     surcharges: Cell<u64>,
     /// The most bytes allocated within one tick, or the length of the longest string given to the script if that is
     /// more.
-    largest: Cell<usize>,
+    largest_allocation: Cell<usize>,
     /// The heap size from which the next tick measures growth.
-    last_used: Cell<usize>,
+    heap_at_last_tick: Cell<usize>,
     /// The heap size at which garbage is collected next.
     collect_at: Cell<usize>,
     aborted: Cell<Option<Abort>>,
 }
 
 impl Budget {
-    pub(super) fn new(pass: Pass, watches_tables: bool) -> Self {
-        Self { pass, watches_tables, ..Self::default() }
+    pub(super) fn new(pass: Pass, samples_tables: bool) -> Self {
+        Self { pass, samples_tables, ..Self::default() }
     }
 
     /// Returns after how many real instructions Lua must call `tick`. The guards for sampling tables add up to a
     /// quarter to a script's instructions, so a tick is that much longer, and still counts as `TICK_INSTRUCTIONS`.
     pub(super) fn tick_length(&self) -> u32 {
-        TICK_INSTRUCTIONS + u32::from(self.watches_tables) * TICK_INSTRUCTIONS / 4
+        TICK_INSTRUCTIONS + u32::from(self.samples_tables) * TICK_INSTRUCTIONS / 4
     }
 
     pub(super) fn is_metered(&self) -> bool {
@@ -193,7 +195,7 @@ impl Budget {
     pub(super) fn start(&self, is_trial: bool) {
         self.is_trial.set(is_trial);
         self.is_sampling.set(false);
-        [&self.instructions, &self.sampling, &self.charges, &self.surcharges]
+        [&self.instructions, &self.sampling_instructions, &self.charges, &self.surcharges]
             .into_iter()
             .for_each(|count| count.set(0));
         self.meter.replace(Meter::new(self.pass));
@@ -203,9 +205,9 @@ impl Budget {
     }
 
     /// Records the baseline just before the script's first instruction. `used` is the interpreter's heap size.
-    pub(super) fn launch(&self, used: usize, longest_argument: usize) {
-        self.largest.set(longest_argument);
-        self.last_used.set(used);
+    pub(super) fn record_baseline(&self, used: usize, longest_argument: usize) {
+        self.largest_allocation.set(longest_argument);
+        self.heap_at_last_tick.set(used);
     }
 
     /// Returns the part of the work so far that is the same in every interpreter.
@@ -214,7 +216,7 @@ impl Budget {
     }
 
     /// Returns how much more work may be charged.
-    pub(super) fn left(&self) -> u64 {
+    pub(super) fn remaining_work(&self) -> u64 {
         if self.is_trial.get() {
             TRIAL_CHARGES_MAX.saturating_sub(self.charges.get())
         } else {
@@ -238,7 +240,7 @@ impl Budget {
     pub(super) fn charge(&self, work: u64) -> mlua::Result<()> {
         self.charges.set(self.charges.get().saturating_add(work));
         match self.aborted.get() {
-            None if self.left() > 0 => Ok(()),
+            None if self.remaining_work() > 0 => Ok(()),
             why => Err(self.abort(why.unwrap_or(Abort::Work))),
         }
     }
@@ -259,8 +261,8 @@ impl Budget {
     }
 
     /// Creates a Lua string, and charges for its hash collisions.
-    pub(super) fn string(&self, lua: &Lua, bytes: &[u8]) -> mlua::Result<LuaString> {
-        self.meter(|meter| meter.string(bytes))?;
+    pub(super) fn create_string(&self, lua: &Lua, bytes: &[u8]) -> mlua::Result<LuaString> {
+        self.meter(|meter| meter.record_string(bytes))?;
         lua.create_string(bytes)
     }
 
@@ -268,8 +270,12 @@ impl Budget {
     pub(super) fn charge_reply(&self, answer: &Answer) -> mlua::Result<()> {
         match answer {
             _ if !self.is_metered() => Ok(()),
-            Answer::Bulk(bytes) | Answer::Misread(bytes) => self.meter(|meter| meter.string(bytes)),
-            Answer::Double(number) => self.meter(|meter| meter.string(score(*number).as_bytes())),
+            Answer::Bulk(bytes) | Answer::Misread(bytes) => {
+                self.meter(|meter| meter.record_string(bytes))
+            }
+            Answer::Double(number) => {
+                self.meter(|meter| meter.record_string(score(*number).as_bytes()))
+            }
             Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) => {
                 self.longest_list.set(self.longest_list.get().max(all.len()));
                 self.charge(REPLY_PART_WORK)?;
@@ -308,9 +314,10 @@ impl Budget {
         build: impl FnOnce() -> mlua::Result<T>,
     ) -> mlua::Result<T> {
         let before = lua.used_memory();
-        let built = bounded(lua, bytes, build);
-        self.last_used.set(self.last_used.get() + lua.used_memory().saturating_sub(before));
-        self.largest.set(self.largest.get().max(longest));
+        let built = build_within_limit(lua, bytes, build);
+        self.heap_at_last_tick
+            .set(self.heap_at_last_tick.get() + lua.used_memory().saturating_sub(before));
+        self.largest_allocation.set(self.largest_allocation.get().max(longest));
         built
     }
 
@@ -318,9 +325,14 @@ impl Budget {
     /// also adds the surcharges, and collects garbage when that is due.
     pub(super) fn tick(&self, lua: &Lua) -> mlua::Result<()> {
         if self.is_sampling.get() {
-            self.sampling.set(self.sampling.get() + u64::from(self.tick_length()));
+            self.sampling_instructions
+                .set(self.sampling_instructions.get() + u64::from(self.tick_length()));
             let limit = if self.is_trial.get() { TRIAL_INSTRUCTIONS_MAX } else { SAMPLING_MAX };
-            return if self.sampling.get() > limit { Err(self.abort(Abort::Work)) } else { Ok(()) };
+            return if self.sampling_instructions.get() > limit {
+                Err(self.abort(Abort::Work))
+            } else {
+                Ok(())
+            };
         }
         self.instructions.set(self.instructions.get() + u64::from(TICK_INSTRUCTIONS));
         self.meter(|meter| {
@@ -332,8 +344,8 @@ impl Budget {
             return if is_over { Err(self.abort(Abort::Work)) } else { Ok(()) };
         }
         let used = lua.used_memory();
-        let grown = used.saturating_sub(self.last_used.get());
-        self.largest.set(self.largest.get().max(grown));
+        let grown = used.saturating_sub(self.heap_at_last_tick.get());
+        self.largest_allocation.set(self.largest_allocation.get().max(grown));
         // Instructions weigh less in metered passes, because the meter charges for long strings itself and its guards
         // add instructions.
         let weight_bytes = match self.pass {
@@ -363,7 +375,7 @@ impl Budget {
             self.collect_at.set(COLLECT_BYTES.max(lua.used_memory() / 2 * 3));
             surcharge += used / BYTES_PER_UNIT;
         }
-        self.last_used.set(lua.used_memory());
+        self.heap_at_last_tick.set(lua.used_memory());
         self.surcharges.set(self.surcharges.get() + surcharge as u64);
         self.charge(0)
     }

@@ -47,7 +47,7 @@ pub(super) struct Numbers(Chains<true>);
 /// The chain lengths of a hash table that doubles when it is full. Lua selects a string's bucket by the low bits of its
 /// hash. For numbers it divides by an odd number, the table's size minus one, which `HAS_ODD_MODULUS` models.
 #[derive(Default)]
-struct Chains<const IS_ODD: bool> {
+struct Chains<const HAS_ODD_MODULUS: bool> {
     /// For each member, a 64-bit *fingerprint* that identifies it, and its hash in Lua. The iteration order has no
     /// effect on any result.
     members: HashTable<(u64, u32)>,
@@ -59,8 +59,8 @@ impl Strings {
     pub(super) fn add(&mut self, bytes: &[u8]) -> InsertionCost {
         let (work, (hash, prefix)) = (self.work(bytes), hashes(bytes));
         let fingerprint = XxHash3_64::oneshot(bytes);
-        if let Some(prefix) = prefix {
-            self.same_prefix.insert(fingerprint, prefix);
+        if let Some(prefix_hash) = prefix_hash {
+            self.same_prefix.insert(fingerprint, prefix_hash);
         }
         InsertionCost { work, is_new: self.all.insert(fingerprint, hash) }
     }
@@ -73,37 +73,39 @@ impl Strings {
 
     /// Returns the work that collisions add to creating this string: following the links, and comparing with the
     /// strings that share its prefix.
-    pub(super) fn work(&self, bytes: &[u8]) -> u64 {
-        let (hash, prefix) = hashes(bytes);
-        let compared = prefix.map_or(0, |prefix| self.same_prefix.links(prefix));
-        LINK_WORK * self.all.links(hash) + compared * (bytes.len() / COMPARED_BYTES_PER_UNIT) as u64
+    pub(super) fn creation_work(&self, bytes: &[u8]) -> u64 {
+        let (hash, prefix_hash) = hashes(bytes);
+        let compared =
+            prefix_hash.map_or(0, |prefix_hash| self.same_prefix.excess_links(prefix_hash));
+        LINK_WORK * self.all.excess_links(hash)
+            + compared * (bytes.len() / COMPARED_BYTES_PER_UNIT) as u64
     }
 
     /// Returns an upper bound on the work of looking up this string in a table, which compares only addresses.
     pub(super) fn lookup_work(&self, bytes: &[u8]) -> u64 {
-        self.all.links(string_hash(bytes))
+        self.all.excess_links(string_hash(bytes))
     }
 }
 
 impl Numbers {
     pub(super) fn add(&mut self, number: f64) -> InsertionCost {
         let work = self.lookup_work(number);
-        let fingerprint = XxHash3_64::oneshot(&bits(number).to_le_bytes());
+        let fingerprint = XxHash3_64::oneshot(&canonical_bits(number).to_le_bytes());
         InsertionCost { work, is_new: self.0.insert(fingerprint, number_hash(number)) }
     }
 
     pub(super) fn lookup_work(&self, number: f64) -> u64 {
-        self.0.links(number_hash(number))
+        self.0.excess_links(number_hash(number))
     }
 }
 
-impl<const IS_ODD: bool> Chains<IS_ODD> {
+impl<const HAS_ODD_MODULUS: bool> Chains<HAS_ODD_MODULUS> {
     fn bucket(hash: u32, buckets: usize) -> usize {
-        if IS_ODD { hash as usize % (buckets - 1) } else { hash as usize & (buckets - 1) }
+        if HAS_ODD_MODULUS { hash as usize % (buckets - 1) } else { hash as usize & (buckets - 1) }
     }
 
     /// Returns the number of links by which the chain of `hash` exceeds `FREE_LINKS`.
-    fn links(&self, hash: u32) -> u64 {
+    fn excess_links(&self, hash: u32) -> u64 {
         match self.lengths.len() {
             0 => 0,
             buckets => self.lengths[Self::bucket(hash, buckets)].saturating_sub(FREE_LINKS).into(),
@@ -154,10 +156,10 @@ fn string_hash(bytes: &[u8]) -> u32 {
 
 /// Lua's number hash: the sum of the two halves of the number's bits.
 fn number_hash(number: f64) -> u32 {
-    (bits(number) as u32).wrapping_add((bits(number) >> 32) as u32)
+    (canonical_bits(number) as u32).wrapping_add((canonical_bits(number) >> 32) as u32)
 }
 
 /// Returns a number's bits, or 0 for a NaN, whose sign depends on the processor.
-fn bits(number: f64) -> u64 {
+fn canonical_bits(number: f64) -> u64 {
     if number.is_nan() { 0 } else { number.to_bits() }
 }

@@ -6,7 +6,7 @@
 
 use mlua::{Error, Lua, Table, Value};
 
-use super::budget::{Abort, Budget, Fault, MEMORY_BYTES_MAX};
+use super::budget::{Abort, Budget, CodedError, MEMORY_BYTES_MAX};
 use super::lazy;
 use crate::protocol::command::operation::{Answer, score};
 
@@ -45,7 +45,7 @@ pub(super) fn format(number: f64, digits: i32) -> String {
     if number.fract() == 0.0 && number.abs() < 1e14 || !number.is_finite() {
         return number.to_string().to_ascii_lowercase();
     }
-    let trimmed = |text: &str| {
+    let trim_zeros = |text: &str| {
         if text.contains('.') {
             text.trim_end_matches('0').trim_end_matches('.').to_owned()
         } else {
@@ -56,9 +56,9 @@ pub(super) fn format(number: f64, digits: i32) -> String {
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
     match exponent.parse().unwrap_or(0) {
         exponent if (-4..digits).contains(&exponent) => {
-            trimmed(&format!("{number:.*}", (digits - 1 - exponent) as usize))
+            trim_zeros(&format!("{number:.*}", (digits - 1 - exponent) as usize))
         }
-        exponent => format!("{}e{exponent:+03}", trimmed(mantissa)),
+        exponent => format!("{}e{exponent:+03}", trim_zeros(mantissa)),
     }
 }
 
@@ -89,11 +89,11 @@ pub(super) fn append(value: &Value, digits: i32, bytes: &mut Vec<u8>) -> bool {
 }
 
 /// Returns the length of the longest string in a reply.
-pub(super) fn longest(answer: &Answer) -> usize {
+pub(super) fn longest_string(answer: &Answer) -> usize {
     match answer {
         Answer::Bulk(bytes) => bytes.len(),
         Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) => {
-            all.iter().map(longest).max().unwrap_or(0)
+            all.iter().map(longest_string).max().unwrap_or(0)
         }
         _ => 0,
     }
@@ -105,8 +105,8 @@ pub(super) fn to_lua(lua: &Lua, answer: &Answer, is_resp3: bool) -> mlua::Result
     let tagged = |tag: &str, value: Value| lua.create_table_from([(tag, value)]).map(Value::Table);
     let convert = |answer: &Answer| to_lua(lua, answer, is_resp3);
     let build_table =
-        |count: usize, entries: &mut dyn Iterator<Item = mlua::Result<(Value, Value)>>| {
-            let table = lua.create_table_with_capacity(count, 0)?;
+        |array_capacity: usize, entries: &mut dyn Iterator<Item = mlua::Result<(Value, Value)>>| {
+            let table = lua.create_table_with_capacity(array_capacity, 0)?;
             for entry in entries {
                 let (key, value) = entry?;
                 table.raw_set(key, value)?;
@@ -140,11 +140,16 @@ pub(super) fn to_lua(lua: &Lua, answer: &Answer, is_resp3: bool) -> mlua::Result
         ),
         Answer::Set(all) if is_resp3 => tagged(
             "set",
-            build_table(0, &mut all.iter().map(|it| Ok((convert(it)?, Value::Boolean(true)))))?,
+            build_table(
+                0,
+                &mut all.iter().map(|member| Ok((convert(member)?, Value::Boolean(true)))),
+            )?,
         ),
         Answer::Pairs(flat) if is_resp3 => build_table(
             0,
-            &mut (1..).zip(flat.chunks(2)).map(|(at, pair)| Ok((Value::Integer(at), list(pair)?))),
+            &mut (1..)
+                .zip(flat.chunks(2))
+                .map(|(index, pair)| Ok((Value::Integer(index), list(pair)?))),
         ),
         Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) => list(all),
     }
@@ -172,7 +177,7 @@ impl ScriptReplyBuilder<'_> {
                 let text = format!(
                     "ERR the script's reply is nested more than {REPLY_DEPTH_MAX} levels deep"
                 );
-                return Err(Error::external(Fault(text.into_bytes())));
+                return Err(Error::external(CodedError(text.into_bytes())));
             }
             Value::Table(table) => self.convert_table(table, depth + 1)?,
             other => number(other).map_or(Answer::Nil, |number| Answer::Integer(number as i64)),
@@ -191,7 +196,7 @@ impl ScriptReplyBuilder<'_> {
     }
 
     /// Makes sure that `table` really holds its elements, and charges for traversing it.
-    fn traverse(&self, table: &Table) -> mlua::Result<()> {
+    fn prepare_traversal(&self, table: &Table) -> mlua::Result<()> {
         lazy::materialize(self.lua, self.budget, table)?;
         self.budget.charge_traversal()
     }
@@ -203,11 +208,11 @@ impl ScriptReplyBuilder<'_> {
         // A lazy list is an empty table that stands for a command's reply. Return that reply as Lua would have seen it.
         if let Some(elements) = self.budget.lazy.elements(table) {
             self.bytes += elements.iter().map(Answer::bytes).sum::<usize>();
-            let plain = |element: &Answer| match element {
+            let as_in_lua = |element: &Answer| match element {
                 Answer::Double(number) => Answer::bulk(score(*number)),
                 other => other.clone(),
             };
-            return Ok(Answer::Array(elements.iter().map(plain).collect()));
+            return Ok(Answer::Array(elements.iter().map(as_in_lua).collect()));
         } else if let Value::String(text) = table.raw_get("err")? {
             return Ok(Answer::Misread(text.as_bytes().to_vec()));
         } else if let Value::String(text) = table.raw_get("ok")? {
@@ -215,14 +220,14 @@ impl ScriptReplyBuilder<'_> {
         } else if let Some(number) = number(&table.raw_get("double")?) {
             return Ok(Answer::Double(number));
         } else if let Value::Table(map) = table.raw_get("map")? {
-            self.traverse(&map)?;
+            self.prepare_traversal(&map)?;
             map.for_each(|key: Value, value: Value| {
                 all.extend([self.convert(&key, depth)?, self.convert(&value, depth)?]);
                 Ok(())
             })?;
             return Ok(Answer::Map(all));
         } else if let Value::Table(set) = table.raw_get("set")? {
-            self.traverse(&set)?;
+            self.prepare_traversal(&set)?;
             set.for_each(|key: Value, _: Value| {
                 self.convert(&key, depth).map(|member| all.push(member))
             })?;

@@ -8,7 +8,7 @@ use std::fmt;
 use mlua::{Integer, Lua, Table, Value};
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use super::budget::{Budget, fault};
+use super::budget::{Budget, library_error};
 use super::{convert, lazy};
 
 /// The maximum nesting depth of a document that is encoded or decoded.
@@ -31,7 +31,7 @@ pub(super) fn count_keys(
     table.for_each(|key: Value, _: Value| {
         count += 1;
         highest_key = highest_key
-            .zip(key.as_integer().filter(|it| *it > 0))
+            .zip(key.as_integer().filter(|key| *key > 0))
             .map(|(highest_key, key)| key.max(highest_key));
         budget.meter(|meter| meter.lookup(&key))?;
         budget.charge(VALUE_WORK)
@@ -71,15 +71,15 @@ impl<'a> Decoder<'a> {
 
     pub(super) fn decode<'de>(&self, source: impl Deserializer<'de>) -> mlua::Result<Value> {
         let value = Seed(self, 0).deserialize(source);
-        value.map_err(|error| self.failure.take().unwrap_or_else(|| self.fault(error)))
+        value.map_err(|error| self.failure.take().unwrap_or_else(|| self.library_error(error)))
     }
 
     /// Returns the script error for input that the parser rejected.
-    pub(super) fn fault(&self, error: impl fmt::Display) -> mlua::Error {
+    pub(super) fn library_error(&self, error: impl fmt::Display) -> mlua::Error {
         if self.budget.is_metered() {
-            fault(self.lua, self.problem.get())
+            library_error(self.lua, self.problem.get())
         } else {
-            fault(self.lua, error.to_string())
+            library_error(self.lua, error.to_string())
         }
     }
 
@@ -90,7 +90,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Converts a Lua error to a serde error, and saves the original in `failure`.
-    fn check<T, E: de::Error>(&self, result: mlua::Result<T>) -> Result<T, E> {
+    fn to_serde<T, E: de::Error>(&self, result: mlua::Result<T>) -> Result<T, E> {
         result.map_err(|error| {
             self.failure.replace(Some(error));
             E::custom("failed")

@@ -6,7 +6,7 @@
 use fish_printf::{ToArg, printf_c_locale};
 use mlua::{Lua, MultiValue, Value};
 
-use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, fault};
+use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, library_error};
 use super::convert;
 use super::portable::{LONG_LIMIT, long};
 
@@ -34,21 +34,24 @@ pub(super) fn format(
 ) -> mlua::Result<Vec<u8>> {
     let (mut bytes, mut values) = (Vec::new(), (2..).zip(values.iter().map(Some).chain([None])));
     budget.charge_bytes(template.len())?;
-    while let Some(at) = memchr::memchr(b'%', template) {
-        bytes.extend_from_slice(&template[..at]);
-        if let Some(rest) = template[at + 1..].strip_prefix(b"%") {
+    while let Some(percent) = memchr::memchr(b'%', template) {
+        bytes.extend_from_slice(&template[..percent]);
+        if let Some(rest) = template[percent + 1..].strip_prefix(b"%") {
             template = rest;
             bytes.push(b'%');
             continue;
         }
         budget.charge(CONVERSION_WORK)?;
         let (position, value) = values.next().unwrap_or_default();
-        let bad = |why: &str| fault(lua, format!("bad argument #{position} to 'format' ({why})"));
-        let value = value.ok_or_else(|| bad("no value"))?;
-        let (spec, rest) = FormatSpec::parse(&template[at + 1..]).map_err(|why| fault(lua, why))?;
+        let bad_argument =
+            |why: &str| library_error(lua, format!("bad argument #{position} to 'format' ({why})"));
+        let value = value.ok_or_else(|| bad_argument("no value"))?;
+        let (spec, rest) =
+            FormatSpec::parse(&template[percent + 1..]).map_err(|why| library_error(lua, why))?;
         let letter = rest.first().copied().unwrap_or_default();
         template = rest.get(1..).unwrap_or_default();
-        let expected = |kind| bad(&format!("{kind} expected, got {}", convert::kind(value)));
+        let expected =
+            |kind| bad_argument(&format!("{kind} expected, got {}", convert::kind(value)));
         match letter {
             b's' | b'q' => {
                 let mut text = Vec::new();
@@ -62,12 +65,13 @@ pub(super) fn format(
                 }
             }
             b'c' | b'd' | b'i' | b'o' | b'u' | b'x' | b'X' | b'e' | b'E' | b'f' | b'g' | b'G' => {
-                let number = number_of(lua, budget, value)?.ok_or_else(|| expected("number"))?;
+                let number =
+                    coerce_to_number(lua, budget, value)?.ok_or_else(|| expected("number"))?;
                 spec.write_number(letter, number, &mut bytes);
             }
             _ => {
                 let letter = letter.escape_ascii();
-                return Err(fault(lua, format!("invalid option '%{letter}' to 'format'")));
+                return Err(library_error(lua, format!("invalid option '%{letter}' to 'format'")));
             }
         }
         if bytes.len() > MEMORY_BYTES_MAX {
@@ -79,7 +83,7 @@ pub(super) fn format(
 }
 
 /// Converts a number or a numeric string to a number. Returns `None` for any other value.
-fn number_of(lua: &Lua, budget: &Budget, value: &Value) -> mlua::Result<Option<f64>> {
+fn coerce_to_number(lua: &Lua, budget: &Budget, value: &Value) -> mlua::Result<Option<f64>> {
     let Value::String(text) = value else { return Ok(convert::number(value)) };
     budget.charge(text.as_bytes().len() as u64)?;
     lua.coerce_number(value.clone())
@@ -88,7 +92,8 @@ fn number_of(lua: &Lua, budget: &Budget, value: &Value) -> mlua::Result<Option<f
 impl<'a> FormatSpec<'a> {
     /// Parses the specification at the start of `text`, and returns it with the remaining text.
     fn parse(text: &'a [u8]) -> Result<(Self, &'a [u8]), &'static str> {
-        let (flags, rest) = text.split_at(text.iter().take_while(|it| FLAGS.contains(it)).count());
+        let (flags, rest) =
+            text.split_at(text.iter().take_while(|byte| FLAGS.contains(byte)).count());
         if flags.len() > FLAGS.len() {
             return Err("invalid format (repeated flags)");
         }
@@ -133,7 +138,7 @@ impl<'a> FormatSpec<'a> {
             // A NaN's sign depends on the processor, so drop it.
             _ if number.is_nan() => f64::NAN.to_arg(),
             b'e' | b'E' | b'g' | b'G' if number.is_finite() => {
-                return bytes.extend(self.scientific(letter, number));
+                return bytes.extend(self.format_scientific(letter, number));
             }
             _ => number.to_arg(),
         };
@@ -149,7 +154,7 @@ impl<'a> FormatSpec<'a> {
 
     /// Formats a finite number for `%e` or `%g`. `fish_printf` is not used here, because it can get the last digit
     /// wrong.
-    fn scientific(&self, letter: u8, number: f64) -> Vec<u8> {
+    fn format_scientific(&self, letter: u8, number: f64) -> Vec<u8> {
         let (is_general, has) = (letter | 0x20 == b'g', |flag| self.flags.contains(&flag));
         let places = self.precision.unwrap_or(6).saturating_sub(is_general.into());
         let text = format!("{:.places$e}", number.abs());
@@ -157,20 +162,25 @@ impl<'a> FormatSpec<'a> {
         let exponent: isize = exponent.parse().unwrap_or_default();
         let fixed = places.checked_add_signed(-exponent).filter(|_| is_general && exponent >= -4);
         let mut body = fixed.map_or(digits.to_owned(), |it| format!("{:.it$}", number.abs()));
-        match (has(b'#'), body.contains('.')) {
+        match (has_flag(b'#'), body.contains('.')) {
             (true, false) => body.push('.'),
             (false, true) if is_general => {
                 body.truncate(body.trim_end_matches('0').trim_end_matches('.').len());
             }
             _ => {}
         }
-        if fixed.is_none() {
+        if fixed_places.is_none() {
             body +=
                 &format!("{}{exponent:+03}", if letter.is_ascii_uppercase() { 'E' } else { 'e' });
         }
-        let signs = [(number.is_sign_negative(), "-"), (has(b'+'), "+"), (has(b' '), " ")];
+        let signs =
+            [(number.is_sign_negative(), "-"), (has_flag(b'+'), "+"), (has_flag(b' '), " ")];
         let sign = signs.iter().find(|it| it.0).map_or("", |it| it.1);
-        let width = if has(b'0') && !has(b'-') { self.width.saturating_sub(sign.len()) } else { 0 };
+        let zero_padded_width = if has_flag(b'0') && !has_flag(b'-') {
+            self.width.saturating_sub(sign.len())
+        } else {
+            0
+        };
         self.padded(format!("{sign}{body:0>width$}").as_bytes())
     }
 }

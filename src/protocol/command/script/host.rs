@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use mlua::{Error, Lua, MultiValue, Table, Value};
 
-use super::budget::{Abort, BYTES_PER_UNIT, Budget, Fault, MEMORY_BYTES_MAX, fault};
+use super::budget::{Abort, BYTES_PER_UNIT, Budget, CodedError, MEMORY_BYTES_MAX, library_error};
 use super::portable::Text;
 use super::{Invocation, convert, lazy, sha1_hex};
 use crate::protocol::command::direct::keys::database_at;
@@ -84,7 +84,7 @@ pub(super) struct Host<'h, 'd> {
     /// Whether the script has called a write command.
     has_written: bool,
     /// The memory that the run's published messages take outside the interpreter.
-    bytes: usize,
+    published_bytes: usize,
     /// The buffers for a command's arguments, which are reused: their bytes, and the range of each.
     request: (Vec<u8>, Vec<Span>),
 }
@@ -105,7 +105,7 @@ impl Random {
 }
 
 /// Builds an error reply. `Answer::Misread` holds any error text.
-fn error(text: &str) -> Answer {
+fn error_reply(text: &str) -> Answer {
     Answer::Misread(text.as_bytes().to_vec())
 }
 
@@ -122,7 +122,7 @@ impl<'h, 'd> Host<'h, 'd> {
             invocation,
             budget,
             has_written: false,
-            bytes: 0,
+            published_bytes: 0,
             request: (Vec::with_capacity(512), Vec::with_capacity(16)),
         }
     }
@@ -130,9 +130,9 @@ impl<'h, 'd> Host<'h, 'd> {
     /// Implements `redis.setresp`.
     pub(super) fn set_protocol(&mut self, version: Option<f64>) -> mlua::Result<()> {
         let version = version.filter(|it| [2.0, 3.0].contains(it));
-        self.cx.context.is_resp3 = version
-            .ok_or_else(|| Error::external(Fault("ERR RESP version must be 2 or 3.".into())))?
-            == 3.0;
+        self.cx.context.is_resp3 = version.ok_or_else(|| {
+            Error::external(CodedError("ERR RESP version must be 2 or 3.".into()))
+        })? == 3.0;
         Ok(())
     }
 
@@ -156,9 +156,9 @@ impl<'h, 'd> Host<'h, 'd> {
         let answer = if source.len() > MEMORY_BYTES_MAX {
             return Err(self.budget.abort(Abort::Memory));
         } else if !are_valid_arguments {
-            error("ERR Lua redis lib command arguments must be strings or integers")
+            error_reply("ERR Lua redis lib command arguments must be strings or integers")
         } else if spans.is_empty() {
-            error("ERR Please specify at least one argument for this redis lib call")
+            error_reply("ERR Please specify at least one argument for this redis lib call")
         } else {
             self.execute(Arguments { source: &source, spans: &spans })?
         };
@@ -167,7 +167,7 @@ impl<'h, 'd> Host<'h, 'd> {
         self.budget.meter(|_| ARGUMENT_WORK * spans.len() as u64)?;
         self.request = (source, spans);
         let answer = if let Answer::Refused(refused) = answer {
-            error(&refused.to_string())
+            error_reply(&refused.to_string())
         } else {
             answer
         };
@@ -181,10 +181,12 @@ impl<'h, 'd> Host<'h, 'd> {
         }
         self.budget.charge_reply(&answer)?;
         match answer {
-            Answer::Misread(text) if !is_protected => Err(Error::external(Fault(text))),
-            answer => self.budget.build_values(lua, bytes, convert::longest(&answer), || {
-                convert::to_lua(lua, &answer, self.cx.context.is_resp3)
-            }),
+            Answer::Misread(text) if !is_protected => Err(Error::external(CodedError(text))),
+            answer => {
+                self.budget.build_values(lua, bytes, convert::longest_string(&answer), || {
+                    convert::to_lua(lua, &answer, self.cx.context.is_resp3)
+                })
+            }
         }
     }
 
@@ -194,16 +196,18 @@ impl<'h, 'd> Host<'h, 'd> {
         let call = match Call::new(arguments) {
             Ok(call) => call,
             Err(Refusal::Arity(_)) => {
-                return Ok(error("ERR Wrong number of args calling Redis command from script"));
+                return Ok(error_reply(
+                    "ERR Wrong number of args calling Redis command from script",
+                ));
             }
             Err(Refusal::NotYet(name)) => {
-                return Ok(error(&format!("ERR '{name}' is not supported by Quorumor")));
+                return Ok(error_reply(&format!("ERR '{name}' is not supported by Quorumor")));
             }
-            Err(_) => return Ok(error("ERR Unknown Redis command called from script")),
+            Err(_) => return Ok(error_reply("ERR Unknown Redis command called from script")),
         };
         let (command, written) = (call.command, self.cx.written());
         if let Some(refusal) = self.refusal(&call) {
-            return Ok(error(refusal));
+            return Ok(error_reply(refusal));
         }
         // A command that is not about keys has no step. `execute_keyless` refuses most of those, and any that Redis
         // bans from scripts.
@@ -220,7 +224,8 @@ impl<'h, 'd> Host<'h, 'd> {
         // A stream read may find its reply too long only after it has marked entries as delivered. Aborting the script
         // undoes that.
         let is_half_done = cells > 0 && answer == Answer::Refused(Refused::TooMuch);
-        if is_half_done || self.cx.is_full() || self.bytes > MEMORY_BYTES_MAX {
+        if is_half_done || self.cx.exceeds_write_limit() || self.published_bytes > MEMORY_BYTES_MAX
+        {
             return Err(self.budget.abort(Abort::Memory));
         }
         self.budget.charge(CELL_WORK * cells as u64)?;
@@ -230,7 +235,7 @@ impl<'h, 'd> Host<'h, 'd> {
     /// Returns the error text if this script may not make `call`.
     fn refusal(&self, call: &Call<'_, '_>) -> Option<&'static str> {
         let (flags, context) = (call.command.flags, self.cx.context);
-        let has_key_outside = |(first, last)| {
+        let has_key_outside_slots = |(first, last)| {
             call.keys().into_iter().flatten().any(|key| !(first..=last).contains(&slot_of(key)))
         };
         if flags.has(Flags::WRITE) && self.invocation.is_read_only {
@@ -242,7 +247,7 @@ impl<'h, 'd> Host<'h, 'd> {
             && !self.invocation.allows_oom
         {
             Some("OOM command not allowed when used memory > 'maxmemory'.")
-        } else if context.slots.is_some_and(has_key_outside) {
+        } else if context.slots.is_some_and(has_key_outside_slots) {
             Some(
                 "ERR Script attempted to access a non local key in a cluster node: give its keys one hash tag and pass one in KEYS",
             )
@@ -259,10 +264,10 @@ impl<'h, 'd> Host<'h, 'd> {
         if cx.mode() == Mode::Eventual
             && let Some(text) = step.refusal(cx.context.decides_locally, describe_command)
         {
-            return Ok(error(&text));
+            return Ok(error_reply(&text));
         } else if step.spans_database() {
             if cx.context.slots.is_some() {
-                return Ok(error(
+                return Ok(error_reply(
                     "ERR a script runs in one shard, so it cannot call commands on the whole database",
                 ));
             } else if name != "dbsize" {
@@ -309,8 +314,8 @@ impl<'h, 'd> Host<'h, 'd> {
                 _ if name.starts_with("sdiff") => inputs.first(),
                 _ => None,
             };
-            let read = copied.map_or(elements, |size| (size * inputs.len()) as u64);
-            self.budget.meter(|_| COMBINED_ELEMENT_WORK * read)?;
+            let elements_read = copied.map_or(elements, |size| (size * inputs.len()) as u64);
+            self.budget.meter(|_| COMBINED_ELEMENT_WORK * elements_read)?;
         }
         Ok(())
     }
@@ -356,9 +361,9 @@ impl<'h, 'd> Host<'h, 'd> {
 /// Returns the sorted names of the keys that match `pattern` and the type name `kind`.
 fn sorted_keys(cx: &Execution<'_>, pattern: Option<&[u8]>, kind: Option<&[u8]>) -> Answer {
     let mut keys = Vec::new();
-    cx.each_key(|key, of_kind| {
+    cx.each_key(|key, key_kind| {
         if pattern.is_none_or(|pattern| crate::protocol::model::glob::matches(pattern, key))
-            && kind.is_none_or(|kind| kind.eq_ignore_ascii_case(of_kind.name().as_bytes()))
+            && kind.is_none_or(|kind| kind.eq_ignore_ascii_case(key_kind.name().as_bytes()))
         {
             keys.push(key.to_vec());
         }
@@ -390,7 +395,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     redis.set("REDIS_VERSION", "7.0.15")?;
     // Returns the function that builds `{field = text}`. As in Redis, an error loses a leading `-`, and gets the code
     // `ERR` if it is a single word.
-    let reply = |field: &'static str| {
+    let reply_builder = |field: &'static str| {
         move |lua: &Lua, text: Value| {
             let (field, text) = match text {
                 Value::String(text) if field == "err" && !text.as_bytes().contains(&b' ') => (
@@ -407,8 +412,8 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
             lua.create_table_from([(field, lua.create_string(text)?)])
         }
     };
-    redis.set("error_reply", lua.create_function(reply("err"))?)?;
-    redis.set("status_reply", lua.create_function(reply("ok"))?)?;
+    redis.set("error_reply", lua.create_function(reply_builder("err"))?)?;
+    redis.set("status_reply", lua.create_function(reply_builder("ok"))?)?;
     let budget = Rc::clone(budget);
     let sha1hex = move |_: &Lua, text: Text| {
         budget.charge(100 + text.as_bytes().len() as u64).map(|()| sha1_hex(&text.as_bytes()))
@@ -421,7 +426,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
         if flags == 3.0 {
             Ok(())
         } else {
-            Err(fault(lua, "every write is replicated: only redis.REPL_ALL is supported"))
+            Err(library_error(lua, "every write is replicated: only redis.REPL_ALL is supported"))
         }
     };
     redis.set("set_repl", lua.create_function(set_repl)?)?;
@@ -442,7 +447,7 @@ pub(super) fn register_random(lua: &Lua, random: &Rc<Random>) -> mlua::Result<()
         if min <= max {
             Ok((fraction * (max - min + 1.0)).floor() + min)
         } else {
-            Err(fault(
+            Err(library_error(
                 lua,
                 format!(
                     "bad argument #{} to 'random' (interval is empty)",

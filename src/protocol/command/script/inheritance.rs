@@ -52,7 +52,7 @@ impl Inheritance {
 /// which is charged separately.
 fn chain_length(table: &Table, metamethod: &str) -> usize {
     let parent =
-        |it: &Table| it.metatable()?.raw_get::<Value>(metamethod).ok()?.as_table().cloned();
+        |child: &Table| child.metatable()?.raw_get::<Value>(metamethod).ok()?.as_table().cloned();
     let chain_length = std::iter::successors(parent(table), parent).take(LINKS_MAX + 1).count();
     if chain_length > LINKS_MAX { 0 } else { chain_length }
 }

@@ -52,12 +52,12 @@ struct Rewriter<'a> {
     /// The byte range of each token, without whitespace and comments.
     tokens: Vec<Range<usize>>,
     /// The position of the next token to read.
-    at: usize,
+    cursor: usize,
     depth: usize,
     is_exact: bool,
-    watches_tables: bool,
+    samples_tables: bool,
     /// Extra arguments for key guards, each with the token position of the guard's closing parenthesis.
-    arguments: Vec<(usize, String)>,
+    key_guard_arguments: Vec<(usize, String)>,
     /// The token ranges to wrap in parentheses, each with its opening text. Inner ranges come first.
     wraps: Vec<(Range<usize>, String)>,
     /// The positions of the operators that become commas.
@@ -69,40 +69,40 @@ struct Rewriter<'a> {
 
 /// Rewrites `source` for the exact pass if `is_exact`, and otherwise for the estimated pass. With `samples_tables`, key
 /// guards also get the table that is stored into.
-pub(super) fn instrument(source: &[u8], is_exact: bool, watches_tables: bool) -> Instrumented {
+pub(super) fn instrument(source: &[u8], is_exact: bool, samples_tables: bool) -> Instrumented {
     let (tokens, wraps, cost) = (tokens(source), Vec::new(), Cost::default());
     let mut rewriter = Rewriter {
         source,
         tokens,
-        at: 0,
+        cursor: 0,
         depth: 0,
         is_exact,
-        watches_tables,
-        arguments: Vec::new(),
+        samples_tables,
+        key_guard_arguments: Vec::new(),
         wraps,
         commas: Vec::new(),
         breaks: 0,
         cost,
     };
     rewriter.measure_constants();
-    while rewriter.at < rewriter.tokens.len() {
-        rewriter.block();
+    while rewriter.cursor < rewriter.tokens.len() {
+        rewriter.read_block();
     }
     Instrumented { source: rewriter.output(), cost: rewriter.cost }
 }
 
 /// Returns the byte range of each token. `next_token` recognizes only strings and comments, so this adds numbers, names
 /// and the operators of several bytes.
-fn tokens(source: &[u8]) -> Vec<Range<usize>> {
+fn tokenize(source: &[u8]) -> Vec<Range<usize>> {
     let is_identifier_byte = |byte: &&u8| byte.is_ascii_alphanumeric() || **byte == b'_';
-    let (mut tokens, mut at) = (Vec::new(), 0);
-    while at < source.len() {
-        let rest = &source[at..];
+    let (mut tokens, mut offset) = (Vec::new(), 0);
+    while offset < source.len() {
+        let rest = &source[offset..];
         let (token, is_blank) = next_token(rest);
         let length = match rest {
             _ if is_number(rest) => {
                 let mut end =
-                    rest.iter().take_while(|it| it.is_ascii_digit() || **it == b'.').count();
+                    rest.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b'.').count();
                 if let [b'e' | b'E', b'+' | b'-', ..] = rest[end..] {
                     end += 2;
                 }
@@ -112,8 +112,8 @@ fn tokens(source: &[u8]) -> Vec<Range<usize>> {
             [b'.', b'.', ..] | [b'<' | b'>' | b'=' | b'~', b'=', ..] => 2,
             _ => token.len().max(rest.iter().take_while(is_identifier_byte).count()),
         };
-        tokens.extend((!is_blank).then_some(at..at + length));
-        at += length;
+        tokens.extend((!is_blank).then_some(offset..offset + length));
+        offset += length;
     }
     tokens
 }
@@ -133,7 +133,7 @@ fn is_name(token: &[u8]) -> bool {
         "local", "nil", "not", "or", "repeat", "return", "then", "true", "until", "while",
     ];
     matches!(token, [b'a'..=b'z' | b'A'..=b'Z' | b'_', ..])
-        && KEYWORDS.binary_search_by(|it| it.as_bytes().cmp(token)).is_err()
+        && KEYWORDS.binary_search_by(|keyword| keyword.as_bytes().cmp(token)).is_err()
 }
 
 fn is_arithmetic(token: &[u8]) -> bool {
@@ -142,12 +142,12 @@ fn is_arithmetic(token: &[u8]) -> bool {
 
 impl<'a> Rewriter<'a> {
     /// Returns the token at a position, or an empty slice past the end.
-    fn token(&self, at: usize) -> &'a [u8] {
-        self.tokens.get(at).map_or(&[], |range| &self.source[range.clone()])
+    fn token(&self, position: usize) -> &'a [u8] {
+        self.tokens.get(position).map_or(&[], |range| &self.source[range.clone()])
     }
 
     fn peek(&self) -> &'a [u8] {
-        self.token(self.at)
+        self.token(self.cursor)
     }
 
     /// Wraps a range of tokens in a call of `guard`.
@@ -166,20 +166,20 @@ impl<'a> Rewriter<'a> {
     /// `operator` with a comma. Extra parentheses prevent a tail call, which would lose the line number.
     fn rewrite_as_call(&mut self, start: usize, operator: usize, guard: &str) {
         self.commas.push(operator);
-        self.wrap(start..self.at, guard);
-        self.enclose(start..self.at, "(".to_owned());
+        self.wrap(start..self.cursor, guard);
+        self.enclose(start..self.cursor, "(".to_owned());
     }
 
     /// Guards the operand of `..` from `start` to the current token, so that a NaN prints without a sign. A variable
     /// gets an inline test instead of a call, so that Lua's error can still name it. A literal needs no guard.
     fn guard_concat_operand(&mut self, start: usize) {
         match self.token(start) {
-            name if self.at == start + 1 && is_name(name) => {
+            name if self.cursor == start + 1 && is_name(name) => {
                 let name = String::from_utf8_lossy(name);
-                self.enclose(start..self.at, format!("({name}~={name} and'nan'or "));
+                self.enclose(start..self.cursor, format!("({name}~={name} and'nan'or "));
             }
-            token if self.at == start + 1 && token != b"..." => {}
-            _ => self.wrap(start..self.at, "text"),
+            token if self.cursor == start + 1 && token != b"..." => {}
+            _ => self.wrap(start..self.cursor, "text"),
         }
     }
 
@@ -189,16 +189,17 @@ impl<'a> Rewriter<'a> {
         let (mut strings, mut numbers) = (Strings::default(), Numbers::default());
         for token in self.tokens.iter().map(|range| &self.source[range.clone()]) {
             if is_number(token) {
-                let number = str::from_utf8(token).ok().and_then(|it| it.parse().ok());
+                let number = str::from_utf8(token).ok().and_then(|text| text.parse().ok());
                 let work = number.map_or(0, |number| numbers.add(number).work);
                 self.cost.compiling += work;
             } else if is_string(token) || is_name(token) {
-                let quotes = match token {
-                    [b'[', rest @ ..] => 2 + rest.iter().take_while(|it| **it == b'=').count(),
+                let quote_length = match token {
+                    [b'[', rest @ ..] => 2 + rest.iter().take_while(|byte| **byte == b'=').count(),
                     _ => usize::from(is_string(token)),
                 };
-                let text =
-                    token.get(quotes..token.len().saturating_sub(quotes)).unwrap_or_default();
+                let text = token
+                    .get(quote_length..token.len().saturating_sub(quote_length))
+                    .unwrap_or_default();
                 self.cost.compiling += strings.add(text).work;
                 // Any escape may stand for a zero byte, which `operand_work` would count as 2.
                 let work = operand_work(text) + 2 * memchr::memchr_iter(b'\\', text).count() as u64;
@@ -209,24 +210,24 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Reads up to and including the next unmatched closing bracket or `end`.
-    fn block(&mut self) {
+    fn read_block(&mut self) {
         if self.depth == DEPTH_MAX {
             return;
         }
         self.depth += 1;
         let mut branches = 0;
         loop {
-            let (start, token) = (self.at, self.peek());
-            self.expression();
-            if self.at > start {
+            let (start, token) = (self.cursor, self.peek());
+            self.read_expression();
+            if self.cursor > start {
                 continue;
             }
             // No expression starts here, so this is a keyword or punctuation.
-            self.at += 1;
+            self.cursor += 1;
             match token {
                 b"" | b")" | b"]" | b"}" | b"end" => break,
-                b"do" | b"if" => self.block(),
-                b"[" => self.index(),
+                b"do" | b"if" => self.read_block(),
+                b"[" => self.read_index(),
                 b"elseif" => {
                     branches += 1;
                     self.cost.compiling += branches;
@@ -242,32 +243,35 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Reads an index expression after its `[`.
-    fn index(&mut self) {
-        let start = self.at;
-        self.block();
-        let is_literal = self.at == start + 2 && is_number(self.token(start));
+    fn read_index(&mut self) {
+        let start = self.cursor;
+        self.read_block();
+        let is_literal = self.cursor == start + 2 && is_number(self.token(start));
         if self.is_exact && !is_literal {
-            self.wrap(start..self.at.saturating_sub(1), "index");
+            self.wrap(start..self.cursor.saturating_sub(1), "index");
         }
     }
 
     /// Reads an expression, if one starts here.
-    fn expression(&mut self) {
+    fn read_expression(&mut self) {
         let (mut jumps, mut compared) = (0, None);
         loop {
-            let start = self.at;
-            if !self.term() {
+            let start = self.cursor;
+            if !self.read_term() {
                 return;
             }
             // Only a comparison of two strings hides work. So the left side needs no guard if either side is a length
             // or a literal number.
             let may_be_string = self.token(start) != b"#"
-                && !(self.at == start + 1 && is_number(self.token(start)));
-            if let Some(left) = compared.take().filter(|_| may_be_string && self.is_exact) {
+                && !(self.cursor == start + 1 && is_number(self.token(start)));
+            if let Some(left) = left_of_comparison.take().filter(|_| may_be_string && self.is_exact)
+            {
                 self.wrap(left, "operand");
             }
             match self.peek() {
-                b"<" | b"<=" | b">" | b">=" => compared = may_be_string.then_some(start..self.at),
+                b"<" | b"<=" | b">" | b">=" => {
+                    left_of_comparison = may_be_string.then_some(start..self.cursor)
+                }
                 b"and" | b"or" => {
                     jumps += 1;
                     self.cost.compiling += jumps;
@@ -275,7 +279,7 @@ impl<'a> Rewriter<'a> {
                 b"==" | b"~=" => {}
                 _ => return,
             }
-            self.at += 1;
+            self.cursor += 1;
         }
     }
 
@@ -284,17 +288,17 @@ impl<'a> Rewriter<'a> {
     ///
     /// In Lua, `^` binds tightest and groups from the right. Then come `*`, `/` and `%`, which form a *product*, then
     /// `+` and `-`, and last `..`.
-    fn term(&mut self) -> bool {
-        let (first, mut is_concatenation) = (self.at, false);
+    fn read_term(&mut self) -> bool {
+        let (first, mut is_concatenation) = (self.cursor, false);
         // Where the current operand of `..` and the current product start, and the operators that await their right side.
         let (mut operand_start, mut product_start, mut modulo, mut powers) =
             (first, first, None, Vec::new());
         loop {
             while matches!(self.peek(), b"-" | b"not" | b"#") {
-                self.at += 1;
+                self.cursor += 1;
             }
-            let (start, token) = (self.at, self.peek());
-            if !self.operand() {
+            let (start, token) = (self.cursor, self.peek());
+            if !self.read_operand() {
                 return false;
             }
             let before = if start > first { self.token(start - 1) } else { b"" };
@@ -302,66 +306,66 @@ impl<'a> Rewriter<'a> {
             let is_converted =
                 before != b"not" && (is_arithmetic(before) || is_arithmetic(self.peek()));
             if self.is_exact && before == b"#" {
-                self.wrap(start..self.at, "sized");
+                self.wrap(start..self.cursor, "sized");
             } else if self.is_exact && is_converted && !is_number(token) {
-                self.wrap(start..self.at, "operand");
+                self.wrap(start..self.cursor, "operand");
             }
             let next = self.peek();
             if next == b"^" {
-                powers.push((start, self.at));
+                pending_powers.push((start, self.cursor));
             } else {
                 // This operand ends a chain of `^`, and so also the right side of a pending `%`.
-                powers
+                pending_powers
                     .drain(..)
                     .rev()
                     .for_each(|(base, operator)| self.rewrite_as_call(base, operator, "pow"));
-                modulo
+                pending_modulo
                     .into_iter()
                     .for_each(|operator| self.rewrite_as_call(product_start, operator, "mod"));
-                modulo = (next == b"%").then_some(self.at);
+                pending_modulo = (next == b"%").then_some(self.cursor);
             }
             is_concatenation |= next == b"..";
             if is_concatenation && !is_arithmetic(next) {
                 self.guard_concat_operand(operand_start);
-                operand_start = self.at + 1;
+                operand_start = self.cursor + 1;
             }
             if next != b".." && !is_arithmetic(next) {
                 break;
             }
-            self.at += 1;
+            self.cursor += 1;
             if matches!(next, b".." | b"+" | b"-") {
-                product_start = self.at;
+                product_start = self.cursor;
             }
         }
         if is_concatenation {
-            self.wrap(first..self.at, "made");
+            self.wrap(first..self.cursor, "made");
         }
         true
     }
 
     /// Reads one value with its fields, indexes and calls. Returns false if no value starts here.
-    fn operand(&mut self) -> bool {
+    fn read_operand(&mut self) -> bool {
         let token = self.peek();
-        self.at += 1;
+        self.cursor += 1;
         match token {
             b"nil" | b"true" | b"false" => {}
-            b"..." => self.wrap(self.at - 1..self.at, "many"),
-            b"{" => self.block(),
+            b"..." => self.wrap(self.cursor - 1..self.cursor, "many"),
+            b"{" => self.read_block(),
             b"function" => {
                 // Skip the function's name and parameters.
-                while !matches!(self.token(self.at - 1), b")" | b"") {
-                    self.at += 1;
+                while !matches!(self.token(self.cursor - 1), b")" | b"") {
+                    self.cursor += 1;
                 }
-                self.block();
+                self.read_block();
             }
             b"(" => {
-                self.block();
-                self.suffixes();
+                self.read_block();
+                self.read_suffixes();
             }
-            _ if is_name(token) => self.suffixes(),
+            _ if is_name(token) => self.read_suffixes(),
             _ if is_number(token) || is_string(token) => {}
             _ => {
-                self.at -= 1;
+                self.cursor -= 1;
                 return false;
             }
         }
@@ -369,36 +373,37 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Reads the field accesses, indexes and calls after a name or a closing parenthesis.
-    fn suffixes(&mut self) {
+    fn read_suffixes(&mut self) {
         let text = |token: &[u8]| String::from_utf8_lossy(token).into_owned();
         // The variable and keys that lead to the current value, such as `t` and `'a'` for `t.a`. A key guard gets them
         // as extra arguments, to find the table. The path becomes `None` once it is too long, or has a part that is not
         // safe to evaluate twice.
-        let mut path =
-            Some(self.token(self.at - 1)).filter(|it| is_name(it)).map(|it| vec![text(it)]);
+        let mut path = Some(self.token(self.cursor - 1))
+            .filter(|token| is_name(token))
+            .map(|token| vec![text(token)]);
         loop {
-            let (token, start) = (self.peek(), self.at + 1);
-            self.at = start;
+            let (token, start) = (self.peek(), self.cursor + 1);
+            self.cursor = start;
             let first = self.peek();
             match token {
-                b"." | b":" => self.at += 1,
-                b"[" => self.index(),
-                b"(" | b"{" => self.block(),
+                b"." | b":" => self.cursor += 1,
+                b"[" => self.read_index(),
+                b"(" | b"{" => self.read_block(),
                 _ if is_string(token) => {}
-                _ => return self.at -= 1,
+                _ => return self.cursor -= 1,
             }
-            if let Some(path) = path.as_ref().filter(|_| self.watches_tables && first == GUARD) {
-                self.arguments.push((self.at - 2, format!(",{}", path.join(","))));
+            if let Some(path) = path.as_ref().filter(|_| self.samples_tables && first == GUARD) {
+                self.key_guard_arguments.push((self.cursor - 2, format!(",{}", path.join(","))));
             }
             let step = match token {
                 b"." => Some(format!("'{}'", text(first))),
-                b"[" if self.at == start + 2 && (is_name(first) || is_number(first)) => {
+                b"[" if self.cursor == start + 2 && (is_name(first) || is_number(first)) => {
                     Some(text(first))
                 }
                 _ => None,
             };
             path = path
-                .filter(|it| it.len() < PATH_MAX)
+                .filter(|path| path.len() < PATH_MAX)
                 .zip(step)
                 .map(|(path, step)| [path, vec![step]].concat());
         }
@@ -424,9 +429,9 @@ impl<'a> Rewriter<'a> {
         edits.dedup_by(|one, other| one.1 == 1 && one == other);
         let (mut output, mut copied) = (Vec::with_capacity(self.source.len()), 0);
         for (at, _, text) in edits {
-            output.extend_from_slice(&source[copied..at]);
+            output.extend_from_slice(&source[copied..offset]);
             output.extend_from_slice(text.as_bytes());
-            copied = at;
+            copied = offset;
         }
         output.extend_from_slice(&source[copied..]);
         output

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, LuaString, Table, Value};
 
-use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, fault};
+use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, library_error};
 use super::convert::{format, kind, number};
 use super::document::{DEPTH_MAX, Decoder, VALUE_WORK, count_keys};
 
@@ -19,9 +19,9 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     let (cjson, shared_budget) = (lua.create_table()?, Rc::clone(budget));
     let encode = move |lua: &Lua, value: Value| {
         let mut encoder = Encoder { lua, budget: &shared_budget, text: Vec::new() };
-        encoder.value(&value, 0)?;
+        encoder.write_value(&write_value, 0)?;
         shared_budget.meter(|_| encoder.text.len() as u64 / 2)?;
-        shared_budget.string(lua, &encoder.text)
+        shared_budget.create_string(lua, &encoder.text)
     };
     cjson.set("encode", lua.create_function(encode)?)?;
     let shared_budget = Rc::clone(budget);
@@ -42,17 +42,18 @@ fn decode(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<Value> {
             Cow::Borrowed(text),
             Decoder::new(lua, budget, Value::NULL, |text| text.as_bytes().into(), INVALID),
         ),
-        Err(_) => {
-            (Cow::Owned(escape(bytes)), Decoder::new(lua, budget, Value::NULL, unescape, INVALID))
-        }
+        Err(_) => (
+            Cow::Owned(escape_invalid_utf8(bytes)),
+            Decoder::new(lua, budget, Value::NULL, restore_invalid_utf8, INVALID),
+        ),
     };
     let mut source = serde_json::Deserializer::from_str(&text);
     let value =
         budget.build_values(lua, bytes.len(), bytes.len(), || decoder.decode(&mut source))?;
-    source.end().map(|()| value).map_err(|error| decoder.fault(error))
+    source.end().map(|()| value).map_err(|error| decoder.library_error(error))
 }
 
-fn escape(bytes: &[u8]) -> String {
+fn escape_invalid_utf8(bytes: &[u8]) -> String {
     let escaped = |byte: &u8| char::from_u32(ESCAPED_BYTES + u32::from(*byte));
     bytes
         .utf8_chunks()
@@ -60,7 +61,7 @@ fn escape(bytes: &[u8]) -> String {
         .collect()
 }
 
-fn unescape(text: &str) -> Cow<'_, [u8]> {
+fn restore_invalid_utf8(text: &str) -> Cow<'_, [u8]> {
     let mut bytes = Vec::with_capacity(text.len());
     for character in text.chars() {
         match u32::from(character)
@@ -82,7 +83,7 @@ struct Encoder<'a> {
 
 impl Encoder<'_> {
     fn encode_error(&self, value: &Value, why: &str) -> mlua::Error {
-        fault(self.lua, format!("Cannot serialise {}: {why}", kind(value)))
+        library_error(self.lua, format!("Cannot serialise {}: {why}", kind(value)))
     }
 
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
@@ -93,9 +94,9 @@ impl Encoder<'_> {
             // `cjson.null` is a light userdata.
             (Value::Nil | Value::LightUserData(_), _) => self.text.extend(b"null"),
             (Value::Boolean(boolean), _) => self.text.extend(boolean.to_string().bytes()),
-            (Value::String(text), _) => self.string(&text.as_bytes())?,
+            (Value::String(text), _) => self.write_string(&text.as_bytes())?,
             (Value::Table(_), _) if depth == DEPTH_MAX => {
-                return Err(fault(
+                return Err(library_error(
                     self.lua,
                     format!("Cannot serialise, excessive nesting ({})", depth + 1),
                 ));
@@ -110,7 +111,7 @@ impl Encoder<'_> {
         }
     }
 
-    fn string(&mut self, bytes: &[u8]) -> mlua::Result<()> {
+    fn write_string(&mut self, bytes: &[u8]) -> mlua::Result<()> {
         self.budget.charge(bytes.len() as u64 / 4)?;
         self.text.push(b'"');
         for &byte in bytes {
@@ -156,10 +157,10 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn member(&mut self, key: &Value, value: &Value, depth: usize) -> mlua::Result<()> {
+    fn write_member(&mut self, key: &Value, value: &Value, depth: usize) -> mlua::Result<()> {
         self.text.push(b',');
         match (key, number(key)) {
-            (Value::String(name), _) => self.string(&name.as_bytes())?,
+            (Value::String(name), _) => self.write_string(&name.as_bytes())?,
             (_, Some(number)) => self.string(format(number, 14).as_bytes())?,
             _ => return Err(self.encode_error(key, "table key must be a number or string")),
         }

@@ -46,13 +46,22 @@ struct LazyList {
 impl LazyLists {
     /// Returns the elements of `table`, if it is lazy.
     pub(super) fn elements(&self, table: &Table) -> Option<Rc<[Answer]>> {
-        self.0.borrow().iter().find(|it| it.table == *table).map(|it| Rc::clone(&it.elements))
+        self.0
+            .borrow()
+            .iter()
+            .find(|list| list.table == *table)
+            .map(|list| Rc::clone(&list.elements))
     }
 }
 
 /// Returns a lazy list of `elements`, if their hashes collide and the run's limits allow another lazy list.
-pub(super) fn list(lua: &Lua, budget: &Budget, elements: &[Answer]) -> mlua::Result<Option<Table>> {
-    let is_flat = |it: &Answer| matches!(it, Answer::Bulk(_) | Answer::Nil | Answer::Double(_));
+pub(super) fn try_create(
+    lua: &Lua,
+    budget: &Budget,
+    elements: &[Answer],
+) -> mlua::Result<Option<Table>> {
+    let is_flat =
+        |element: &Answer| matches!(element, Answer::Bulk(_) | Answer::Nil | Answer::Double(_));
     if !budget.is_exact() || elements.len() < ELEMENTS_MIN || !elements.iter().all(is_flat) {
         return Ok(None);
     }
@@ -67,7 +76,7 @@ pub(super) fn list(lua: &Lua, budget: &Budget, elements: &[Answer]) -> mlua::Res
         work > COLLISION_WORK_MAX
     });
     let (mut lists, bytes) = (budget.lazy.0.borrow_mut(), elements.iter().map(Answer::bytes).sum());
-    let held_bytes: usize = lists.iter().map(|it| it.bytes).sum();
+    let held_bytes: usize = lists.iter().map(|list| list.bytes).sum();
     if !collides || lists.len() == LISTS_MAX || held_bytes + bytes > MEMORY_BYTES_MAX {
         return Ok(None);
     }
@@ -80,7 +89,7 @@ pub(super) fn list(lua: &Lua, budget: &Budget, elements: &[Answer]) -> mlua::Res
 /// Materializes `table` as an ordinary table, if it is lazy.
 pub(super) fn materialize(lua: &Lua, budget: &Budget, table: &Table) -> mlua::Result<()> {
     let Some(elements) = budget.lazy.elements(table) else { return Ok(()) };
-    budget.lazy.0.borrow_mut().retain(|it| it.table != *table);
+    budget.lazy.0.borrow_mut().retain(|list| list.table != *table);
     table.set_metatable(None)?;
     (1..).zip(&*elements).try_for_each(|(at, it)| table.raw_set(at, value(lua, budget, it)?))
 }
@@ -100,8 +109,9 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
     lua.set_named_registry_value(METATABLE, &metatable)?;
     native.set("lazy", metatable)?;
     let shared_budget = Rc::clone(budget);
-    let count =
-        move |_: &Lua, table: Table| Ok(shared_budget.lazy.elements(&table).map(|it| it.len()));
+    let count = move |_: &Lua, table: Table| {
+        Ok(shared_budget.lazy.elements(&table).map(|elements| elements.len()))
+    };
     native.set("count", lua.create_function(count)?)?;
     let shared_budget = Rc::clone(budget);
     native.set(
@@ -110,7 +120,7 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
     )
 }
 
-fn value(lua: &Lua, budget: &Budget, element: &Answer) -> mlua::Result<Value> {
+fn create_element(lua: &Lua, budget: &Budget, element: &Answer) -> mlua::Result<Value> {
     budget.charge_reply(element)?;
     convert::to_lua(lua, element, false)
 }

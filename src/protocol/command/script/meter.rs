@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, LuaString, Table, Value};
 
-use super::budget::{Budget, TICK_INSTRUCTIONS, bounded};
+use super::budget::{Budget, TICK_INSTRUCTIONS, build_within_limit};
 use super::chains::{COMPARED_BYTES_PER_UNIT, Numbers, Strings};
 use super::convert;
 
@@ -87,12 +87,13 @@ pub(super) fn operand_work(bytes: &[u8]) -> u64 {
 /// for the sandbox.
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
     let shared_budget = Rc::clone(budget);
-    let record_string =
-        move |_: &Lua, text: LuaString| shared_budget.meter(|meter| meter.string(&text.as_bytes()));
+    let record_string = move |_: &Lua, text: LuaString| {
+        shared_budget.meter(|meter| meter.record_string(&text.as_bytes()))
+    };
     native.set("note", lua.create_function(record_string)?)?;
     let shared_budget = Rc::clone(budget);
     let record_key =
-        move |_: &Lua, number: f64| shared_budget.meter(|meter| meter.number_key(number));
+        move |_: &Lua, number: f64| shared_budget.meter(|meter| meter.record_number_key(number));
     native.set("note_key", lua.create_function(record_key)?)?;
     let shared_budget = Rc::clone(budget);
     native.set("scan", lua.create_function(move |_, ()| shared_budget.charge_traversal())?)?;
@@ -102,8 +103,9 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
     };
     native.set("charge_operand", lua.create_function(operand)?)?;
     let shared_budget = Rc::clone(budget);
-    let index =
-        move |_: &Lua, key: Value| shared_budget.meter(|meter| VALUE_WORK + meter.lookup(&key));
+    let index = move |_: &Lua, key: Value| {
+        shared_budget.meter(|meter| VALUE_WORK + meter.lookup_work(&key))
+    };
     native.set("charge_index", lua.create_function(index)?)
 }
 
@@ -113,7 +115,7 @@ impl Meter {
     }
 
     /// Records a string, and returns the work of creating it.
-    pub(super) fn string(&mut self, bytes: &[u8]) -> u64 {
+    pub(super) fn record_string(&mut self, bytes: &[u8]) -> u64 {
         if bytes.len() <= SHORT_BYTES && self.unmeasured < UNMEASURED_STRINGS {
             self.unmeasured += 1;
             return 0;
@@ -132,17 +134,17 @@ impl Meter {
     }
 
     /// Records a number that becomes a table key, and returns the work of storing it.
-    pub(super) fn number_key(&mut self, number: f64) -> u64 {
+    pub(super) fn record_number_key(&mut self, number: f64) -> u64 {
         let insertion = self.numbers.add(number);
         self.raise_hidden_work_max(insertion.work);
         VALUE_WORK * (1 + u64::from(insertion.is_new)) + insertion.work
     }
 
     /// Returns an upper bound on the work that collisions add to a lookup of `key`.
-    pub(super) fn lookup(&self, key: &Value) -> u64 {
+    pub(super) fn lookup_work(&self, key: &Value) -> u64 {
         match key {
             Value::String(text) => self.strings.lookup_work(&text.as_bytes()),
-            other => convert::number(other).map_or(0, |it| self.numbers.lookup_work(it)),
+            other => convert::number(other).map_or(0, |number| self.numbers.lookup_work(number)),
         }
     }
 
@@ -185,7 +187,7 @@ impl Meter {
         }
         for bytes in std::mem::take(&mut self.colliding) {
             let before = lua.used_memory();
-            bounded(lua, 0, || lua.create_string(&bytes))?;
+            build_within_limit(lua, 0, || lua.create_string(&bytes))?;
             if lua.used_memory() > before + bytes.len() {
                 self.strings.remove(&bytes)
             } else {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
 use rmp::encode;
 
-use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, fault};
+use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, library_error};
 use super::convert::number;
 use super::document::{Decoder, VALUE_WORK, count_keys};
 use super::portable::Text;
@@ -23,11 +23,14 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     let (cmsgpack, shared_budget) = (lua.create_table()?, Rc::clone(budget));
     let pack_all = move |lua: &Lua, values: MultiValue| {
         if values.is_empty() {
-            return Err(fault(lua, "bad argument #0 to 'pack' (MessagePack pack needs input.)"));
+            return Err(library_error(
+                lua,
+                "bad argument #0 to 'pack' (MessagePack pack needs input.)",
+            ));
         }
         let mut bytes = Vec::new();
         values.iter().try_for_each(|value| pack(lua, &shared_budget, value, 0, &mut bytes))?;
-        shared_budget.string(lua, &bytes)
+        shared_budget.create_string(lua, &bytes)
     };
     cmsgpack.set("pack", lua.create_function(pack_all)?)?;
     let shared_budget = Rc::clone(budget);
@@ -58,14 +61,15 @@ fn unpack(
     from: usize,
 ) -> mlua::Result<(f64, MultiValue)> {
     let bytes = text.as_bytes();
-    let rest =
-        bytes.get(from..).ok_or_else(|| fault(lua, "Start offset greater than input length."))?;
+    let rest = bytes
+        .get(from..)
+        .ok_or_else(|| library_error(lua, "Start offset greater than input length."))?;
     let (mut source, mut values) =
         (rmp_serde::Deserializer::new(Cursor::new(rest)), MultiValue::new());
     let decoder = Decoder::new(lua, budget, Value::Nil, |text| text.as_bytes().into(), INVALID);
     while values.len() < count && source.position() < rest.len() as u64 {
         if values.len() == RESULTS_MAX {
-            return Err(fault(
+            return Err(library_error(
                 lua,
                 "too many return values at once; use unpack_one or unpack_limit instead.",
             ));
@@ -127,7 +131,8 @@ fn pack_table(
     let (count, highest_key) = count_keys(lua, budget, table)?;
     if highest_key == Some(count) {
         encode::write_array_len(bytes, count as u32).map_err(Error::external)?;
-        return (1..=count).try_for_each(|at| pack(lua, budget, &table.raw_get(at)?, depth, bytes));
+        return (1..=count)
+            .try_for_each(|index| pack(lua, budget, &table.raw_get(index)?, depth, bytes));
     }
     encode::write_map_len(bytes, count as u32).map_err(Error::external)?;
     table.for_each(|key: Value, value: Value| {

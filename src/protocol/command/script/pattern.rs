@@ -88,11 +88,11 @@ fn first_item(pattern: &[u8]) -> Result<(&[u8], &[u8]), Stop> {
         [b'%', ..] => 2,
         [b'[', ..] => {
             // The first member of a set may be `]`.
-            let mut at = 1 + usize::from(pattern.get(1) == Some(&b'^'));
+            let mut offset = 1 + usize::from(pattern.get(1) == Some(&b'^'));
             loop {
-                at += 1 + usize::from(pattern.get(at) == Some(&b'%'));
-                match pattern.get(at) {
-                    Some(b']') => break at + 1,
+                offset += 1 + usize::from(pattern.get(offset) == Some(&b'%'));
+                match pattern.get(offset) {
+                    Some(b']') => break offset + 1,
                     Some(_) => {}
                     None => return Err(Stop::Malformed("malformed pattern (missing ']')")),
                 }
@@ -119,107 +119,112 @@ impl<'a> Matcher<'a> {
         Ok(())
     }
 
-    fn accepts_at(&mut self, item: &[u8], at: usize) -> Result<bool, Stop> {
+    fn accepts_at(&mut self, item: &[u8], offset: usize) -> Result<bool, Stop> {
         self.spend(item.len())?;
-        Ok(self.text.get(at).is_some_and(|byte| accepts(item, *byte)))
+        Ok(self.text.get(offset).is_some_and(|byte| accepts(item, *byte)))
     }
 
     /// Matches `pattern`, the unmatched rest of the whole pattern, against the text from `offset` on. `depth` counts
     /// the backtracking points on the stack.
-    fn match_rest(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Matched {
+    fn match_rest(&mut self, mut offset: usize, mut pattern: &[u8], depth: usize) -> Matched {
         if depth > DEPTH_MAX {
             return Err(Stop::Malformed("pattern too complex"));
         }
         loop {
             self.spend(1)?;
             let (next, rest) = match pattern {
-                [] => return Ok(Some(at)),
-                [b'$'] => return Ok((at == self.text.len()).then_some(at)),
+                [] => return Ok(Some(offset)),
+                [b'$'] => return Ok((offset == self.text.len()).then_some(offset)),
                 [b'(', b')', rest @ ..] => {
-                    return self.capture(Capture::Position(at), at, rest, depth);
+                    return self.open_capture(Capture::Position(offset), offset, rest, depth);
                 }
-                [b'(', rest @ ..] => return self.capture(Capture::Open(at), at, rest, depth),
-                [b')', rest @ ..] => return self.close(at, rest, depth),
+                [b'(', rest @ ..] => {
+                    return self.open_capture(Capture::Open(offset), offset, rest, depth);
+                }
+                [b')', rest @ ..] => return self.close_capture(offset, rest, depth),
                 [b'%', b'b', open, close, rest @ ..] => {
-                    (self.match_balanced(at, *open, *close)?, rest)
+                    (self.match_balanced(offset, *open, *close)?, rest)
                 }
                 [b'%', b'b', ..] => return Err(Stop::Malformed("unbalanced pattern")),
                 [b'%', b'f', set @ ..] if set.first() == Some(&b'[') => {
                     let (set, rest) = first_item(set)?;
                     self.spend(set.len())?;
-                    let is_in = |at: Option<usize>| {
-                        accepts(set, at.and_then(|at| self.text.get(at)).copied().unwrap_or(0))
+                    let is_in = |offset: Option<usize>| {
+                        accepts(
+                            set,
+                            offset.and_then(|offset| self.text.get(offset)).copied().unwrap_or(0),
+                        )
                     };
-                    ((!is_in(at.checked_sub(1)) && is_in(Some(at))).then_some(at), rest)
+                    ((!is_in(offset.checked_sub(1)) && is_in(Some(offset))).then_some(offset), rest)
                 }
                 [b'%', b'f', ..] => {
                     return Err(Stop::Malformed("missing '[' after '%f' in pattern"));
                 }
                 [b'%', digit @ b'0'..=b'9', rest @ ..] => {
-                    (self.match_back_reference(at, *digit)?, rest)
+                    (self.match_back_reference(offset, *digit)?, rest)
                 }
                 _ => match first_item(pattern)? {
-                    (item, [b'-', rest @ ..]) => return self.match_lazy(at, item, rest, depth),
+                    (item, [b'-', rest @ ..]) => return self.match_lazy(offset, item, rest, depth),
                     (item, [b'?', rest @ ..]) => {
-                        return self.match_greedy(at, item, 0..=1, rest, depth);
+                        return self.match_greedy(offset, item, 0..=1, rest, depth);
                     }
                     (item, [b'*', rest @ ..]) => {
-                        return self.match_greedy(at, item, 0..=usize::MAX, rest, depth);
+                        return self.match_greedy(offset, item, 0..=usize::MAX, rest, depth);
                     }
                     (item, [b'+', rest @ ..]) => {
-                        return self.match_greedy(at, item, 1..=usize::MAX, rest, depth);
+                        return self.match_greedy(offset, item, 1..=usize::MAX, rest, depth);
                     }
-                    (item, rest) => (self.accepts_at(item, at)?.then_some(at + 1), rest),
+                    (item, rest) => (self.accepts_at(item, offset)?.then_some(offset + 1), rest),
                 },
             };
             let Some(next) = next else { return Ok(None) };
-            (at, pattern) = (next, rest);
+            (offset, pattern) = (next, rest);
         }
     }
 
     /// Matches as many repetitions of `item` as `counts` allows, and then fewer, until the rest matches.
     fn match_greedy(
         &mut self,
-        at: usize,
+        offset: usize,
         item: &[u8],
         counts: std::ops::RangeInclusive<usize>,
         rest: &[u8],
         depth: usize,
     ) -> Matched {
         let mut max = 0;
-        while max < *counts.end() && self.accepts_at(item, at + max)? {
+        while max < *counts.end() && self.accepts_at(item, offset + max)? {
             max += 1;
         }
         (*counts.start()..=max)
             .rev()
-            .find_map(|count| self.match_rest(at + count, rest, depth + 1).transpose())
+            .find_map(|count| self.match_rest(offset + count, rest, depth + 1).transpose())
             .transpose()
     }
 
     /// Matches as few repetitions of `item` as let the rest match.
-    fn match_lazy(&mut self, mut at: usize, item: &[u8], rest: &[u8], depth: usize) -> Matched {
+    fn match_lazy(&mut self, mut offset: usize, item: &[u8], rest: &[u8], depth: usize) -> Matched {
         loop {
-            let end = self.match_rest(at, rest, depth + 1)?;
-            if end.is_some() || !self.accepts_at(item, at)? {
+            let end = self.match_rest(offset, rest, depth + 1)?;
+            if end.is_some() || !self.accepts_at(item, offset)? {
                 return Ok(end);
             }
-            at += 1;
+            offset += 1;
         }
     }
 
-    fn capture(&mut self, capture: Capture, at: usize, rest: &[u8], depth: usize) -> Matched {
+    fn capture(&mut self, capture: Capture, offset: usize, rest: &[u8], depth: usize) -> Matched {
         if self.captures.len() == CAPTURES_MAX {
             return Err(Stop::Malformed("too many captures"));
         }
         self.captures.push(capture);
-        let end = self.match_rest(at, rest, depth + 1)?;
+        let end = self.match_rest(offset, rest, depth + 1)?;
         self.captures.pop_if(|_| end.is_none());
         Ok(end)
     }
 
     /// Ends the innermost open capture at `offset` and matches the rest. Reopens the capture if that fails.
-    fn close(&mut self, at: usize, rest: &[u8], depth: usize) -> Matched {
-        let open = |(index, capture): (usize, &Capture)| {
+    fn close_capture(&mut self, offset: usize, rest: &[u8], depth: usize) -> Matched {
+        let as_open = |(index, capture): (usize, &Capture)| {
             if let Capture::Open(start) = capture { Some((index, *start)) } else { None }
         };
         let (index, start) = self
@@ -227,10 +232,10 @@ impl<'a> Matcher<'a> {
             .iter()
             .enumerate()
             .rev()
-            .find_map(open)
+            .find_map(as_open)
             .ok_or(Stop::Malformed("invalid pattern capture"))?;
-        self.captures[index] = Capture::Text(start..at);
-        let end = self.match_rest(at, rest, depth + 1)?;
+        self.captures[index] = Capture::Text(start..offset);
+        let end = self.match_rest(offset, rest, depth + 1)?;
         if end.is_none() {
             self.captures[index] = Capture::Open(start);
         }
@@ -243,22 +248,22 @@ impl<'a> Matcher<'a> {
             return Ok(None);
         }
         let mut level = 1_usize;
-        for at in start + 1..self.text.len() {
+        for offset in start + 1..self.text.len() {
             self.spend(1)?;
-            level = if self.text[at] == close {
+            level = if self.text[offset] == close {
                 level - 1
             } else {
-                level + usize::from(self.text[at] == open)
+                level + usize::from(self.text[offset] == open)
             };
             if level == 0 {
-                return Ok(Some(at + 1));
+                return Ok(Some(offset + 1));
             }
         }
         Ok(None)
     }
 
     /// Matches a back-reference, `%1` to `%9`.
-    fn match_back_reference(&mut self, at: usize, digit: u8) -> Matched {
+    fn match_back_reference(&mut self, offset: usize, digit: u8) -> Matched {
         match usize::from(digit)
             .checked_sub(b'1'.into())
             .and_then(|index| self.captures.get(index))
@@ -266,9 +271,9 @@ impl<'a> Matcher<'a> {
         {
             Some(Capture::Text(range)) => {
                 self.spend(range.len() / 16)?;
-                Ok(self.text[at..]
+                Ok(self.text[offset..]
                     .starts_with(&self.text[range.clone()])
-                    .then_some(at + range.len()))
+                    .then_some(offset + range.len()))
             }
             Some(Capture::Position(_)) => Ok(None),
             _ => Err(Stop::Malformed("invalid capture index")),

@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 use mlua::{FromLua, FromLuaMulti, Lua, LuaString, MultiValue, Table, Value, Variadic};
 
-use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, bounded, fault};
+use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, build_within_limit, library_error};
 use super::{convert, format};
 
 /// The work charged to the script's budget for each element of `table.concat`.
@@ -70,8 +70,10 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
     lua.set_app_data(Portable);
     register_math(lua, &lua.globals().get("math")?)?;
     let in_base = |lua: &Lua, (text, base): (Text, f64)| match long(base) {
-        base @ 2..=36 => Ok(parse_unsigned(&text.as_bytes(), base as u32).map(|it| it as f64)),
-        _ => Err(fault(lua, "bad argument #2 to 'tonumber' (base out of range)")),
+        base @ 2..=36 => {
+            Ok(parse_unsigned(&text.as_bytes(), base as u32).map(|number| number as f64))
+        }
+        _ => Err(library_error(lua, "bad argument #2 to 'tonumber' (base out of range)")),
     };
     native.set("in_base", lua.create_function(in_base)?)?;
     let (string, table) = (lua.globals().get("string")?, lua.globals().get("table")?);
@@ -102,10 +104,12 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
         },
     )?;
     register_string_builder(lua, &string, "char", budget, |lua, _, codes: Variadic<f64>| {
-        let invalid = |at| fault(lua, format!("bad argument #{at} to 'char' (invalid value)"));
+        let invalid = |position| {
+            library_error(lua, format!("bad argument #{position} to 'char' (invalid value)"))
+        };
         (1..)
             .zip(codes)
-            .map(|(at, code)| u8::try_from(long(code) as i32).map_err(|_| invalid(at)))
+            .map(|(position, code)| u8::try_from(long(code) as i32).map_err(|_| invalid(position)))
             .collect()
     })?;
     register_string_builder(
@@ -131,7 +135,7 @@ fn register_string_builder<A: FromLuaMulti>(
     let budget = Rc::clone(budget);
     let function = move |lua: &Lua, arguments: A| {
         let bytes = build(lua, &budget, arguments)?;
-        bounded(lua, bytes.len(), || lua.create_string(&bytes))
+        build_within_limit(lua, bytes.len(), || lua.create_string(&bytes))
     };
     library.set(name, lua.create_function(function)?)
 }
@@ -217,7 +221,8 @@ fn parse_unsigned(text: &[u8], base: u32) -> Option<u64> {
         return None;
     }
     // `strtoul` wraps a negative number around, and saturates on overflow.
-    let signed = |it: u64| if text.starts_with('-') { it.wrapping_neg() } else { it };
+    let signed =
+        |magnitude: u64| if text.starts_with('-') { magnitude.wrapping_neg() } else { magnitude };
     Some(u64::from_str_radix(digits, base).map_or(u64::MAX, signed))
 }
 
@@ -229,25 +234,25 @@ fn concat(
 ) -> mlua::Result<Vec<u8>> {
     let Value::Table(list) = list else {
         let kind = convert::kind(&list);
-        return Err(fault(
+        return Err(library_error(
             lua,
             format!("bad argument #1 to 'concat' (table expected, got {kind})"),
         ));
     };
-    let first = first.map_or(1, |at| long(at) as i32);
-    let last = last.map_or(list.raw_len() as i32, |at| long(at) as i32);
+    let first = first.map_or(1, |index| long(index) as i32);
+    let last = last.map_or(list.raw_len() as i32, |index| long(index) as i32);
     let mut bytes = Vec::new();
-    for at in first..=last {
+    for index in first..=last {
         budget.charge(ELEMENT_WORK)?;
-        if let Some(separator) = separator.as_ref().filter(|_| at > first) {
+        if let Some(separator) = separator.as_ref().filter(|_| index > first) {
             bytes.extend_from_slice(&separator.as_bytes());
         }
-        let element: Value = list.raw_get(at)?;
+        let element: Value = list.raw_get(index)?;
         if !convert::append(&element, 14, &mut bytes) {
             let kind = convert::kind(&element);
-            return Err(fault(
+            return Err(library_error(
                 lua,
-                format!("invalid value ({kind}) at index {at} in table for 'concat'"),
+                format!("invalid value ({kind}) at index {index} in table for 'concat'"),
             ));
         } else if bytes.len() > MEMORY_BYTES_MAX {
             return Err(budget.abort(Abort::Memory));

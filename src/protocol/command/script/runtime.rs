@@ -25,7 +25,7 @@ use mlua::{
 };
 
 use super::budget::{
-    self, Abort, Budget, Fault, MEMORY_BYTES_MAX, REUSED_BYTES_MAX, TRIAL_BYTES_MAX, WORK_MAX,
+    self, Abort, Budget, CodedError, MEMORY_BYTES_MAX, REUSED_BYTES_MAX, TRIAL_BYTES_MAX, WORK_MAX,
 };
 use super::host::{self, Host, Random};
 use super::inheritance::Inheritance;
@@ -90,13 +90,13 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
     let (savepoint, context) = (cx.savepoint(), cx.context);
     // A log entry must run with the sandbox of its wire level. In eventual mode no other replica runs the script, so
     // the latest sandbox is safe.
-    let [is_metered, watches_tables] = [LEVEL_22, LEVEL_23]
+    let [is_metered, samples_tables] = [LEVEL_22, LEVEL_23]
         .map(|level| context.level >= Some(level) || cx.mode() == Mode::Eventual);
     let pass = if is_metered { Pass::Estimated } else { Pass::Unmetered };
     let mut script_result = REUSED.with_borrow_mut(|reused| {
-        let reused = &mut reused[usize::from(is_metered) + usize::from(watches_tables)];
+        let reused = &mut reused[usize::from(is_metered) + usize::from(samples_tables)];
         let mut runtime =
-            reused.take().map_or_else(|| Runtime::new(pass, watches_tables), Ok).ok()?;
+            reused.take().map_or_else(|| Runtime::new(pass, samples_tables), Ok).ok()?;
         let script_result = runtime.run(cx, invocation, true, 0);
         *reused = runtime.recycle();
         Some(script_result)
@@ -106,7 +106,7 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
     let mut run_fresh = |pass| {
         cx.roll_back(&savepoint);
         cx.context = context;
-        let mut fresh = Runtime::new(pass, watches_tables).ok()?;
+        let mut fresh = Runtime::new(pass, samples_tables).ok()?;
         let script_result = fresh.run(cx, invocation, false, spent);
         spent = fresh.budget.work();
         Some(script_result)
@@ -131,7 +131,7 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
             Answer::Misread(why.to_string().into_bytes())
         }
     };
-    cx.release();
+    cx.release_savepoint();
     answer
 }
 
@@ -183,9 +183,9 @@ fn root_cause(error: &Error) -> &Error {
 
 /// Returns the text of an error raised in Rust, and whether the text begins with its own error code. From wire level 22
 /// (a metered run), mlua's own texts are replaced.
-fn text_of(error: &Error, budget: &Budget) -> (Vec<u8>, bool) {
-    match (root_cause(error), root_cause(error).downcast_ref::<Fault>()) {
-        (_, Some(Fault(text))) => (text.clone(), true),
+fn rust_error_text(error: &Error, budget: &Budget) -> (Vec<u8>, bool) {
+    match (root_cause(error), root_cause(error).downcast_ref::<CodedError>()) {
+        (_, Some(CodedError(text))) => (text.clone(), true),
         (Error::RuntimeError(text), _) => (text.clone().into_bytes(), false),
         (other, _) if budget.is_metered() => (stable_error_text(other).into_bytes(), false),
         (other, _) => (other.to_string().into_bytes(), false),
@@ -239,12 +239,12 @@ fn is_out_of_memory(error: &Value) -> bool {
 impl Runtime {
     /// Creates an interpreter. Its sandbox is one chunk, joined from the Lua files that `pass` and `samples_tables`
     /// need.
-    fn new(pass: Pass, watches_tables: bool) -> mlua::Result<Self> {
+    fn new(pass: Pass, samples_tables: bool) -> mlua::Result<Self> {
         let lua =
             Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
         lua.gc_stop();
         let (budget, random, error_line) = (
-            Rc::new(Budget::new(pass, watches_tables)),
+            Rc::new(Budget::new(pass, samples_tables)),
             Rc::<Random>::default(),
             Rc::<Cell<_>>::default(),
         );
@@ -255,14 +255,14 @@ impl Runtime {
         native.set("cmsgpack", msgpack::library(&lua, &budget)?)?;
         strings::register(&lua, &native, &budget)?;
         host::register_random(&lua, &random)?;
-        Self::register_guards(&lua, &native, &budget, &error_line)?;
+        Self::register_sandbox_helpers(&lua, &native, &budget, &error_line)?;
         let mut sandbox = include_str!("prelude.lua").to_owned();
         if budget.is_metered() {
             meter::register(&lua, &native, &budget)?;
             portable::register(&lua, &native, &budget)?;
             sandbox += concat!(include_str!("meter.lua"), include_str!("portable.lua"));
         }
-        if watches_tables {
+        if samples_tables {
             let shared_budget = Rc::clone(&budget);
             let set_sampling = move |_: &Lua, is_on| Ok(shared_budget.is_sampling.replace(is_on));
             native.set("set_sampling", lua.create_function(set_sampling)?)?;
@@ -297,11 +297,11 @@ impl Runtime {
     }
 
     /// Adds the functions with which the sandbox charges work and handles errors to `native`.
-    fn register_guards(
+    fn register_sandbox_helpers(
         lua: &Lua,
         native: &Table,
         budget: &Rc<Budget>,
-        line: &Rc<Cell<Option<usize>>>,
+        error_line: &Rc<Cell<Option<usize>>>,
     ) -> mlua::Result<()> {
         let shared_budget = Rc::clone(budget);
         native.set(
@@ -313,7 +313,7 @@ impl Runtime {
             if number.abs() < f64::from(1 << 30) {
                 Ok(number)
             } else {
-                Err(budget::fault(lua, "number has no integer representation below 2^30"))
+                Err(budget::library_error(lua, "number has no integer representation below 2^30"))
             }
         };
         native.set("int", lua.create_function(int)?)?;
@@ -326,9 +326,9 @@ impl Runtime {
             }
             shared_budget.charge(1_000)?;
             match error {
-                Value::Error(error) => {
-                    shared_budget.string(lua, &text_of(&error, &shared_budget).0).map(Value::String)
-                }
+                Value::Error(error) => shared_budget
+                    .string(lua, &rust_error_text(&error, &shared_budget).0)
+                    .map(Value::String),
                 // Lua's `error` has formatted a NaN. Remove its sign, which depends on the processor.
                 Value::String(text)
                     if shared_budget.is_metered()
@@ -340,7 +340,7 @@ impl Runtime {
                         .map(Value::String)
                 }
                 Value::String(text) => shared_budget
-                    .meter(|meter| meter.string(&text.as_bytes()))
+                    .meter(|meter| meter.record_string(&text.as_bytes()))
                     .map(|()| Value::String(text)),
                 // As in Redis, `pcall` unwraps an error reply.
                 Value::Table(table) => Ok(table.raw_get::<Value>("err")?)
@@ -350,9 +350,9 @@ impl Runtime {
         };
         native.set("explain", lua.create_function(explain)?)?;
         // `locate` is the handler for uncaught errors. It records the script's line before the stack unwinds.
-        let line = Rc::clone(line);
+        let error_line = Rc::clone(error_line);
         let locate = move |lua: &Lua, error: Value| {
-            line.set(budget::script_line(lua));
+            error_line.set(budget::script_line(lua));
             Ok(error)
         };
         native.set("locate", lua.create_function(locate)?)
@@ -374,7 +374,7 @@ impl Runtime {
         let source = decompress_to_vec_with_limit(&invocation.code, PREPARED_BYTES_MAX)
             .map_err(|_| Error::runtime("the script cannot be unpacked"))?;
         let Instrumented { source, cost } = if self.budget.is_metered() {
-            instrument(&source, self.budget.is_exact(), self.budget.watches_tables)
+            instrument(&source, self.budget.is_exact(), self.budget.samples_tables)
         } else {
             Instrumented { source, cost: Cost::default() }
         };
@@ -386,7 +386,7 @@ impl Runtime {
     }
 
     /// Builds the table `KEYS` or `ARGV`.
-    fn list(&self, values: &[Argument<'_>]) -> mlua::Result<Table> {
+    fn build_argument_table(&self, values: &[Argument<'_>]) -> mlua::Result<Table> {
         let (lua, budget) = (&self.lua, &self.budget);
         if budget.is_exact() {
             let elements: Vec<_> = values.iter().map(|argument| Answer::bulk(argument.0)).collect();
@@ -394,10 +394,12 @@ impl Runtime {
                 return Ok(list);
             }
         }
-        values.iter().try_for_each(|argument| budget.meter(|meter| meter.string(argument)))?;
+        values
+            .iter()
+            .try_for_each(|argument| budget.meter(|meter| meter.record_string(argument)))?;
         let strings = values.iter().map(|argument| mlua::LuaString::wrap(argument.0));
         let bytes = values.iter().map(|argument| 1 + argument.len()).sum();
-        budget::bounded(lua, bytes, || lua.create_sequence_from(strings))
+        budget::build_within_limit(lua, bytes, || lua.create_sequence_from(strings))
     }
 
     /// Runs a script in this interpreter. `spent` is the work that an earlier pass has already used.
@@ -408,7 +410,7 @@ impl Runtime {
         is_trial: bool,
         spent: u64,
     ) -> ScriptResult {
-        let longest = invocation
+        let longest_argument = invocation
             .keys
             .iter()
             .chain(&invocation.arguments)
@@ -420,7 +422,7 @@ impl Runtime {
         let result = self
             .budget
             .charge(spent)
-            .and_then(|()| self.attempt(cx, invocation, is_trial, longest));
+            .and_then(|()| self.call_script(cx, invocation, is_trial, longest_argument));
         self.lua.remove_hook();
         // Zero lifts the limit.
         let _ = self.lua.set_memory_limit(0);
@@ -441,7 +443,7 @@ impl Runtime {
             return ScriptResult::Aborted(why);
         }
         cx.work += self.budget.work();
-        let text = self.describe(&error, invocation.sha);
+        let text = self.error_reply_text(&error, invocation.sha);
         if text.starts_with(b"NEEDSSTRONG") {
             ScriptResult::NeedsStrong(Answer::Misread(text))
         } else {
@@ -450,12 +452,12 @@ impl Runtime {
     }
 
     /// Sets the limits and calls the script. Returns its answer, or the error that it raised.
-    fn attempt(
+    fn call_script(
         &mut self,
         cx: &mut Execution<'_>,
         invocation: &Invocation<'_>,
         is_trial: bool,
-        longest: usize,
+        longest_argument: usize,
     ) -> mlua::Result<Result<Answer, Value>> {
         // A trial compiles under a limit that leaves `TRIAL_BYTES_MAX` for its run.
         self.lua.set_memory_limit(if is_trial {
@@ -467,12 +469,15 @@ impl Runtime {
         if is_trial {
             lua.set_memory_limit(REUSED_BYTES_MAX.min(lua.used_memory() + TRIAL_BYTES_MAX))?;
         }
-        let (keys, arguments) = (self.list(&invocation.keys)?, self.list(&invocation.arguments)?);
+        let (keys, arguments) = (
+            self.build_argument_table(&invocation.keys)?,
+            self.build_argument_table(&invocation.arguments)?,
+        );
         if let Some(reset) = &self.reset {
-            budget::bounded(lua, 0, || reset.call::<()>(()))?;
+            budget::build_within_limit(lua, 0, || reset.call::<()>(()))?;
         }
         self.random.seed(cx.random_below(1 << 31) as u64);
-        self.budget.launch(lua.used_memory(), longest);
+        self.budget.record_baseline(lua.used_memory(), longest_argument);
         let host = RefCell::new(Host::new(cx, invocation, &self.budget));
         lua.scope(|scope| {
             let host = &host;
@@ -481,7 +486,7 @@ impl Runtime {
                     host.borrow_mut().call(lua, &values, is_protected)
                 }
             };
-            budget::bounded(lua, 0, || {
+            budget::build_within_limit(lua, 0, || {
                 self.redis.raw_set("call", scope.create_function(call(false))?)?;
                 self.redis.raw_set("pcall", scope.create_function(call(true))?)?;
                 self.redis.raw_set(
@@ -501,9 +506,9 @@ impl Runtime {
     }
 
     /// Returns the error reply for an uncaught error, in Redis' format.
-    fn describe(&self, error: &Value, sha: &str) -> Vec<u8> {
+    fn error_reply_text(&self, error: &Value, sha: &str) -> Vec<u8> {
         let (text, has_code) = match error {
-            Value::Error(error) => text_of(error, &self.budget),
+            Value::Error(error) => rust_error_text(error, &self.budget),
             other => convert::error_text(other),
         };
         let location = self

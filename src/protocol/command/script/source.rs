@@ -68,22 +68,22 @@ pub(super) fn prepare(source: &[u8]) -> Result<Vec<u8>, CommandError> {
             && (first == b',' || first == b'=' && rest.first() != Some(&b'='))
             && !code[from..to].iter().all(u8::is_ascii_digit)
         {
-            guarded.extend([(from, true), (to, false)]);
+            guard_edges.extend([(from, true), (to, false)]);
         }
         match token {
-            b"[" => open.push(code.len() + 1),
-            b"]" => closed = open.pop().map(|from| (from, code.len())),
+            b"[" => open_brackets.push(code.len() + 1),
+            b"]" => just_closed = open_brackets.pop().map(|from| (from, code.len())),
             _ => {}
         }
         code.extend_from_slice(token);
     }
-    guarded.sort_unstable();
+    guard_edges.sort_unstable();
     let (mut prepared, mut copied) = (Vec::with_capacity(code.len()), 0);
-    for (at, opens) in guarded {
-        prepared.extend_from_slice(&code[copied..at]);
+    for (offset, opens) in guard_edges {
+        prepared.extend_from_slice(&code[copied..offset]);
         prepared.extend_from_slice(if opens { GUARD } else { b"" });
         prepared.push(if opens { b'(' } else { b')' });
-        copied = at;
+        copied = offset;
     }
     prepared.extend_from_slice(&code[copied..]);
     Ok(prepared)
@@ -94,27 +94,27 @@ pub(super) fn next_token(rest: &[u8]) -> (&[u8], bool) {
     let (length, is_blank) = match rest {
         [b'-', b'-', comment @ ..] => {
             let line = || memchr::memchr2(b'\n', b'\r', comment).unwrap_or(comment.len());
-            (2 + long_bracket(comment).unwrap_or_else(line), true)
+            (2 + long_bracket_length(comment).unwrap_or_else(line), true)
         }
         [quote @ (b'"' | b'\''), ..] => {
-            let mut at = 1;
-            while at < rest.len() && rest[at] != *quote {
-                at += 1 + usize::from(rest[at] == b'\\');
+            let mut offset = 1;
+            while offset < rest.len() && rest[offset] != *quote {
+                offset += 1 + usize::from(rest[offset] == b'\\');
             }
-            (rest.len().min(at + 1), false)
+            (rest.len().min(offset + 1), false)
         }
         [b' ' | b'\t'..=b'\r', ..] => (1, true),
-        _ => (long_bracket(rest).unwrap_or(1), false),
+        _ => (long_bracket_length(rest).unwrap_or(1), false),
     };
     (&rest[..length], is_blank)
 }
 
 /// Returns the length of the long bracket `[==[ ... ]==]` that `text` begins with, if any. An unclosed one extends to
 /// the end of `text`.
-fn long_bracket(text: &[u8]) -> Option<usize> {
+fn long_bracket_length(text: &[u8]) -> Option<usize> {
     let level = text.strip_prefix(b"[")?.iter().take_while(|byte| **byte == b'=').count();
     let inside = text[1 + level..].strip_prefix(b"[")?;
     let end = [&b"]"[..], &text[1..=level], b"]"].concat();
     // The opening bracket is as long as the closing one.
-    Some(memmem::find(inside, &end).map_or(text.len(), |at| at + 2 * end.len()))
+    Some(memmem::find(inside, &end).map_or(text.len(), |offset| offset + 2 * end.len()))
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use memchr::memmem;
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 
-use super::budget::{Abort, Budget, Fault, MEMORY_BYTES_MAX, fault};
+use super::budget::{Abort, Budget, CodedError, MEMORY_BYTES_MAX, library_error};
 use super::convert;
 use super::pattern::{Capture, Matcher, Stop};
 use super::portable::{Text, nan_to_string};
@@ -69,7 +69,7 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
         move |lua: &Lua,
               (text, pattern, replacement, count_max): (Text, Text, Value, Option<f64>)| {
             if nesting.get() == NESTING_MAX {
-                return Err(fault(lua, "C stack overflow"));
+                return Err(library_error(lua, "C stack overflow"));
             }
             nesting.set(nesting.get() + 1);
             let search = Search { lua, budget: &shared_budget, text: &text.as_bytes() };
@@ -91,13 +91,13 @@ fn split_anchor(pattern: &[u8]) -> (&[u8], bool) {
 impl Search<'_> {
     /// Returns the first match at or after `from`, or with `is_anchored` only a match at `from`. The matcher may use
     /// all of the script's remaining budget.
-    fn first(
+    fn first_match(
         &self,
         pattern: &[u8],
         from: usize,
         is_anchored: bool,
     ) -> mlua::Result<Option<PatternMatch>> {
-        let steps = self.budget.left();
+        let steps = self.budget.remaining_work();
         let mut matcher = Matcher::new(self.text, pattern, steps);
         let mut starts =
             from..=if is_anchored { from.min(self.text.len()) } else { self.text.len() };
@@ -106,18 +106,18 @@ impl Search<'_> {
         self.budget.charge(CALL_WORK + steps - matcher.steps_left)?;
         match found.transpose() {
             Ok(range) => Ok(range.map(|range| PatternMatch { range, captures: matcher.captures })),
-            Err(Stop::Malformed(why)) => Err(fault(self.lua, why)),
+            Err(Stop::Malformed(why)) => Err(library_error(self.lua, why)),
             Err(Stop::OutOfSteps) => Err(self.budget.abort(Abort::Work)),
         }
     }
 
-    fn value(&self, capture: &Capture) -> mlua::Result<Value> {
+    fn capture_value(&self, capture: &Capture) -> mlua::Result<Value> {
         match capture {
-            Capture::Open(_) => Err(fault(self.lua, "unfinished capture")),
-            Capture::Position(at) => Ok(Value::Number((at + 1) as f64)),
+            Capture::Open(_) => Err(library_error(self.lua, "unfinished capture")),
+            Capture::Position(offset) => Ok(Value::Number((offset + 1) as f64)),
             Capture::Text(range) => {
                 self.budget.charge_bytes(range.len())?;
-                self.budget.string(self.lua, &self.text[range.clone()]).map(Value::String)
+                self.budget.create_string(self.lua, &self.text[range.clone()]).map(Value::String)
             }
         }
     }
@@ -152,7 +152,7 @@ impl Search<'_> {
             })
         } else {
             let (pattern, is_anchored) = split_anchor(pattern);
-            self.first(pattern, from, is_anchored)?
+            self.first_match(pattern, from, is_anchored)?
         };
         match found {
             None => Value::Nil.into_lua_multi(self.lua),
@@ -175,14 +175,14 @@ impl Search<'_> {
         // A string or number is a template; a table or function is asked for each match.
         let template = self.lua.coerce_string(nan_to_string(self.lua, replacement.clone())?)?;
         if template.is_none() && !replacement.is_table() && !replacement.is_function() {
-            return Err(fault(
+            return Err(library_error(
                 self.lua,
                 "bad argument #3 to 'gsub' (string/function/table expected)",
             ));
         }
         let (mut result, mut copied, mut from, mut count) = (Vec::new(), 0, 0, 0);
         while count < count_max.min(if is_anchored { 1 } else { usize::MAX })
-            && let Some(found) = self.first(pattern, from, is_anchored)?
+            && let Some(found) = self.first_match(pattern, from, is_anchored)?
         {
             result.extend_from_slice(&self.text[copied..found.range.start]);
             match &template {
@@ -194,7 +194,7 @@ impl Search<'_> {
         }
         result.extend_from_slice(&self.text[copied..]);
         self.budget.charge_bytes(result.len())?;
-        Ok((self.budget.string(self.lua, &result)?, count))
+        Ok((self.budget.create_string(self.lua, &result)?, count))
     }
 
     /// Appends `bytes` to `result`, which lives outside the interpreter and so needs its own memory check.
@@ -227,7 +227,7 @@ impl Search<'_> {
                     .captures
                     .get(usize::from(byte - b'1'))
                     .cloned()
-                    .ok_or_else(|| fault(self.lua, "invalid capture index"))?,
+                    .ok_or_else(|| library_error(self.lua, "invalid capture index"))?,
                 _ => {
                     self.append(&[byte], result)?;
                     continue;
@@ -235,8 +235,10 @@ impl Search<'_> {
             };
             match capture {
                 Capture::Text(range) => self.append(&self.text[range], result)?,
-                Capture::Position(at) => self.append((at + 1).to_string().as_bytes(), result)?,
-                Capture::Open(_) => return Err(fault(self.lua, "unfinished capture")),
+                Capture::Position(offset) => {
+                    self.append((offset + 1).to_string().as_bytes(), result)?
+                }
+                Capture::Open(_) => return Err(library_error(self.lua, "unfinished capture")),
             }
         }
         Ok(())
@@ -255,7 +257,7 @@ impl Search<'_> {
                 Err(self.budget.abort(Abort::Memory))
             }
             (_, error) => Err(match convert::error_text(&error) {
-                (text, true) => Error::external(Fault(text)),
+                (text, true) => Error::external(CodedError(text)),
                 (text, false) => Error::runtime(String::from_utf8_lossy(&text)),
             }),
         }
@@ -284,7 +286,7 @@ impl Search<'_> {
             &self
                 .lua
                 .coerce_string(nan_to_string(self.lua, value)?)?
-                .ok_or_else(|| fault(self.lua, invalid))?
+                .ok_or_else(|| library_error(self.lua, invalid))?
                 .as_bytes(),
             result,
         )

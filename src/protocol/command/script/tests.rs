@@ -16,14 +16,14 @@ use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 struct Replica {
     store: Store,
     mode: Mode,
-    cells: u64,
+    cells_written: u64,
     /// The wire level at which tasks are encoded.
     level: u8,
 }
 
 impl Replica {
     fn new(mode: Mode) -> Self {
-        Self { store: Store::new(1), mode, cells: 0, level: LEVEL_MAX }
+        Self { store: Store::new(1), mode, cells_written: 0, level: LEVEL_MAX }
     }
 
     fn at_level(level: u8) -> Self {
@@ -56,7 +56,7 @@ impl Replica {
             cell.seen.take_event();
             self.store.merge(
                 Stamp { epoch: Epoch(0), lamport, origin: Origin(1) },
-                self.cells,
+                self.cells_written,
                 cell,
             );
         }
@@ -69,7 +69,7 @@ impl Replica {
 
     /// Asserts that a script fails with an error text that contains `expected`.
     #[track_caller]
-    fn assert_fails(&mut self, script: &str, part: &str) {
+    fn assert_fails(&mut self, script: &str, expected: &str) {
         let answer = self.eval(script);
         let text = if let Answer::Misread(text) = &answer {
             String::from_utf8_lossy(text)
@@ -77,7 +77,7 @@ impl Replica {
             "".into()
         };
         assert!(
-            text.contains(part),
+            text.contains(expected),
             "{script}: {text:?} {:?}",
             Some(&answer).filter(|_| text.is_empty())
         );
@@ -105,7 +105,7 @@ fn a_runaway_script_is_aborted_and_writes_nothing() {
         ),
     ] {
         replica.assert_fails(&format!("redis.call('set', 'k', 1) {script}"), limit);
-        assert_eq!(replica.cells, 0, "{script}");
+        assert_eq!(replica.cells_written, 0, "{script}");
     }
     replica.assert_fails("local t = {} t[1] = t return t", "nested");
     replica.assert_fails("local function f() return 1 + f() end return f()", "stack overflow");
@@ -193,7 +193,7 @@ fn cached_scripts_do_not_change_how_many_arguments_a_call_takes() {
 }
 
 /// Generates commands on a few keys of several types. `N` stands for a random digit.
-fn command() -> impl Strategy<Value = String> {
+fn random_command() -> impl Strategy<Value = String> {
     let templates = [
         "rpush l N",
         "lpush l N",
@@ -229,8 +229,8 @@ proptest! {
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn script_matches_running_its_commands_separately(
-        before in prop::collection::vec(command(), 0..40),
-        inside in prop::collection::vec(command(), 1..30),
+        before in prop::collection::vec(random_command(), 0..40),
+        inside in prop::collection::vec(random_command(), 1..30),
         is_strong: bool,
         is_aborted: bool,
     ) {

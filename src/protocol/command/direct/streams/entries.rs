@@ -45,25 +45,25 @@ struct Options {
     must_exist: bool,
     id: NewId,
     /// The index of the argument with the entry's first field.
-    fields_at: usize,
+    first_field_index: usize,
 }
 
 impl Options {
     /// Parses the options of `XADD` if `is_add`, and otherwise those of `XTRIM`.
     fn parse(request: &CommandRequest<'_>, is_add: bool) -> Result<Self, CommandError> {
-        let (mut options, mut at) = (Self::default(), 2);
-        while at < request.len() {
-            let (argument, values) = (request.argument(at), request.len() - at - 1);
-            if (request.is(at, "maxlen") || request.is(at, "minid")) && values > 0 {
-                at = options.parse_threshold(request, at)?;
-            } else if request.is(at, "limit") && values > 0 {
-                at += 1;
-                let limit = u64::try_from(request.integer(at)?);
+        let (mut options, mut index) = (Self::default(), 2);
+        while index < request.len() {
+            let (argument, remaining) = (request.argument(index), request.len() - index - 1);
+            if (request.is(index, "maxlen") || request.is(index, "minid")) && remaining > 0 {
+                index = options.parse_threshold(request, index)?;
+            } else if request.is(index, "limit") && remaining > 0 {
+                index += 1;
+                let limit = u64::try_from(request.integer(index)?);
                 options.limit = Some(
                     limit
                         .map_err(|_| CommandError::Text("ERR The LIMIT argument must be >= 0."))?,
                 );
-            } else if is_add && request.is(at, "nomkstream") {
+            } else if is_add && request.is(index, "nomkstream") {
                 options.must_exist = true;
             } else if is_add {
                 // The first argument that is not an option is the ID, and the entry's fields follow it.
@@ -78,9 +78,9 @@ impl Options {
             } else {
                 return Err(Refused::Syntax.into());
             }
-            at += 1;
+            index += 1;
         }
-        options.fields_at = at + 1;
+        options.first_field_index = index + 1;
         Err(CommandError::Text(match (options.threshold, options.limit) {
             (None, Some(1..)) => {
                 "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
@@ -99,7 +99,7 @@ impl Options {
     fn parse_threshold(
         &mut self,
         request: &CommandRequest<'_>,
-        at: usize,
+        index: usize,
     ) -> Result<usize, CommandError> {
         if self.threshold.is_some() {
             return Err(CommandError::Text(
@@ -107,9 +107,9 @@ impl Options {
             ));
         }
         let has_operator =
-            at + 2 < request.len() && (request.is(at + 1, "~") || request.is(at + 1, "="));
-        self.is_approximate = has_operator && request.is(at + 1, "~");
-        let last = at + 1 + usize::from(has_operator);
+            index + 2 < request.len() && (request.is(index + 1, "~") || request.is(index + 1, "="));
+        self.is_approximate = has_operator && request.is(index + 1, "~");
+        let last = index + 1 + usize::from(has_operator);
         self.threshold = Some(if request.is(at, "minid") {
             Threshold::MinId(Id::parse(&request.argument(last))?)
         } else {
@@ -154,7 +154,7 @@ pub(in crate::protocol::command) fn xadd(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let (key, options) = (request.argument(1), Options::parse(request, true)?);
-    let fields = request.arguments_from(options.fields_at);
+    let fields = request.arguments_from(options.first_field_index);
     if fields.is_empty() || fields.len() % 2 == 1 {
         return Err(CommandError::Arity);
     } else if matches!(options.id, NewId::Given(Id::MIN)) {
@@ -214,16 +214,16 @@ pub(in crate::protocol::command) fn xrange(
         (Id::parse_start(&request.argument(start))?, Id::parse_end(&request.argument(end))?),
         usize::MAX,
     );
-    for at in (4..request.len()).step_by(2) {
-        if !request.is(at, "count") || at + 1 == request.len() {
+    for index in (4..request.len()).step_by(2) {
+        if !request.is(index, "count") || index + 1 == request.len() {
             return Err(Refused::Syntax.into());
         }
-        count = usize::try_from(request.integer(at + 1)?).unwrap_or(0);
+        count = usize::try_from(request.integer(index + 1)?).unwrap_or(0);
     }
     Ok(match Stream::open(cx, &key)? {
         None => Answer::Array(Vec::new()),
         Some(_) if count == 0 => Answer::NilArray,
-        Some(stream) => Answer::Array(stream.entries(cx, range, is_reverse, count)?),
+        Some(stream) => Answer::Array(stream.entries(cx, range, direction, count)?),
     })
 }
 
@@ -252,13 +252,13 @@ pub(in crate::protocol::command) fn xsetid(
 ) -> DirectResult {
     let (key, last, mut added, mut max_deleted) =
         (request.argument(1), Id::parse(&request.argument(2))?, None, Id::MIN);
-    for at in (3..request.len()).step_by(2) {
-        if request.is(at, "entriesadded") && at + 1 < request.len() {
-            let count = u64::try_from(request.integer(at + 1)?);
+    for index in (3..request.len()).step_by(2) {
+        if request.is(index, "entriesadded") && index + 1 < request.len() {
+            let count = u64::try_from(request.integer(index + 1)?);
             added =
                 Some(count.map_err(|_| CommandError::Text("ERR entries_added must be positive"))?);
-        } else if request.is(at, "maxdeletedid") && at + 1 < request.len() {
-            max_deleted = Id::parse(&request.argument(at + 1))?;
+        } else if request.is(index, "maxdeletedid") && index + 1 < request.len() {
+            max_deleted = Id::parse(&request.argument(index + 1))?;
             if last < max_deleted {
                 return Err(CommandError::Text(
                     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",

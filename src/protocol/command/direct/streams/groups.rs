@@ -4,7 +4,7 @@
 
 use super::id::Id;
 use super::layout::{Group, Meta, Stream, check_name_lengths};
-use super::{error_with, no_group};
+use super::{error_with, no_group_error};
 use crate::protocol::command::operation::{Answer, Execution};
 use crate::protocol::command::parse::DirectResult;
 use crate::protocol::command::parse::{CommandError, CommandRequest};
@@ -65,22 +65,22 @@ impl Progress {
             return Some(added);
         }
         // If the stream has no gap, all removed entries came before its first one.
-        let is_unbroken = max_deleted == Id::MIN || max_deleted < self.first;
-        (id < last && id <= self.first && is_unbroken)
+        let has_no_gap = max_deleted == Id::MIN || max_deleted < self.first;
+        (id < last && id <= self.first && has_no_gap)
             .then(|| added.saturating_sub(length) + u64::from(id == self.first))
     }
 }
 
 /// Parses `[MKSTREAM] [ENTRIESREAD count]` after the ID. Returns whether `MKSTREAM` was given, and the count. A count
 /// of -1 means unknown, and becomes `None`.
-fn options(request: &CommandRequest<'_>) -> Result<(bool, Option<u64>), CommandError> {
-    let (mut makes_stream, mut entries_read, mut at) = (false, None, 5);
-    while at < request.len() {
-        if request.is(1, "create") && request.is(at, "mkstream") {
+fn parse_options(request: &CommandRequest<'_>) -> Result<(bool, Option<u64>), CommandError> {
+    let (mut makes_stream, mut entries_read, mut index) = (false, None, 5);
+    while index < request.len() {
+        if request.is(1, "create") && request.is(index, "mkstream") {
             makes_stream = true;
-        } else if request.is(at, "entriesread") && at + 1 < request.len() {
-            at += 1;
-            entries_read = match request.integer(at)? {
+        } else if request.is(index, "entriesread") && index + 1 < request.len() {
+            index += 1;
+            entries_read = match request.integer(index)? {
                 ..-1 => {
                     return Err(CommandError::Text(
                         "ERR value for ENTRIESREAD must be positive or -1",
@@ -93,13 +93,13 @@ fn options(request: &CommandRequest<'_>) -> Result<(bool, Option<u64>), CommandE
                 "ERR unknown subcommand or wrong number of arguments for '{}'. Try XGROUP HELP.{}";
             return Err(error_with(text, [&request.argument(1), b""]));
         }
-        at += 1;
+        index += 1;
     }
     Ok((makes_stream, entries_read))
 }
 
 /// Opens the stream of `XGROUP subcommand key group`. Fails if the stream or the group does not exist.
-fn with_group<'k>(
+fn open_with_group<'k>(
     cx: &Execution<'_>,
     request: &CommandRequest<'k>,
 ) -> Result<Stream<'k>, CommandError> {
@@ -107,7 +107,7 @@ fn with_group<'k>(
     stream
         .group(cx, &request.argument(3))
         .map(|_| stream)
-        .ok_or_else(|| no_group(stream.key, &request.argument(3)))
+        .ok_or_else(|| no_group_error(stream.key, &request.argument(3)))
 }
 
 pub(in crate::protocol::command) fn create(
@@ -115,13 +115,13 @@ pub(in crate::protocol::command) fn create(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let (key, name, (makes_stream, entries_read)) =
-        (request.argument(2), request.argument(3), options(request)?);
+        (request.argument(2), request.argument(3), parse_options(request)?);
     let existing = Stream::open(cx, &key)?;
     if existing.is_none() && !makes_stream {
         return Err(NO_KEY);
     }
     let last_delivered = if request.is(4, "$") {
-        existing.map_or(Id::MIN, |it| it.meta.last)
+        existing.map_or(Id::MIN, |stream| stream.meta.last)
     } else {
         Id::parse(&request.argument(4))?
     };
@@ -140,7 +140,7 @@ pub(in crate::protocol::command) fn setid(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let ((_, entries_read), stream) = (options(request)?, with_group(cx, request)?);
+    let ((_, entries_read), stream) = (parse_options(request)?, open_with_group(cx, request)?);
     let last_delivered = if request.is(4, "$") {
         stream.meta.last
     } else {
@@ -165,7 +165,7 @@ pub(in crate::protocol::command) fn create_consumer(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let (stream, group, consumer) =
-        (with_group(cx, request)?, request.argument(3), request.argument(4));
+        (open_with_group(cx, request)?, request.argument(3), request.argument(4));
     check_name_lengths(&group, &consumer)?;
     let is_new = !stream.has_consumer(cx, &group, &consumer);
     if is_new {
@@ -179,11 +179,14 @@ pub(in crate::protocol::command) fn delete_consumer(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let (stream, group, consumer) =
-        (with_group(cx, request)?, request.argument(3), request.argument(4));
+        (open_with_group(cx, request)?, request.argument(3), request.argument(4));
     // Deleting a consumer also drops its pending entries, and the reply is their number.
-    let own = stream
-        .pending_in(cx, &group, (Id::MIN, Id::MAX), usize::MAX, |it| **it.consumer == *consumer);
+    let its_pending = stream.pending_in(cx, &group, (Id::MIN, Id::MAX), usize::MAX, |pending| {
+        **pending.consumer == *consumer
+    });
     cx.set_events("", "xgroup-delconsumer");
     stream.remove_consumer(cx, &group, &consumer);
-    Ok(Answer::count(own.iter().filter(|(id, _)| stream.acknowledge(cx, &group, *id)).count()))
+    Ok(Answer::count(
+        its_pending.iter().filter(|(id, _)| stream.acknowledge(cx, &group, *id)).count(),
+    ))
 }

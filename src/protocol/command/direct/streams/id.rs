@@ -20,7 +20,7 @@ impl Id {
 
     /// Parses `ms-seq`, or `ms` with the sequence number 0.
     pub(super) fn parse(text: &[u8]) -> Result<Self, CommandError> {
-        Self::with_default(text, 0)
+        Self::parse_with_default_seq(text, 0)
     }
 
     /// Parses `ms-seq`, `ms` with `default_seq`, `-` or `+`.
@@ -28,7 +28,7 @@ impl Id {
         match text {
             b"-" => Ok(Self::MIN),
             b"+" => Ok(Self::MAX),
-            text => Self::with_default(text, default_seq),
+            text => Self::parse_with_default_seq(text, default_seq),
         }
     }
 
@@ -41,30 +41,30 @@ impl Id {
     /// Parses the last ID of a range. A leading `(` excludes the given ID.
     pub(super) fn parse_end(text: &[u8]) -> Result<Self, CommandError> {
         let Some(text) = text.strip_prefix(b"(") else { return Self::parse_bound(text, u64::MAX) };
-        let previous = Self::with_default(text, u64::MAX)?.number().checked_sub(1);
+        let previous = Self::parse_with_default_seq(text, u64::MAX)?.to_u128().checked_sub(1);
         previous.map(Self::from).ok_or(CommandError::Text("ERR invalid end ID for the interval"))
     }
 
-    fn with_default(text: &[u8], seq: u64) -> Result<Self, CommandError> {
+    fn parse_with_default_seq(text: &[u8], seq: u64) -> Result<Self, CommandError> {
         let text = str::from_utf8(text).map_err(|_| INVALID)?;
         let number = |text: &str| text.trim_ascii_start().parse().map_err(|_| INVALID);
         match text.split_once('-') {
             Some((milliseconds, seq)) => Ok(Self(number(milliseconds)?, number(seq)?)),
-            None => Ok(Self(number(text)?, seq)),
+            None => Ok(Self(number(text)?, default_seq)),
         }
     }
 
     pub(super) fn next(self) -> Option<Self> {
-        self.number().checked_add(1).map(Self::from)
+        self.to_u128().checked_add(1).map(Self::from)
     }
 
-    fn number(self) -> u128 {
+    fn to_u128(self) -> u128 {
         u128::from(self.0) << 64 | u128::from(self.1)
     }
 
     /// Encodes the ID as bytes that sort in ID order.
     pub(super) fn to_bytes(self) -> [u8; 16] {
-        self.number().to_be_bytes()
+        self.to_u128().to_be_bytes()
     }
 
     /// Decodes the ID at the end of a field's name.

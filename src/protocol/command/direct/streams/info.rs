@@ -3,25 +3,28 @@
 use super::groups::Progress;
 use super::id::Id;
 use super::layout::{Group, Pending, Stream};
-use super::pending::by_consumer;
-use super::{error_with, no_group};
-use crate::protocol::command::direct::named;
+use super::pending::count_by_consumer;
+use super::{error_with, no_group_error};
+use crate::protocol::command::direct::map_answer;
 use crate::protocol::command::operation::{Answer, Execution, Refused};
 use crate::protocol::command::parse::DirectResult;
 use crate::protocol::command::parse::{CommandError, CommandRequest};
 
-const ALL: (Id, Id) = (Id::MIN, Id::MAX);
+const ALL_IDS: (Id, Id) = (Id::MIN, Id::MAX);
 
 fn number(number: u64) -> Answer {
     Answer::Integer(number.cast_signed())
 }
 
 /// Opens the stream of `XINFO subcommand key`. Fails if it does not exist.
-fn open<'k>(cx: &Execution<'_>, request: &CommandRequest<'k>) -> Result<Stream<'k>, CommandError> {
+fn open_existing<'k>(
+    cx: &Execution<'_>,
+    request: &CommandRequest<'k>,
+) -> Result<Stream<'k>, CommandError> {
     Ok(Stream::open(cx, request.argument(2).0)?.ok_or(Refused::NoKey)?)
 }
 
-fn joined<const N: usize>(maps: [Answer; N]) -> Answer {
+fn concat_maps<const N: usize>(maps: [Answer; N]) -> Answer {
     Answer::Map(
         maps.into_iter()
             .flat_map(|map| if let Answer::Map(flat) = map { flat } else { Vec::new() })
@@ -29,10 +32,10 @@ fn joined<const N: usize>(maps: [Answer; N]) -> Answer {
     )
 }
 
-fn progress(cx: &Execution<'_>, stream: Stream<'_>, group: Group) -> Answer {
-    named([
+fn describe_progress(cx: &Execution<'_>, stream: Stream<'_>, group: Group) -> Answer {
+    map_answer([
         ("last-delivered-id", group.last_delivered.into()),
-        ("entries-read", group.entries_read.map_or(Answer::Nil, number)),
+        ("entries-read", group.entries_read.map_or(Answer::Nil, integer_answer)),
         ("lag", Progress::of(cx, stream).lag(group).map_or(Answer::Nil, Answer::Integer)),
     ])
 }
@@ -41,16 +44,16 @@ pub(in crate::protocol::command) fn groups(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let stream = open(cx, request)?;
+    let stream = open_existing(cx, request)?;
     let describe = |(name, group): (Vec<u8>, Group)| {
         let (consumers, pending) =
             (stream.consumers(cx, &name).len(), stream.all_pending(cx, &name).len());
-        let counts = named([
+        let counts = map_answer([
             ("name", Answer::Bulk(name)),
             ("consumers", Answer::count(consumers)),
             ("pending", Answer::count(pending)),
         ]);
-        joined([counts, progress(cx, stream, group)])
+        concat_maps([counts, describe_progress(cx, stream, group)])
     };
     Ok(Answer::Array(stream.groups(cx).into_iter().map(describe).collect()))
 }
@@ -59,16 +62,16 @@ pub(in crate::protocol::command) fn consumers(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (stream, group) = (open(cx, request)?, request.argument(3));
-    stream.group(cx, &group).ok_or_else(|| no_group(stream.key, &group))?;
+    let (stream, group) = (open_existing(cx, request)?, request.argument(3));
+    stream.group(cx, &group).ok_or_else(|| no_group_error(stream.key, &group))?;
     let pending = stream.all_pending(cx, &group);
-    let counts = by_consumer(&pending);
-    let describe = |(name, seen): (Vec<u8>, u64)| {
+    let counts = count_by_consumer(&pending);
+    let describe = |(name, last_seen): (Vec<u8>, u64)| {
         let pending = Answer::count(counts.get(&name[..]).copied().unwrap_or(0));
-        named([
+        map_answer([
             ("name", Answer::Bulk(name)),
             ("pending", pending),
-            ("idle", number(cx.now().0.saturating_sub(seen))),
+            ("idle", integer_answer(cx.now().0.saturating_sub(last_seen))),
         ])
     };
     Ok(Answer::Array(stream.consumers(cx, &group).into_iter().map(describe).collect()))
@@ -79,9 +82,9 @@ pub(in crate::protocol::command) fn stream(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let stream = open(cx, request)?;
+    let stream = open_existing(cx, request)?;
     // With `FULL`, the maximum length of each list in the reply, where 0 means no limit.
-    let full = match request.len() {
+    let full_count = match request.len() {
         3 => None,
         4 if request.is(3, "full") => Some(10),
         6 if request.is(3, "full") && request.is(4, "count") => {
@@ -95,42 +98,42 @@ pub(in crate::protocol::command) fn stream(
         }
     };
     let (meta, groups) = (stream.meta, stream.groups(cx));
-    let totals = named([
-        ("length", number(meta.length)),
-        ("radix-tree-keys", number(meta.length.div_ceil(100))),
-        ("radix-tree-nodes", number(meta.length.div_ceil(100) + 1)),
+    let totals = map_answer([
+        ("length", integer_answer(meta.length)),
+        ("radix-tree-keys", integer_answer(meta.length.div_ceil(100))),
+        ("radix-tree-nodes", integer_answer(meta.length.div_ceil(100) + 1)),
         ("last-generated-id", meta.last.into()),
         ("max-deleted-entry-id", meta.max_deleted.into()),
-        ("entries-added", number(meta.added)),
+        ("entries-added", integer_answer(meta.added)),
         ("recorded-first-entry-id", stream.first_id(cx).into()),
     ]);
     let edge = |is_last| {
-        stream.entries(cx, ALL, is_last, 1).map(|mut one| one.pop().unwrap_or(Answer::Nil))
+        stream.entries(cx, ALL_IDS, is_last, 1).map(|mut one| one.pop().unwrap_or(Answer::Nil))
     };
-    let details = match full.map(|count| if count == 0 { usize::MAX } else { count }) {
-        None => named([
+    let details = match full_count.map(|count| if count == 0 { usize::MAX } else { count }) {
+        None => map_answer([
             ("groups", Answer::count(groups.len())),
             ("first-entry", edge(false)?),
             ("last-entry", edge(true)?),
         ]),
-        Some(count) => named([
-            ("entries", Answer::Array(stream.entries(cx, ALL, false, count)?)),
+        Some(count) => map_answer([
+            ("entries", Answer::Array(stream.entries(cx, ALL_IDS, false, count)?)),
             (
                 "groups",
                 Answer::Array(
                     groups
                         .into_iter()
-                        .map(|group| group_in_full(cx, stream, group, count))
+                        .map(|group| describe_group_in_full(cx, stream, group, count))
                         .collect(),
                 ),
             ),
         ]),
     };
-    Ok(joined([totals, details]))
+    Ok(concat_maps([totals, details]))
 }
 
 /// Describes a group for `XINFO STREAM FULL`. Each list of pending entries (Redis' *PEL*) has at most `count` rows.
-fn group_in_full(
+fn describe_group_in_full(
     cx: &Execution<'_>,
     stream: Stream<'_>,
     (name, group): (Vec<u8>, Group),
@@ -143,25 +146,29 @@ fn group_in_full(
             [(*id).into()]
                 .into_iter()
                 .chain(consumer)
-                .chain([number(it.delivered_at), number(it.deliveries)])
+                .chain([integer_answer(it.delivered_at), integer_answer(it.deliveries)])
                 .collect(),
         )
     };
-    let consumers = stream.consumers(cx, &name).into_iter().map(|(consumer, seen)| {
+    let consumers = stream.consumers(cx, &name).into_iter().map(|(consumer, last_seen)| {
         let own = all.iter().filter(|(_, it)| *it.consumer == consumer);
         let (total, rows) =
             (own.clone().count(), own.take(count).map(|it| row(it, false)).collect());
-        named([
+        map_answer([
             ("name", Answer::bulk(&consumer)),
-            ("seen-time", number(seen)),
+            ("seen-time", integer_answer(last_seen)),
             ("pel-count", Answer::count(total)),
             ("pending", Answer::Array(rows)),
         ])
     });
-    let lists = named([
+    let lists = map_answer([
         ("pel-count", Answer::count(all.len())),
         ("pending", Answer::Array(all.iter().take(count).map(|it| row(it, true)).collect())),
         ("consumers", Answer::Array(consumers.collect())),
     ]);
-    joined([named([("name", Answer::Bulk(name))]), progress(cx, stream, group), lists])
+    concat_maps([
+        map_answer([("name", Answer::Bulk(name))]),
+        describe_progress(cx, stream, group),
+        lists,
+    ])
 }

@@ -24,7 +24,7 @@ use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::role::STREAM;
 use crate::protocol::store::Kind;
 
-const META: [u8; 2] = [STREAM, b'm'];
+const META_FIELD: [u8; 2] = [STREAM, b'm'];
 
 /// A stream's metadata.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -62,27 +62,27 @@ pub(super) struct Stream<'k> {
     pub(super) meta: Meta,
 }
 
-fn entry_name(id: Id) -> Vec<u8> {
+fn entry_field(id: Id) -> Vec<u8> {
     [&[STREAM, b'e'][..], &id.to_bytes()].concat()
 }
 
-fn group_name(group: &[u8]) -> Vec<u8> {
+fn group_field(group: &[u8]) -> Vec<u8> {
     [&[STREAM, b'g'], group].concat()
 }
 
 /// Builds the field `x`, `tag`, length of `group`, `group`, `rest`.
-fn within_group(tag: u8, group: &[u8], rest: &[u8]) -> Vec<u8> {
+fn field_within_group(tag: u8, group: &[u8], rest: &[u8]) -> Vec<u8> {
     [&[STREAM, tag][..], &u16::try_from(group.len()).unwrap_or(u16::MAX).to_be_bytes(), group, rest]
         .concat()
 }
 
 /// The zero byte before the name gives `Stream::consumers` a range of fields to read.
-fn consumer_name(group: &[u8], consumer: &[u8]) -> Vec<u8> {
-    within_group(b'c', group, &[&[0], consumer].concat())
+fn consumer_field(group: &[u8], consumer: &[u8]) -> Vec<u8> {
+    field_within_group(b'c', group, &[&[0], consumer].concat())
 }
 
-fn pending_name(group: &[u8], id: Id) -> Vec<u8> {
-    within_group(b'p', group, &id.to_bytes())
+fn pending_field(group: &[u8], id: Id) -> Vec<u8> {
+    field_within_group(b'p', group, &id.to_bytes())
 }
 
 /// Decodes a cell's value. A malformed value yields the default.
@@ -100,7 +100,7 @@ fn entry_answer(id: Id, value: &[u8]) -> Answer {
 
 /// Refuses a group and consumer whose names together do not fit a field.
 pub(super) fn check_name_lengths(group: &[u8], consumer: &[u8]) -> Result<(), Refused> {
-    check_names([pending_name(group, Id::MIN), consumer_name(group, consumer)])
+    check_names([pending_field(group, Id::MIN), consumer_field(group, consumer)])
 }
 
 impl<'k> Stream<'k> {
@@ -109,14 +109,14 @@ impl<'k> Stream<'k> {
         cx.read_as(key, Kind::Other, |view| {
             view.kind().map(|_| Self {
                 key,
-                meta: view.value(&Field::new(&META)).map(decode).unwrap_or_default(),
+                meta: view.value(&Field::new(&META_FIELD)).map(decode).unwrap_or_default(),
             })
         })
     }
 
     /// Writes the stream's [`Meta`], which creates the stream if it is new.
     pub(super) fn save(&self, cx: &mut Execution<'_>) {
-        self.put(cx, &META, &self.meta);
+        self.put(cx, &META_FIELD, &self.meta);
     }
 
     /// Prepares an absent key for a new stream.
@@ -125,46 +125,46 @@ impl<'k> Stream<'k> {
         Self { key, meta: Meta::default() }
     }
 
-    fn put(&self, cx: &mut Execution<'_>, name: &[u8], value: &impl Serialize) {
+    fn put(&self, cx: &mut Execution<'_>, field: &[u8], value: &impl Serialize) {
         let bytes = msgpack::encode(value);
-        cx.put(self.key, Field::new(name), bytes.into());
+        cx.put(self.key, Field::new(field), bytes.into());
     }
 
-    fn get<T>(&self, cx: &Execution<'_>, name: &[u8], read: impl FnOnce(&[u8]) -> T) -> Option<T> {
-        cx.read(self.key, |view| view.value(&Field::new(name)).map(read))
+    fn get<T>(&self, cx: &Execution<'_>, field: &[u8], read: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        cx.read(self.key, |view| view.value(&Field::new(field)).map(read))
     }
 
     /// Deletes a cell. Returns whether it existed.
-    fn remove(&self, cx: &mut Execution<'_>, name: &[u8]) -> bool {
-        self.get(cx, name, |_| ())
-            .map(|()| cx.put(self.key, Field::new(name), Content::Tombstone))
+    fn remove(&self, cx: &mut Execution<'_>, field: &[u8]) -> bool {
+        self.get(cx, field, |_| ())
+            .map(|()| cx.put(self.key, Field::new(field), Content::Tombstone))
             .is_some()
     }
 
     /// Reads the cells with fields from `prefix` to `end`. Returns the rest of each field after `prefix`, with its
     /// decoded value.
-    fn all<T: DeserializeOwned + Default>(
+    fn read_range<T: DeserializeOwned + Default>(
         &self,
         cx: &Execution<'_>,
-        from: &[u8],
-        to: &[u8],
+        prefix: &[u8],
+        end: &[u8],
     ) -> Vec<(Vec<u8>, T)> {
-        let decode_entry = |(name, value): (&[u8], &[u8])| {
-            (name.get(from.len()..).unwrap_or_default().to_vec(), decode(value))
+        let decode_entry = |(field, value): (&[u8], &[u8])| {
+            (field.get(prefix.len()..).unwrap_or_default().to_vec(), decode(value))
         };
-        cx.read(self.key, |view| view.stream_range(from, to).map(decode_entry).collect())
+        cx.read(self.key, |view| view.stream_range(prefix, end).map(decode_entry).collect())
     }
 
     pub(super) fn add_entry(&self, cx: &mut Execution<'_>, id: Id, fields: &[Argument<'_>]) {
-        self.put(cx, &entry_name(id), &fields);
+        self.put(cx, &entry_field(id), &fields);
     }
 
     pub(super) fn remove_entry(&self, cx: &mut Execution<'_>, id: Id) -> bool {
-        self.remove(cx, &entry_name(id))
+        self.remove(cx, &entry_field(id))
     }
 
     pub(super) fn entry(&self, cx: &Execution<'_>, id: Id) -> Option<Answer> {
-        self.get(cx, &entry_name(id), |value| entry_answer(id, value))
+        self.get(cx, &entry_field(id), |value| entry_answer(id, value))
     }
 
     /// Calls `read` with the IDs and values of the entries from `first` to `last`.
@@ -177,7 +177,7 @@ impl<'k> Stream<'k> {
     ) -> T {
         cx.read(self.key, |view| {
             let mut all = view
-                .stream_range(&entry_name(first), &entry_name(last))
+                .stream_range(&entry_field(first), &entry_field(last))
                 .map(|(name, it)| (Id::from_field_suffix(name), it));
             if is_reverse { read(&mut all.rev()) } else { read(&mut all) }
         })
@@ -191,13 +191,13 @@ impl<'k> Stream<'k> {
         is_reverse: bool,
         count: usize,
     ) -> Result<Vec<Answer>, Refused> {
-        let answers = |all: &mut dyn Iterator<Item = (Id, &[u8])>| {
+        let answers = |entries: &mut dyn Iterator<Item = (Id, &[u8])>| {
             Answer::collect_bounded(
                 Answer::Array,
-                all.take(count).map(|(id, value)| entry_answer(id, value)),
+                entries.take(count).map(|(id, value)| entry_answer(id, value)),
             )
         };
-        match self.scan(cx, range, is_reverse, answers) {
+        match self.scan(cx, range, direction, answers) {
             Answer::Array(entries) => Ok(entries),
             _ => Err(Refused::TooMuch),
         }
@@ -208,10 +208,10 @@ impl<'k> Stream<'k> {
         &self,
         cx: &Execution<'_>,
         range: (Id, Id),
-        is_reverse: bool,
+        direction: bool,
         count: usize,
     ) -> Vec<Id> {
-        self.scan(cx, range, is_reverse, |all| all.take(count).map(|(id, _)| id).collect())
+        self.scan(cx, range, direction, |entries| entries.take(count).map(|(id, _)| id).collect())
     }
 
     /// Returns the ID of the first entry, or `0-0` if the stream is empty.
@@ -220,16 +220,16 @@ impl<'k> Stream<'k> {
     }
 
     pub(super) fn group(&self, cx: &Execution<'_>, name: &[u8]) -> Option<Group> {
-        self.get(cx, &group_name(name), decode)
+        self.get(cx, &group_field(name), decode)
     }
 
     /// Returns all groups with their names. The range ends at `h`, the byte after their tag.
     pub(super) fn groups(&self, cx: &Execution<'_>) -> Vec<(Vec<u8>, Group)> {
-        self.all(cx, &[STREAM, b'g'], &[STREAM, b'h'])
+        self.read_range(cx, &[STREAM, b'g'], &[STREAM, b'h'])
     }
 
     pub(super) fn save_group(&self, cx: &mut Execution<'_>, name: &[u8], group: Group) {
-        self.put(cx, &group_name(name), &group);
+        self.put(cx, &group_field(name), &group);
     }
 
     /// Deletes a group with its consumers and pending entries. Returns whether it existed.
@@ -240,16 +240,20 @@ impl<'k> Stream<'k> {
         for (id, _) in self.all_pending(cx, name) {
             self.acknowledge(cx, name, id);
         }
-        self.remove(cx, &group_name(name))
+        self.remove(cx, &group_field(name))
     }
 
     /// Returns the consumers of a group, and when each was last seen.
     pub(super) fn consumers(&self, cx: &Execution<'_>, group: &[u8]) -> Vec<(Vec<u8>, u64)> {
-        self.all(cx, &within_group(b'c', group, &[0]), &within_group(b'c', group, &[1]))
+        self.read_range(
+            cx,
+            &field_within_group(b'c', group, &[0]),
+            &field_within_group(b'c', group, &[1]),
+        )
     }
 
     pub(super) fn has_consumer(&self, cx: &Execution<'_>, group: &[u8], consumer: &[u8]) -> bool {
-        self.get(cx, &consumer_name(group, consumer), |_| ()).is_some()
+        self.get(cx, &consumer_field(group, consumer), |_| ()).is_some()
     }
 
     /// Creates a consumer, or updates its last-seen time.
@@ -257,16 +261,16 @@ impl<'k> Stream<'k> {
         let is_new = !self.has_consumer(cx, group, consumer);
         // Only a new consumer causes a keyspace event, and the caller's later writes must not repeat it.
         cx.set_events(if is_new { "xgroup-createconsumer" } else { "" }, "");
-        self.put(cx, &consumer_name(group, consumer), &cx.now().0);
+        self.put(cx, &consumer_field(group, consumer), &cx.now().0);
         cx.set_events("", "");
     }
 
     pub(super) fn remove_consumer(&self, cx: &mut Execution<'_>, group: &[u8], consumer: &[u8]) {
-        self.remove(cx, &consumer_name(group, consumer));
+        self.remove(cx, &consumer_field(group, consumer));
     }
 
     pub(super) fn pending(&self, cx: &Execution<'_>, group: &[u8], id: Id) -> Option<Pending> {
-        self.get(cx, &pending_name(group, id), decode)
+        self.get(cx, &pending_field(group, id), decode)
     }
 
     /// Returns up to `count` pending entries of a range that `is_wanted` accepts.
@@ -279,9 +283,10 @@ impl<'k> Stream<'k> {
         is_wanted: impl Fn(&Pending) -> bool,
     ) -> Vec<(Id, Pending)> {
         cx.read(self.key, |view| {
-            let all = view.stream_range(&pending_name(group, first), &pending_name(group, last));
-            let all = all.map(|(name, value)| (Id::from_field_suffix(name), decode(value)));
-            all.filter(|(_, pending)| is_wanted(pending)).take(count).collect()
+            let cells =
+                view.stream_range(&pending_field(group, first), &pending_field(group, last));
+            let cells = cells.map(|(field, value)| (Id::from_field_suffix(field), decode(value)));
+            cells.filter(|(_, pending)| is_wanted(pending)).take(count).collect()
         })
     }
 
@@ -296,11 +301,11 @@ impl<'k> Stream<'k> {
         id: Id,
         pending: &Pending,
     ) {
-        self.put(cx, &pending_name(group, id), pending);
+        self.put(cx, &pending_field(group, id), pending);
     }
 
     /// Removes an entry from a group's pending entries. Returns whether it was pending.
     pub(super) fn acknowledge(&self, cx: &mut Execution<'_>, group: &[u8], id: Id) -> bool {
-        self.remove(cx, &pending_name(group, id))
+        self.remove(cx, &pending_field(group, id))
     }
 }

@@ -30,10 +30,10 @@ fn error_with(template: &str, names: [&[u8]; 2]) -> CommandError {
     )
 }
 
-fn no_key_or_group(key: &[u8], group: &[u8]) -> CommandError {
+fn no_key_or_group_error(key: &[u8], group: &[u8]) -> CommandError {
     error_with("NOGROUP No such key '{}' or consumer group '{}'", [key, group])
 }
 
-fn no_group(key: &[u8], group: &[u8]) -> CommandError {
+fn no_group_error(key: &[u8], group: &[u8]) -> CommandError {
     error_with("NOGROUP No such consumer group '{}' for key name '{}'", [group, key])
 }

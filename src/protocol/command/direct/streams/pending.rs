@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::id::Id;
 use super::layout::{Group, Pending, Stream, check_name_lengths};
-use super::{error_with, no_key_or_group};
+use super::{error_with, no_key_or_group_error};
 use crate::protocol::command::operation::{Answer, Argument, Execution, Refused, integer};
 use crate::protocol::command::parse::DirectResult;
 use crate::protocol::command::parse::{CommandError, CommandRequest};
@@ -25,27 +25,27 @@ struct Claim<'a> {
     /// The delivery count to record (`RETRYCOUNT`). Without it, a claim counts as one more delivery.
     deliveries: Option<u64>,
     /// `JUSTID`: the reply has only IDs, and the claim does not count as a delivery.
-    wants_ids: bool,
+    is_just_id: bool,
 }
 
 /// Parses an integer argument, or fails with the text `error`.
-fn integer_or(
+fn parse_integer_or(
     request: &CommandRequest<'_>,
-    at: usize,
+    index: usize,
     error: &'static str,
 ) -> Result<i64, CommandError> {
-    integer(&request.argument(at)).ok_or(CommandError::Text(error))
+    integer(&request.argument(index)).ok_or(CommandError::Text(error))
 }
 
 /// Opens the stream and the group of `command key group`.
-fn with_group<'k>(
+fn open_with_group<'k>(
     cx: &Execution<'_>,
     request: &CommandRequest<'k>,
 ) -> Result<(Stream<'k>, Group), CommandError> {
     let (key, group) = (request.argument(1), request.argument(2));
     let found =
         Stream::open(cx, key.0)?.and_then(|stream| Some((stream, stream.group(cx, &group)?)));
-    found.ok_or_else(|| no_key_or_group(&key, &group))
+    found.ok_or_else(|| no_key_or_group_error(&key, &group))
 }
 
 impl Pending {
@@ -72,15 +72,15 @@ impl<'a> Claim<'a> {
             min_idle,
             delivered_at: cx.now().0,
             deliveries: None,
-            wants_ids: false,
+            is_just_id: false,
         })
     }
 
     /// Transfers a pending entry to the claiming consumer, and returns its part of the reply.
-    fn take(&self, cx: &mut Execution<'_>, id: Id, pending: &Pending, entry: Answer) -> Answer {
+    fn transfer(&self, cx: &mut Execution<'_>, id: Id, pending: &Pending, entry: Answer) -> Answer {
         let deliveries = self
             .deliveries
-            .unwrap_or(pending.deliveries.saturating_add(u64::from(!self.wants_ids)));
+            .unwrap_or(pending.deliveries.saturating_add(u64::from(!self.is_just_id)));
         let claimed = Pending {
             consumer: self.consumer.to_vec().into(),
             delivered_at: self.delivered_at,
@@ -88,7 +88,7 @@ impl<'a> Claim<'a> {
         };
         self.stream.touch_consumer(cx, &self.group, &self.consumer);
         self.stream.save_pending(cx, &self.group, id, &claimed);
-        if self.wants_ids { id.into() } else { entry }
+        if self.is_just_id { id.into() } else { entry }
     }
 }
 
@@ -112,37 +112,46 @@ pub(in crate::protocol::command) fn xpending(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     if request.len() == 3 {
-        return Ok(summary(&with_group(cx, request)?.0.all_pending(cx, &request.argument(2))));
+        return Ok(summary(&open_with_group(cx, request)?.0.all_pending(cx, &request.argument(2))));
     } else if !(6..=9).contains(&request.len()) {
         return Err(Refused::Syntax.into());
     }
-    let (min_idle, at) = if request.is(3, "idle") {
+    let (min_idle, start_index) = if request.is(3, "idle") {
         (u64::try_from(request.integer(4)?).unwrap_or(0), 5)
     } else {
         (0, 3)
     };
-    if at + 3 > request.len() {
+    if start_index + 3 > request.len() {
         return Err(Refused::Syntax.into());
     }
-    let count = usize::try_from(request.integer(at + 2)?).unwrap_or(0);
-    let range =
-        (Id::parse_start(&request.argument(at))?, Id::parse_end(&request.argument(at + 1))?);
-    let consumer = (at + 3 < request.len()).then(|| request.argument(at + 3));
-    let is_wanted = |it: &Pending| {
-        it.idle(cx) >= min_idle && consumer.is_none_or(|name| **it.consumer == *name)
+    let count = usize::try_from(request.integer(start_index + 2)?).unwrap_or(0);
+    let range = (
+        Id::parse_start(&request.argument(start_index))?,
+        Id::parse_end(&request.argument(start_index + 1))?,
+    );
+    let consumer = (start_index + 3 < request.len()).then(|| request.argument(start_index + 3));
+    let is_wanted = |pending: &Pending| {
+        pending.idle(cx) >= min_idle && consumer.is_none_or(|name| **pending.consumer == *name)
     };
-    let listed =
-        with_group(cx, request)?.0.pending_in(cx, &request.argument(2), range, count, is_wanted);
-    let row = |(id, it): (Id, Pending)| {
-        let numbers =
-            [it.idle(cx), it.deliveries].map(|number| Answer::Integer(number.cast_signed()));
-        Answer::Array([id.into(), Answer::bulk(&it.consumer)].into_iter().chain(numbers).collect())
+    let listed = open_with_group(cx, request)?.0.pending_in(
+        cx,
+        &request.argument(2),
+        range,
+        count,
+        is_wanted,
+    );
+    let row = |(id, pending): (Id, Pending)| {
+        let numbers = [pending.idle(cx), pending.deliveries]
+            .map(|number| Answer::Integer(number.cast_signed()));
+        Answer::Array(
+            [id.into(), Answer::bulk(&pending.consumer)].into_iter().chain(numbers).collect(),
+        )
     };
     Ok(Answer::collect_bounded(Answer::Array, listed.into_iter().map(row)))
 }
 
 /// Counts each consumer's pending entries.
-pub(super) fn by_consumer(all: &[(Id, Pending)]) -> BTreeMap<&[u8], usize> {
+pub(super) fn count_by_consumer(all: &[(Id, Pending)]) -> BTreeMap<&[u8], usize> {
     let mut counts = BTreeMap::new();
     all.iter().for_each(|(_, pending)| *counts.entry(&pending.consumer[..]).or_default() += 1);
     counts
@@ -150,11 +159,11 @@ pub(super) fn by_consumer(all: &[(Id, Pending)]) -> BTreeMap<&[u8], usize> {
 
 /// Builds the short reply of `XPENDING`: the number of pending entries, the first and last ID, and each consumer's
 /// count.
-fn summary(all: &[(Id, Pending)]) -> Answer {
+fn summarize(all: &[(Id, Pending)]) -> Answer {
     let (Some((first, _)), Some((last, _))) = (all.first(), all.last()) else {
         return Answer::Array(vec![Answer::Integer(0), Answer::Nil, Answer::Nil, Answer::NilArray]);
     };
-    let counts = by_consumer(all)
+    let counts = count_by_consumer(all)
         .into_iter()
         .map(|(name, count)| Answer::bulks([name, count.to_string().as_bytes()]));
     Answer::Array(vec![
@@ -170,59 +179,62 @@ pub(in crate::protocol::command) fn xclaim(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (stream, mut state) = with_group(cx, request)?;
+    let (stream, mut group) = open_with_group(cx, request)?;
     let mut claim = Claim::new(
         cx,
         request,
         stream,
-        integer_or(request, 4, "ERR Invalid min-idle-time argument for XCLAIM")?,
+        parse_integer_or(request, 4, "ERR Invalid min-idle-time argument for XCLAIM")?,
     )?;
     // The options begin at the first argument that is not an ID.
     let ids: Vec<_> = request.arguments_from(5).iter().map_while(|id| Id::parse(id).ok()).collect();
-    let (now, mut is_forced, mut last, mut at) = (cx.now().0, false, Id::MIN, 5 + ids.len());
+    let (now, mut is_forced, mut last_id, mut index) = (cx.now().0, false, Id::MIN, 5 + ids.len());
     // A negative or future delivery time becomes the current time.
-    let in_the_past = |time: i64| u64::try_from(time).map_or(now, |time| time.min(now));
-    while at < request.len() {
+    let clamp_to_now = |time: i64| u64::try_from(time).map_or(now, |time| time.min(now));
+    while index < request.len() {
         let (option, has_value) =
-            (request.argument(at).to_ascii_lowercase(), at + 1 < request.len());
+            (request.argument(index).to_ascii_lowercase(), index + 1 < request.len());
         // Skip the option and its value now. Below, the value is at `index - 1`.
-        at += if matches!(&option[..], b"force" | b"justid") { 1 } else { 2 };
+        index += if matches!(&option[..], b"force" | b"justid") { 1 } else { 2 };
         match (&option[..], has_value) {
             (b"force", _) => is_forced = true,
-            (b"justid", _) => claim.wants_ids = true,
+            (b"justid", _) => claim.is_just_id = true,
             (b"idle", true) => {
-                let idle =
-                    integer_or(request, at - 1, "ERR Invalid IDLE option argument for XCLAIM")?;
-                claim.delivered_at = in_the_past(now.cast_signed().saturating_sub(idle));
+                let idle = parse_integer_or(
+                    request,
+                    index - 1,
+                    "ERR Invalid IDLE option argument for XCLAIM",
+                )?;
+                claim.delivered_at = clamp_to_now(now.cast_signed().saturating_sub(idle));
             }
             (b"time", true) => {
-                claim.delivered_at = in_the_past(integer_or(
+                claim.delivered_at = clamp_to_now(parse_integer_or(
                     request,
-                    at - 1,
+                    index - 1,
                     "ERR Invalid TIME option argument for XCLAIM",
                 )?);
             }
             (b"retrycount", true) => {
-                claim.deliveries = integer_or(
+                claim.deliveries = parse_integer_or(
                     request,
-                    at - 1,
+                    index - 1,
                     "ERR Invalid RETRYCOUNT option argument for XCLAIM",
                 )?
                 .try_into()
                 .ok();
             }
-            (b"lastid", true) => last = Id::parse(&request.argument(at - 1))?,
+            (b"lastid", true) => last_id = Id::parse(&request.argument(index - 1))?,
             _ => {
                 return Err(error_with(
                     "ERR Unrecognized XCLAIM option '{}'{}",
-                    [&request.argument(at - 2), b""],
+                    [&request.argument(index - 2), b""],
                 ));
             }
         }
     }
-    if last > state.last_delivered {
-        state.last_delivered = last;
-        stream.save_group(cx, &claim.group, state);
+    if last_id > group.last_delivered {
+        group.last_delivered = last_id;
+        stream.save_group(cx, &claim.group, group);
     }
     let claimed = ids.into_iter().filter_map(|id| {
         // As in Redis, an entry that was deleted from the stream stops being pending.
@@ -231,11 +243,11 @@ pub(in crate::protocol::command) fn xclaim(
             return None;
         };
         let pending = match stream.pending(cx, &claim.group, id) {
-            Some(pending) => Some(pending).filter(|it| it.idle(cx) >= claim.min_idle),
+            Some(pending) => Some(pending).filter(|pending| pending.idle(cx) >= claim.min_idle),
             // `FORCE` also claims an entry that is not pending.
             None => is_forced.then(|| Pending { deliveries: 1, ..Pending::default() }),
         };
-        Some(claim.take(cx, id, &pending?, entry))
+        Some(claim.transfer(cx, id, &pending?, entry))
     });
     Ok(Answer::collect_bounded(Answer::Array, claimed))
 }
@@ -245,23 +257,24 @@ pub(in crate::protocol::command) fn xautoclaim(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let min_idle = integer_or(request, 4, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
-    let (start, mut count, mut wants_ids, mut at) =
+    let min_idle =
+        parse_integer_or(request, 4, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let (start, mut count, mut is_just_id, mut at) =
         (Id::parse_start(&request.argument(5))?, 100, false, 6);
-    while at < request.len() {
-        if request.is(at, "count") && at + 1 < request.len() {
-            at += 1;
-            count = usize::try_from(request.at_least(1, at, "ERR COUNT must be > 0")?)
+    while index < request.len() {
+        if request.is(index, "count") && index + 1 < request.len() {
+            index += 1;
+            count = usize::try_from(request.at_least(1, index, "ERR COUNT must be > 0")?)
                 .unwrap_or(usize::MAX);
-        } else if request.is(at, "justid") {
-            wants_ids = true;
+        } else if request.is(index, "justid") {
+            is_just_id = true;
         } else {
             return Err(Refused::Syntax.into());
         }
-        at += 1;
+        index += 1;
     }
-    let (stream, _) = with_group(cx, request)?;
-    let claim = Claim { wants_ids, ..Claim::new(cx, request, stream, min_idle)? };
+    let (stream, _) = open_with_group(cx, request)?;
+    let claim = Claim { is_just_id, ..Claim::new(cx, request, stream, min_idle)? };
     let attempts = count.saturating_mul(ATTEMPTS_PER_CLAIM);
     // List one more entry than may be examined, to get the cursor for the next call.
     let mut listed = stream
@@ -275,7 +288,7 @@ pub(in crate::protocol::command) fn xautoclaim(
                 deleted.push(id.into());
             }
             Some(entry) if pending.idle(cx) >= claim.min_idle => {
-                claimed.push(claim.take(cx, id, &pending, entry))
+                claimed.push(claim.transfer(cx, id, &pending, entry))
             }
             Some(_) => {}
         }

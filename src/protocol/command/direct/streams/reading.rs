@@ -42,34 +42,37 @@ enum Position {
 impl<'a> Options<'a> {
     fn parse(request: &CommandRequest<'a>) -> Result<Self, CommandError> {
         let is_group = request.is(0, "xreadgroup");
-        let (mut options, mut at) = (Self { count: usize::MAX, ..Self::default() }, 1);
+        let (mut options, mut index) = (Self { count: usize::MAX, ..Self::default() }, 1);
         loop {
             // Match on the option and the number of arguments after it. Each arm yields how many arguments it has used.
-            at += match (
-                &request.argument(at).to_ascii_lowercase()[..],
-                request.len().saturating_sub(at + 1),
+            index += match (
+                &request.argument(index).to_ascii_lowercase()[..],
+                request.len().saturating_sub(index + 1),
             ) {
                 (b"block", 1..) => {
                     let text = CommandError::Text("ERR timeout is not an integer or out of range");
-                    let timeout = u64::try_from(integer(&request.argument(at + 1)).ok_or(text)?);
+                    let timeout = u64::try_from(integer(&request.argument(index + 1)).ok_or(text)?);
                     options.block = Some(Duration::from_millis(
                         timeout.map_err(|_| CommandError::Text("ERR timeout is negative"))?,
                     ));
                     2
                 }
                 (b"count", 1..) => {
-                    let count = usize::try_from(request.integer(at + 1)?).ok();
+                    let count = usize::try_from(request.integer(index + 1)?).ok();
                     options.count = count.filter(|count| *count > 0).unwrap_or(usize::MAX);
                     2
                 }
-                (b"streams", values @ 1..) if values % 2 == 1 => {
+                (b"streams", remaining @ 1..) if remaining % 2 == 1 => {
                     return Err(CommandError::Text(
                         "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
                     ));
                 }
-                (b"streams", values @ 1..) => break options.streams = (at + 1, values / 2),
+                (b"streams", remaining @ 1..) => {
+                    break options.streams = (index + 1, remaining / 2);
+                }
                 (b"group", 2..) if is_group => {
-                    options.reader = Some((request.argument(at + 1), request.argument(at + 2)));
+                    options.reader =
+                        Some((request.argument(index + 1), request.argument(index + 2)));
                     3
                 }
                 (b"noack", _) if is_group => {
@@ -100,7 +103,7 @@ impl<'a> Options<'a> {
     }
 
     /// Parses the ID argument for the stream at `key`. For `XREADGROUP`, also checks that the group exists.
-    fn position(
+    fn parse_position(
         &self,
         cx: &Execution<'_>,
         key: &[u8],
@@ -144,7 +147,7 @@ impl<'a> Options<'a> {
             Position::After(id) => id,
             Position::Undelivered => state.last_delivered,
             Position::History(id) => {
-                return Ok(Some(self.history(cx, stream, &group, &consumer, id)));
+                return Ok(Some(self.redeliver_pending(cx, stream, &group, &consumer, id)));
             }
         };
         let Some(range) = after.next().map(|first| (first, Id::MAX)) else { return Ok(None) };
@@ -174,7 +177,7 @@ impl<'a> Options<'a> {
 
     /// Returns the consumer's pending entries after the ID `after`, and counts another delivery of each. An entry that
     /// was deleted from the stream is listed with nil in place of its fields.
-    fn history(
+    fn redeliver_pending(
         &self,
         cx: &mut Execution<'_>,
         stream: Stream<'_>,
@@ -184,8 +187,9 @@ impl<'a> Options<'a> {
     ) -> Vec<Answer> {
         stream.touch_consumer(cx, group, consumer);
         let Some(first) = after.next() else { return Vec::new() };
-        let own = stream
-            .pending_in(cx, group, (first, Id::MAX), self.count, |it| *it.consumer == *consumer);
+        let its_pending = stream.pending_in(cx, group, (first, Id::MAX), self.count, |pending| {
+            *pending.consumer == *consumer
+        });
         let mut redeliver = |(id, pending): (Id, Pending)| {
             let Some(entry) = stream.entry(cx, id) else {
                 return Answer::Array(vec![id.into(), Answer::NilArray]);
@@ -198,7 +202,7 @@ impl<'a> Options<'a> {
             stream.save_pending(cx, group, id, &again);
             entry
         };
-        own.into_iter().map(&mut redeliver).collect()
+        its_pending.into_iter().map(&mut redeliver).collect()
     }
 }
 
@@ -214,8 +218,8 @@ pub(in crate::protocol::command) fn xread(
     let positions =
         (first..first + count).map(position).collect::<Result<Vec<_>, CommandError>>()?;
     let (mut found, mut bytes) = (Vec::new(), 0);
-    for &(at, position) in &positions {
-        let key = request.argument(at);
+    for &(key_index, position) in &positions {
+        let key = request.argument(key_index);
         let Some(stream) = Stream::open(cx, &key)? else { continue };
         if let Some(entries) = options.read(cx, stream, position)?.map(Answer::Array) {
             bytes += entries.bytes();
@@ -232,8 +236,8 @@ pub(in crate::protocol::command) fn xread(
     };
     let Some(timeout) = options.block else { return Ok(answer) };
     // Later attempts must use the IDs of this one. Otherwise `$` would move on, and skip the entries added meanwhile.
-    let resolved = positions.into_iter().filter_map(|(at, position)| match position {
-        Position::After(id) => Some((at + count, id.to_string())),
+    let resolved = positions.into_iter().filter_map(|(key_index, position)| match position {
+        Position::After(id) => Some((key_index + key_count, id.to_string())),
         _ => None,
     });
     Ok(block_on_nil(cx, answer, Blocked { timeout, resolved: resolved.collect() }))

@@ -166,7 +166,7 @@ fn the_error_texts_that_scripts_see_are_fixed() {
 
 proptest! {
     #[test]
-    fn any_text_can_be_instrumented(source in r#"([a1 .#<+,\[\](){}'"-]|function|end|if|and){0,40}"#) {
+    fn instrumenting_never_panics_and_keeps_valid_source_valid(source in r#"([a1 .#<+,\[\](){}'"-]|function|end|if|and){0,40}"#) {
         let rewritten = instrument::instrument(source.as_bytes(), true, false).source;
         if runtime::check_syntax(format!("return {source}").as_bytes()).is_ok() {
             prop_assert!(runtime::check_syntax(&[b"return ", &rewritten[..]].concat()).is_ok());

@@ -68,7 +68,7 @@ fn an_operator_reports_its_error_at_the_line_of_the_script() {
 /// Compares the portable functions with C's, which wire level 21 (`LEVEL_FIRST`) still calls. C's are the reference
 /// only on this platform.
 #[cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
-mod beside_c {
+mod against_the_c_library {
     use super::*;
 
     /// Asserts that an expression fails at both the first and the latest wire level, or returns the same values at
@@ -91,16 +91,16 @@ mod beside_c {
     }
 
     /// Generates numbers as Lua source text.
-    fn number() -> impl Strategy<Value = String> {
+    fn lua_number() -> impl Strategy<Value = String> {
         let edges = "0 -1 255 0.5 2.5 -1.5 1e14 1e15 2147483648 9223372036854775808 1e19 1e20 -1e20 1/0 -1/0 '12'";
         let edges: Vec<_> = edges.split(' ').map(str::to_owned).collect();
         prop_oneof![
             prop::sample::select(edges),
-            (-9..9_i32).prop_map(|it| it.to_string()),
+            (-9..9_i32).prop_map(|number| number.to_string()),
             // Numbers close to a rounding tie in some digit.
             (1..999_999, 0..12).prop_map(|(digits, shift)| format!("{digits}5e-{shift}")),
-            (-1e6..1e6_f64).prop_map(|it| format!("{it:e}")),
-            prop::num::f64::NORMAL.prop_map(|it| format!("{it:e}")),
+            (-1e6..1e6_f64).prop_map(|number| format!("{number:e}")),
+            prop::num::f64::NORMAL.prop_map(|number| format!("{number:e}")),
         ]
     }
 
@@ -125,8 +125,8 @@ mod beside_c {
         #[ignore = "needs the optimised build of tests/run"]
         fn string_functions_match_c(
             text in r"([ a-cZ%09.+xs-]|\\0|\\n|0x|ffffffff){0,6}",
-            one in number(),
-            other in number(),
+            one in lua_number(),
+            other in lua_number(),
             base in prop::sample::select(vec![1, 2, 10, 16, 36]),
         ) {
             // `X` and `Y` stand for the two numbers, and `s` is the text.
