@@ -124,8 +124,10 @@ struct Plan {
 
 impl<'a> MergedOrphans<'a> {
     fn of(orphans: &'a [(Stamp, Field, Content)], history: Option<&'a History>) -> Self {
-        let whole = orphans.iter().filter(|(_, field, _)| field.is_whole_key());
-        let whole = whole.map(|(stamp, ..)| *stamp).max();
+        // The newest `SET` or `DEL` among the orphans supersedes the older ones. `floor` is the stamp by which a cell
+        // is compared: for a count its start, and otherwise the cell's own.
+        let whole_key_orphans = orphans.iter().filter(|(_, field, _)| field.is_whole_key());
+        let whole_key_stamp = whole_key_orphans.map(|(stamp, ..)| *stamp).max();
         let mut live: Vec<_> = orphans
             .iter()
             .filter(|(stamp, field, content)| {
@@ -270,7 +272,7 @@ impl<'a> MergedOrphans<'a> {
             }
             _ => (unseen_stamp_of(field) > Some(*stamp)).then_some(Conflict::Newer),
         });
-        if view.kind().zip(self.kind).is_some_and(|(now, then)| now != then) {
+        if view.kind().zip(self.kind).is_some_and(|(current, orphaned)| current != orphaned) {
             // The orphans' writer may have emptied the key before it gave the key another type. Then every current
             // element has an orphan that removes it, and the change of type is no conflict.
             let is_emptied = view.cells().all(|(field, ..)| {
@@ -426,14 +428,16 @@ mod tests {
             let keys = vec![OrphanedKey { key: Argument(b"n"), cells, history }];
             let task = Task::new(Context::default(), Step::Adopt { keys, overwrites });
             let moment = Moment { wall: WallTime(1), dice: 0 };
-            let done = task.execute(&Store::new(0), moment, mode, Origin(8), false);
+            let is_out_of_memory = false;
+            let done = task.execute(&Store::new(0), moment, mode, Origin(8), is_out_of_memory);
             let Answer::Array(answers) = done.answer else { panic!("{:?}", done.answer) };
             (Conflict::of(&answers[0]), done.cells.is_empty())
         };
         for mode in [Mode::Eventual, Mode::Strong] {
-            assert_eq!(apply(mode, Some(stamp(1)), false), (Some(Conflict::Counter), true));
-            assert_eq!(apply(mode, Some(stamp(1)), true), (None, false));
-            assert_eq!(apply(mode, None, false), (None, false));
+            let (earlier_start, overwrites) = (Some(stamp(1)), true);
+            assert_eq!(apply(mode, earlier_start, !overwrites), (Some(Conflict::Counter), true));
+            assert_eq!(apply(mode, earlier_start, overwrites), (None, false));
+            assert_eq!(apply(mode, None, !overwrites), (None, false));
         }
     }
 }

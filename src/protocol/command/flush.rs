@@ -45,7 +45,8 @@ impl Flush {
             .map(|database| (database, cx.with_database(database, |cx| cx.key_count())));
         let non_empty: Vec<_> = sizes.filter(|(_, keys)| *keys > 0).collect();
         let keys: usize = non_empty.iter().map(|(_, keys)| keys).sum();
-        if keys > AT_ONCE_MAX && cx.mode() == Mode::Strong && !cx.is_staged() {
+        let is_in_transaction_or_script = cx.is_staged();
+        if keys > AT_ONCE_MAX && cx.mode() == Mode::Strong && !is_in_transaction_or_script {
             for (database, _) in non_empty {
                 cx.put_stored(MARKS_KEY, mark_field(database), Content::from(&b""[..]), None);
             }

@@ -145,8 +145,9 @@ impl<'a> Step<'a> {
     /// flag `allow-oom`: another replica may execute the script, so the decision must be made before it runs.
     pub(crate) fn needs_space(&self) -> bool {
         self.may_grow()
-            || self
-                .any(|step| matches!(step, Self::Script(it) if !it.is_read_only && !it.allows_oom))
+        || self.any(|step| {
+        matches!(step, Self::Script(script) if !script.is_read_only && !script.allows_oom)
+        })
     }
 
     pub(crate) fn has_script(&self) -> bool {
@@ -263,13 +264,13 @@ impl<'a> Step<'a> {
             && let Some(text) =
                 self.refusal(cx.context.decides_locally, || "this command".to_owned())
         {
-            return match self {
-                Self::Operation(operation) => {
-                    operation.needs_order().map(Refused::NeedsOrder).map(Answer::from)
-                }
-                _ => None,
-            }
-            .unwrap_or(Answer::Misread(text.into_bytes()));
+            // An operation has a typed refusal. Other steps return the text as an error reply (`Misread`).
+            let why =
+                if let Self::Operation(operation) = self { operation.needs_order() } else { None };
+            return match why {
+                Some(why) => Refused::NeedsOrder(why).into(),
+                None => Answer::Misread(text.into_bytes()),
+            };
         }
         match self {
             Self::Operation(operation) => {
@@ -393,7 +394,7 @@ impl<'a> Task<'a> {
         // Voters of older releases do not know these fields: `is_copy` came with level 26, and `level` with 22.
         let is_copy = self.context.is_copy && level >= LEVEL_26;
         let level = Some(level).filter(|level| *level >= LEVEL_22);
-        let context = Context { is_full, level, is_copy, ..self.context };
+        let context = Context { is_full: is_out_of_memory, level, is_copy, ..self.context };
         msgpack::append(&mut bytes, &(context, &self.step));
         bytes
     }
@@ -432,10 +433,10 @@ impl<'a> Task<'a> {
         moment: Moment,
         mode: Mode,
         origin: Origin,
-        is_full: bool,
+        is_out_of_memory: bool,
     ) -> TaskResult {
         let mut cx = Execution::new(store.reader(), Some(store), moment, mode, origin.into());
-        cx.context = Context { is_full: is_full || self.context.is_full, ..self.context };
+        cx.context = Context { is_full: is_out_of_memory || self.context.is_full, ..self.context };
         cx.hint_events();
         self.run(cx)
     }
@@ -510,18 +511,23 @@ fn evict(cx: &mut Execution<'_>, stored: &[Argument<'_>], is_volatile: bool) -> 
 mod tests {
     use super::*;
 
+    const IS_OUT_OF_MEMORY: bool = false;
+
     /// At level 21 a task is encoded in the format of 0.2.0. Above that it carries its level, and an unknown level is
     /// rejected.
     #[test]
     fn a_task_carries_its_level() {
         let task = Task::new(Context::default(), Step::Flush { is_all: true });
-        let released = b"\xc2\x92\x96\x00\xc2\xc2\xc2\xc2\xc0\x81\xa5Flush\x91\xc3";
-        assert_eq!(task.encode_at(21, false), released);
-        assert_eq!(Task::decode(released).unwrap(), task);
-        let bytes = task.encode_at(LEVEL_MAX, false);
+        let bytes_of_0_2_0 = b"\xc2\x92\x96\x00\xc2\xc2\xc2\xc2\xc0\x81\xa5Flush\x91\xc3";
+        assert_eq!(task.encode_at(21, IS_OUT_OF_MEMORY), bytes_of_0_2_0);
+        assert_eq!(Task::decode(bytes_of_0_2_0).unwrap(), task);
+        let bytes = task.encode_at(LEVEL_MAX, IS_OUT_OF_MEMORY);
         let decoded = Task::decode(&bytes).unwrap();
-        assert_eq!((decoded.context.level, &decoded.encode(false)), (Some(LEVEL_MAX), &bytes));
-        assert!(Task::decode(&task.encode_at(LEVEL_MAX + 1, false)).is_err());
+        assert_eq!(
+            (decoded.context.level, &decoded.encode(IS_OUT_OF_MEMORY)),
+            (Some(LEVEL_MAX), &bytes)
+        );
+        assert!(Task::decode(&task.encode_at(LEVEL_MAX + 1, IS_OUT_OF_MEMORY)).is_err());
     }
 
     #[test]
@@ -530,8 +536,11 @@ mod tests {
         let plain = Task::new(Context::default(), step.clone());
         let copy = Task::new(Context { is_copy: true, ..Context::default() }, step);
         for level in 21..LEVEL_26 {
-            assert_eq!(copy.encode_at(level, false), plain.encode_at(level, false));
+            assert_eq!(
+                copy.encode_at(level, IS_OUT_OF_MEMORY),
+                plain.encode_at(level, IS_OUT_OF_MEMORY)
+            );
         }
-        assert!(Task::decode(&copy.encode_at(LEVEL_26, false)).unwrap().context.is_copy);
+        assert!(Task::decode(&copy.encode_at(LEVEL_26, IS_OUT_OF_MEMORY)).unwrap().context.is_copy);
     }
 }

@@ -97,7 +97,10 @@ pub(in crate::protocol::command) fn bitpos(
         _ => return Err(CommandError::Text("ERR The bit argument must be 1 or 0.")),
     };
     cx.read_as(&request.argument(1), Kind::Text, |view| {
-        let Some(text) = view.text() else { return Ok(Answer::Integer(-i64::from(wanted))) };
+        // A missing key counts as all zeros: it has no 1, and its first 0 is at position 0.
+        let Some(text) = view.text() else {
+            return Ok(Answer::Integer(if wanted { -1 } else { 0 }));
+        };
         if request.len() > 6 {
             return Err(Refused::Syntax.into());
         }
@@ -122,7 +125,8 @@ pub(in crate::protocol::command) fn bitpos(
                 if position % 8 == 0 && text[position / 8] == skippable_byte { 8 } else { 1 };
         }
         // Without an `end` argument, the string counts as padded with zeros.
-        Ok(if position < stop || !wanted && end.is_none() {
+        let is_in_padding = !wanted && end.is_none();
+        Ok(if position < stop || is_in_padding {
             Answer::count(position)
         } else {
             Answer::Integer(-1)

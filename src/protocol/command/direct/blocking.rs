@@ -64,7 +64,8 @@ impl<'a> DryRun<'a> {
             _ => Some(Kind::List),
         };
         // As in Redis, a value of another type does not wake a pop.
-        if kind.is_some() && !call.keys().into_iter().flatten().any(|key| cx.kind(key) == kind) {
+        let is_pop = popped_kind.is_some();
+        if is_pop && !call.keys().into_iter().flatten().any(|key| cx.kind(key) == popped_kind) {
             return Readiness::Empty;
         }
         super::perform(cx, arguments);
@@ -118,15 +119,15 @@ fn pop_first(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
     kind: Kind,
-    from_front: bool,
+    end: End,
 ) -> DirectResult {
-    let timeout = timeout(request, request.len() - 1)?;
+    let timeout = parse_timeout(request, request.len() - 1)?;
     for key in (1..request.len() - 1).map(|index| request.argument(index)) {
         if cx.read_as(&key, kind, |view| view.kind().is_some())? {
-            let (end, count) = (if from_front { End::Left } else { End::Right }, None);
+            let count = None;
             let pop = match kind {
                 Kind::List => Operation::Lists(Lists::Pop { key, end, count }),
-                _ => Operation::Sorted(Sorted::Pop { key, greatest: !from_front, count }),
+                _ => Operation::Sorted(Sorted::Pop { key, greatest: end == End::Right, count }),
             };
             let popped = match perform_operation(cx, &pop)? {
                 Answer::Array(member_and_score) => member_and_score,
@@ -142,28 +143,28 @@ pub(in crate::protocol::command) fn blpop(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    pop_first(cx, request, Kind::List, true)
+    pop_first(cx, request, Kind::List, End::Left)
 }
 
 pub(in crate::protocol::command) fn brpop(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    pop_first(cx, request, Kind::List, false)
+    pop_first(cx, request, Kind::List, End::Right)
 }
 
 pub(in crate::protocol::command) fn bzpopmin(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    pop_first(cx, request, Kind::Sorted, true)
+    pop_first(cx, request, Kind::Sorted, End::Left)
 }
 
 pub(in crate::protocol::command) fn bzpopmax(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    pop_first(cx, request, Kind::Sorted, false)
+    pop_first(cx, request, Kind::Sorted, End::Right)
 }
 
 /// Executes `BLMOVE` or `BRPOPLPUSH`.
@@ -173,7 +174,7 @@ fn move_element(
     from_end: End,
     to_end: End,
 ) -> DirectResult {
-    let timeout = timeout(request, request.len() - 1)?;
+    let timeout = parse_timeout(request, request.len() - 1)?;
     let moved = perform_operation(
         cx,
         &Operation::Lists(Lists::Move {
@@ -220,7 +221,7 @@ pub(in crate::protocol::command) fn blmpop(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (pop, parse_timeout) = (list_pop_at(request, 2)?, parse_timeout(request, 1)?);
+    let (pop, timeout) = (list_pop_at(request, 2)?, parse_timeout(request, 1)?);
     let popped = perform_operation(cx, &pop)?;
     answer_or_block(cx, popped, timeout)
 }
@@ -230,7 +231,7 @@ pub(in crate::protocol::command) fn bzmpop(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let (keys, next) = request.counted_keys(2)?.ok_or(Refused::Syntax)?;
-    let (pop, parse_timeout) = (sorted::Pop::parse(request, next)?, parse_timeout(request, 1)?);
+    let (pop, timeout) = (sorted::Pop::parse(request, next)?, parse_timeout(request, 1)?);
     let popped = pop.pop_from_first(cx, &keys)?;
     answer_or_block(cx, popped, timeout)
 }

@@ -83,7 +83,7 @@ impl Sketch {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let sparse = self.sparse();
+        let sparse = self.encode_sparse();
         let mut text = b"HYLL".to_vec();
         text.push(sparse.is_some().into());
         text.resize(HEADER_BYTES - 1, 0);
@@ -103,11 +103,13 @@ impl Sketch {
     fn encode_sparse(&self) -> Option<Vec<u8>> {
         let mut body = Vec::new();
         for run in self.0.chunk_by(PartialEq::eq) {
+            // A run of a non-zero value covers at most four registers.
             match (run[0], run.len() - 1) {
-                (0, length @ ..64) => body.push(length as u8),
-                (0, length) => body.extend((0x4000 | length as u16).to_be_bytes()),
-                (value @ ..=32, _) => body
-                    .extend(run.chunks(4).map(|it| 0x80 | (value - 1) << 2 | (it.len() as u8 - 1))),
+                (0, stored_length @ ..64) => body.push(stored_length as u8),
+                (0, stored_length) => body.extend((0x4000 | stored_length as u16).to_be_bytes()),
+                (value @ ..=32, _) => body.extend(
+                    run.chunks(4).map(|piece| 0x80 | (value - 1) << 2 | (piece.len() as u8 - 1)),
+                ),
                 _ => return None,
             }
             if HEADER_BYTES + body.len() > SPARSE_BYTES_MAX {
@@ -172,18 +174,17 @@ fn tau(share: f64) -> f64 {
 /// Austin Appleby's MurmurHash64A with Redis' seed.
 fn murmur64a(bytes: &[u8]) -> u64 {
     const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
+    const SEED: u64 = 0xadc8_3b19;
     let xor_shift = |number: u64| number ^ number >> 47;
     let word = |bytes: &[u8]| bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
-    let hash = bytes.chunks(8).fold(
-        0xadc8_3b19 ^ (bytes.len() as u64).wrapping_mul(FACTOR),
-        |hash, chunk| {
+    let hash =
+        bytes.chunks(8).fold(SEED ^ (bytes.len() as u64).wrapping_mul(FACTOR), |hash, chunk| {
             let mixed = match chunk.len() {
                 8 => xor_shift(word(chunk).wrapping_mul(FACTOR)).wrapping_mul(FACTOR),
                 _ => word(chunk),
             };
             (hash ^ mixed).wrapping_mul(FACTOR)
-        },
-    );
+        });
     xor_shift(xor_shift(hash).wrapping_mul(FACTOR))
 }
 

@@ -71,8 +71,8 @@ pub(in crate::protocol::command) fn flushdb(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    if request.len() > 2 || request.len() == 2 && !request.is(1, "sync") && !request.is(1, "async")
-    {
+    let has_option = request.len() == 2 && (request.is(1, "sync") || request.is(1, "async"));
+    if request.len() > 1 && !has_option {
         return Err(Refused::Syntax.into());
     }
     let database = cx.context.database;

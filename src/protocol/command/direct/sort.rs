@@ -120,14 +120,14 @@ fn sort_ascending(
     for element in elements {
         let (number, text) = match look_up(cx, pattern, &element) {
             Some(weight) if !options.is_alpha => {
-                let number = range_end(&weight).filter(|it| !it.is_nan());
-                (
-                    number.ok_or(CommandError::Text(
-                        "ERR One or more scores can't be converted into double",
-                    ))? + 0.0,
-                    None,
-                )
+                let number = range_end(&weight).filter(|number| !number.is_nan());
+                let number = number.ok_or(CommandError::Text(
+                    "ERR One or more scores can't be converted into double",
+                ))?;
+                // Adding zero turns -0 into 0, which `total_cmp` would otherwise tell apart.
+                (number + 0.0, None)
             }
+            // With `ALPHA` only the text counts. Without it, a missing weight counts as 0.
             text => (0.0, text),
         };
         bytes += text.as_ref().map_or(0, Vec::len);
@@ -136,8 +136,10 @@ fn sort_ascending(
         }
         weighted.push((number, text, element));
     }
-    weighted.sort_by(|one, other| {
-        one.0.total_cmp(&other.0).then_with(|| (&one.1, &one.2).cmp(&(&other.1, &other.2)))
+    weighted.sort_by(|(number, text, element), (other_number, other_text, other_element)| {
+        number
+            .total_cmp(other_number)
+            .then_with(|| (text, element).cmp(&(other_text, other_element)))
     });
     Ok(weighted.into_iter().map(|(.., element)| element).collect())
 }
@@ -146,8 +148,9 @@ pub(in crate::protocol::command) fn sort(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let options = Options::parse(request, cx.context.slots.is_some())?;
-    let mut elements = elements(cx, &request.argument(1))?;
+    let is_partitioned = cx.context.slots.is_some();
+    let options = Options::parse(request, is_partitioned)?;
+    let mut elements = read_elements(cx, &request.argument(1))?;
     if !options.keeps_order {
         elements = sort_ascending(cx, elements, &options)?;
     } else if cx.kind(&request.argument(1)) == Some(Kind::Set) {

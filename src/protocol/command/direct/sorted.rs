@@ -212,7 +212,7 @@ fn perform_combination(
             // Adding zero turns -0 into 0. The sort is stable, so members with equal scores stay ordered by name.
             let mut ranked: Vec<_> =
                 scores.into_iter().map(|(member, score)| (member, score + 0.0)).collect();
-            ranked.sort_by(|one, other| one.1.total_cmp(&other.1));
+            ranked.sort_by(|(_, score), (_, other_score)| score.total_cmp(other_score));
             let with_score = |(member, score)| [Answer::Bulk(member), Answer::Double(score)];
             if options.with_scores {
                 Answer::collect_bounded(Answer::Pairs, ranked.into_iter().flat_map(with_score))

@@ -13,6 +13,9 @@ pub const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// count.
 pub(super) const CHOSEN_MAX: i64 = 1 << 20;
 
+/// The size that `Answer::bytes` assumes for each answer, in addition to its contents.
+const OVERHEAD_BYTES: usize = 16;
+
 /// The answer to an operation.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Answer {
@@ -154,11 +157,11 @@ impl Answer {
     /// Returns the answer's approximate size in bytes.
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Bulk(bytes) | Self::Misread(bytes) => bytes.len() + 16,
+            Self::Bulk(bytes) | Self::Misread(bytes) => bytes.len() + OVERHEAD_BYTES,
             Self::Array(all) | Self::Set(all) | Self::Map(all) | Self::Pairs(all) => {
-                16 + all.iter().map(Self::bytes).sum::<usize>()
+                OVERHEAD_BYTES + all.iter().map(Self::bytes).sum::<usize>()
             }
-            _ => 16,
+            _ => OVERHEAD_BYTES,
         }
     }
 }

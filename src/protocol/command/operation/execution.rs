@@ -92,7 +92,7 @@ impl<'a> Execution<'a> {
             reader,
             store,
             now: moment.wall,
-            random: StableRng::new(moment.dice),
+            random: StableRng::new(moment.dice), // `dice` is the seed.
             mode,
             writer,
             cells: Cells::new(),
@@ -197,7 +197,7 @@ impl<'a> Execution<'a> {
             cell_count: self.cells.len(),
             random: self.random.clone(),
             latest_expiry: self.latest_expiry,
-            published: self.effects.published.len(),
+            published_count: self.effects.published.len(),
             has_written_reserved: self.has_written_reserved,
         }
     }
@@ -207,7 +207,7 @@ impl<'a> Execution<'a> {
         self.staging = None;
         self.cells.truncate(savepoint.cell_count);
         self.awaiting_context.retain(|(index, _)| *index < savepoint.cell_count);
-        self.effects.published.truncate(savepoint.published);
+        self.effects.published.truncate(savepoint.published_count);
         (self.random, self.latest_expiry, self.has_written_reserved) =
             (savepoint.random.clone(), savepoint.latest_expiry, savepoint.has_written_reserved);
         // Rebuild the staging area from the cells that remain.
@@ -324,7 +324,8 @@ impl<'a> Execution<'a> {
         let existed_before = staged().filter(|(_, existed)| *existed).count();
         let exist_now =
             staged().filter(|(key, _)| self.read_stored(key, |view| view.kind().is_some())).count();
-        (store.keys_in(database, self.now).0 + exist_now).saturating_sub(existed_before)
+        let (keys_in_store, _) = store.keys_in(database, self.now);
+        (keys_in_store + exist_now).saturating_sub(existed_before)
     }
 
     /// Counts the keys of all databases, which is how many a full scan visits.
@@ -415,9 +416,9 @@ impl<'a> Execution<'a> {
         source: Option<Dot>,
         write: impl FnOnce(&mut Self) -> T,
     ) -> T {
-        let (first, own) = (self.cells.len(), self.origin());
+        let (first, own_origin) = (self.cells.len(), self.origin());
         let result = write(self);
-        if let Some(source) = source.filter(|it| it.origin != own) {
+        if let Some(source) = source.filter(|source| source.origin != own_origin) {
             self.cells[first..].iter_mut().for_each(|cell| cell.seen.insert(source));
         }
         result
@@ -521,14 +522,17 @@ impl<'a> Execution<'a> {
         if !self.must_merge() || self.store.is_some_and(is_flushing) {
             return self.prepare_new_key_exclusive(key);
         }
-        let leftover_ttl =
-            |view: VisibleKey<'_>| view.leftover_deadline().map(|at| (at, view.end_marker_time()));
+        // The deadline that the invisible key still has in the store, if any, and the time for its end marker.
+        let read_leftover_ttl = |view: VisibleKey<'_>| {
+            view.leftover_deadline().map(|deadline| (deadline, view.end_marker_time()))
+        };
         let Some(leftover_ttl) =
-            self.read(key, |view| view.kind().is_none().then(|| leftover_ttl(view)))
+            self.read(key, |view| view.kind().is_none().then(|| read_leftover_ttl(view)))
         else {
+            // The key exists.
             return;
         };
-        let (now, stored) = (self.now, self.stored(key));
+        let (now, stored) = (self.now, self.stored_name(key));
         let is_first_write =
             self.staging.as_ref().is_none_or(|staging| !staging.has_written(&stored));
         match leftover_ttl {

@@ -102,8 +102,10 @@ mod tests {
     fn store_of(commands: &[String]) -> Store {
         let (mut store, mut seq) = (Store::new(1), 0);
         for command in commands {
-            let execute =
-                |it: &Task<'_>| it.execute(&store, MOMENT, Mode::Strong, Origin(1), false);
+            let is_out_of_memory = false;
+            let execute = |task: &Task<'_>| {
+                task.execute(&store, MOMENT, Mode::Strong, Origin(1), is_out_of_memory)
+            };
             for cell in with_task(command, execute).cells {
                 seq += 1;
                 let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(seq), origin: Origin(1) };
@@ -113,9 +115,15 @@ mod tests {
         store
     }
 
-    fn is_slow(store: &Store, command: &str, is_limited: bool) -> bool {
-        let limit = Limit::new(is_limited);
-        with_task(command, |task| task.read(store.reader(), &limit, MOMENT).unwrap());
+    /// Whether a read exceeds the limit for reads without the shard's lock.
+    fn is_slow(store: &Store, command: &str) -> bool {
+        let is_limited = true;
+        exceeds(store, command, &Limit::new(is_limited))
+    }
+
+    /// Executes a read, and returns whether it exceeded `limit`.
+    fn exceeds(store: &Store, command: &str, limit: &Limit) -> bool {
+        with_task(command, |task| task.read(store.reader(), limit, MOMENT).unwrap());
         limit.is_exceeded()
     }
 
@@ -136,13 +144,14 @@ mod tests {
             SMEMBERS few, HGET wide 1, HLEN deep, HSTRLEN deep 1, LINDEX list -1, LRANGE list 0 9, ZSCORE zset 1";
         let slow = "GET long, MGET few long, BITCOUNT long, GETRANGE long 0 -1, BITPOS long 0, HGET deep 1, \
             HGETALL wide, SRANDMEMBER few -5000, LRANGE list 0 5000, LPOS list x, ZRANGE zset 0 -1";
-        quick.split(", ").for_each(|it| assert!(!is_slow(&store, it, true), "{it}"));
-        slow.split(", ").for_each(|it| assert!(is_slow(&store, it, true), "{it}"));
+        quick.split(", ").for_each(|command| assert!(!is_slow(&store, command), "{command}"));
+        slow.split(", ").for_each(|command| assert!(is_slow(&store, command), "{command}"));
 
         // These reads are slow until one of them has run without a limit and cached the sorted order.
         let ranked = ["ZRANK zset 5", "ZCOUNT zset 1 9", "ZRANGE zset 0 9"];
-        assert_eq!(ranked.map(|it| is_slow(&store, it, true)), [true; 3]);
-        assert!(!is_slow(&store, ranked[0], false));
-        assert_eq!(ranked.map(|it| is_slow(&store, it, true)), [false; 3]);
+        assert_eq!(ranked.map(|command| is_slow(&store, command)), [true; 3]);
+        let is_limited = false;
+        assert!(!exceeds(&store, ranked[0], &Limit::new(is_limited)));
+        assert_eq!(ranked.map(|command| is_slow(&store, command)), [false; 3]);
     }
 }

@@ -167,7 +167,7 @@ fn field_value<'a>(view: VisibleKey<'a>, name: &[u8]) -> Option<&'a [u8]> {
 
 /// Returns a copy of a field's value. Fails if the key is not a hash.
 fn read_field(cx: &Execution<'_>, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
-    cx.read_as(key, Kind::Hash, |view| value(view, name).map(<[u8]>::to_vec))
+    cx.read_as(key, Kind::Hash, |view| field_value(view, name).map(<[u8]>::to_vec))
 }
 
 /// Sets fields, and returns how many are new. If a field is given twice, its last value wins.
@@ -220,10 +220,11 @@ fn random_fields(
         Some(_) => view.count_of(Kind::Hash),
         None => 0,
     })?;
-    let chosen = part::choose_indexes(cx, size, count)?;
+    let indexes = part::choose_indexes(cx, size, count)?;
     cx.read_as(key, Kind::Hash, |view| {
+        // The indexes refer to the order by the names' hashes, which is the same at every replica.
         let fields = view.ordered(Kind::Hash, Order::Hash);
-        let chosen = fields.map(|fields| fields.at_indexes(&chosen)).unwrap_or_default();
+        let chosen = fields.map(|fields| fields.at_indexes(&indexes)).unwrap_or_default();
         let mut chosen = chosen.into_iter();
         if count.is_none() {
             return Answer::bulk_or_nil(chosen.next().map(|(name, _)| name));

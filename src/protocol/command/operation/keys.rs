@@ -281,7 +281,9 @@ impl<'a> Keys<'a> {
             Self::Size => Answer::count(cx.key_count()),
             Self::Random => random_key(cx),
             Self::All { pattern } => {
-                collect_matching(Some(*pattern), None, |found| cx.each_key(found))?.1
+                let ((), names) =
+                    collect_matching(Some(*pattern), None, |visit| cx.each_key(visit))?;
+                names
             }
             Self::Scan { cursor, count, pattern, kind } => {
                 let count = usize::try_from(*count).unwrap_or(SCANNED_MAX);
@@ -315,7 +317,7 @@ fn expire(cx: &mut Execution<'_>, key: &[u8], expires: Ends, only: Only) -> Answ
     if cx.kind(key).is_none() {
         return Answer::Integer(0);
     }
-    let at = expires.at(cx);
+    let deadline = expires.deadline(cx);
     let old = cx.read(key, |view| view.deadline());
     let is_allowed = match (only, old) {
         (Only::Always, _) => true,

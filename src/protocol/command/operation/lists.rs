@@ -179,8 +179,7 @@ impl<'a> Lists<'a> {
             }),
             Self::Length(key) => cx.read_as(key, Kind::List, |view| Answer::count(length(view))),
             Self::Index(key, index) => cx.read_as(key, Kind::List, |view| {
-                let at = at(view, *index);
-                Answer::bulk_or_nil(at.map(|(_, element)| element))
+                Answer::bulk_or_nil(element_at(view, *index).map(|(_, element)| element))
             }),
             Self::Set(key, index, element) => {
                 let found = cx.read_as(key, Kind::List, |view| match view.kind() {
@@ -199,7 +198,7 @@ impl<'a> Lists<'a> {
                 let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
                 let wanted = if *count == 0 { usize::MAX } else { wanted };
                 let (found, len) = cx.read_as(key, Kind::List, |view| {
-                    let equal = |it: &(ListPosition, &[u8])| it.1 == &**element;
+                    let equal = |(_, candidate): &(ListPosition, &[u8])| *candidate == &**element;
                     let elements = view.kind().map(|_| view.elements());
                     let elements = elements.into_iter().flatten();
                     let places: Vec<_> = if *count < 0 {
@@ -293,11 +292,12 @@ fn push(
     }
     let origin = cx.origin();
     let last = elements.len().saturating_sub(1);
-    let first = first_index(cx) as usize;
-    for (at, element) in elements.iter().enumerate() {
-        let at = if end == End::Left { last - at } else { at };
-        let place =
-            ListPosition { number, origin, index: u32::try_from(first + at).unwrap_or(u32::MAX) };
+    let first_index = first_place_index(cx) as usize;
+    for (argument_index, element) in elements.iter().enumerate() {
+        // `LPUSH a b` puts `b` before `a`.
+        let offset = if end == End::Left { last - argument_index } else { argument_index };
+        let index = u32::try_from(first_index + offset).unwrap_or(u32::MAX);
+        let place = ListPosition { number, origin, index };
         cx.put(key, role::list_field(place), Content::from(&**element));
     }
     Ok(old_length + elements.len())
@@ -308,7 +308,8 @@ fn push(
 fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], next_number: i64) {
     // If the list ends with a run of the copy, continue that run: get its number, next index and size.
     let open_run = cx.read(key, |view| {
-        let (last, _) = view.elements().next_back().filter(|it| it.0.origin == COPY_ORIGIN)?;
+        let (last, _) =
+            view.elements().next_back().filter(|(place, _)| place.origin == COPY_ORIGIN)?;
         let run = view.elements().rev().take_while(|(place, _)| place.number == last.number);
         let bytes: usize = run.map(|(_, element)| element.len()).sum();
         Some((last.number, last.index.saturating_add(1), bytes))
@@ -389,7 +390,9 @@ fn move_one(
         })?
         .ok_or(Refused::NoKey)?;
     // Push before removing, so that rotating a list of one element never empties it.
-    push(cx, to, &[Argument(&element)], to_end, false)?;
+    let only_if_present = false;
+    push(cx, to, &[Argument(&element)], to_end, only_if_present)?;
+    // After the push, a rotated list is longer than `len`. Pass a length at which it cannot count as emptied.
     remove_places(cx, from, &[place], if from == to { usize::MAX } else { len });
     Ok(Answer::Bulk(element))
 }
@@ -404,16 +407,16 @@ fn insert(
 ) -> Result<Answer, Refused> {
     let found = cx.read_as(key, Kind::List, |view| {
         view.kind()?;
-        let at = view.elements().position(|(_, it)| it == pivot);
-        Some((at, length(view)))
+        let pivot_index = view.elements().position(|(_, candidate)| candidate == pivot);
+        Some((pivot_index, length(view)))
     })?;
-    let Some((at, len)) = found else { return Ok(Answer::Integer(0)) };
-    let Some(at) = at else { return Ok(Answer::Integer(-1)) };
-    // From here on, `at` is the new element's index.
-    let at = if before { at } else { at + 1 };
-    if at == 0 || at == len {
-        let end = if at == 0 { End::Left } else { End::Right };
-        return push(cx, key, &[Argument(element)], end, false).map(Answer::count);
+    let Some((pivot_index, len)) = found else { return Ok(Answer::Integer(0)) };
+    let Some(pivot_index) = pivot_index else { return Ok(Answer::Integer(-1)) };
+    let new_index = if before { pivot_index } else { pivot_index + 1 };
+    if new_index == 0 || new_index == len {
+        let end = if new_index == 0 { End::Left } else { End::Right };
+        let only_if_present = false;
+        return push(cx, key, &[Argument(element)], end, only_if_present).map(Answer::count);
     }
     // The new element needs a number between those of its neighbours. If there is none, the fewest following elements
     // that make enough room are `moved` too. All of them get numbers that are `step` apart, starting from the left
@@ -458,13 +461,13 @@ fn find_positions(
     compared_max: u64,
 ) -> Answer {
     let len = length(view);
-    let bound = |bound: u64| match bound {
+    let zero_as_unlimited = |limit: u64| match limit {
         0 => usize::MAX,
-        bound => usize::try_from(bound).unwrap_or(usize::MAX),
+        limit => usize::try_from(limit).unwrap_or(usize::MAX),
     };
     let skipped = usize::try_from(rank.unsigned_abs()).unwrap_or(usize::MAX).saturating_sub(1);
     let wanted = count.map_or(1, zero_as_unlimited);
-    let equal = |it: &(usize, (ListPosition, &[u8]))| it.1.1 == element;
+    let equal = |(_, (_, candidate)): &(usize, (ListPosition, &[u8]))| *candidate == element;
     let compared = zero_as_unlimited(compared_max);
     let elements = view.elements().take(len);
     let found: Vec<_> = if rank < 0 {

@@ -37,8 +37,7 @@ impl Part<'_> {
         &self,
         view: VisibleKey<'_>,
         kind: Kind,
-
-        value: impl Fn(&[u8]) -> Answer,
+        value_answer: impl Fn(&[u8]) -> Answer,
     ) -> Answer {
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).max(1);
         let (mut items, mut next_cursor, mut examined, mut previous) = (Vec::new(), 0, 0, None);
@@ -47,9 +46,9 @@ impl Part<'_> {
         // reaches.
         let orders = Order::of_scan(view.count_of(kind), count, self.cursor);
         'page: for members in orders.filter_map(|by| view.ordered(kind, by)) {
-            for (member, content) in
-                members.part(members.before_hash(kind, self.cursor)..members.len())
-            {
+            let first_index = members.before_hash(kind, self.cursor);
+            for (member, content) in members.part(first_index..members.len()) {
+                // A set member has one cell for each origin that added it. List it only once.
                 if previous == Some(member) {
                     continue;
                 }
@@ -63,7 +62,7 @@ impl Part<'_> {
                 if self.pattern.is_none_or(|pattern| glob::matches(&pattern, member)) {
                     bytes += member.len() + content.len();
                     items.push(Answer::bulk(member));
-                    items.extend(Some(value(content)).filter(|value| *value != Answer::Nil));
+                    items.extend(Some(value_answer(content)).filter(|value| *value != Answer::Nil));
                 }
             }
         }

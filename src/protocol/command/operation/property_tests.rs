@@ -6,6 +6,7 @@
 //! compares their answers with each other or with a small model.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -51,6 +52,22 @@ enum MessageFate {
 /// The kinds below this number involve only a single key.
 const SIMPLE_KINDS: u8 = 16;
 
+/// The kinds that the models tell apart. An increment adds its kind's number. Several kinds stand for one command to
+/// make it more frequent.
+const SET: u8 = 0;
+const DEL: u8 = 1;
+const INCRBY: RangeInclusive<u8> = 2..=4;
+const SADD: RangeInclusive<u8> = 8..=10;
+const SREM: u8 = 11;
+const LPUSH: u8 = 12;
+const RPUSH: u8 = 13;
+
+/// The kinds below this number are `SET`, `DEL` and `INCRBY`.
+const COUNTER_KINDS: u8 = 5;
+
+/// The members, fields and elements that operations use.
+const NAMES: [&str; 3] = ["x", "y", "z"];
+
 /// The total number of operation kinds.
 const ALL_KINDS: u8 = 26;
 
@@ -85,7 +102,9 @@ fn node_id(node: usize) -> NodeId {
 impl Cluster {
     fn new() -> Self {
         let shards = (0..NODES).map(|node| {
-            let mut config = Config::new(node_id(node), Origin(node as u64 + 1), node as u64);
+            let seed = node as u64;
+            let mut config = Config::new(node_id(node), Origin(node as u64 + 1), seed);
+            // Without a roster, peers need no handshake and tombstones are never collected.
             config.roster = false;
             Shard::new(config)
         });
@@ -111,8 +130,8 @@ impl Cluster {
         self.shards[node].finish(self.now, &mut output);
         for send in output.send {
             let frame = codec::encode(&send.envelope);
-            for to in send.to.iter() {
-                self.in_flight.push_back((node, to.0 as usize - 1, frame.clone()));
+            for NodeId(receiver_id) in send.to.iter() {
+                self.in_flight.push_back((node, *receiver_id as usize - 1, frame.clone()));
             }
         }
     }
@@ -129,7 +148,8 @@ impl Cluster {
     }
 
     fn execute(&mut self, node: usize, operation: &Operation<'_>) -> Answer {
-        self.execute_with_write(node, operation).0
+        let (answer, _) = self.execute_with_write(node, operation);
+        answer
     }
 
     /// Executes an operation, and returns its answer with the stamp and dot of its write, if any. The node's output is
@@ -149,7 +169,7 @@ impl Cluster {
     }
 
     /// Runs a step other than `Execute`, which each test runs by itself.
-    fn run_network_step(&mut self, run_network_step: &Step) {
+    fn run_network_step(&mut self, step: &Step) {
         match step {
             Step::Execute { .. } => {}
             Step::ProcessOutput { node, may_batch } => {
@@ -209,18 +229,18 @@ impl<'a> Operation<'a> {
 fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
     let other =
         if key == MIXED_TYPE_KEYS[0] { MIXED_TYPE_KEYS[1] } else { MIXED_TYPE_KEYS[0] }.into();
-    let name: Argument<'static> = ["x", "y", "z"][usize::from(name)].into();
+    let name: Argument<'static> = NAMES[usize::from(name)].into();
     let key: Argument<'static> = key.into();
     match kind {
-        0 => Operation::set(key, "7", Expiry::None),
-        1 => Operation::Keys(Keys::Delete(vec![key])),
-        2..=4 => Operation::Text(Text::Add { key, by: i64::from(kind) }),
+        SET => Operation::set(key, "7", Expiry::None),
+        DEL => Operation::Keys(Keys::Delete(vec![key])),
+        _ if INCRBY.contains(&kind) => Operation::Text(Text::Add { key, by: i64::from(kind) }),
         5 | 6 => Operation::Hash(Hash::Set(key, vec![(name, "v".into())])),
         7 => Operation::Hash(Hash::Delete(key, vec![name])),
-        8..=10 => Operation::Sets(Sets::Add(key, vec![name])),
-        11 => Operation::Sets(Sets::Remove(key, vec![name])),
-        12 | 13 => {
-            let end = if kind == 12 { End::Left } else { End::Right };
+        _ if SADD.contains(&kind) => Operation::Sets(Sets::Add(key, vec![name])),
+        SREM => Operation::Sets(Sets::Remove(key, vec![name])),
+        LPUSH | RPUSH => {
+            let end = if kind == LPUSH { End::Left } else { End::Right };
             Operation::push(key, vec![name, name], end)
         }
         16 => Operation::Lists(Lists::Remove(key, 0, name)),
@@ -382,7 +402,7 @@ proptest! {
                         prop_assert_eq!(size, Answer::count(members.len()));
                     }
                 }
-                other => cluster.step(&other),
+                other => cluster.run_network_step(&other),
             }
         }
         cluster.settle();
@@ -405,19 +425,20 @@ proptest! {
         let (mut sum, mut members, mut pushed) = (0, BTreeSet::new(), 0);
         for step in steps {
             match step {
-                Step::Execute { node, kind: kind @ 2..=4, .. } => {
+                Step::Execute { node, kind, .. } if INCRBY.contains(&kind) => {
                     sum += i64::from(kind);
                     cluster.execute(node, &operation(kind, "count", 0));
                 }
-                Step::Execute { node, kind: kind @ 8..=10, name, .. } => {
+                Step::Execute { node, kind, name, .. } if SADD.contains(&kind) => {
                     members.insert(name);
                     cluster.execute(node, &operation(kind, "set", name));
                 }
-                Step::Execute { node, kind: kind @ 12..=13, name, .. } => {
+                Step::Execute { node, kind: kind @ (LPUSH | RPUSH), name, .. } => {
+                    // Each push has two elements.
                     pushed += 2;
                     cluster.execute(node, &operation(kind, "list", name));
                 }
-                other => cluster.step(&other),
+                other => cluster.run_network_step(&other),
             }
         }
         cluster.settle();
@@ -440,40 +461,43 @@ proptest! {
     /// must end as the value of the newest reset, plus the increments of all counts that began at a greater stamp.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn counter_keeps_every_increment_that_is_not_superseded(steps in steps(5)) {
+    fn counter_keeps_every_increment_that_is_not_superseded(steps in steps(COUNTER_KINDS)) {
         let mut cluster = Cluster::new();
-        // `bases` has each `SET` or `DEL` with its resulting value. `from` has the stamp at which each node's current
-        // count began.
-        let (mut bases, mut from) = (BTreeMap::new(), [None; NODES]);
+        // The value that each reset leaves, by its stamp and dot.
+        let mut resets = BTreeMap::new();
+        // The stamp at which each node's current count began.
+        let mut count_starts = [None; NODES];
+        // Each increment's amount, after the stamp at which its count began.
         let mut increments = Vec::new();
         for step in steps {
             let Step::Execute { node, kind, .. } = step else {
-                cluster.step(&step);
+                cluster.run_network_step(&step);
                 continue;
             };
-            let seen = bases.iter().filter(|((_, dot), _)| {
+            let received_resets = resets.iter().filter(|((_, dot), _)| {
                 cluster.shards[node].vector().contains(*dot)
             });
-            let seen = seen.map(|((stamp, _), _)| *stamp).max();
+            let newest_received = received_resets.map(|((stamp, _), _)| *stamp).max();
             let (_, written) = cluster.execute_with_write(node, &operation(kind, "count", 0));
             match (kind, written) {
-                (0, Some(written)) => drop(bases.insert(written, Some(7))),
+                (SET, Some(written)) => drop(resets.insert(written, Some(7))),
                 // Deleting an absent key writes nothing.
-                (1, written) => bases.extend(written.map(|written| (written, None))),
+                (DEL, written) => resets.extend(written.map(|written| (written, None))),
                 (_, written) => {
-                    let (own, _) = written.expect("an increment is written");
-                    let from = &mut from[node];
-                    *from = from.filter(|from| Some(*from) > seen).or(Some(own));
-                    increments.push((*from, i64::from(kind)));
+                    let (stamp, _) = written.expect("an increment is written");
+                    let start = &mut count_starts[node];
+                    // Continue the node's count, unless a reset has superseded it.
+                    *start = start.filter(|start| Some(*start) > newest_received).or(Some(stamp));
+                    increments.push((*start, i64::from(kind)));
                 }
             }
         }
         cluster.settle();
-        let base = bases.last_key_value();
-        let stamp = base.map(|((stamp, _), _)| *stamp);
-        let counts = increments.iter().filter(|(from, _)| *from > stamp).map(|(_, by)| by);
-        let base_value = base.and_then(|(_, base_value)| *base_value);
-        let sum: i64 = counts.sum();
+        let newest_reset = resets.last_key_value();
+        let reset_stamp = newest_reset.map(|((stamp, _), _)| *stamp);
+        let surviving = increments.iter().filter(|(start, _)| *start > reset_stamp).map(|(_, by)| by);
+        let base_value = newest_reset.and_then(|(_, base_value)| *base_value);
+        let sum: i64 = surviving.sum();
         let expected = match (base_value, sum) {
             (None, 0) => Answer::Nil,
             (base_value, sum) => Answer::bulk((base_value.unwrap_or_default() + sum).to_string()),
@@ -496,14 +520,14 @@ proptest! {
         let (mut stamps, mut deleted) = (BTreeMap::new(), None);
         for step in steps {
             match step {
-                Step::Execute { node, kind: 1, .. } => {
-                    let (_, written) = cluster.execute_with_write(node, &operation(1, "set", 0));
+                Step::Execute { node, kind: DEL, .. } => {
+                    let (_, written) = cluster.execute_with_write(node, &operation(DEL, "set", 0));
                     deleted = deleted.max(written.map(|(stamp, _)| stamp));
                 }
-                Step::Execute { node, kind: kind @ 8..=11, name, .. } => {
+                Step::Execute { node, kind, name, .. } if SADD.contains(&kind) || kind == SREM => {
                     let received = cluster.shards[node].vector().clone();
                     let (_, written) = cluster.execute_with_write(node, &operation(kind, "set", name));
-                    if kind == 11 {
+                    if kind == SREM {
                         // Seeing an add implies seeing the same origin's earlier adds of that member, which it
                         // replaced.
                         let has_seen = |dot: &Dot| {
@@ -524,7 +548,7 @@ proptest! {
                         adds.insert(add, name);
                     }
                 }
-                other => cluster.step(&other),
+                other => cluster.run_network_step(&other),
             }
         }
         cluster.settle();
@@ -534,7 +558,7 @@ proptest! {
         let surviving: BTreeSet<u8> = surviving.map(|(_, name)| *name).collect();
         for node in 0..NODES {
             for name in &surviving {
-                let member: Argument<'static> = ["x", "y", "z"][usize::from(*name)].into();
+                let member: Argument<'static> = NAMES[usize::from(*name)].into();
                 let answer = cluster.execute(node, &Operation::Sets(Sets::Contains("set".into(), member)));
                 prop_assert_eq!(answer, Answer::flag(true), "member {} at node {}", name, node);
             }

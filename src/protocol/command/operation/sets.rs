@@ -134,7 +134,7 @@ impl<'a> Sets<'a> {
             Self::Size(key) => Answer::count(size(cx, key)?),
             Self::Pop(key, count) => return pop(cx, key, *count),
             Self::Random(key, count) => {
-                let mut chosen = chosen(cx, key, *count)?.into_iter();
+                let mut chosen = random_members(cx, key, *count)?.into_iter();
                 match count {
                     None => Answer::bulk_or_nil(chosen.next()),
                     Some(_) => Answer::bulks(chosen),
@@ -218,7 +218,8 @@ fn combine_sets(
         match how {
             Combine::Union => all.extend(members(cx, key)?),
             Combine::Inter | Combine::Diff => cx.read_as(key, Kind::Set, |view| {
-                all.retain(|member| is_member_of(&view, member) == (how == Combine::Inter));
+                let keeps_common_members = how == Combine::Inter;
+                all.retain(|member| is_member_of(&view, member) == keeps_common_members);
             })?,
         }
     }
@@ -298,16 +299,16 @@ fn random_members(
         Some(_) => (view.set_size(), view.count_of(Kind::Set)),
         None => (0, 0),
     })?;
-    let chosen = part::choose_indexes(cx, size, count)?;
+    let indexes = part::choose_indexes(cx, size, count)?;
     if size != cells {
         // Some members were added by several origins and have several cells, so cell indexes are not member indexes.
         // Choose from a list of all members instead.
         let all: Vec<_> = members(cx, key)?.into_iter().collect();
-        return copied(chosen.iter().filter_map(|at| all.get(*at).map(Vec::as_slice)));
+        return copy_names(indexes.iter().filter_map(|index| all.get(*index).map(Vec::as_slice)));
     }
     cx.read_as(key, Kind::Set, |view| {
         let members = view.ordered(Kind::Set, Order::Hash);
-        let chosen = members.map(|members| members.at_indexes(&chosen)).unwrap_or_default();
+        let chosen = members.map(|members| members.at_indexes(&indexes)).unwrap_or_default();
         copy_names(chosen.into_iter().map(|(member, _)| member))
     })?
 }
@@ -320,7 +321,7 @@ fn copy_names<'a>(names: impl Iterator<Item = &'a [u8]> + Clone) -> Result<Vec<V
 
 fn pop(cx: &mut Execution<'_>, key: &[u8], count: Option<u64>) -> Result<Answer, Refused> {
     let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
-    let chosen = chosen(cx, key, Some(wanted))?;
+    let chosen = random_members(cx, key, Some(wanted))?;
     let names: Vec<_> = chosen.iter().map(|name| Argument(name)).collect();
     remove_distinct(cx, key, &names)?;
     Ok(match count {

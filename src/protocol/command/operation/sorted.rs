@@ -180,7 +180,8 @@ impl<'a> Sorted<'a> {
             }
             Self::RemoveRange(key, by) => {
                 let found = cx.read_as(key, Kind::Sorted, |view| {
-                    let found = select_range(view, by, false, None);
+                    let (reverse, limit) = (false, None);
+                    let found = select_range(view, by, reverse, limit);
                     found.into_iter().map(|(_, member)| member.to_vec()).collect::<Vec<_>>()
                 })?;
                 remove(cx, key, &found);
@@ -199,11 +200,12 @@ impl<'a> Sorted<'a> {
                 Answer::count(view.kind().map_or(0, |_| view.count_of(Kind::Sorted)))
             }),
             Self::Count(key, by) => cx.read_as(key, Kind::Sorted, |view| {
-                let members = Members::of(view);
-                let span = members.span(by, false);
-                Answer::count(
-                    span.map_or_else(|| select_range(view, by, false, None).len(), |it| it.len()),
-                )
+                let (reverse, limit) = (false, None);
+                let count = match Members::of(view).ranks(by, reverse) {
+                    Some(ranks) => ranks.len(),
+                    None => select_range(view, by, reverse, limit).len(),
+                };
+                Answer::count(count)
             }),
             Self::Range { key, by, reverse, limit, scores, to } => {
                 let Some(to) = to else {
@@ -246,11 +248,9 @@ impl<'a> Sorted<'a> {
                 let popped = cx.read_as(key, Kind::Sorted, |view| {
                     let members = Members::of(view);
                     let wanted = wanted.min(members.len());
-                    let popped = if *greatest {
-                        members.part(members.len() - wanted..members.len(), true)
-                    } else {
-                        members.part(0..wanted, false)
-                    };
+                    let ranks =
+                        if *greatest { members.len() - wanted..members.len() } else { 0..wanted };
+                    let popped = members.in_ranks(ranks, *greatest);
                     part::check_answer_size(popped.iter().map(|(_, member)| *member))?;
                     let owned = |(score, member): (f64, &[u8])| (score, member.to_vec());
                     Ok(popped.into_iter().map(owned).collect::<Vec<_>>())
@@ -269,9 +269,9 @@ impl<'a> Sorted<'a> {
                 let size = cx.read_as(key, Kind::Sorted, |view| {
                     view.kind().map_or(0, |_| view.count_of(Kind::Sorted))
                 })?;
-                let chosen = part::choose(cx, size, *count)?;
+                let indexes = part::choose_indexes(cx, size, *count)?;
                 cx.read_as(key, Kind::Sorted, |view| {
-                    let chosen = Members::of(view).chosen(&chosen);
+                    let chosen = Members::of(view).at_ranks(&indexes);
                     match count {
                         None => Answer::bulk_or_nil(chosen.first().map(|(_, member)| *member)),
                         Some(_) => to_answer(chosen, *scores),
@@ -390,21 +390,19 @@ impl<'a> Members<'a> {
         chosen.unwrap_or_default().into_iter().map(decode_score).collect()
     }
 
-    /// Returns the members whose ranks are in `span`, in descending order if `reverse`.
-    fn part(&self, span: Range<usize>, reverse: bool) -> Vec<(f64, &'a [u8])> {
-        let part = self.0.iter().flat_map(|members| members.part(span.clone())).map(decode_score);
-        if reverse { part.rev().collect() } else { part.collect() }
+    /// Returns the members with these ranks, in descending order if `reverse`.
+    fn in_ranks(&self, ranks: Range<usize>, reverse: bool) -> Vec<(f64, &'a [u8])> {
+        let found = self.0.iter().flat_map(|members| members.part(ranks.clone())).map(decode_score);
+        if reverse { found.rev().collect() } else { found.collect() }
     }
 
     /// Returns the score of all members, if they have the same one.
     fn common_score(&self) -> Option<f64> {
-        let all = self.len();
-        let [first, last] = [0..1, all.saturating_sub(1)..all].map(|span| self.part(span, false));
-        first
-            .first()
-            .zip(last.first())
-            .filter(|(one, other)| one.0 == other.0)
-            .map(|(one, _)| one.0)
+        let (len, reverse) = (self.len(), false);
+        let score_in =
+            |ranks: Range<usize>| self.in_ranks(ranks, reverse).first().map(|(score, _)| *score);
+        let (lowest, highest) = (score_in(0..1), score_in(len.saturating_sub(1)..len));
+        lowest.filter(|_| lowest == highest)
     }
 
     /// Returns the ranks that `by` selects. With `reverse`, the bounds of `By::Rank` count from the highest score.
@@ -477,16 +475,20 @@ fn select_range<'a>(
     let (offset, count) = limit.unwrap_or((0, -1));
     let Ok(offset) = usize::try_from(offset) else { return Vec::new() };
     let count = usize::try_from(count).unwrap_or(usize::MAX);
-    let Some(span) = members.span(by, reverse) else {
+    let Some(ranks) = members.ranks(by, reverse) else {
+        // The members of this range of names are not adjacent, so test each member.
         let By::Name(min, max) = by else { return Vec::new() };
-        let mut all = members.part(0..members.len(), reverse);
+        let mut all = members.in_ranks(0..members.len(), reverse);
         all.retain(|(_, member)| min.admits_as_min(member) && max.admits_as_max(member));
         return all.into_iter().skip(offset).take(count).collect();
     };
-    let (from, to) = (offset.min(span.len()), offset.saturating_add(count).min(span.len()));
-    let part =
-        if reverse { span.end - to..span.end - from } else { span.start + from..span.start + to };
-    members.part(part, reverse)
+    let (from, to) = (offset.min(ranks.len()), offset.saturating_add(count).min(ranks.len()));
+    let page = if reverse {
+        ranks.end - to..ranks.end - from
+    } else {
+        ranks.start + from..ranks.start + to
+    };
+    members.in_ranks(page, reverse)
 }
 
 fn to_answer(found: Vec<(f64, &[u8])>, with_scores: bool) -> Answer {

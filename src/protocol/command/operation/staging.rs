@@ -102,7 +102,7 @@ impl<'a> Staging<'a> {
     /// instead, because the task has not written the key or has changed it in place.
     pub(super) fn copy_of(&self, key: &[u8], cells: &[CellWrite]) -> Option<&Draft> {
         let staged = self.keys.get(key)?;
-        match staged.view.get_or_init(|| self.view(key, staged, cells)) {
+        match staged.view.get_or_init(|| self.build_view(key, staged, cells)) {
             View::Copy(draft) => Some(draft),
             View::Lent(_) => None,
         }

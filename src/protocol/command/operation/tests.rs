@@ -220,7 +220,7 @@ fn scans_return_each_member_once() {
         }
         let distinct: std::collections::BTreeSet<_> =
             returned.iter().map(|name| format!("{name:?}")).collect();
-        assert_eq!(distinct.len(), returned.len(), "{kind:?}: one was told twice");
+        assert_eq!(distinct.len(), returned.len(), "{kind:?}: a member was returned twice");
         let never_removed = if is_changing { &names[pages..] } else { &names };
         assert!(
             never_removed.iter().all(|name| returned.contains(&Answer::bulk(name))),
@@ -304,8 +304,8 @@ fn random_key_is_uniform() {
         Operation::Keys(Keys::Delete(gone.map(|name| Argument(name.as_bytes())).collect())),
     );
     let mut times = BTreeMap::new();
-    for random in 0..5_000 {
-        let moment = Moment { wall: WallTime(0), dice: random };
+    for seed in 0..5_000 {
+        let moment = Moment { wall: WallTime(0), dice: seed };
         let random = Operation::Keys(Keys::Random);
         let Answer::Bulk(key) = look(&node.store, &random, moment) else {
             panic!("there are keys")

@@ -220,8 +220,8 @@ impl<'a> Text<'a> {
                     (Answer::Nil, _) | (_, Expiry::Keep) => {}
                     (_, Expiry::None) => drop(cx.persist(key)),
                     (_, Expiry::Ends(expires)) => {
-                        let at = expires.at(cx);
-                        cx.expire(key, at);
+                        let deadline = expires.deadline(cx);
+                        cx.expire(key, deadline);
                     }
                 }
                 Ok(answer)
@@ -248,7 +248,7 @@ impl<'a> Text<'a> {
             Self::AddFloat { key, by } => add_float(cx, key, by),
             Self::GetBit { key, at } => cx.read_as(key, Kind::Text, |view| {
                 let text = view.text().unwrap_or_default();
-                let byte = usize::try_from(at / 8).ok().and_then(|at| text.get(at));
+                let byte = usize::try_from(at / 8).ok().and_then(|index| text.get(index));
                 Answer::flag(byte.is_some_and(|byte| byte & mask(*at) != 0))
             }),
             Self::SetBit { key, at, on } => set_bit(cx, key, *at, *on),
@@ -297,20 +297,21 @@ pub(in crate::protocol::command) fn write(
     value: &[u8],
     expiry: Expiry,
 ) {
-    let kept = match expiry {
+    // A new string supersedes the key's TTL, so a TTL that is to be kept must be written again.
+    let kept_deadline = match expiry {
         Expiry::Keep => cx.read(key, |view| view.kind().and_then(|_| view.deadline())),
         _ => None,
     };
-    let expires = match expiry {
-        Expiry::Ends(expires) => Some(expires.at(cx)),
+    let new_deadline = match expiry {
+        Expiry::Ends(expires) => Some(expires.deadline(cx)),
         _ => None,
     };
-    if expires.is_some_and(|at| at <= cx.now().0) {
+    if new_deadline.is_some_and(|deadline| deadline <= cx.now().0) {
         return cx.put(key, Field::whole_key(), Content::Tombstone);
     }
     cx.put(key, Field::whole_key(), Content::from(value));
-    if let Some(at) = expires.or(kept) {
-        cx.expire(key, at);
+    if let Some(deadline) = new_deadline.or(kept_deadline) {
+        cx.expire(key, deadline);
     }
 }
 

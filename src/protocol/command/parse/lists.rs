@@ -8,6 +8,11 @@ use super::reader::{CommandError, CommandRequest, ParsedOperation};
 use crate::protocol::command::operation::{Answer, End, Lists, Operation, Refused};
 use crate::protocol::store::Kind;
 
+/// The values of the argument `present` of `push`.
+const ALWAYS: bool = false;
+const ONLY_IF_PRESENT: bool = true;
+
+/// Parses `key element [element ...]` into a push that happens only if the list exists (`present`), or in any case.
 fn push<'a>(request: &CommandRequest<'a>, end: End, present: bool) -> ParsedOperation<'a> {
     Ok(Operation::Lists(Lists::Push {
         key: request.argument(1),
@@ -18,19 +23,19 @@ fn push<'a>(request: &CommandRequest<'a>, end: End, present: bool) -> ParsedOper
 }
 
 pub(super) fn lpush<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    push(request, End::Left, false)
+    push(request, End::Left, ALWAYS)
 }
 
 pub(super) fn rpush<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    push(request, End::Right, false)
+    push(request, End::Right, ALWAYS)
 }
 
 pub(super) fn lpushx<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    push(request, End::Left, true)
+    push(request, End::Left, ONLY_IF_PRESENT)
 }
 
 pub(super) fn rpushx<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    push(request, End::Right, true)
+    push(request, End::Right, ONLY_IF_PRESENT)
 }
 
 fn pop<'a>(request: &CommandRequest<'a>, end: End) -> ParsedOperation<'a> {
@@ -62,7 +67,7 @@ pub(in crate::protocol::command) fn list_pop_at<'a>(
     let (keys, next) = request.counted_keys(index)?.ok_or(Refused::Syntax)?;
     Ok(Operation::Lists(Lists::PopFirst {
         keys,
-        end: end(request, next)?,
+        end: end_at(request, next)?,
         count: request.pop_count(next + 1)?,
     }))
 }

@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 
 pub use arguments::{Arguments, integer};
 pub(crate) use arguments::{OwnedArguments, Span};
-pub(super) use lists::{end as end_at, pop_at as list_pop_at};
+pub(super) use lists::{end_at, list_pop_at};
 pub(crate) use lookup::served;
 pub use lookup::{Refusal, find};
 pub(super) use reader::CommandRequest;
@@ -34,6 +34,7 @@ pub(crate) use spec::Variant;
 pub use spec::{Command, Flags, Group, Verb};
 pub(crate) use table::SERVED;
 
+use self::reader::OperationParser;
 use crate::protocol::command::operation::Operation;
 use crate::protocol::command::script::{Invocation, Script};
 use crate::protocol::command::task::Step;
@@ -97,10 +98,10 @@ impl<'a> Call<'_, 'a> {
             }
             None => self.operation(now).map(|parsed| parsed.map(Step::Operation)),
             Some(Run::Direct(_)) => Some(Ok(Step::Command(self.arguments.into()))),
-            Some(Run::Eval { .. }) => Some(
-                Invocation::new(script?, self.arguments, !self.command.may_write())
-                    .map(Step::Script),
-            ),
+            Some(Run::Eval { .. }) => {
+                let is_read_only = !self.command.may_write();
+                Some(Invocation::new(script?, self.arguments, is_read_only).map(Step::Script))
+            }
             Some(Run::Script) => None,
         }
     }
@@ -109,7 +110,8 @@ impl<'a> Call<'_, 'a> {
     /// `None` for a command that is not an operation on keys, such as `PING`.
     #[inline]
     pub(crate) fn operation(&self, now: WallTime) -> Option<Result<Operation<'a>, CommandError>> {
-        Some((self.command.parser?.0)(&CommandRequest { arguments: self.arguments, now }))
+        let OperationParser(parse) = self.command.parser?;
+        Some(parse(&CommandRequest { arguments: self.arguments, now }))
     }
 }
 
@@ -160,7 +162,7 @@ mod tests {
             ("xreadgroup group streams streams count 1 streams a b > >", Some("ab")),
             ("sort a by store store b store c", Some("ac")),
         ] {
-            let owned = owned(line);
+            let owned = split_arguments(line);
             let keys = Call::new(owned.arguments()).unwrap().keys();
             let joined = keys.map(|keys| keys.collect::<Vec<_>>().concat());
             assert_eq!(joined.as_deref(), expected.map(str::as_bytes), "{line}");

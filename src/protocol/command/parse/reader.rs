@@ -26,6 +26,12 @@ pub(crate) const PATTERN_TOO_LONG: &str = "ERR pattern is longer than 4096 bytes
 pub(crate) const NOT_INT32: &str =
     "ERR value is out of range, value must between -2147483648 and 2147483647";
 
+/// The maximum length of an unsupported option that an error quotes.
+const QUOTED_BYTES_MAX: usize = 128;
+
+/// The `COUNT` of a scan that does not give one, as in Redis.
+const DEFAULT_SCAN_COUNT: u64 = 10;
+
 /// The result of parsing a request into an operation.
 pub(in crate::protocol::command) type ParsedOperation<'a> = Result<Operation<'a>, CommandError>;
 
@@ -80,7 +86,7 @@ impl CommandError {
                 format!("ERR wrong number of arguments for '{command}' command").into_bytes()
             }
             Self::Option(option) => {
-                let quoted = option.get(..128).unwrap_or(option);
+                let quoted = option.get(..QUOTED_BYTES_MAX).unwrap_or(option);
                 [b"ERR Unsupported option ", quoted].concat()
             }
         }
@@ -196,7 +202,8 @@ impl<'a> CommandRequest<'a> {
         let count = self.at_least(1, index, "ERR numkeys should be greater than 0")?;
         let count = usize::try_from(count).ok().filter(|count| *count < self.len() - index);
         Ok(count.map(|count| {
-            ((at + 1..=at + count).map(|at| self.argument(at)).collect(), at + 1 + count)
+            let keys = (index + 1..=index + count).map(|key_index| self.argument(key_index));
+            (keys.collect(), index + 1 + count)
         }))
     }
 
@@ -211,11 +218,8 @@ impl<'a> CommandRequest<'a> {
         } else {
             1
         };
-        if at + 2 * usize::from(has_count) < self.len() {
-            Err(Refused::Syntax.into())
-        } else {
-            Ok(count)
-        }
+        let has_extra_arguments = index + 2 * usize::from(has_count) < self.len();
+        if has_extra_arguments { Err(Refused::Syntax.into()) } else { Ok(count) }
     }
 
     /// Parses a glob pattern; see [`PATTERN_BYTES_MAX`].
@@ -254,7 +258,7 @@ impl<'a> CommandRequest<'a> {
         let operation = match self.scan_options(cursor, 3) {
             // Only `SCAN` has the option `TYPE`.
             Ok((_, Some(_))) => Err(Refused::Syntax.into()),
-            part => part.map(|(part, _)| scan(self.argument(1), part)),
+            options => options.map(|(part, _)| scan(self.argument(1), part)),
         };
         let empty_page = || Answer::Array(vec![Answer::bulk("0"), Answer::Array(Vec::new())]);
         self.check_key_first(kind, empty_page, operation)
@@ -277,8 +281,9 @@ impl<'a> CommandRequest<'a> {
         cursor: u64,
         start: usize,
     ) -> Result<(Part<'a>, Option<Argument<'a>>), CommandError> {
-        let (mut part, mut kind) = (Part { cursor, count: 10, pattern: None }, None);
-        for at in (at..self.len()).step_by(2) {
+        let (mut part, mut kind) =
+            (Part { cursor, count: DEFAULT_SCAN_COUNT, pattern: None }, None);
+        for index in (start..self.len()).step_by(2) {
             if index + 1 == self.len() {
                 return Err(Refused::Syntax.into());
             } else if self.is(index, "match") {

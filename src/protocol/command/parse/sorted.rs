@@ -8,7 +8,8 @@ use crate::protocol::command::operation::{
 use crate::protocol::store::Kind;
 
 pub(super) fn zadd<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    add(request, false)
+    let increment = false;
+    add(request, increment)
 }
 
 /// Parses `key [options] score member [score member ...]`. As in Redis, `ZINCRBY` is `ZADD` with `INCR`.
@@ -71,7 +72,8 @@ fn add<'a>(request: &CommandRequest<'a>, mut increment: bool) -> ParsedOperation
 }
 
 pub(super) fn zincrby<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    add(request, true)
+    let increment = true;
+    add(request, increment)
 }
 
 pub(super) fn zrem<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
@@ -169,14 +171,23 @@ enum RangeKind {
     Name,
 }
 
+/// The order that a command implies.
+#[derive(Clone, Copy, PartialEq)]
+enum Direction {
+    Ascending,
+    Descending,
+}
+
+/// Parses a command of the `ZRANGE` family, whose source key is argument `key_index`. That is 1, or 2 for
+/// `ZRANGESTORE`, whose destination comes first. `implied` and `direction` are what the command's name implies.
 fn range<'a>(
     request: &CommandRequest<'a>,
-    key: usize,
-    fixed: RangeKind,
-    mut reverse: bool,
-    stores: bool,
+    key_index: usize,
+    implied: RangeKind,
+    direction: Direction,
 ) -> ParsedOperation<'a> {
-    let (mut by, mut limit, mut scores) = (fixed, None, false);
+    let (mut reverse, stores) = (direction == Direction::Descending, key_index == 2);
+    let (mut by, mut limit, mut scores) = (implied, None, false);
     let mut index = key_index + 3;
     while index < request.len() {
         if request.is(index, "withscores") && !stores {
@@ -218,7 +229,7 @@ fn range<'a>(
     };
     let to = stores.then(|| request.argument(1));
     Ok(Operation::Sorted(Sorted::Range {
-        key: request.argument(key),
+        key: request.argument(key_index),
         by,
         reverse,
         limit,
@@ -228,34 +239,34 @@ fn range<'a>(
 }
 
 pub(super) fn zrange<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    range(request, 1, RangeKind::Unspecified, false, false)
+    range(request, 1, RangeKind::Unspecified, Direction::Ascending)
 }
 
 pub(super) fn zrangestore<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    range(request, 2, RangeKind::Unspecified, false, true)
+    range(request, 2, RangeKind::Unspecified, Direction::Ascending)
 }
 
 pub(super) fn zrevrange<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    range(request, 1, RangeKind::Rank, true, false)
+    range(request, 1, RangeKind::Rank, Direction::Descending)
 }
 
 pub(super) fn zrangebyscore<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    range(request, 1, RangeKind::Score, false, false)
+    range(request, 1, RangeKind::Score, Direction::Ascending)
 }
 
 pub(super) fn zrevrangebyscore<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    range(request, 1, RangeKind::Score, true, false)
+    range(request, 1, RangeKind::Score, Direction::Descending)
 }
 
 pub(super) fn zrangebylex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    range(request, 1, RangeKind::Name, false, false)
+    range(request, 1, RangeKind::Name, Direction::Ascending)
 }
 
 pub(super) fn zrevrangebylex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    range(request, 1, RangeKind::Name, true, false)
+    range(request, 1, RangeKind::Name, Direction::Descending)
 }
 
-fn rank<'a>(request: &CommandRequest<'a>, reverse: bool) -> ParsedOperation<'a> {
+fn rank<'a>(request: &CommandRequest<'a>, direction: Direction) -> ParsedOperation<'a> {
     let score = match request.len() {
         3 => false,
         4 if request.is(3, "withscore") => true,
@@ -264,20 +275,21 @@ fn rank<'a>(request: &CommandRequest<'a>, reverse: bool) -> ParsedOperation<'a> 
     Ok(Operation::Sorted(Sorted::Rank {
         key: request.argument(1),
         member: request.argument(2),
-        reverse,
+        reverse: direction == Direction::Descending,
         score,
     }))
 }
 
 pub(super) fn zrank<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    rank(request, false)
+    rank(request, Direction::Ascending)
 }
 
 pub(super) fn zrevrank<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    rank(request, true)
+    rank(request, Direction::Descending)
 }
 
-fn pop<'a>(request: &CommandRequest<'a>, greatest: bool) -> ParsedOperation<'a> {
+fn pop<'a>(request: &CommandRequest<'a>, direction: Direction) -> ParsedOperation<'a> {
+    let greatest = direction == Direction::Descending;
     let count = match request.len() {
         2 => None,
         3 => Some(request.non_negative(2)?),
@@ -287,11 +299,11 @@ fn pop<'a>(request: &CommandRequest<'a>, greatest: bool) -> ParsedOperation<'a> 
 }
 
 pub(super) fn zpopmin<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    pop(request, false)
+    pop(request, Direction::Ascending)
 }
 
 pub(super) fn zpopmax<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    pop(request, true)
+    pop(request, Direction::Descending)
 }
 
 pub(super) fn zrandmember<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {

@@ -312,23 +312,23 @@ impl fmt::Debug for Direct {
 impl Movable {
     /// Returns the positions of the keys, or `None` if the arguments are invalid.
     pub(super) fn positions(self, arguments: Arguments<'_>) -> Option<std::ops::Range<usize>> {
-        let counted = |at: usize, min: usize| {
-            let count = usize::try_from(integer(arguments.at(at))?).ok();
-            Some(
-                at + 1
-                    ..at + 1 + count.filter(|count| (min..arguments.len() - at).contains(count))?,
-            )
+        // The keys after the `numkeys` at `index`, of which there must be at least `min`.
+        let counted = |index: usize, min: usize| {
+            let count = usize::try_from(integer(arguments.at(index))?).ok();
+            let count = count.filter(|count| (min..arguments.len() - index).contains(count))?;
+            Some(index + 1..index + 1 + count)
         };
-        // Finds the position after a keyword. Skips option values, which could be spelled like a keyword.
-        let after = |mut at: usize, wanted: &[u8]| {
-            while !arguments.get(at)?.eq_ignore_ascii_case(wanted) {
-                at += match &arguments.at(at).to_ascii_lowercase()[..] {
+        // Searches for a keyword from `index` on, and returns the index after it. Skips the values of the options of
+        // `XREAD` and `SORT`, which could be spelled like a keyword.
+        let after_keyword = |mut index: usize, keyword: &[u8]| {
+            while !arguments.get(index)?.eq_ignore_ascii_case(keyword) {
+                index += match &arguments.at(index).to_ascii_lowercase()[..] {
                     b"group" | b"limit" => 3,
                     b"count" | b"block" | b"by" | b"get" => 2,
                     _ => 1,
                 };
             }
-            Some(at + 1).filter(|next| *next < arguments.len())
+            Some(index + 1).filter(|next| *next < arguments.len())
         };
         match self {
             Self::Counted(index) => counted(index, 1),

@@ -44,9 +44,11 @@ impl ExpiryOptions {
         }
         let unit = ExpiryUnit::of(request.arguments.at(index))
             .filter(|_| !self.has_keyword && index + 1 < request.len())?;
-        let is_same = self.time.as_ref().is_none_or(|(before, _)| *before == unit);
-        is_same.then(|| self.time = Some((unit, at + 1)))?;
-        Some(at + 2)
+        if self.time.as_ref().is_some_and(|(earlier_unit, _)| *earlier_unit != unit) {
+            return None;
+        }
+        self.time = Some((unit, index + 1));
+        Some(index + 2)
     }
 
     /// Returns the resulting expiry: the given time, `for_keyword` after `KEEPTTL` or `PERSIST`, or `fallback` without
@@ -59,7 +61,7 @@ impl ExpiryOptions {
     ) -> Result<Expiry, CommandError> {
         match self.time {
             Some((unit, index)) => request.positive_expiry(index, &unit),
-            None if self.keyword => Ok(keyword),
+            None if self.has_keyword => Ok(for_keyword),
             None => Ok(fallback),
         }
     }
@@ -92,15 +94,15 @@ pub(super) fn set<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
 }
 
 pub(super) fn setex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    set_with_ttl(request, true)
+    set_with_ttl(request, &ExpiryUnit { seconds: true, absolute: false })
 }
 
 pub(super) fn psetex<'a>(request: &CommandRequest<'a>) -> ParsedOperation<'a> {
-    set_with_ttl(request, false)
+    set_with_ttl(request, &ExpiryUnit { seconds: false, absolute: false })
 }
 
-fn set_with_ttl<'a>(request: &CommandRequest<'a>, seconds: bool) -> ParsedOperation<'a> {
-    let expiry = request.positive_expiry(2, &ExpiryUnit { seconds, absolute: false })?;
+fn set_with_ttl<'a>(request: &CommandRequest<'a>, unit: &ExpiryUnit) -> ParsedOperation<'a> {
+    let expiry = request.positive_expiry(2, unit)?;
     let (key, value, when, get) = (request.argument(1), request.argument(3), When::Always, false);
     Ok(Operation::Text(Text::Set { key, value, expiry, when, get }))
 }

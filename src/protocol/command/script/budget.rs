@@ -58,12 +58,16 @@ const REPLY_PART_WORK: u64 = 10;
 /// memory only afterwards.
 const UNGUARDED_BYTES_MAX: usize = 4 << 10;
 
-/// The limits of a trial in a reused interpreter, whose heap is at most [`REUSED_BYTES_MAX`]. A run within these limits
-/// stays below every limit of a fresh interpreter and below its first garbage collection, so both give the same result.
+// The limits of a trial. A run within them stays below every limit of a fresh interpreter and below its first garbage
+// collection, so both give the same result. The assertion below checks that.
+
+/// How much a trial may allocate.
 pub(super) const TRIAL_BYTES_MAX: usize = 512 << 10;
+/// The maximum heap size of a reused interpreter.
 pub(super) const REUSED_BYTES_MAX: usize = 8 << 20;
 const TRIAL_INSTRUCTIONS_MAX: u64 = 200_000;
 const TRIAL_CHARGES_MAX: u64 = 20_000_000;
+/// The surcharges that a trial may incur for traversing tables.
 const TRIAL_SCANS_MAX: u64 = 20_000_000;
 
 const _: () = assert!(
@@ -132,11 +136,8 @@ pub(super) fn build_within_limit<T>(
     let limit = lua.set_memory_limit(0)?;
     let built = build();
     lua.set_memory_limit(limit)?;
-    if (1..lua.used_memory()).contains(&limit) {
-        Err(Error::MemoryError("not enough memory".to_owned()))
-    } else {
-        built
-    }
+    let is_exceeded = limit > 0 && lua.used_memory() > limit;
+    if is_exceeded { Err(Error::MemoryError("not enough memory".to_owned())) } else { built }
 }
 
 /// Tracks the work and memory of the current run.
@@ -294,9 +295,15 @@ impl Budget {
         if !self.is_metered() {
             return Ok(());
         }
-        let emptied = self.instructions.get() / INSTRUCTIONS_PER_SCANNED_UNIT;
-        let largest = self.largest.get().max(4 * self.longest_list.get()) / SCANNED_BYTES_PER_UNIT;
-        let work = if self.is_trial.get() { emptied } else { emptied.min(largest as u64) };
+        let bound_by_instructions = self.instructions.get() / INSTRUCTIONS_PER_SCANNED_UNIT;
+        // `build_values` keeps the tables of replies out of `largest_allocation`, so they count by their length.
+        let largest_table_bytes = self.largest_allocation.get().max(4 * self.longest_list.get());
+        let bound_by_size = (largest_table_bytes / SCANNED_BYTES_PER_UNIT) as u64;
+        let work = if self.is_trial.get() {
+            bound_by_instructions
+        } else {
+            bound_by_instructions.min(bound_by_size)
+        };
         self.surcharges.set(self.surcharges.get() + work);
         if self.is_trial.get() && self.surcharges.get() > TRIAL_SCANS_MAX {
             return Err(self.abort(Abort::Work));
@@ -353,8 +360,8 @@ impl Budget {
             Pass::Estimated => 2 * WEIGHT_BYTES,
             Pass::Exact => 8 * WEIGHT_BYTES,
         };
-        let mut surcharge =
-            grown / BYTES_PER_UNIT + self.largest.get() / weight_bytes * TICK_INSTRUCTIONS as usize;
+        let weight = self.largest_allocation.get() / weight_bytes;
+        let mut surcharge = grown / BYTES_PER_UNIT + weight * TICK_INSTRUCTIONS as usize;
         // A trial does not track metatable chains, so charge for them only after the point where a trial would have
         // ended.
         if self.instructions.get() > TRIAL_INSTRUCTIONS_MAX

@@ -57,7 +57,8 @@ struct Chains<const HAS_ODD_MODULUS: bool> {
 
 impl Strings {
     pub(super) fn add(&mut self, bytes: &[u8]) -> InsertionCost {
-        let (work, (hash, prefix)) = (self.work(bytes), hashes(bytes));
+        let work = self.creation_work(bytes);
+        let (hash, prefix_hash) = hashes(bytes);
         let fingerprint = XxHash3_64::oneshot(bytes);
         if let Some(prefix_hash) = prefix_hash {
             self.same_prefix.insert(fingerprint, prefix_hash);
@@ -121,7 +122,11 @@ impl<const HAS_ODD_MODULUS: bool> Chains<HAS_ODD_MODULUS> {
                 self.lengths[Self::bucket(*hash, buckets)] += 1;
             }
         }
-        let entry = self.members.entry(fingerprint, |it| it.0 == fingerprint, |it| it.0);
+        let entry = self.members.entry(
+            fingerprint,
+            |(known, _)| *known == fingerprint,
+            |(known, _)| *known,
+        );
         let Entry::Vacant(entry) = entry else { return false };
         entry.insert((fingerprint, hash));
         let bucket = Self::bucket(hash, self.lengths.len());
@@ -130,8 +135,10 @@ impl<const HAS_ODD_MODULUS: bool> Chains<HAS_ODD_MODULUS> {
     }
 
     fn remove(&mut self, fingerprint: u64) {
-        if let Ok(entry) = self.members.find_entry(fingerprint, |it| it.0 == fingerprint) {
-            let bucket = Self::bucket(entry.remove().0.1, self.lengths.len());
+        if let Ok(entry) = self.members.find_entry(fingerprint, |(known, _)| *known == fingerprint)
+        {
+            let ((_, hash), _) = entry.remove();
+            let bucket = Self::bucket(hash, self.lengths.len());
             self.lengths[bucket] -= 1;
         }
     }

@@ -13,6 +13,9 @@ use crate::protocol::command::operation::{Answer, score};
 /// The maximum nesting depth of a script's reply. A deeper reply could not be forwarded between nodes.
 const REPLY_DEPTH_MAX: usize = 16;
 
+/// The significant digits with which Lua converts a number to a string.
+pub(super) const LUA_DIGITS: i32 = 14;
+
 /// The work charged for determining which kind of reply a table represents.
 const TABLE_WORK: u64 = 50;
 
@@ -73,7 +76,9 @@ pub(super) fn error_text(error: &Value) -> (Vec<u8>, bool) {
         Value::String(text) => (text.as_bytes().to_vec(), false),
         Value::Boolean(boolean) => (boolean.to_string().into_bytes(), false),
         other => {
-            (number(other).map_or(kind(other).to_owned(), |it| format(it, 14)).into_bytes(), false)
+            let text =
+                number(other).map_or(kind(other).to_owned(), |number| format(number, LUA_DIGITS));
+            (text.into_bytes(), false)
         }
     }
 }
@@ -116,7 +121,9 @@ pub(super) fn to_lua(lua: &Lua, answer: &Answer, is_resp3: bool) -> mlua::Result
     let list = |all: &[Answer]| {
         build_table(
             all.len(),
-            &mut (1..).zip(all).map(|(at, it)| Ok((Value::Integer(at), convert(it)?))),
+            &mut (1..)
+                .zip(all)
+                .map(|(index, element)| Ok((Value::Integer(index), convert(element)?))),
         )
     };
     match answer {

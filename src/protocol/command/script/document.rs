@@ -54,9 +54,12 @@ pub(super) struct Decoder<'a> {
     problem: Cell<&'static str>,
 }
 
-/// Deserializes one Lua value. The second field is the value's nesting depth.
+/// Deserializes one Lua value.
 #[derive(Clone, Copy)]
-struct Seed<'a>(&'a Decoder<'a>, usize);
+struct Seed<'a> {
+    decoder: &'a Decoder<'a>,
+    depth: usize,
+}
 
 impl<'a> Decoder<'a> {
     pub(super) fn new(
@@ -70,12 +73,12 @@ impl<'a> Decoder<'a> {
     }
 
     pub(super) fn decode<'de>(&self, source: impl Deserializer<'de>) -> mlua::Result<Value> {
-        let value = Seed(self, 0).deserialize(source);
-        value.map_err(|error| self.failure.take().unwrap_or_else(|| self.library_error(error)))
+        let value = Seed { decoder: self, depth: 0 }.deserialize(source);
+        value.map_err(|error| self.failure.take().unwrap_or_else(|| self.parse_error(error)))
     }
 
     /// Returns the script error for input that the parser rejected.
-    pub(super) fn library_error(&self, error: impl fmt::Display) -> mlua::Error {
+    pub(super) fn parse_error(&self, error: impl fmt::Display) -> mlua::Error {
         if self.budget.is_metered() {
             library_error(self.lua, self.problem.get())
         } else {
@@ -102,11 +105,12 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Value, D::Error> {
-        if self.1 > DEPTH_MAX {
-            return Err(self.0.reject("Found too many nested data structures"));
+        let Self { decoder, depth } = self;
+        if depth > DEPTH_MAX {
+            return Err(decoder.reject("Found too many nested data structures"));
         }
-        self.0.check::<_, D::Error>(self.0.budget.charge(VALUE_WORK))?;
-        source.deserialize_any(Self(self.0, self.1 + 1))
+        decoder.to_serde::<_, D::Error>(decoder.budget.charge(VALUE_WORK))?;
+        source.deserialize_any(Self { decoder, depth: depth + 1 })
     }
 }
 
@@ -118,7 +122,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(self.0.null.clone())
+        Ok(self.decoder.null.clone())
     }
 
     fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
@@ -138,33 +142,38 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Value, E> {
-        self.visit_bytes(&(self.0.unescape)(text))
+        self.visit_bytes(&(self.decoder.unescape)(text))
     }
 
     fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Value, E> {
-        self.0.check(self.0.budget.string(self.0.lua, bytes).map(Value::String))
+        let decoder = self.decoder;
+        decoder.to_serde(decoder.budget.create_string(decoder.lua, bytes).map(Value::String))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
-        let (table, mut at) = (self.0.check::<_, A::Error>(self.0.lua.create_table())?, 0);
+        let decoder = self.decoder;
+        let (table, mut index) = (decoder.to_serde::<_, A::Error>(decoder.lua.create_table())?, 0);
         while let Some(value) = elements.next_element_seed(self)? {
-            at += 1;
-            self.0.check::<_, A::Error>(table.raw_set(at, value))?;
+            index += 1;
+            decoder.to_serde::<_, A::Error>(table.raw_set(index, value))?;
         }
         Ok(Value::Table(table))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
-        let table = self.0.check::<_, A::Error>(self.0.lua.create_table())?;
+        let decoder = self.decoder;
+        let table = decoder.to_serde::<_, A::Error>(decoder.lua.create_table())?;
         while let Some((key, value)) = entries.next_entry_seed(self, self)? {
             if key.is_table() || key.is_nil() || key.as_number().is_some_and(f64::is_nan) {
-                return Err(self.0.reject("a map's key must be a string, a number or a boolean"));
+                return Err(decoder.reject("a map's key must be a string, a number or a boolean"));
             }
             if let Some(number) = convert::number(&key) {
-                self.0
-                    .check::<_, A::Error>(self.0.budget.meter(|meter| meter.number_key(number)))?;
+                // Charge for the key's hash collisions.
+                decoder.to_serde::<_, A::Error>(
+                    decoder.budget.meter(|meter| meter.record_number_key(number)),
+                )?;
             }
-            self.0.check::<_, A::Error>(table.raw_set(key, value))?;
+            decoder.to_serde::<_, A::Error>(table.raw_set(key, value))?;
         }
         Ok(Value::Table(table))
     }

@@ -13,6 +13,9 @@ use super::portable::{LONG_LIMIT, long};
 /// The work charged to the script's budget for one conversion.
 const CONVERSION_WORK: u64 = 40;
 
+/// The digits after the point, or for `%g` the significant digits, without a precision.
+const DEFAULT_PRECISION: usize = 6;
+
 const FLAGS: &[u8] = b"-+ #0";
 
 /// `%s` without a precision copies a string of at least this length whole, NUL bytes included.
@@ -32,7 +35,9 @@ pub(super) fn format(
     mut template: &[u8],
     values: MultiValue,
 ) -> mlua::Result<Vec<u8>> {
-    let (mut bytes, mut values) = (Vec::new(), (2..).zip(values.iter().map(Some).chain([None])));
+    let mut bytes = Vec::new();
+    // Each value with its argument number for error messages, followed by a `None` for a missing value.
+    let mut values = (2..).zip(values.iter().map(Some).chain([None]));
     budget.charge_bytes(template.len())?;
     while let Some(percent) = memchr::memchr(b'%', template) {
         bytes.extend_from_slice(&template[..percent]);
@@ -55,7 +60,7 @@ pub(super) fn format(
         match letter {
             b's' | b'q' => {
                 let mut text = Vec::new();
-                if !convert::append(value, 14, &mut text) {
+                if !convert::append(value, convert::LUA_DIGITS, &mut text) {
                     return Err(expected("string"));
                 }
                 if letter == b'q' {
@@ -97,16 +102,17 @@ impl<'a> FormatSpec<'a> {
         if flags.len() > FLAGS.len() {
             return Err("invalid format (repeated flags)");
         }
-        let number = |text: &'a [u8]| match text.iter().take_while(|it| it.is_ascii_digit()).count()
-        {
-            3.. => Err("invalid format (width or precision too long)"),
-            count => Ok((
-                text[..count].iter().fold(0, |sum, it| 10 * sum + usize::from(it - b'0')),
-                &text[count..],
-            )),
-        };
-        let (width, rest) = number(rest)?;
-        let parsed_precision = rest.strip_prefix(b".").map(number).transpose()?;
+        // Splits off a number of at most two digits, which is 0 if there are none.
+        let split_number =
+            |text: &'a [u8]| match text.iter().take_while(|byte| byte.is_ascii_digit()).count() {
+                3.. => Err("invalid format (width or precision too long)"),
+                count => Ok((
+                    text[..count].iter().fold(0, |sum, digit| 10 * sum + usize::from(digit - b'0')),
+                    &text[count..],
+                )),
+            };
+        let (width, rest) = split_number(rest)?;
+        let parsed_precision = rest.strip_prefix(b".").map(split_number).transpose()?;
         let precision = parsed_precision.map(|(precision, _)| precision);
         Ok((Self { flags, width, precision }, parsed_precision.map_or(rest, |(_, rest)| rest)))
     }
@@ -155,13 +161,19 @@ impl<'a> FormatSpec<'a> {
     /// Formats a finite number for `%e` or `%g`. `fish_printf` is not used here, because it can get the last digit
     /// wrong.
     fn format_scientific(&self, letter: u8, number: f64) -> Vec<u8> {
-        let (is_general, has) = (letter | 0x20 == b'g', |flag| self.flags.contains(&flag));
-        let places = self.precision.unwrap_or(6).saturating_sub(is_general.into());
+        let is_general = letter.eq_ignore_ascii_case(&b'g');
+        let has_flag = |flag| self.flags.contains(&flag);
+        // For `%g`, the precision includes the digit before the point.
+        let places = self.precision.unwrap_or(DEFAULT_PRECISION).saturating_sub(is_general.into());
         let text = format!("{:.places$e}", number.abs());
         let (digits, exponent) = text.split_once('e').unwrap_or_default();
         let exponent: isize = exponent.parse().unwrap_or_default();
-        let fixed = places.checked_add_signed(-exponent).filter(|_| is_general && exponent >= -4);
-        let mut body = fixed.map_or(digits.to_owned(), |it| format!("{:.it$}", number.abs()));
+        // `%g` uses fixed notation if the exponent is at least -4 and below the precision.
+        let fixed_places =
+            places.checked_add_signed(-exponent).filter(|_| is_general && exponent >= -4);
+        let mut body =
+            fixed_places.map_or(digits.to_owned(), |places| format!("{:.places$}", number.abs()));
+        // The flag `#` forces a point, and keeps the trailing zeros that `%g` otherwise drops.
         match (has_flag(b'#'), body.contains('.')) {
             (true, false) => body.push('.'),
             (false, true) if is_general => {
@@ -175,13 +187,13 @@ impl<'a> FormatSpec<'a> {
         }
         let signs =
             [(number.is_sign_negative(), "-"), (has_flag(b'+'), "+"), (has_flag(b' '), " ")];
-        let sign = signs.iter().find(|it| it.0).map_or("", |it| it.1);
+        let sign = signs.iter().find(|(applies, _)| *applies).map_or("", |(_, sign)| *sign);
         let zero_padded_width = if has_flag(b'0') && !has_flag(b'-') {
             self.width.saturating_sub(sign.len())
         } else {
             0
         };
-        self.padded(format!("{sign}{body:0>width$}").as_bytes())
+        self.padded(format!("{sign}{body:0>zero_padded_width$}").as_bytes())
     }
 }
 

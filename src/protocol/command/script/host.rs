@@ -30,6 +30,21 @@ const CELL_WORK: u64 = 100;
 const ARGUMENT_WORK: u64 = 5;
 const COMBINED_ELEMENT_WORK: u64 = 30;
 
+/// The work of each key that a command on the whole database visits.
+const KEY_WORK: u64 = 10;
+
+/// The work of `redis.sha1hex`, in addition to one unit per byte.
+const SHA1_WORK: u64 = 100;
+
+/// The significant digits with which a number becomes a command's argument. 17 preserve every `f64`.
+const ARGUMENT_DIGITS: i32 = 17;
+
+/// The memory that is counted for a published message, in addition to its channel and text.
+const MESSAGE_OVERHEAD_BYTES: usize = 64;
+
+/// The value of `redis.REPL_ALL`.
+const REPL_ALL: f64 = 3.0;
+
 /// The name prefixes of the [`LINEAR`] commands that copy, hash or sort every element.
 const COMBINING: [&str; 7] = ["sdiff", "sinter", "sort", "sunion", "zdiff", "zinter", "zunion"];
 
@@ -129,10 +144,11 @@ impl<'h, 'd> Host<'h, 'd> {
 
     /// Implements `redis.setresp`.
     pub(super) fn set_protocol(&mut self, version: Option<f64>) -> mlua::Result<()> {
-        let version = version.filter(|it| [2.0, 3.0].contains(it));
-        self.cx.context.is_resp3 = version.ok_or_else(|| {
+        let version = version.filter(|version| [2.0, 3.0].contains(version));
+        let version = version.ok_or_else(|| {
             Error::external(CodedError("ERR RESP version must be 2 or 3.".into()))
-        })? == 3.0;
+        })?;
+        self.cx.context.is_resp3 = version == 3.0;
         Ok(())
     }
 
@@ -148,8 +164,8 @@ impl<'h, 'd> Host<'h, 'd> {
         spans.clear();
         let are_valid_arguments = values.iter().all(|value| {
             let start = source.len() as u32;
-            let is_valid_argument =
-                source.len() <= MEMORY_BYTES_MAX && convert::append(value, 17, &mut source);
+            let is_valid_argument = source.len() <= MEMORY_BYTES_MAX
+                && convert::append(value, ARGUMENT_DIGITS, &mut source);
             spans.push(Span { start, end: source.len() as u32 });
             is_valid_argument
         });
@@ -175,7 +191,7 @@ impl<'h, 'd> Host<'h, 'd> {
         if let Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) =
             &answer
             && !self.cx.context.is_resp3
-            && let Some(list) = lazy::list(lua, self.budget, all)?
+            && let Some(list) = lazy::try_create(lua, self.budget, all)?
         {
             return Ok(Value::Table(list));
         }
@@ -205,7 +221,7 @@ impl<'h, 'd> Host<'h, 'd> {
             }
             Err(_) => return Ok(error_reply("ERR Unknown Redis command called from script")),
         };
-        let (command, written) = (call.command, self.cx.written());
+        let (command, cells_before) = (call.command, self.cx.cells_written());
         if let Some(refusal) = self.refusal(&call) {
             return Ok(error_reply(refusal));
         }
@@ -219,7 +235,7 @@ impl<'h, 'd> Host<'h, 'd> {
                     .execute_keyless(&call)
                     .unwrap_or_else(|parse_error| Answer::Misread(parse_error.text(command.name))),
             };
-        let cells = self.cx.written() - written;
+        let cells = self.cx.cells_written() - cells_before;
         self.has_written |= command.flags.has(Flags::WRITE);
         // A stream read may find its reply too long only after it has marked entries as delivered. Aborting the script
         // undoes that.
@@ -271,7 +287,7 @@ impl<'h, 'd> Host<'h, 'd> {
                     "ERR a script runs in one shard, so it cannot call commands on the whole database",
                 ));
             } else if name != "dbsize" {
-                self.budget.charge(10 * cx.keys_in_all_databases() as u64)?;
+                self.budget.charge(KEY_WORK * cx.keys_in_all_databases() as u64)?;
             }
         } else if LINEAR.binary_search(&name).is_ok() {
             self.charge_linear(call)?;
@@ -327,7 +343,8 @@ impl<'h, 'd> Host<'h, 'd> {
             (Verb::Ping, _) if arguments.len() == 1 => Answer::Status("PONG".to_owned()),
             (Verb::Ping | Verb::Echo, _) => Answer::bulk(arguments.at(1)),
             (Verb::Time, _) => {
-                Answer::bulks([now.0 / 1_000, now.0 % 1_000 * 1_000].map(|part| part.to_string()))
+                let (seconds, microseconds) = (now.0 / 1_000, now.0 % 1_000 * 1_000);
+                Answer::bulks([seconds, microseconds].map(|part| part.to_string()))
             }
             (Verb::Select, _) => {
                 self.cx.context.database = database_at(&CommandRequest { arguments, now }, 1)?;
@@ -340,7 +357,7 @@ impl<'h, 'd> Host<'h, 'd> {
                         "ERR too large: a published message is limited to 1 MB",
                     ));
                 }
-                self.bytes += 64 + channel.len() + message.len();
+                self.published_bytes += MESSAGE_OVERHEAD_BYTES + channel.len() + message.len();
                 self.cx.effects.published.push((
                     channel.into(),
                     message.into(),
@@ -416,14 +433,14 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     redis.set("status_reply", lua.create_function(reply_builder("ok"))?)?;
     let budget = Rc::clone(budget);
     let sha1hex = move |_: &Lua, text: Text| {
-        budget.charge(100 + text.as_bytes().len() as u64).map(|()| sha1_hex(&text.as_bytes()))
+        budget.charge(SHA1_WORK + text.as_bytes().len() as u64).map(|()| sha1_hex(&text.as_bytes()))
     };
     redis.set("sha1hex", lua.create_function(sha1hex)?)?;
     // `redis.log` does nothing, because every voter would log the same line, and again at each replay.
     redis.set("log", lua.create_function(|_, _: MultiValue| Ok(()))?)?;
     redis.set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
     let set_repl = |lua: &Lua, flags: f64| {
-        if flags == 3.0 {
+        if flags == REPL_ALL {
             Ok(())
         } else {
             Err(library_error(lua, "every write is replicated: only redis.REPL_ALL is supported"))
@@ -447,12 +464,11 @@ pub(super) fn register_random(lua: &Lua, random: &Rc<Random>) -> mlua::Result<()
         if min <= max {
             Ok((fraction * (max - min + 1.0)).floor() + min)
         } else {
+            let (_, second_argument) = bounds;
+            let bad_argument = 1 + u8::from(second_argument.is_some());
             Err(library_error(
                 lua,
-                format!(
-                    "bad argument #{} to 'random' (interval is empty)",
-                    1 + u8::from(bounds.1.is_some())
-                ),
+                format!("bad argument #{bad_argument} to 'random' (interval is empty)"),
             ))
         }
     };

@@ -70,7 +70,7 @@ struct Rewriter<'a> {
 /// Rewrites `source` for the exact pass if `is_exact`, and otherwise for the estimated pass. With `samples_tables`, key
 /// guards also get the table that is stored into.
 pub(super) fn instrument(source: &[u8], is_exact: bool, samples_tables: bool) -> Instrumented {
-    let (tokens, wraps, cost) = (tokens(source), Vec::new(), Cost::default());
+    let (tokens, wraps, cost) = (tokenize(source), Vec::new(), Cost::default());
     let mut rewriter = Rewriter {
         source,
         tokens,
@@ -254,7 +254,8 @@ impl<'a> Rewriter<'a> {
 
     /// Reads an expression, if one starts here.
     fn read_expression(&mut self) {
-        let (mut jumps, mut compared) = (0, None);
+        // The number of `and` and `or` so far, and the tokens of a comparison's left side while its right side is read.
+        let (mut jumps, mut left_of_comparison) = (0, None);
         loop {
             let start = self.cursor;
             if !self.read_term() {
@@ -290,9 +291,12 @@ impl<'a> Rewriter<'a> {
     /// `+` and `-`, and last `..`.
     fn read_term(&mut self) -> bool {
         let (first, mut is_concatenation) = (self.cursor, false);
-        // Where the current operand of `..` and the current product start, and the operators that await their right side.
-        let (mut operand_start, mut product_start, mut modulo, mut powers) =
-            (first, first, None, Vec::new());
+        // The first token of the current operand of `..`, and of the current product.
+        let (mut operand_start, mut product_start) = (first, first);
+        // The position of a `%` that awaits the end of its right side.
+        let mut pending_modulo = None;
+        // The same for a chain of `^`: the start of each base, and the position of its operator.
+        let mut pending_powers = Vec::new();
         loop {
             while matches!(self.peek(), b"-" | b"not" | b"#") {
                 self.cursor += 1;
@@ -393,6 +397,7 @@ impl<'a> Rewriter<'a> {
                 _ => return self.cursor -= 1,
             }
             if let Some(path) = path.as_ref().filter(|_| self.samples_tables && first == GUARD) {
+                // The cursor is just past the `)]` of `[key(k)]`.
                 self.key_guard_arguments.push((self.cursor - 2, format!(",{}", path.join(","))));
             }
             let step = match token {
@@ -409,26 +414,32 @@ impl<'a> Rewriter<'a> {
         }
     }
 
+    /// Returns the source with all edits applied.
     fn output(&self) -> Vec<u8> {
         // Each edit is (byte offset, order among edits at that offset, text to insert).
+        const CLOSING: u8 = 0;
+        const SEMICOLON: u8 = 1;
+        const OPENING: u8 = 2;
         let mut edits = Vec::with_capacity(2 * self.wraps.len());
         let mut source = self.source.to_vec();
         self.commas.iter().for_each(|operator| source[self.tokens[*operator].start] = b',');
+        // Outer ranges go first, and the stable sort below keeps them first among openings at one offset.
         for (tokens, opening) in self.wraps.iter().rev() {
-            edits.push((self.tokens[tokens.start].start, 2, opening.clone()));
+            edits.push((self.tokens[tokens.start].start, OPENING, opening.clone()));
             let end = self.tokens[tokens.end - 1].end;
-            edits.push((end, 0, ")".to_owned()));
+            edits.push((end, CLOSING, ")".to_owned()));
             // After a literal, `(` starts a new statement. After the guard it would be a call, so insert a `;`.
-            edits.extend((self.token(tokens.end) == b"(").then(|| (end, 1, ";".to_owned())));
+            edits
+                .extend((self.token(tokens.end) == b"(").then(|| (end, SEMICOLON, ";".to_owned())));
         }
-        let arguments = self.arguments.iter();
-        edits.extend(
-            arguments.filter_map(|(at, text)| Some((self.tokens.get(*at)?.start, 2, text.clone()))),
-        );
-        edits.sort_by_key(|(at, order, _)| (*at, *order));
-        edits.dedup_by(|one, other| one.1 == 1 && one == other);
+        edits.extend(self.key_guard_arguments.iter().filter_map(|(position, text)| {
+            Some((self.tokens.get(*position)?.start, OPENING, text.clone()))
+        }));
+        edits.sort_by_key(|(offset, order, _)| (*offset, *order));
+        // Guards that end at the same token need only one `;`.
+        edits.dedup_by(|one, other| matches!(*one, (_, SEMICOLON, _)) && one == other);
         let (mut output, mut copied) = (Vec::with_capacity(self.source.len()), 0);
-        for (at, _, text) in edits {
+        for (offset, _, text) in edits {
             output.extend_from_slice(&source[copied..offset]);
             output.extend_from_slice(text.as_bytes());
             copied = offset;

@@ -3,15 +3,27 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use mlua::{Lua, LuaString, Table, Value};
+use mlua::{Integer, Lua, LuaString, Table, Value};
 
 use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, library_error};
-use super::convert::{format, kind, number};
+use super::convert::{LUA_DIGITS, format, kind, number};
 use super::document::{DEPTH_MAX, Decoder, VALUE_WORK, count_keys};
 
 /// cjson passes invalid UTF-8 through, but `serde_json` rejects it. So for parsing, each invalid byte is mapped to a
 /// character of the private-use range that starts here, and afterwards back.
 const ESCAPED_BYTES: u32 = 0x10_fe00;
+
+/// Scanning this many bytes of text costs one unit of the script's budget.
+const SCANNED_BYTES_PER_UNIT: u64 = 4;
+
+/// As in lua-cjson, an array is refused as too sparse if its highest index exceeds `SPARSE_SAFE`, and also exceeds
+/// `SPARSE_RATIO` times its number of elements.
+const SPARSE_SAFE: Integer = 10;
+const SPARSE_RATIO: Integer = 2;
+
+/// The bytes that have a short escape, and the letter after the backslash for each.
+const SPECIAL_BYTES: &[u8] = b"\"\\/\x08\x0c\n\r\t";
+const ESCAPE_LETTERS: &[u8] = b"\"\\/bfnrt";
 
 const INVALID: &str = "the text is not valid JSON";
 
@@ -19,7 +31,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     let (cjson, shared_budget) = (lua.create_table()?, Rc::clone(budget));
     let encode = move |lua: &Lua, value: Value| {
         let mut encoder = Encoder { lua, budget: &shared_budget, text: Vec::new() };
-        encoder.write_value(&write_value, 0)?;
+        encoder.write_value(&value, 0)?;
         shared_budget.meter(|_| encoder.text.len() as u64 / 2)?;
         shared_budget.create_string(lua, &encoder.text)
     };
@@ -36,7 +48,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
 }
 
 fn decode(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<Value> {
-    budget.charge(bytes.len() as u64 / 4)?;
+    budget.charge(bytes.len() as u64 / SCANNED_BYTES_PER_UNIT)?;
     let (text, decoder) = match str::from_utf8(bytes) {
         Ok(text) => (
             Cow::Borrowed(text),
@@ -50,7 +62,7 @@ fn decode(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<Value> {
     let mut source = serde_json::Deserializer::from_str(&text);
     let value =
         budget.build_values(lua, bytes.len(), bytes.len(), || decoder.decode(&mut source))?;
-    source.end().map(|()| value).map_err(|error| decoder.library_error(error))
+    source.end().map(|()| value).map_err(|error| decoder.parse_error(error))
 }
 
 fn escape_invalid_utf8(bytes: &[u8]) -> String {
@@ -86,10 +98,12 @@ impl Encoder<'_> {
         library_error(self.lua, format!("Cannot serialise {}: {why}", kind(value)))
     }
 
-    fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+    fn write_value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.budget.charge(VALUE_WORK)?;
         match (value, number(value)) {
-            (_, Some(number)) if number.is_finite() => self.text.extend(format(number, 14).bytes()),
+            (_, Some(number)) if number.is_finite() => {
+                self.text.extend(format(number, LUA_DIGITS).bytes())
+            }
             (_, Some(_)) => return Err(self.encode_error(value, "must not be NaN or Inf")),
             // `cjson.null` is a light userdata.
             (Value::Nil | Value::LightUserData(_), _) => self.text.extend(b"null"),
@@ -101,7 +115,7 @@ impl Encoder<'_> {
                     format!("Cannot serialise, excessive nesting ({})", depth + 1),
                 ));
             }
-            (Value::Table(table), _) => self.table(value, table, depth + 1)?,
+            (Value::Table(table), _) => self.write_table(value, table, depth + 1)?,
             _ => return Err(self.encode_error(value, "type not supported")),
         }
         if self.text.len() > MEMORY_BYTES_MAX {
@@ -112,11 +126,11 @@ impl Encoder<'_> {
     }
 
     fn write_string(&mut self, bytes: &[u8]) -> mlua::Result<()> {
-        self.budget.charge(bytes.len() as u64 / 4)?;
+        self.budget.charge(bytes.len() as u64 / SCANNED_BYTES_PER_UNIT)?;
         self.text.push(b'"');
         for &byte in bytes {
-            match b"\"\\/\x08\x0c\n\r\t".iter().position(|special| *special == byte) {
-                Some(at) => self.text.extend([b'\\', b"\"\\/bfnrt"[at]]),
+            match SPECIAL_BYTES.iter().position(|special| *special == byte) {
+                Some(index) => self.text.extend([b'\\', ESCAPE_LETTERS[index]]),
                 None if byte.is_ascii_control() => {
                     self.text.extend(format!("\\u{byte:04x}").bytes())
                 }
@@ -129,31 +143,32 @@ impl Encoder<'_> {
 
     /// Encodes a table as an array if all its keys are positive integers. Any other table, including an empty one,
     /// becomes an object.
-    fn table(&mut self, value: &Value, table: &Table, depth: usize) -> mlua::Result<()> {
-        let (count, last) = count_keys(self.lua, self.budget, table)?;
+    fn write_table(&mut self, value: &Value, table: &Table, depth: usize) -> mlua::Result<()> {
+        let (count, highest_key) = count_keys(self.lua, self.budget, table)?;
         let start = self.text.len();
-        let brackets = match last.filter(|last| *last > 0) {
-            Some(last) if last > 10 && last > 2 * count => {
+        let [opening, closing] = match highest_key.filter(|last| *last > 0) {
+            Some(last) if last > SPARSE_SAFE && last > SPARSE_RATIO * count => {
                 return Err(self.encode_error(value, "excessively sparse array"));
             }
             Some(last) => {
-                for at in 1..=last {
+                for index in 1..=last {
                     self.text.push(b',');
-                    self.value(&table.raw_get(at)?, depth)?;
+                    self.write_value(&table.raw_get(index)?, depth)?;
                 }
-                b"[]"
+                *b"[]"
             }
             None => {
-                table.for_each(|key: Value, value: Value| self.member(&key, &value, depth))?;
-                b"{}"
+                table
+                    .for_each(|key: Value, value: Value| self.write_member(&key, &value, depth))?;
+                *b"{}"
             }
         };
-        // The first comma becomes the opening bracket.
+        // Every element was written after a comma. The first comma becomes the opening bracket.
         match self.text.get_mut(start) {
-            Some(comma) => *comma = brackets[0],
-            None => self.text.push(brackets[0]),
+            Some(comma) => *comma = opening,
+            None => self.text.push(opening),
         }
-        self.text.push(brackets[1]);
+        self.text.push(closing);
         Ok(())
     }
 
@@ -161,10 +176,10 @@ impl Encoder<'_> {
         self.text.push(b',');
         match (key, number(key)) {
             (Value::String(name), _) => self.write_string(&name.as_bytes())?,
-            (_, Some(number)) => self.string(format(number, 14).as_bytes())?,
+            (_, Some(number)) => self.write_string(format(number, LUA_DIGITS).as_bytes())?,
             _ => return Err(self.encode_error(key, "table key must be a number or string")),
         }
         self.text.push(b':');
-        self.value(value, depth)
+        self.write_value(value, depth)
     }
 }

@@ -69,9 +69,10 @@ pub(super) fn try_create(
     let (mut strings, mut work) = (Strings::default(), 0);
     let collides = elements.iter().any(|element| {
         if let Answer::Bulk(bytes) = element {
-            work += Some(strings.add(bytes))
-                .filter(|insertion| insertion.is_new)
-                .map_or(0, |insertion| insertion.work);
+            let insertion = strings.add(bytes);
+            if insertion.is_new {
+                work += insertion.work;
+            }
         }
         work > COLLISION_WORK_MAX
     });
@@ -91,21 +92,24 @@ pub(super) fn materialize(lua: &Lua, budget: &Budget, table: &Table) -> mlua::Re
     let Some(elements) = budget.lazy.elements(table) else { return Ok(()) };
     budget.lazy.0.borrow_mut().retain(|list| list.table != *table);
     table.set_metatable(None)?;
-    (1..).zip(&*elements).try_for_each(|(at, it)| table.raw_set(at, value(lua, budget, it)?))
+    (1..).zip(&*elements).try_for_each(|(index, element)| {
+        table.raw_set(index, create_element(lua, budget, element)?)
+    })
 }
 
 /// Adds to `native`, the table of Rust functions for the sandbox, what `exact.lua` needs: the metatable of lazy lists
 /// (`lazy`), their length (`count`) and `materialize` (`fill`).
 pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
     let (metatable, shared_budget) = (lua.create_table()?, Rc::clone(budget));
-    let element = move |lua: &Lua, (table, index): (Table, Value)| {
+    let fetch_element = move |lua: &Lua, (table, key): (Table, Value)| {
         let elements = shared_budget.lazy.elements(&table).unwrap_or_default();
-        let at = index.as_usize().and_then(|at| at.checked_sub(1));
+        let index = key.as_usize().and_then(|lua_index| lua_index.checked_sub(1));
         shared_budget.charge(ELEMENT_WORK)?;
-        at.and_then(|at| elements.get(at))
-            .map_or(Ok(Value::Nil), |it| value(lua, &shared_budget, it))
+        index
+            .and_then(|index| elements.get(index))
+            .map_or(Ok(Value::Nil), |element| create_element(lua, &shared_budget, element))
     };
-    metatable.set("__index", lua.create_function(element)?)?;
+    metatable.set("__index", lua.create_function(fetch_element)?)?;
     lua.set_named_registry_value(METATABLE, &metatable)?;
     native.set("lazy", metatable)?;
     let shared_budget = Rc::clone(budget);
@@ -122,5 +126,6 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
 
 fn create_element(lua: &Lua, budget: &Budget, element: &Answer) -> mlua::Result<Value> {
     budget.charge_reply(element)?;
-    convert::to_lua(lua, element, false)
+    let is_resp3 = false;
+    convert::to_lua(lua, element, is_resp3)
 }

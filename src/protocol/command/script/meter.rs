@@ -36,6 +36,9 @@ const VALUE_WORK: u64 = 20;
 const UNMEASURED_STRINGS: u32 = 64;
 const SHORT_BYTES: usize = 64;
 
+/// Recording this many bytes of a string costs one unit of work.
+const RECORDED_BYTES_PER_UNIT: u64 = 32;
+
 /// How a run accounts for hidden work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Pass {
@@ -130,7 +133,9 @@ impl Meter {
             self.collisions += insertion.work;
             self.colliding.extend((self.is_exact && insertion.is_new).then(|| bytes.to_vec()));
         }
-        VALUE_WORK * (1 + u64::from(insertion.is_new)) + bytes.len() as u64 / 32 + insertion.work
+        let recording_work = VALUE_WORK * (1 + u64::from(insertion.is_new))
+            + bytes.len() as u64 / RECORDED_BYTES_PER_UNIT;
+        recording_work + insertion.work
     }
 
     /// Records a number that becomes a table key, and returns the work of storing it.
@@ -175,7 +180,7 @@ impl Meter {
 
     /// Returns the work that [`Self::forget_collected`] would take.
     pub(super) fn forgetting_work(&self) -> u64 {
-        self.colliding.iter().map(|it| VALUE_WORK + self.strings.work(it) / 2).sum()
+        self.colliding.iter().map(|bytes| VALUE_WORK + self.strings.creation_work(bytes) / 2).sum()
     }
 
     /// Removes the colliding strings that a garbage collection has just freed from the model of Lua's string table. Lua

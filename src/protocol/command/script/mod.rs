@@ -60,6 +60,9 @@ const SOURCE_BYTES_MAX: usize = 1 << 20;
 /// The most work, in about Lua instructions, that compiling may take beyond reading the source.
 const COMPILING_WORK_MAX: u64 = 20_000_000;
 
+/// The compression level of a script's code: zlib's default.
+const DEFLATE_LEVEL: u8 = 6;
+
 /// A script whose source has been checked and prepared.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Script {
@@ -118,18 +121,23 @@ impl Script {
                 "ERR a script is limited to 1 MiB; pass data as arguments",
             ));
         }
-        let (flags, lua) = source::split_shebang(body)?;
-        if instrument::instrument(lua, false, true).cost.compiling > COMPILING_WORK_MAX {
+        let (flags, lua_source) = source::split_shebang(body)?;
+        // Instrument as for a run's first pass at the latest wire level.
+        let (is_exact, samples_tables) = (false, true);
+        if instrument::instrument(lua_source, is_exact, samples_tables).cost.compiling
+            > COMPILING_WORK_MAX
+        {
             return Err(CommandError::Text(
                 "ERR the script has too many similar constants or chained conditions to compile quickly; pass data as arguments",
             ));
         }
-        runtime::check_syntax(lua)?;
-        let prepared = source::prepare(lua)?;
-        runtime::check_syntax(&instrument::instrument(&prepared, false, true).source)?;
+        runtime::check_syntax(lua_source)?;
+        let prepared = source::prepare(lua_source)?;
+        // The inserted guards add nesting, which may exceed Lua's limit, so check the result too.
+        runtime::check_syntax(&instrument::instrument(&prepared, is_exact, samples_tables).source)?;
         Ok(Self {
             sha: sha1_hex(body),
-            code: miniz_oxide::deflate::compress_to_vec(&prepared, 6),
+            code: miniz_oxide::deflate::compress_to_vec(&prepared, DEFLATE_LEVEL),
             is_read_only: flags.contains(&"no-writes"),
             allows_oom: flags.contains(&"allow-oom"),
         })

@@ -17,6 +17,9 @@ const NESTING_MAX: usize = 16;
 /// The maximum number of values that one call returns, limited by the size of Lua's stack.
 const RESULTS_MAX: usize = 7_000;
 
+/// The bits of the NaN that is packed for every NaN: the quiet one without a sign.
+const CANONICAL_NAN_BITS: u64 = 0x7ff8 << 48;
+
 const INVALID: &str = "the text is not valid MessagePack";
 
 pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
@@ -98,7 +101,7 @@ fn pack(
         }
         // A NaN's bits depend on the processor, so from wire level 22 (a metered run) all NaNs are packed alike.
         (_, Some(number)) if number.is_nan() && budget.is_metered() => {
-            encode::write_f64(bytes, f64::from_bits(0x7ff8 << 48)).map_err(Error::external)?
+            encode::write_f64(bytes, f64::from_bits(CANONICAL_NAN_BITS)).map_err(Error::external)?
         }
         (_, Some(number)) if f64::from(number as f32) == number => {
             encode::write_f32(bytes, number as f32).map_err(Error::external)?

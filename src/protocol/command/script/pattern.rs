@@ -10,6 +10,11 @@ use std::ops::Range;
 
 /// Lua's limit on captures.
 const CAPTURES_MAX: usize = 32;
+
+/// Comparing this many bytes of a back-reference costs one step.
+const COMPARED_BYTES_PER_STEP: usize = 16;
+
+/// The limit on nested backtracking points, which keeps the stack small.
 const DEPTH_MAX: usize = 200;
 
 /// Why matching stopped.
@@ -149,13 +154,16 @@ impl<'a> Matcher<'a> {
                 [b'%', b'f', set @ ..] if set.first() == Some(&b'[') => {
                     let (set, rest) = first_item(set)?;
                     self.spend(set.len())?;
-                    let is_in = |offset: Option<usize>| {
+                    // A frontier matches where the previous byte is not in the set and the next one is. The text's ends
+                    // count as zero bytes.
+                    let is_in_set = |offset: Option<usize>| {
                         accepts(
                             set,
                             offset.and_then(|offset| self.text.get(offset)).copied().unwrap_or(0),
                         )
                     };
-                    ((!is_in(offset.checked_sub(1)) && is_in(Some(offset))).then_some(offset), rest)
+                    let is_frontier = !is_in_set(offset.checked_sub(1)) && is_in_set(Some(offset));
+                    (is_frontier.then_some(offset), rest)
                 }
                 [b'%', b'f', ..] => {
                     return Err(Stop::Malformed("missing '[' after '%f' in pattern"));
@@ -212,7 +220,14 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn capture(&mut self, capture: Capture, offset: usize, rest: &[u8], depth: usize) -> Matched {
+    /// Adds a capture and matches the rest. Removes the capture again if that fails.
+    fn open_capture(
+        &mut self,
+        capture: Capture,
+        offset: usize,
+        rest: &[u8],
+        depth: usize,
+    ) -> Matched {
         if self.captures.len() == CAPTURES_MAX {
             return Err(Stop::Malformed("too many captures"));
         }
@@ -270,7 +285,7 @@ impl<'a> Matcher<'a> {
             .cloned()
         {
             Some(Capture::Text(range)) => {
-                self.spend(range.len() / 16)?;
+                self.spend(range.len() / COMPARED_BYTES_PER_STEP)?;
                 Ok(self.text[offset..]
                     .starts_with(&self.text[range.clone()])
                     .then_some(offset + range.len()))

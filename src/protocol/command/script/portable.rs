@@ -94,13 +94,12 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
         &string,
         "rep",
         budget,
-        |_, budget, (text, times): (Text, f64)| match text
-            .as_bytes()
-            .len()
-            .saturating_mul(times as usize)
-        {
-            ..=MEMORY_BYTES_MAX => Ok(text.as_bytes().repeat(times as usize)),
-            _ => Err(budget.abort(Abort::Memory)),
+        |_, budget, (text, times): (Text, f64)| {
+            let length = text.as_bytes().len().saturating_mul(times as usize);
+            if length > MEMORY_BYTES_MAX {
+                return Err(budget.abort(Abort::Memory));
+            }
+            Ok(text.as_bytes().repeat(times as usize))
         },
     )?;
     register_string_builder(lua, &string, "char", budget, |lua, _, codes: Variadic<f64>| {
@@ -206,7 +205,8 @@ fn pow(base: f64, exponent: f64) -> f64 {
         0 => multiply(power, power),
         _ => multiply(multiply(power, power), factor),
     };
-    (0..u32::BITS - count.leading_zeros()).rev().fold((1.0, 0.0), step).0
+    let (high, _) = (0..u32::BITS - count.leading_zeros()).rev().fold((1.0, 0.0), step);
+    high
 }
 
 /// Parses `text` as a 64-bit `strtoul` does. Returns `None` unless the whole text is a number.
@@ -248,7 +248,7 @@ fn concat(
             bytes.extend_from_slice(&separator.as_bytes());
         }
         let element: Value = list.raw_get(index)?;
-        if !convert::append(&element, 14, &mut bytes) {
+        if !convert::append(&element, convert::LUA_DIGITS, &mut bytes) {
             let kind = convert::kind(&element);
             return Err(library_error(
                 lua,

@@ -39,6 +39,9 @@ use crate::protocol::model::level::{LEVEL_22, LEVEL_23};
 /// A transaction starts no further script after this much work.
 const TRANSACTION_WORK_MAX: u64 = WORK_MAX;
 
+/// The work charged for an error that a script catches.
+const CAUGHT_ERROR_WORK: u64 = 1_000;
+
 /// A reused interpreter collects garbage between runs, once its heap has grown both by half and by this many bytes.
 /// With little garbage, the heap stays in the processor's cache.
 const GARBAGE_BYTES_MIN: usize = 128 << 10;
@@ -93,21 +96,26 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
     let [is_metered, samples_tables] = [LEVEL_22, LEVEL_23]
         .map(|level| context.level >= Some(level) || cx.mode() == Mode::Eventual);
     let pass = if is_metered { Pass::Estimated } else { Pass::Unmetered };
+    // The result of the trial, or `None` if the script must run again in a fresh interpreter.
     let mut script_result = REUSED.with_borrow_mut(|reused| {
-        let reused = &mut reused[usize::from(is_metered) + usize::from(samples_tables)];
+        let sandbox_version = usize::from(is_metered) + usize::from(samples_tables);
+        let reused = &mut reused[sandbox_version];
         let mut runtime =
             reused.take().map_or_else(|| Runtime::new(pass, samples_tables), Ok).ok()?;
-        let script_result = runtime.run(cx, invocation, true, 0);
+        let (is_trial, spent) = (true, 0);
+        let script_result = runtime.run(cx, invocation, is_trial, spent);
         *reused = runtime.recycle();
         Some(script_result)
             .filter(|script_result| !matches!(script_result, ScriptResult::Aborted(_)))
     });
+    // The work of an estimated pass in a fresh interpreter, which is charged to the exact pass too.
     let mut spent = 0;
     let mut run_fresh = |pass| {
         cx.roll_back(&savepoint);
         cx.context = context;
         let mut fresh = Runtime::new(pass, samples_tables).ok()?;
-        let script_result = fresh.run(cx, invocation, false, spent);
+        let is_trial = false;
+        let script_result = fresh.run(cx, invocation, is_trial, spent);
         spent = fresh.budget.work();
         Some(script_result)
     };
@@ -141,8 +149,11 @@ pub(super) fn measure(
     invocation: &Invocation<'_>,
 ) -> Option<(Answer, usize, u64)> {
     // Run as at wire level 22, so that the fingerprints of different releases are comparable.
-    let mut runtime = Runtime::new(Pass::Estimated, false).ok()?;
-    let ScriptResult::Answered(answer) = runtime.run(cx, invocation, false, 0) else { return None };
+    let (samples_tables, is_trial, spent) = (false, false, 0);
+    let mut runtime = Runtime::new(Pass::Estimated, samples_tables).ok()?;
+    let ScriptResult::Answered(answer) = runtime.run(cx, invocation, is_trial, spent) else {
+        return None;
+    };
     Some((answer, runtime.lua.used_memory(), runtime.budget.work()))
 }
 
@@ -243,11 +254,8 @@ impl Runtime {
         let lua =
             Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
         lua.gc_stop();
-        let (budget, random, error_line) = (
-            Rc::new(Budget::new(pass, samples_tables)),
-            Rc::<Random>::default(),
-            Rc::<Cell<_>>::default(),
-        );
+        let budget = Rc::new(Budget::new(pass, samples_tables));
+        let (random, error_line) = (Rc::<Random>::default(), Rc::<Cell<_>>::default());
         let (native, redis) = (lua.create_table()?, host::library(&lua, &budget)?);
         native.set("redis", &redis)?;
         native.set("bit", bit::library(&lua)?)?;
@@ -324,11 +332,12 @@ impl Runtime {
             if is_out_of_memory(&error) {
                 return Err(shared_budget.abort(Abort::Memory));
             }
-            shared_budget.charge(1_000)?;
+            shared_budget.charge(CAUGHT_ERROR_WORK)?;
             match error {
-                Value::Error(error) => shared_budget
-                    .string(lua, &rust_error_text(&error, &shared_budget).0)
-                    .map(Value::String),
+                Value::Error(error) => {
+                    let (text, _) = rust_error_text(&error, &shared_budget);
+                    shared_budget.create_string(lua, &text).map(Value::String)
+                }
                 // Lua's `error` has formatted a NaN. Remove its sign, which depends on the processor.
                 Value::String(text)
                     if shared_budget.is_metered()
@@ -336,15 +345,17 @@ impl Runtime {
                 {
                     let text = text.as_bytes();
                     shared_budget
-                        .string(lua, &[&text[..text.len() - 4], b"nan"].concat())
+                        .create_string(lua, &[&text[..text.len() - b"-nan".len()], b"nan"].concat())
                         .map(Value::String)
                 }
                 Value::String(text) => shared_budget
                     .meter(|meter| meter.record_string(&text.as_bytes()))
                     .map(|()| Value::String(text)),
                 // As in Redis, `pcall` unwraps an error reply.
-                Value::Table(table) => Ok(table.raw_get::<Value>("err")?)
-                    .map(|it| if it.is_string() { it } else { Value::Table(table) }),
+                Value::Table(table) => {
+                    let text = table.raw_get::<Value>("err")?;
+                    Ok(if text.is_string() { text } else { Value::Table(table) })
+                }
                 other => Ok(other),
             }
         };
@@ -390,7 +401,7 @@ impl Runtime {
         let (lua, budget) = (&self.lua, &self.budget);
         if budget.is_exact() {
             let elements: Vec<_> = values.iter().map(|argument| Answer::bulk(argument.0)).collect();
-            if let Some(list) = lazy::list(lua, budget, &elements)? {
+            if let Some(list) = lazy::try_create(lua, budget, &elements)? {
                 return Ok(list);
             }
         }
@@ -487,8 +498,9 @@ impl Runtime {
                 }
             };
             budget::build_within_limit(lua, 0, || {
-                self.redis.raw_set("call", scope.create_function(call(false))?)?;
-                self.redis.raw_set("pcall", scope.create_function(call(true))?)?;
+                let (raises_errors, returns_errors) = (call(false), call(true));
+                self.redis.raw_set("call", scope.create_function(raises_errors)?)?;
+                self.redis.raw_set("pcall", scope.create_function(returns_errors)?)?;
                 self.redis.raw_set(
                     "setresp",
                     scope.create_function(|_, version| host.borrow_mut().set_protocol(version))?,

@@ -24,8 +24,8 @@ impl<'a> SharedCode<'a> {
         let mut task = Task::decode(encoded).ok()?;
         let Step::Script(invocation) = &mut task.step else { return None };
         let code = std::mem::replace(&mut invocation.code, Argument(&[]));
-        (self.0.insert(invocation.sha, code) == Some(code))
-            .then(|| task.encode(task.context.is_full))
+        let is_repeated = self.0.insert(invocation.sha, code) == Some(code);
+        is_repeated.then(|| task.encode(task.context.is_full))
     }
 
     /// Restores the omitted code of the entry's next decoded task. Returns false if no earlier task carries that code.

@@ -51,7 +51,12 @@ pub(super) fn prepare(source: &[u8]) -> Result<Vec<u8>, CommandError> {
         ));
     }
     let mut code: Vec<u8> = Vec::new();
-    let (mut open, mut closed, mut guarded) = (Vec::new(), None::<(usize, usize)>, Vec::new());
+    // The offsets in `code` at which the contents of the unclosed brackets begin.
+    let mut open_brackets = Vec::new();
+    // The contents of the brackets that the previous token has closed, as a range of `code`.
+    let mut just_closed = None::<(usize, usize)>;
+    // The offsets at which a guard opens (true) or closes (false).
+    let mut guard_edges = Vec::new();
     let mut rest = source;
     while let Some(&first) = rest.first() {
         let (token, is_blank) = next_token(rest);
@@ -64,8 +69,10 @@ pub(super) fn prepare(source: &[u8]) -> Result<Vec<u8>, CommandError> {
             );
             continue;
         }
-        if let Some((from, to)) = closed.take()
-            && (first == b',' || first == b'=' && rest.first() != Some(&b'='))
+        let may_be_assigned = first == b',' || first == b'=' && rest.first() != Some(&b'=');
+        // A literal integer needs no guard.
+        if let Some((from, to)) = just_closed.take()
+            && may_be_assigned
             && !code[from..to].iter().all(u8::is_ascii_digit)
         {
             guard_edges.extend([(from, true), (to, false)]);

@@ -57,11 +57,12 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
     let shared_budget = Rc::clone(budget);
     let seek = move |lua: &Lua, (text, pattern, from): (Text, Text, usize)| {
         let search = Search { lua, budget: &shared_budget, text: &text.as_bytes() };
-        let Some(found) = search.first(&pattern.as_bytes(), from, false)? else {
+        // In `gmatch`, a leading `^` is not an anchor.
+        let is_anchored = false;
+        let Some(found) = search.first_match(&pattern.as_bytes(), from, is_anchored)? else {
             return Ok(MultiValue::new());
         };
-        (found.range.end + usize::from(found.range.is_empty()), search.values(&found, true)?)
-            .into_lua_multi(lua)
+        (found.next_start(), search.captures_or_whole(&found)?).into_lua_multi(lua)
     };
     native.set("seek", lua.create_function(seek)?)?;
     let (shared_budget, nesting) = (Rc::clone(budget), Cell::new(0));
@@ -84,6 +85,15 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
     native.set("gsub", lua.create_function(gsub)?)
 }
 
+impl PatternMatch {
+    /// Returns the offset from which to search for the next match. After an empty match it skips a byte, so that the search
+    /// advances.
+    fn next_start(&self) -> usize {
+        self.range.end + usize::from(self.range.is_empty())
+    }
+}
+
+/// Returns the pattern without a leading `^`, and whether it had one.
 fn split_anchor(pattern: &[u8]) -> (&[u8], bool) {
     pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
 }
@@ -122,11 +132,15 @@ impl Search<'_> {
         }
     }
 
-    /// Returns the captures as Lua values. With `or_whole`, returns the whole match if the pattern has no captures.
-    fn values(&self, found: &PatternMatch, or_whole: bool) -> mlua::Result<MultiValue> {
-        let whole =
-            (or_whole && found.captures.is_empty()).then(|| Capture::Text(found.range.clone()));
-        found.captures.iter().chain(&whole).map(|capture| self.value(capture)).collect()
+    /// Returns the captures as Lua values.
+    fn captures(&self, found: &PatternMatch) -> mlua::Result<MultiValue> {
+        found.captures.iter().map(|capture| self.capture_value(capture)).collect()
+    }
+
+    /// Like `captures`, but returns the whole match if the pattern has no captures.
+    fn captures_or_whole(&self, found: &PatternMatch) -> mlua::Result<MultiValue> {
+        let whole = found.captures.is_empty().then(|| Capture::Text(found.range.clone()));
+        found.captures.iter().chain(&whole).map(|capture| self.capture_value(capture)).collect()
     }
 
     /// Implements `string.find` if `is_find`, and otherwise `string.match`. `from` counts from 1, or from the end if it
@@ -141,9 +155,8 @@ impl Search<'_> {
         let length = self.text.len() as f64;
         let from =
             (if from < 0.0 { from.trunc() + length } else { from - 1.0 }).min(length) as usize;
-        let found = if is_plain
-            || is_find && !pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte))
-        {
+        let has_special_bytes = || pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte));
+        let found = if is_plain || is_find && !has_special_bytes() {
             let start = memmem::find(&self.text[from..], pattern);
             self.budget.charge_bytes(start.unwrap_or(self.text.len() - from) + pattern.len())?;
             start.map(|start| PatternMatch {
@@ -157,10 +170,10 @@ impl Search<'_> {
         match found {
             None => Value::Nil.into_lua_multi(self.lua),
             Some(found) if is_find => {
-                (found.range.start + 1, found.range.end, self.values(&found, false)?)
+                (found.range.start + 1, found.range.end, self.captures(&found)?)
                     .into_lua_multi(self.lua)
             }
-            Some(found) => self.values(&found, true),
+            Some(found) => self.captures_or_whole(&found),
         }
     }
 
@@ -189,8 +202,9 @@ impl Search<'_> {
                 Some(template) => self.expand(&template.as_bytes(), &found, &mut result)?,
                 None => self.replace(replacement, &found, &mut result)?,
             }
-            (copied, from, count) =
-                (found.range.end, found.range.end + usize::from(found.range.is_empty()), count + 1);
+            copied = found.range.end;
+            from = found.next_start();
+            count += 1;
         }
         result.extend_from_slice(&self.text[copied..]);
         self.budget.charge_bytes(result.len())?;
@@ -247,8 +261,9 @@ impl Search<'_> {
     /// Gets a replacement from a table or function in a protected call, and propagates an error as text. A direct call
     /// through mlua would add a traceback and a table's address to the error, which differ between replicas.
     fn call_protected(&self, replacement: &Value, captures: MultiValue) -> mlua::Result<Value> {
-        self.budget
-            .meter(|meter| CALLBACK_WORK + captures.front().map_or(0, |it| meter.lookup(it)))?;
+        self.budget.meter(|meter| {
+            CALLBACK_WORK + captures.front().map_or(0, |key| meter.lookup_work(key))
+        })?;
         let replace: Function = self.lua.named_registry_value(REPLACE)?;
         match replace.call((replacement, captures))? {
             (true, value) => Ok(value),
@@ -256,10 +271,14 @@ impl Search<'_> {
             (_, Value::String(text)) if text == "not enough memory" => {
                 Err(self.budget.abort(Abort::Memory))
             }
-            (_, error) => Err(match convert::error_text(&error) {
-                (text, true) => Error::external(CodedError(text)),
-                (text, false) => Error::runtime(String::from_utf8_lossy(&text)),
-            }),
+            (_, error) => {
+                let (text, has_code) = convert::error_text(&error);
+                Err(if has_code {
+                    Error::external(CodedError(text))
+                } else {
+                    Error::runtime(String::from_utf8_lossy(&text))
+                })
+            }
         }
     }
 
@@ -270,7 +289,7 @@ impl Search<'_> {
         found: &PatternMatch,
         result: &mut Vec<u8>,
     ) -> mlua::Result<()> {
-        let mut values = self.values(found, true)?;
+        let mut values = self.captures_or_whole(found)?;
         let value: Value = match replacement {
             // Runs are metered from wire level 22. Level 21 must keep the direct calls below.
             _ if self.budget.is_metered() => self.call_protected(replacement, values)?,
@@ -282,13 +301,8 @@ impl Search<'_> {
             return self.append(&self.text[found.range.clone()], result);
         }
         let invalid = format!("invalid replacement value (a {})", convert::kind(&value));
-        self.append(
-            &self
-                .lua
-                .coerce_string(nan_to_string(self.lua, value)?)?
-                .ok_or_else(|| library_error(self.lua, invalid))?
-                .as_bytes(),
-            result,
-        )
+        let text = self.lua.coerce_string(nan_to_string(self.lua, value)?)?;
+        let text = text.ok_or_else(|| library_error(self.lua, invalid))?;
+        self.append(&text.as_bytes(), result)
     }
 }

@@ -42,17 +42,25 @@ impl Replica {
             .step(moment.wall, script.as_ref())
             .unwrap()
             .unwrap();
+        let is_out_of_memory = false;
+        // `decides_locally` lets eventual mode run conditional writes too.
         let bytes = Task::new(Context { decides_locally: true, ..Context::default() }, step)
-            .encode_at(self.level, false);
+            .encode_at(self.level, is_out_of_memory);
         let before = self.store.fingerprint();
-        let performed =
-            Task::decode(&bytes).unwrap().execute(&self.store, moment, self.mode, Origin(1), false);
-        assert!(
-            self.store.reader().undivided(|_| ()).is_some() && self.store.fingerprint() == before
+        let performed = Task::decode(&bytes).unwrap().execute(
+            &self.store,
+            moment,
+            self.mode,
+            Origin(1),
+            is_out_of_memory,
         );
-        let lamport = Lamport(self.cells + performed.cells.len() as u64);
+        // A script changes large keys in place. It must have undone that, and must let other readers in again.
+        let is_readable = self.store.reader().undivided(|_| ()).is_some();
+        assert!(is_readable && self.store.fingerprint() == before);
+        let lamport = Lamport(self.cells_written + performed.cells.len() as u64);
         for mut cell in performed.cells {
-            self.cells += 1;
+            self.cells_written += 1;
+            // Hints for keyspace events are never stored.
             cell.seen.take_event();
             self.store.merge(
                 Stamp { epoch: Epoch(0), lamport, origin: Origin(1) },

@@ -3,7 +3,7 @@
 //! Before it writes, a command calls `set_events` with the keyspace events for the cells that it sets and deletes.
 
 use super::id::Id;
-use super::layout::Stream;
+use super::layout::{Direction, Stream};
 use crate::protocol::command::operation::{Answer, Execution, Refused};
 use crate::protocol::command::parse::DirectResult;
 use crate::protocol::command::parse::{CommandError, CommandRequest};
@@ -70,7 +70,8 @@ impl Options {
                 options.id = match argument.strip_suffix(b"-*") {
                     _ if *argument == *b"*" => NewId::Automatic,
                     Some(milliseconds) if !milliseconds.contains(&b'-') => {
-                        NewId::AutomaticAt(Id::parse(milliseconds)?.0)
+                        let Id(milliseconds, _) = Id::parse(milliseconds)?;
+                        NewId::AutomaticAt(milliseconds)
                     }
                     _ => NewId::Given(Id::parse(&argument)?),
                 };
@@ -137,8 +138,12 @@ impl Options {
             None => (Id::MIN, 0),
         };
         let count = usize::try_from(count.min(limit)).unwrap_or(usize::MAX);
-        let mut trimmed =
-            if count > 0 { stream.ids(cx, (Id::MIN, last), false, count) } else { Vec::new() };
+        let mut trimmed = if count > 0 {
+            stream.ids(cx, (Id::MIN, last), Direction::OldestFirst, count)
+        } else {
+            Vec::new()
+        };
+        // The range includes `last`, but `MINID` keeps the entry with that very ID.
         trimmed
             .pop_if(|id| matches!(self.threshold, Some(Threshold::MinId(min_id)) if min_id == *id));
         stream.meta.length = stream.meta.length.saturating_sub(trimmed.len() as u64);
@@ -153,7 +158,8 @@ pub(in crate::protocol::command) fn xadd(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (key, options) = (request.argument(1), Options::parse(request, true)?);
+    let is_add = true;
+    let (key, options) = (request.argument(1), Options::parse(request, is_add)?);
     let fields = request.arguments_from(options.first_field_index);
     if fields.is_empty() || fields.len() % 2 == 1 {
         return Err(CommandError::Arity);
@@ -168,19 +174,23 @@ pub(in crate::protocol::command) fn xadd(
     let exhausted = CommandError::Text(
         "ERR The stream has exhausted the last possible ID, unable to add more items",
     );
-    let next = last.next().ok_or(exhausted)?;
+    let next @ Id(next_milliseconds, _) = last.next().ok_or(exhausted)?;
     let id = match options.id {
         NewId::Automatic => next.max(Id(cx.now().0, 0)),
-        NewId::AutomaticAt(milliseconds) if milliseconds >= next.0 => next.max(Id(milliseconds, 0)),
+        NewId::AutomaticAt(milliseconds) if milliseconds >= next_milliseconds => {
+            next.max(Id(milliseconds, 0))
+        }
         NewId::Given(id) if id >= next => id,
         _ => return Err(NOT_ABOVE_TOP),
     };
     let mut stream = existing.unwrap_or_else(|| Stream::create(cx, &key));
     cx.set_events("xadd", "xtrim");
     stream.add_entry(cx, id, &fields);
-    (stream.meta.last, stream.meta.length, stream.meta.added) =
-        (id, stream.meta.length + 1, stream.meta.added + 1);
-    options.trim(cx, stream, true);
+    stream.meta.last = id;
+    stream.meta.length += 1;
+    stream.meta.added += 1;
+    let is_changed = true;
+    options.trim(cx, stream, is_changed);
     Ok(id.into())
 }
 
@@ -188,9 +198,12 @@ pub(in crate::protocol::command) fn xtrim(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (key, options) = (request.argument(1), Options::parse(request, false)?);
+    let (is_add, is_changed) = (false, false);
+    let (key, options) = (request.argument(1), Options::parse(request, is_add)?);
     cx.set_events("xtrim", "xtrim");
-    Ok(Answer::count(Stream::open(cx, &key)?.map_or(0, |stream| options.trim(cx, stream, false))))
+    Ok(Answer::count(
+        Stream::open(cx, &key)?.map_or(0, |stream| options.trim(cx, stream, is_changed)),
+    ))
 }
 
 pub(in crate::protocol::command) fn xlen(
@@ -208,12 +221,18 @@ pub(in crate::protocol::command) fn xrange(
     cx: &mut Execution<'_>,
     request: &CommandRequest<'_>,
 ) -> DirectResult {
-    let (key, is_reverse) = (request.argument(1), request.is(0, "xrevrange"));
-    let (start, end) = if is_reverse { (3, 2) } else { (2, 3) };
-    let (range, mut count) = (
-        (Id::parse_start(&request.argument(start))?, Id::parse_end(&request.argument(end))?),
-        usize::MAX,
+    let key = request.argument(1);
+    // `XREVRANGE` takes the end of the range first.
+    let (direction, start_index, end_index) = if request.is(0, "xrevrange") {
+        (Direction::NewestFirst, 3, 2)
+    } else {
+        (Direction::OldestFirst, 2, 3)
+    };
+    let range = (
+        Id::parse_start(&request.argument(start_index))?,
+        Id::parse_end(&request.argument(end_index))?,
     );
+    let mut count = usize::MAX;
     for index in (4..request.len()).step_by(2) {
         if !request.is(index, "count") || index + 1 == request.len() {
             return Err(Refused::Syntax.into());
@@ -269,7 +288,8 @@ pub(in crate::protocol::command) fn xsetid(
         }
     }
     let mut stream = Stream::open(cx, &key)?.ok_or(Refused::NoKey)?;
-    if stream.ids(cx, (Id::MIN, Id::MAX), true, 1).pop().is_some_and(|top| last < top) {
+    let newest_entry = stream.ids(cx, (Id::MIN, Id::MAX), Direction::NewestFirst, 1).pop();
+    if newest_entry.is_some_and(|newest| last < newest) {
         return Err(CommandError::Text(
             "ERR The ID specified in XSETID is smaller than the target stream top item",
         ));

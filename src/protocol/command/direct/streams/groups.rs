@@ -44,12 +44,8 @@ impl Progress {
         let counted = group
             .entries_read
             .filter(|_| self.meta.added > 0 && !self.has_deletion_from(group.last_delivered));
-        Some(
-            self.meta
-                .added
-                .wrapping_sub(counted.or_else(|| self.added_up_to(group.last_delivered))?)
-                .cast_signed(),
-        )
+        let entries_read = counted.or_else(|| self.added_up_to(group.last_delivered))?;
+        Some(self.meta.added.wrapping_sub(entries_read).cast_signed())
     }
 
     /// Whether `XDEL` has left a gap among the remaining entries, at or after `id`.
@@ -61,7 +57,8 @@ impl Progress {
     /// Returns how many entries were ever added up to and including `id`. That is known only at the ends of the stream.
     fn added_up_to(&self, id: Id) -> Option<u64> {
         let Meta { length, last, max_deleted, added } = self.meta;
-        if added == 0 || id == last || length == 0 && id < last {
+        let includes_all_entries = added == 0 || id == last || length == 0 && id < last;
+        if includes_all_entries {
             return Some(added);
         }
         // If the stream has no gap, all removed entries came before its first one.

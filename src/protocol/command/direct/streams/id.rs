@@ -45,7 +45,8 @@ impl Id {
         previous.map(Self::from).ok_or(CommandError::Text("ERR invalid end ID for the interval"))
     }
 
-    fn parse_with_default_seq(text: &[u8], seq: u64) -> Result<Self, CommandError> {
+    /// Parses `ms-seq`, or `ms` with `default_seq`.
+    fn parse_with_default_seq(text: &[u8], default_seq: u64) -> Result<Self, CommandError> {
         let text = str::from_utf8(text).map_err(|_| INVALID)?;
         let number = |text: &str| text.trim_ascii_start().parse().map_err(|_| INVALID);
         match text.split_once('-') {

@@ -2,7 +2,7 @@
 
 use super::groups::Progress;
 use super::id::Id;
-use super::layout::{Group, Pending, Stream};
+use super::layout::{Direction, Group, Pending, Stream};
 use super::pending::count_by_consumer;
 use super::{error_with, no_group_error};
 use crate::protocol::command::direct::map_answer;
@@ -12,7 +12,14 @@ use crate::protocol::command::parse::{CommandError, CommandRequest};
 
 const ALL_IDS: (Id, Id) = (Id::MIN, Id::MAX);
 
-fn number(number: u64) -> Answer {
+/// How many entries `XINFO STREAM FULL` lists without a valid `COUNT`.
+const DEFAULT_FULL_COUNT: usize = 10;
+
+/// Streams use no radix tree here. `radix-tree-keys` and `radix-tree-nodes` report the values that Redis would have
+/// with this many entries per node.
+const ENTRIES_PER_RADIX_NODE: u64 = 100;
+
+fn integer_answer(number: u64) -> Answer {
     Answer::Integer(number.cast_signed())
 }
 
@@ -86,9 +93,9 @@ pub(in crate::protocol::command) fn stream(
     // With `FULL`, the maximum length of each list in the reply, where 0 means no limit.
     let full_count = match request.len() {
         3 => None,
-        4 if request.is(3, "full") => Some(10),
+        4 if request.is(3, "full") => Some(DEFAULT_FULL_COUNT),
         6 if request.is(3, "full") && request.is(4, "count") => {
-            Some(usize::try_from(request.integer(5)?).unwrap_or(10))
+            Some(usize::try_from(request.integer(5)?).unwrap_or(DEFAULT_FULL_COUNT))
         }
         _ => {
             return Err(error_with(
@@ -100,24 +107,26 @@ pub(in crate::protocol::command) fn stream(
     let (meta, groups) = (stream.meta, stream.groups(cx));
     let totals = map_answer([
         ("length", integer_answer(meta.length)),
-        ("radix-tree-keys", integer_answer(meta.length.div_ceil(100))),
-        ("radix-tree-nodes", integer_answer(meta.length.div_ceil(100) + 1)),
+        ("radix-tree-keys", integer_answer(meta.length.div_ceil(ENTRIES_PER_RADIX_NODE))),
+        ("radix-tree-nodes", integer_answer(meta.length.div_ceil(ENTRIES_PER_RADIX_NODE) + 1)),
         ("last-generated-id", meta.last.into()),
         ("max-deleted-entry-id", meta.max_deleted.into()),
         ("entries-added", integer_answer(meta.added)),
         ("recorded-first-entry-id", stream.first_id(cx).into()),
     ]);
-    let edge = |is_last| {
-        stream.entries(cx, ALL_IDS, is_last, 1).map(|mut one| one.pop().unwrap_or(Answer::Nil))
+    let outermost_entry = |direction| {
+        stream
+            .entries(cx, ALL_IDS, direction, 1)
+            .map(|mut entries| entries.pop().unwrap_or(Answer::Nil))
     };
     let details = match full_count.map(|count| if count == 0 { usize::MAX } else { count }) {
         None => map_answer([
             ("groups", Answer::count(groups.len())),
-            ("first-entry", edge(false)?),
-            ("last-entry", edge(true)?),
+            ("first-entry", outermost_entry(Direction::OldestFirst)?),
+            ("last-entry", outermost_entry(Direction::NewestFirst)?),
         ]),
         Some(count) => map_answer([
-            ("entries", Answer::Array(stream.entries(cx, ALL_IDS, false, count)?)),
+            ("entries", Answer::Array(stream.entries(cx, ALL_IDS, Direction::OldestFirst, count)?)),
             (
                 "groups",
                 Answer::Array(
@@ -139,21 +148,21 @@ fn describe_group_in_full(
     (name, group): (Vec<u8>, Group),
     count: usize,
 ) -> Answer {
-    let all = stream.all_pending(cx, &name);
-    let row = |(id, it): &(Id, Pending), with_consumer: bool| {
-        let consumer = with_consumer.then(|| Answer::bulk(&it.consumer));
+    let all_pending = stream.all_pending(cx, &name);
+    let row = |(id, pending): &(Id, Pending), with_consumer: bool| {
+        let consumer = with_consumer.then(|| Answer::bulk(&pending.consumer));
         Answer::Array(
             [(*id).into()]
                 .into_iter()
                 .chain(consumer)
-                .chain([integer_answer(it.delivered_at), integer_answer(it.deliveries)])
+                .chain([integer_answer(pending.delivered_at), integer_answer(pending.deliveries)])
                 .collect(),
         )
     };
     let consumers = stream.consumers(cx, &name).into_iter().map(|(consumer, last_seen)| {
-        let own = all.iter().filter(|(_, it)| *it.consumer == consumer);
-        let (total, rows) =
-            (own.clone().count(), own.take(count).map(|it| row(it, false)).collect());
+        let its_pending = all_pending.iter().filter(|(_, pending)| *pending.consumer == consumer);
+        let (total, with_consumer) = (its_pending.clone().count(), false);
+        let rows = its_pending.take(count).map(|entry| row(entry, with_consumer)).collect();
         map_answer([
             ("name", Answer::bulk(&consumer)),
             ("seen-time", integer_answer(last_seen)),
@@ -161,9 +170,15 @@ fn describe_group_in_full(
             ("pending", Answer::Array(rows)),
         ])
     });
+    let with_consumer = true;
     let lists = map_answer([
-        ("pel-count", Answer::count(all.len())),
-        ("pending", Answer::Array(all.iter().take(count).map(|it| row(it, true)).collect())),
+        ("pel-count", Answer::count(all_pending.len())),
+        (
+            "pending",
+            Answer::Array(
+                all_pending.iter().take(count).map(|entry| row(entry, with_consumer)).collect(),
+            ),
+        ),
         ("consumers", Answer::Array(consumers.collect())),
     ]);
     concat_maps([

@@ -62,6 +62,13 @@ pub(super) struct Stream<'k> {
     pub(super) meta: Meta,
 }
 
+/// The order in which a range of entries is read.
+#[derive(Clone, Copy)]
+pub(super) enum Direction {
+    OldestFirst,
+    NewestFirst,
+}
+
 fn entry_field(id: Id) -> Vec<u8> {
     [&[STREAM, b'e'][..], &id.to_bytes()].concat()
 }
@@ -172,14 +179,17 @@ impl<'k> Stream<'k> {
         &self,
         cx: &Execution<'_>,
         (first, last): (Id, Id),
-        is_reverse: bool,
+        direction: Direction,
         read: impl FnOnce(&mut dyn Iterator<Item = (Id, &[u8])>) -> T,
     ) -> T {
         cx.read(self.key, |view| {
-            let mut all = view
+            let mut entries = view
                 .stream_range(&entry_field(first), &entry_field(last))
-                .map(|(name, it)| (Id::from_field_suffix(name), it));
-            if is_reverse { read(&mut all.rev()) } else { read(&mut all) }
+                .map(|(field, value)| (Id::from_field_suffix(field), value));
+            match direction {
+                Direction::OldestFirst => read(&mut entries),
+                Direction::NewestFirst => read(&mut entries.rev()),
+            }
         })
     }
 
@@ -188,7 +198,7 @@ impl<'k> Stream<'k> {
         &self,
         cx: &Execution<'_>,
         range: (Id, Id),
-        is_reverse: bool,
+        direction: Direction,
         count: usize,
     ) -> Result<Vec<Answer>, Refused> {
         let answers = |entries: &mut dyn Iterator<Item = (Id, &[u8])>| {
@@ -208,7 +218,7 @@ impl<'k> Stream<'k> {
         &self,
         cx: &Execution<'_>,
         range: (Id, Id),
-        direction: bool,
+        direction: Direction,
         count: usize,
     ) -> Vec<Id> {
         self.scan(cx, range, direction, |entries| entries.take(count).map(|(id, _)| id).collect())
@@ -216,7 +226,7 @@ impl<'k> Stream<'k> {
 
     /// Returns the ID of the first entry, or `0-0` if the stream is empty.
     pub(super) fn first_id(&self, cx: &Execution<'_>) -> Id {
-        self.ids(cx, (Id::MIN, Id::MAX), false, 1).pop().unwrap_or_default()
+        self.ids(cx, (Id::MIN, Id::MAX), Direction::OldestFirst, 1).pop().unwrap_or_default()
     }
 
     pub(super) fn group(&self, cx: &Execution<'_>, name: &[u8]) -> Option<Group> {

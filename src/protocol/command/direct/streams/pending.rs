@@ -13,6 +13,9 @@ use crate::protocol::command::parse::{CommandError, CommandRequest};
 /// How many pending entries `XAUTOCLAIM` scans per entry that it may claim.
 const ATTEMPTS_PER_CLAIM: usize = 10;
 
+/// How many entries `XAUTOCLAIM` may claim without `COUNT`.
+const DEFAULT_AUTOCLAIM_COUNT: usize = 100;
+
 /// The parameters with which `XCLAIM` and `XAUTOCLAIM` transfer entries to a consumer.
 struct Claim<'a> {
     stream: Stream<'a>,
@@ -112,7 +115,8 @@ pub(in crate::protocol::command) fn xpending(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     if request.len() == 3 {
-        return Ok(summary(&open_with_group(cx, request)?.0.all_pending(cx, &request.argument(2))));
+        let (stream, _) = open_with_group(cx, request)?;
+        return Ok(summarize(&stream.all_pending(cx, &request.argument(2))));
     } else if !(6..=9).contains(&request.len()) {
         return Err(Refused::Syntax.into());
     }
@@ -133,13 +137,8 @@ pub(in crate::protocol::command) fn xpending(
     let is_wanted = |pending: &Pending| {
         pending.idle(cx) >= min_idle && consumer.is_none_or(|name| **pending.consumer == *name)
     };
-    let listed = open_with_group(cx, request)?.0.pending_in(
-        cx,
-        &request.argument(2),
-        range,
-        count,
-        is_wanted,
-    );
+    let (stream, _) = open_with_group(cx, request)?;
+    let listed = stream.pending_in(cx, &request.argument(2), range, count, is_wanted);
     let row = |(id, pending): (Id, Pending)| {
         let numbers = [pending.idle(cx), pending.deliveries]
             .map(|number| Answer::Integer(number.cast_signed()));
@@ -259,8 +258,8 @@ pub(in crate::protocol::command) fn xautoclaim(
 ) -> DirectResult {
     let min_idle =
         parse_integer_or(request, 4, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
-    let (start, mut count, mut is_just_id, mut at) =
-        (Id::parse_start(&request.argument(5))?, 100, false, 6);
+    let start = Id::parse_start(&request.argument(5))?;
+    let (mut count, mut is_just_id, mut index) = (DEFAULT_AUTOCLAIM_COUNT, false, 6);
     while index < request.len() {
         if request.is(index, "count") && index + 1 < request.len() {
             index += 1;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::error_with;
 use super::groups::Progress;
 use super::id::Id;
-use super::layout::{Pending, Stream, check_name_lengths};
+use super::layout::{Direction, Pending, Stream, check_name_lengths};
 use crate::protocol::command::context::Blocked;
 use crate::protocol::command::direct::blocking::block_on_nil;
 use crate::protocol::command::operation::{
@@ -117,7 +117,8 @@ impl<'a> Options<'a> {
                 "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option";
             return Err(error_with(text, [key, &group]));
         }
-        match (id, self.reader.is_some()) {
+        let is_group = self.reader.is_some();
+        match (id, is_group) {
             (b"$", false) => Ok(Position::After(stream.map_or(Id::MIN, |stream| stream.meta.last))),
             (b">", true) => Ok(Position::Undelivered),
             (b"$", true) => Err(CommandError::Text(
@@ -151,12 +152,13 @@ impl<'a> Options<'a> {
             }
         };
         let Some(range) = after.next().map(|first| (first, Id::MAX)) else { return Ok(None) };
-        let entries = stream.entries(cx, range, false, self.count)?;
+        let entries = stream.entries(cx, range, Direction::OldestFirst, self.count)?;
         if entries.is_empty() {
             return Ok(None);
         } else if matches!(position, Position::Undelivered) {
-            let (ids, progress) =
-                (stream.ids(cx, range, false, entries.len()), Progress::of(cx, stream));
+            // Record the delivery: advance the group, and make the entries pending for this consumer.
+            let ids = stream.ids(cx, range, Direction::OldestFirst, entries.len());
+            let progress = Progress::of(cx, stream);
             stream.touch_consumer(cx, &group, &consumer);
             stream.save_group(
                 cx,
@@ -212,11 +214,14 @@ pub(in crate::protocol::command) fn xread(
     request: &CommandRequest<'_>,
 ) -> DirectResult {
     let options = Options::parse(request)?;
-    let (first, count) = options.streams;
-    let position =
-        |at| Ok((at, options.position(cx, &request.argument(at), &request.argument(at + count))?));
-    let positions =
-        (first..first + count).map(position).collect::<Result<Vec<_>, CommandError>>()?;
+    let (first_key, key_count) = options.streams;
+    let parse_position = |key_index: usize| {
+        let (key, id) = (request.argument(key_index), request.argument(key_index + key_count));
+        Ok((key_index, options.parse_position(cx, &key, &id)?))
+    };
+    let positions = (first_key..first_key + key_count)
+        .map(parse_position)
+        .collect::<Result<Vec<_>, CommandError>>()?;
     let (mut found, mut bytes) = (Vec::new(), 0);
     for &(key_index, position) in &positions {
         let key = request.argument(key_index);

@@ -147,18 +147,17 @@ fn the_error_texts_that_scripts_see_are_fixed() {
         .split("\n\n")
         .map(|case| case.lines().collect::<Vec<_>>());
     for case in cases {
-        // Level 21 prints addresses, on Windows as 16 digits.
+        let (call, released_text, stable_text) = (case[0], case[1], case[2]);
+        // Level 21 prints tracebacks and addresses, on Windows as 16 digits, so the script removes those.
         let script = format!(
-            "return (select(2, pcall(function() local _ = {} end)):gsub('\\n.*', '...'):gsub('0x%x+', '0x')\
-             :gsub(('%x'):rep(16), '0x'))",
-            case[0]
+            "return (select(2, pcall(function() local _ = {call} end)):gsub('\\n.*', '...'):gsub('0x%x+', '0x')\
+             :gsub(('%x'):rep(16), '0x'))"
         );
-        for (level, text) in [(LEVEL_FIRST, case[1]), (LEVEL_MAX, case[2])] {
+        for (level, text) in [(LEVEL_FIRST, released_text), (LEVEL_MAX, stable_text)] {
             assert_eq!(
                 Replica::at_level(level).eval(&script),
                 Answer::bulk(text),
-                "{} {level}",
-                case[0]
+                "{call} {level}"
             );
         }
     }
@@ -167,7 +166,8 @@ fn the_error_texts_that_scripts_see_are_fixed() {
 proptest! {
     #[test]
     fn instrumenting_never_panics_and_keeps_valid_source_valid(source in r#"([a1 .#<+,\[\](){}'"-]|function|end|if|and){0,40}"#) {
-        let rewritten = instrument::instrument(source.as_bytes(), true, false).source;
+        let (is_exact, samples_tables) = (true, false);
+        let rewritten = instrument::instrument(source.as_bytes(), is_exact, samples_tables).source;
         if runtime::check_syntax(format!("return {source}").as_bytes()).is_ok() {
             prop_assert!(runtime::check_syntax(&[b"return ", &rewritten[..]].concat()).is_ok());
         }

@@ -21,7 +21,7 @@ fn known_answer_script_matches() {
     let cases: Vec<_> = KNOWN.lines().filter_map(|line| line.split_once(" --> ")).collect();
     let actual: Vec<_> = str::from_utf8(&text).expect("text").lines().collect();
     let wrong: Vec<_> =
-        cases.iter().zip(&actual).filter(|(case, actual)| case.1 != **actual).collect();
+        cases.iter().zip(&actual).filter(|((_, expected), actual)| expected != *actual).collect();
     assert!(wrong.is_empty() && actual.len() == cases.len(), "{wrong:#?}");
 }
 
@@ -116,7 +116,7 @@ mod against_the_c_library {
         #[ignore = "needs the optimised build of tests/run"]
         fn number_formatting_matches_c(
             shape in r"[-+ #0]{0,3}([1-9][0-9]?)?(\.[0-9]{0,2})?[cdiouxXeEfgGsq]",
-            number in number(),
+            number in lua_number(),
         ) {
             assert_same(&format!("('<%{shape}%%>'):format({number})"));
         }
