@@ -33,7 +33,7 @@ pub(super) fn count_keys(
         highest_key = highest_key
             .zip(key.as_integer().filter(|key| *key > 0))
             .map(|(highest_key, key)| key.max(highest_key));
-        budget.meter(|meter| meter.lookup(&key))?;
+        budget.meter(|meter| meter.lookup_work(&key))?;
         budget.charge(VALUE_WORK)
     })?;
     Ok((count, highest_key))
