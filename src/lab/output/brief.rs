@@ -1,4 +1,8 @@
-//! The short report for a terminal: a table that fits 80 columns, and the result in a few lines.
+//! The short form of a `compare` report, for a terminal: tables that fit 80 columns, notes, and a closing "Result:"
+//! paragraph.
+//!
+//! A `Row` is the repeated runs of one configuration. A *question* is a named experiment such as `compare failover`,
+//! and `Findings` holds its answer in prose and its tables (`View`s). `columns` is always a width in characters.
 
 use crate::lab::format::wrapped;
 use crate::lab::output::layouts;
@@ -20,7 +24,7 @@ pub(crate) fn saved(comparison: &Comparison, columns: usize) -> String {
     text(rows, question.as_deref(), notes, "", "The page has more.", columns)
 }
 
-/// Formats each question of `compare lecture` with its answer.
+/// Formats the report of `compare lecture`, which runs all questions: the title, answer and notes of each.
 pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> String {
     let (mut text, columns) = (String::new(), columns.min(TEXT_COLUMNS));
     text.extend(lecture.network.iter().map(|it| it.text(columns) + "\n"));
@@ -52,8 +56,8 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> S
     text + &all_notes(&[], &lecture.notes, columns)
 }
 
-/// Formats the short report: the tables, the `baseline` table, the notes, the result, and a `hint` on where to find
-/// more.
+/// Formats the short report: the tables, the notes, the result, and a `hint` on where to find more. `baseline` is the
+/// formatted table of ratios to `--baseline`, or empty.
 pub(super) fn text(
     rows: &[Row],
     question: Option<&str>,
@@ -72,6 +76,7 @@ pub(super) fn text(
     format!("{tables}{baseline}{notes}{gap}{}{footer}", result(&findings.text, columns))
 }
 
+/// Formats a question's answer as the paragraph "Result: …". An empty answer gives no paragraph.
 pub(super) fn result(answer: &str, columns: usize) -> String {
     let mut text = answer.to_owned();
     if let Some(initial) = text.get_mut(..1) {
@@ -86,7 +91,10 @@ pub(super) fn all_notes(rows: &[Row], notes: &[String], columns: usize) -> Strin
     all.map(|note| wrapped(&printable(&note), "  ", columns)).collect()
 }
 
-/// Formats the general table and the question-specific ones, each followed by an empty line.
+/// Formats the general table, and then a table for each view that has other columns. An empty line follows each.
+///
+/// The general table compares layouts if the rows have them, and otherwise modes. The table of modes is omitted if the
+/// first view, which illustrates the answer, has columns of its own.
 fn tables(rows: &[Row], views: &[View<'_>], columns: usize) -> String {
     let general = layouts::tables(rows, columns).or_else(|| {
         views
@@ -106,6 +114,7 @@ fn view_table(view: &View<'_>, columns: usize) -> String {
     wrapped(&view.title(), "", columns) + &table::compact(&titles, &lines, columns) + "\n"
 }
 
+/// Formats each row's latencies, stale reads and messages, under one heading per network profile and cluster size.
 fn modes_table(rows: &[Row], columns: usize) -> String {
     let name = |row: &Row| row.variant() + &row.voters_suffix();
     let width = rows.iter().map(|row| name(row).chars().count()).max().unwrap_or(0);

@@ -1,4 +1,7 @@
-//! Prints the grades of a Gossip Glomers challenge as a table, JSON or CSV, with one line for each graded program.
+//! Prints the grades of `compare --challenge` as a table, JSON or CSV, with one line for each graded program.
+//!
+//! A challenge is one of the broadcast exercises of Gossip Glomers. The user's programs act as its nodes, as in
+//! Maelstrom.
 
 use std::io;
 
@@ -48,6 +51,8 @@ pub(crate) struct GradeSheet {
 }
 
 impl GradeSheet {
+    /// Formats the table of grades with a last line for the challenge's limits, followed by each program's reasons for
+    /// failing and its warnings.
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         write_wrapped(&mut text, "", &self.setting(), "");
@@ -59,6 +64,7 @@ impl GradeSheet {
             names.chain(limits.map(|it| format!("< {it}"))).chain(["0".to_owned()]).collect()
         }));
         if self.challenge.second_run().is_some() {
+            // The second run has partitions. The appended 0 is the cell in the line of limits.
             names.push("lost in cuts");
             let lost = self.grades.iter().map(|it| it.lost_with_partitions).chain([Some(0)]);
             rows.iter_mut().zip(lost).for_each(|(row, lost)| row.push(or_dash(lost)));

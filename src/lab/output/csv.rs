@@ -1,4 +1,7 @@
-//! The CSV report: one line per run. New columns go last, because scripts select columns by position.
+//! The CSV report of `compare`: one line per run.
+//!
+//! Scripts select columns by position, so each new report format appends its columns. A line has the `BASE_COLUMNS` of
+//! the oldest formats, and then those of `appended_cells`.
 
 use std::io;
 
@@ -9,7 +12,8 @@ use crate::lab::results::result::RunResult;
 use crate::lab::results::statistics::Summary;
 use crate::text::spreadsheet_cell;
 
-/// Writes the header and one line per run. `details` is parallel to `runs`.
+/// Writes the header and one line per run. `details` is parallel to `runs`, and holds the fields that later formats
+/// added. `version` is the report's format version.
 pub(in crate::lab) fn write(
     runs: &[RunResult],
     details: &[Detail],
@@ -32,7 +36,8 @@ pub(in crate::lab) fn write(
     csv.flush()
 }
 
-/// The name and value of each column from `format_version` on, in the order in which the formats added them.
+/// Returns the name and value of each column from `format_version` on, in the order in which the formats added them. A
+/// run that compares layouts has availability columns for up to `nodes_max` failures.
 fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(String, String)> {
     let mut cells = vec![("format_version".to_owned(), version.to_string())];
     cells.extend(detail.layout.iter().flat_map(|layout| layout.csv(nodes_max)));
@@ -82,6 +87,7 @@ const LAST_COLUMNS: &[&str] = &[
     "zipf_ranks",
 ];
 
+/// The fields of a `Summary`. `n` is the number of samples, and `censored` the number of those that never finished.
 const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "max", "n", "censored"];
 
 /// Where the value of a CSV column comes from.
@@ -89,6 +95,7 @@ enum Column {
     Plain(fn(&RunResult) -> String),
     /// Stands for one column per name in [`PERCENTILE_NAMES`].
     Times(fn(&RunResult) -> Summary),
+    /// A field that may not have been measured. Its cell is then empty.
     Detail(fn(&Detail) -> Option<String>),
 }
 
@@ -133,7 +140,7 @@ const CSV_COLUMNS: &[(&str, Column)] = &[
     ("inversions.older_won", Column::Detail(|it| Some(it.inversions?.older_won.to_string()))),
 ];
 
-/// Returns the column names. They match the JSON keys, with nested keys joined by a dot.
+/// Returns the names of the base columns. They match the JSON keys, with nested keys joined by a dot.
 fn names() -> impl Iterator<Item = String> {
     CSV_COLUMNS.iter().flat_map(|(name, column)| match column {
         Column::Times(_) => PERCENTILE_NAMES.map(|inner| format!("{name}.{inner}")).into(),

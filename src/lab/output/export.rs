@@ -1,5 +1,8 @@
-//! Exports results for other tools: a CSV line for each write, a CSV file that names the report's rows, and each chart
-//! as SVG.
+//! Implements `compare --export`, which writes results for other tools into a directory:
+//!
+//! - `writes.csv`, with a line for each write of each run;
+//! - `rows.csv`, which names the configurations (the report's *rows*) that `writes.csv` refers to by number;
+//! - an SVG file for each chart.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,11 +24,12 @@ const COLUMNS: [&str; 9] =
 pub(crate) struct Export {
     directory: PathBuf,
     writes: csv::Writer<File>,
-    /// The first run of each row.
+    /// The first run of each row so far. A row's number is its index here.
     rows: Vec<Run>,
 }
 
 impl Export {
+    /// The names of the CSV files.
     pub(crate) const TABLES: [&str; 2] = [WRITES, ROWS];
 
     /// Creates the export directory. Refuses one that has files, which could be overwritten or mistaken for results.
@@ -63,6 +67,7 @@ impl Export {
         writes.flush()
     }
 
+    /// Writes `rows.csv` and the charts, once all runs have finished.
     pub(crate) fn finish(self, comparison: &Comparison) -> io::Result<()> {
         let mut rows = csv::Writer::from_path(self.directory.join(ROWS))?;
         rows.write_record(["row", "setting", "name"])?;

@@ -1,4 +1,5 @@
-//! Formats the comparison of layouts (replicated, partitioned, or both) for a terminal.
+//! Formats the comparison of layouts (replicated, partitioned, or both) for a terminal. Each `Panel` is the table of
+//! one mode, with a column per layout.
 
 use std::fmt::Write as _;
 
@@ -38,12 +39,14 @@ pub(super) const DEFINITIONS: &[(&str, &str)] = &[
     ),
 ];
 
+/// The paragraph below the tables in the wide report.
 pub(super) const LEGEND: &str = "Writes go to a random node, which forwards them if it lacks the shard. Keys \
     available: computed from the real placement, over all sets of nodes that fail at once. A shard \
     needs one live replica in eventual mode, and a majority of its voters in strong mode. A dash: not \
     reached.";
 
-/// The tables of all panels, each followed by an empty line; `None` unless layouts were compared.
+/// Formats the tables of all panels, each followed by an empty line. `columns` is the terminal's width. Returns `None`
+/// unless layouts were compared.
 pub(super) fn tables(rows: &[Row], columns: usize) -> Option<String> {
     let mut text = String::new();
     for panel in Panel::all(rows) {

@@ -1,4 +1,4 @@
-//! Prints a summary as a table, JSON, CSV, HTML or SVG.
+//! Prints the results of `compare` and `link test` as tables, JSON, CSV, HTML, SVG or a TOML network profile.
 
 pub(crate) mod brief;
 pub(crate) mod challenge;

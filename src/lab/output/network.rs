@@ -12,9 +12,11 @@ impl Network {
     pub(super) const COLUMNS: [&str; 4] =
         ["Round trip (ms)", "Loss (%)", "Sends (Mbit/s)", "Receives (Mbit/s)"];
 
+    /// The note below the table on how its figures were measured.
     pub(super) const METHOD: &str = "Round trip and loss are medians over a member's links. Rates are measured against the \
         fastest member, and its own against several at once. They leave out headers.";
 
+    /// Formats the table and the remarks for a terminal that is `columns` characters wide.
     pub(crate) fn text(&self, columns: usize) -> String {
         let lines = self
             .remarks()
@@ -29,6 +31,7 @@ impl Network {
         )
     }
 
+    /// Returns each member's name, and its cell for each of `COLUMNS`.
     pub(super) fn rows(&self) -> Vec<(String, Vec<String>)> {
         let cells = |it: &Member| {
             vec![
@@ -67,8 +70,8 @@ impl Network {
         all.iter().map(|it| printable(it)).collect()
     }
 
-    /// Names the network's weakest part in one sentence. Loss takes precedence over the rate, and the rate over the
-    /// round trip.
+    /// Names the network's weakest part in one sentence. In order of precedence, that is packet loss, a slow member, a
+    /// shared medium, one bad link, or a long round trip.
     pub(super) fn weakest(&self) -> String {
         let range = |metric: fn(&Member) -> f64| {
             [f64::min, f64::max].map(|pick| self.members.iter().map(metric).fold(f64::NAN, pick))
@@ -119,6 +122,7 @@ impl Network {
         format!("The weakest part is {part}.")
     }
 
+    /// Lists the members that pass `filter` by name, or counts them if there are too many.
     fn names(&self, filter: impl Fn(&Member) -> bool) -> String {
         let names = Vec::from_iter(
             self.members.iter().filter(|it| filter(it)).map(|it| printable(&it.name)),

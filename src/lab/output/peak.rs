@@ -11,6 +11,7 @@ use crate::lab::results::statistics::Spread;
 use crate::lab::summary::criteria::median;
 use crate::lab::summary::peak::{Report, Row};
 
+/// The definition of the "to all" columns.
 pub(super) const TO_ALL: &str =
     "To all: until every replica has confirmed a write, at the measured load.";
 
@@ -53,6 +54,7 @@ impl Report {
         format!("{text}\n{legend}{notes}\n{}", brief::result(&answer, columns))
     }
 
+    /// Writes a header and one line per run.
     pub(crate) fn write_csv(&self, to: &mut dyn Write) -> io::Result<()> {
         let mut csv = csv::Writer::from_writer(to);
         csv.write_record(CSV_COLUMNS.split(' '))?;
@@ -71,6 +73,7 @@ impl Report {
 
 /// Formats a row as one cell for each of [`COLUMNS`].
 pub(super) fn cells(row: &Row) -> [String; 8] {
+    // With several runs, show half of their range as a percentage of its midpoint.
     let range = match row.measured {
         Spread { n: 2.., min: Some(min), max: Some(max), .. } => {
             format!(" ±{:.0}%", 100.0 * (max - min) / (max + min))

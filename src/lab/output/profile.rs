@@ -1,5 +1,11 @@
 //! Converts a network measured by `quorumor link test` to a TOML profile, which the simulator and the link emulation
 //! can replay.
+//!
+//! Members with similar links form a *group*. The largest group is the *typical* one, and supplies the profile's
+//! defaults. The other groups, and pairs that differ from their groups, get overrides.
+//!
+//! In a profile, `port` and `[ports]` hold uplink rates: how fast a member sends over all its links. `medium` is the
+//! bandwidth that all wireless members share.
 
 use crate::lab::format::{short, wrapped};
 use crate::lab::results::network::{Member, Network, Path, median};
@@ -13,6 +19,7 @@ const OUTLIER_PAIRS_MAX: usize = 300;
 const RATE_FACTOR: f64 = 1.1;
 
 impl Network {
+    /// The caveat that accompanies every replay of a measured network.
     pub(crate) const LIMITS: &str =
         "The simulator leaves out CPU time and disks, which dominate on a fast LAN.";
 
@@ -63,7 +70,8 @@ impl Network {
         lines
     }
 
-    /// Writes `[groups]`. `typical` is the index of the largest group.
+    /// Writes `[groups]`, which gives each member's name its node number, and lists the nodes of each group. `typical`
+    /// is the index of the largest group.
     fn write_groups(&self, groups: &[Vec<usize>], typical: usize, lines: &mut Vec<String>) {
         let size = self.members.len();
         lines.push("\n[groups] # node 0 is the first primary".to_owned());
@@ -86,7 +94,8 @@ impl Network {
         }
     }
 
-    /// Writes `[ports]` for the members whose rate differs from the typical `port`, and then `[downlinks]`.
+    /// Writes `[ports]` for the members whose uplink rate differs from the typical one, and `[downlinks]` for those
+    /// whose receive rate is limited.
     fn write_rates(&self, port: Option<f64>, lines: &mut Vec<String>) {
         let entry =
             |it: &Member, mbit| format!("{} = {}", key(&it.name), rate(self.own_rate(mbit)));
@@ -130,7 +139,8 @@ impl Network {
         );
     }
 
-    /// Ignores a rate close to the shared medium's: it measures the medium, or is only a lower bound for the member.
+    /// Returns `None`, which a profile writes as unlimited, for a rate near the shared medium's. The medium was then
+    /// the bottleneck, and the member's own rate is unknown.
     fn own_rate(&self, rate: Option<f64>) -> Option<f64> {
         rate.filter(|it| self.medium_mbit.is_none_or(|all| !(0.4..1.3).contains(&(it / all))))
     }
@@ -156,6 +166,7 @@ fn rate(mbit: Option<f64>) -> String {
     mbit.map_or("\"unlimited\"".to_owned(), |it| format!("\"{} Mbit/s\"", short(it.max(0.01))))
 }
 
+/// Formats a link's one-way latency, jitter and loss. The jitter is the median delay minus the shortest.
 fn path(Path { round_trip_ms, shortest_ms, loss_percent, .. }: Path) -> String {
     let [latency, jitter] =
         [round_trip_ms, round_trip_ms - shortest_ms].map(|it| (500.0 * it) as u64);
@@ -170,6 +181,7 @@ mod tests {
     #[test]
     fn a_profile_reproduces_each_pair_even_with_reserved_member_names() {
         let names = ["even", "3", "group 1", "member even", "a\"\\\n[x]\u{7f}", "*"];
+        // Members 0 to 3 are near and fast, 4 and 5 are far and slow, and the pair (3, 1) is an outlier.
         let delays = [0.25, 0.25, 0.25, 0.25, 8.0, 8.0];
         let round_trip = |one: usize, other: usize| {
             if (one, other) == (3, 1) { 30.0 } else { delays[one] + delays[other] }
@@ -203,6 +215,7 @@ mod tests {
                 "{text}"
             );
         }
+        // Node 9 was not measured, so it joins the largest group, that of node 0.
         assert_eq!(profile.link(9, 5), profile.link(0, 5));
         assert_eq!(
             [0, 5, 9].map(|it| profile.ports.rate(it).unwrap().get()),

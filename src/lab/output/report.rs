@@ -1,4 +1,11 @@
-//! The final report of a comparison: a text table, JSON and CSV.
+//! The final report of `quorumor compare`: a text table, JSON and CSV. Building it also checks the `--fail-if`
+//! conditions (*thresholds*), and compares with an earlier report (`--baseline`).
+//!
+//! A *configuration* is one combination of mode, gossip strategy, network profile, cluster size and other parameters.
+//! Its repeated runs form one *row*. A condition that is true is *crossed*, and fails the comparison.
+//!
+//! A *contrast* row has gossip rounds without eager push, and was added by a named experiment only for reference. It is
+//! exempt from fixed bounds, and a baseline may lack it.
 //!
 //! The table shows medians over runs and, with several runs, the range of p50 and p99. The sample size, the seed and
 //! the command that repeats the comparison are printed below it. JSON has every run and the summaries. CSV has one line
@@ -133,23 +140,26 @@ pub struct Report {
     pub version: &'static str,
     /// The report's terms with their definitions.
     pub definitions: Vec<(&'static str, &'static str)>,
+    /// The name of the experiment that was asked for, such as `failover`.
     question: Option<String>,
     config: CompareConfig,
+    /// Parallel to `rows`: the current and earlier summaries of each row that the baseline has. `None` without a
+    /// baseline.
     baseline: Option<Vec<Option<Match>>>,
-    /// Parallel to `rows`: each row paired with its match in the baseline, if it has one.
+    /// Parallel to `rows`: the same matches as in `baseline`, but as whole rows.
     pairs: Vec<Option<Pair>>,
     /// The `--fail-if` conditions that could not be evaluated for lack of samples.
     inconclusive: Vec<String>,
     /// Whether the baseline, if any, has enough samples of every row that needs them.
     is_comparable: bool,
-    /// Parallel to `runs`.
+    /// Parallel to `runs`: the fields that later report formats added to a run.
     details: Vec<Detail>,
     /// Parallel to `configurations`.
     pub(in crate::lab) rows: Vec<Row>,
     pub(in crate::lab) notes: Vec<String>,
 }
 
-/// An object of format 1, followed by the fields that format 2 adds.
+/// A JSON object with the fields of report format 1, followed by those that later formats add.
 #[derive(Serialize)]
 struct Extended<'a, Base, More> {
     #[serde(flatten)]
@@ -247,6 +257,7 @@ impl Report {
             notes.push(CONTRAST_NOTE.to_owned());
         }
         let has_enough = |(found, row): (&Option<Match>, &Row)| {
+            // Only a contrast row may be missing from the baseline.
             found.as_ref().map_or(is_contrast(row), Match::enough)
         };
         let is_comparable = matches.iter().flatten().zip(&rows).all(has_enough);
@@ -287,7 +298,7 @@ impl Report {
         self.wide(columns, true)
     }
 
-    /// [`Report::text`], with or without the definitions.
+    /// Formats the full report, as `Report::text` does, with or without the definitions of its terms.
     pub(crate) fn wide(&self, columns: Option<usize>, has_definitions: bool) -> String {
         let mut text = format!("{}\n\n", self.results_table(columns));
         if let Some(tables) = layouts::tables(&self.rows, text_columns(columns)) {
@@ -351,6 +362,7 @@ impl Report {
     /// earlier ones of the same name.
     fn format_version(&self) -> u32 {
         let version_needed = |detail: &Detail| match &detail.conditions {
+            // Each arm names what its version introduced.
             _ if detail.measures.port_mbit.or(detail.measures.zipf_ranks).is_some() => {
                 FORMAT_VERSION
             }
@@ -370,10 +382,12 @@ impl Report {
         ResultsTable::new(&self.rows, has_several_runs, has_theory).text(columns)
     }
 
+    /// Returns the report's answer in prose, with the tables that illustrate it.
     fn findings(&self) -> Findings<'_> {
         Findings::of(&self.rows, self.question.as_deref())
     }
 
+    /// Writes the table of each question whose columns the general tables do not have.
     fn write_questions(&self, text: &mut String, columns: Option<usize>) {
         for question in self.findings().views.iter().filter(|it| !it.is_general()) {
             let metrics = question.metrics();
@@ -391,6 +405,7 @@ impl Report {
         }
     }
 
+    /// Writes the table of ratios to the baseline, if there is one.
     fn write_baseline(&self, text: &mut String, columns: Option<usize>) {
         let Some(matches) = &self.baseline else { return };
         let mut names = vec![
@@ -454,6 +469,7 @@ impl Report {
         let _ = writeln!(text, "{}\n", table::fitted(&names, &rows, 4, columns));
     }
 
+    /// Writes a line for each failed row, each crossed condition, and each check that had too few samples.
     fn write_findings(&self, text: &mut String) {
         for matched in self.baseline.iter().flatten().flatten().filter(|matched| !matched.enough())
         {
@@ -486,6 +502,7 @@ impl Report {
         }
     }
 
+    /// Writes the text below the tables: the method, the definitions, the caveats, the result and the command.
     fn write_notes(&self, text: &mut String, has_definitions: bool, columns: usize) {
         let config = &self.config;
         let shared = format!(
@@ -522,13 +539,16 @@ impl Report {
     }
 }
 
-/// The table with one line per row. Each `_names` method has a `_cells` method that yields the same columns.
+/// The wide table, with one line per row. Each `_names` method has a `_cells` method that yields the same columns. The
+/// flags say which optional columns appear.
 struct ResultsTable<'a> {
     rows: &'a [Row],
+    /// The numeric parameters that have columns of their own.
     swept: &'a [Swept],
     has_several_runs: bool,
     has_theory: bool,
     has_modes: bool,
+    /// Whether the runs have the fields that came after report format 1.
     has_details: bool,
     has_topologies: bool,
     has_faults: bool,
@@ -562,6 +582,7 @@ impl<'a> ResultsTable<'a> {
         for row in self.rows {
             let mut cells = self.base_cells(row);
             if self.has_details {
+                // A row without theory lacks the last base cells, so pad it to keep the details aligned.
                 cells.resize(base_columns, "-".to_owned());
                 cells.extend(self.detail_cells(row));
             }
@@ -651,7 +672,8 @@ impl<'a> ResultsTable<'a> {
 }
 
 impl Comparison {
-    /// The comparison that has just finished.
+    /// Converts a report that has just finished to the form in which saved reports are loaded, which the HTML page
+    /// needs.
     pub(crate) fn of(report: &Report) -> Self {
         let failures = report.crossed.iter().map(|it| failure(&it.condition, &it.configuration));
         Self {
@@ -674,8 +696,7 @@ pub(in crate::lab) fn definitions<'a>(
 }
 
 /// Evaluates every threshold on every configuration. Returns the conditions that triggered, and those with too few
-/// samples. A *contrast* row (gossip rounds without eager push, added only for reference) is checked only against its
-/// own baseline.
+/// samples. A contrast row is checked only against its own baseline.
 fn check_all(
     thresholds: &[Threshold],
     configurations: &[Row],
@@ -706,6 +727,7 @@ fn check_all(
 /// The width of prose, which is about that of the table.
 pub(super) const TEXT_COLUMNS: usize = 100;
 
+/// Returns the width of prose, given the terminal's width, or `None` for a file.
 fn text_columns(terminal: Option<usize>) -> usize {
     terminal.map_or(TEXT_COLUMNS, |columns| columns.min(TEXT_COLUMNS))
 }

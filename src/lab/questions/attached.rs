@@ -1,5 +1,5 @@
-//! The remarks added to every answer that was measured on a running cluster (`--attach`): which nodes dropped out, the
-//! longest pause, and which mode was not measured.
+//! The remarks that follow a report's answer if it was measured on a running cluster (`compare --attach`): which nodes
+//! dropped out, the longest pause, and which mode was not measured. A `Row` is the repeated runs of one configuration.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +14,7 @@ use crate::text::printable;
 const PAUSE_MS_MIN: f64 = 500.0;
 const PAUSE_FACTOR: f64 = 10.0;
 
+/// Returns the remarks. `question` is the name of the experiment that the user asked for, such as `modes`.
 pub(super) fn remarks(rows: &[&Row], question: Option<&str>) -> impl Iterator<Item = String> {
     let missing = match (question, by_mode(rows)) {
         (Some("modes" | "reads"), [_, None]) => Some("strong"),
@@ -24,6 +25,8 @@ pub(super) fn remarks(rows: &[&Row], question: Option<&str>) -> impl Iterator<It
     pause(rows).filter(|_| question != Some("failover")).into_iter().chain(mode_hint)
 }
 
+/// Says which nodes dropped out or that writes paused, and how long the slowest writes took. Returns `None` for an
+/// undisturbed run.
 fn pause(rows: &[&Row]) -> Option<String> {
     let dropouts = rows.iter().flat_map(|it| &it.runs).flat_map(|it| &it.detail.dropouts);
     let seconds = (dropouts.clone().map(|it| it.unlinked_ms).fold(0.0, f64::max) / 1e3).floor();

@@ -1,8 +1,14 @@
-//! Selects the question that a report answers: the one that the user named, or else the first that fits the measured
-//! rows.
+//! Chooses the question that a `compare` report answers, and produces its answer, tables and charts.
 //!
-//! A *list* is a parameter with several values among the rows. An answer compares some lists, and holds the others at
-//! one value.
+//! A *question* is a named experiment such as `compare failover`. The report answers the one that the user named, or
+//! else the first that fits the measured rows. A `Row` is the repeated runs of one configuration. A question's `Study`
+//! generates its answer, and its `Topic` defines its table and chart.
+//!
+//! An answer *compares* the values of some parameters, and *fixes* each other varied parameter at one value. For
+//! example, `compare modes --nodes 4,8` compares the modes "with 8 nodes".
+//!
+//! By default `compare` measures two values of some parameters, such as 3 and 5 nodes. The *headline value* is the one
+//! of these that answers report on. A parameter that varies in any other way is *user-varied*.
 
 use super::view::{Topic, View};
 use super::{
@@ -13,7 +19,8 @@ use crate::lab::format::listed;
 use crate::lab::summary::lists::{DOWN, List};
 use crate::lab::summary::row::Row;
 
-/// The questions whose rows have columns of their own.
+/// The questions whose tables have columns of their own. They take precedence over `GENERAL`, and a report includes the
+/// table of each one that has rows.
 const SPECIFIC: [&Question; 5] = [
     &reads::QUESTION,
     &operations::QUESTION,
@@ -22,6 +29,7 @@ const SPECIFIC: [&Question; 5] = [
     &failover::QUESTION,
 ];
 
+/// The questions whose tables appear only if the report answers them, or has no other table.
 const GENERAL: [&Question; 4] =
     [&layouts::QUESTION, &clocks::QUESTION, &modes::QUESTION, &pictures::QUESTION];
 
@@ -39,6 +47,8 @@ pub(in crate::lab) struct Findings<'a> {
 }
 
 impl<'a> Findings<'a> {
+    /// Answers the question called `name`. If there is none, or the rows cannot answer it, answers the first question
+    /// that fits them, or else gives plain ratios.
     pub(in crate::lab) fn of(rows: &'a [Row], name: Option<&str>) -> Self {
         let all = Vec::from_iter(rows);
         let mut custom_lists = List::varied_in(&all);
@@ -51,6 +61,7 @@ impl<'a> Findings<'a> {
         let try_answer = |study: &Study| Some((study.topic, study.answer_text(&all)?));
         let named = name.and_then(Question::named);
         let is_attached = all.iter().any(|it| it.runs[0].is_attached());
+        // Three questions have another study for a running cluster (`--attach`).
         let study = match name.filter(|_| is_attached) {
             Some("gossip") => Some(&gossip::ATTACHED),
             Some("pictures") => Some(&pictures::ATTACHED),
@@ -76,14 +87,16 @@ impl<'a> Findings<'a> {
 }
 
 impl Study {
-    /// Whether this study's answer compares the values of `list`. For modes and strategies, it can compare only the
-    /// default pair.
+    /// Whether this study's answer compares the values of `parameter`. For modes and strategies, it can compare only
+    /// the two default values.
     fn compares(&self, list: List, rows: &[&Row]) -> bool {
         self.lists.contains(&list)
             && (![List::Mode, List::Strategy].contains(&list)
                 || list.primary_default(rows).is_some())
     }
 
+    /// Returns the study's answer, prefixed by the values of the fixed parameters. Returns `None` if the rows cannot
+    /// answer it.
     fn answer_text(&self, all: &[&Row]) -> Option<String> {
         let mut selected = all.to_vec();
         selected.retain(|row| is_plain_mode(row) && (self.topic.selects)(row, all));
@@ -109,7 +122,8 @@ impl Study {
     }
 }
 
-/// The answer for rows that fit no question: a ratio for each list that the user varied, if there are at most two.
+/// Returns the answer for rows that fit no question: the ratio of the worst to the best row for each user-varied
+/// parameter, if there are at most two. Without any, it compares the modes.
 fn ratio_text(custom_lists: &[List], all: &[&Row]) -> String {
     let ratio = |list: List, sentences| {
         let (scope, rows) = fix_other_lists(all.to_vec(), |it| it == list);
@@ -131,8 +145,8 @@ fn is_plain_mode(row: &Row) -> bool {
     row.totals.conditions.guarantee.is_none() && row.totals.conditions.external_system().is_none()
 }
 
-/// Filters the rows to one value of each list that is not compared: its default, or else its last. Returns a phrase
-/// that names those values, and the remaining rows.
+/// Keeps the rows with one value of each varied parameter that is not compared: its headline value, or else its last.
+/// Returns a phrase that names those values, such as "on wan with 8 nodes", and the remaining rows.
 fn fix_other_lists(mut rows: Vec<&Row>, is_compared: impl Fn(List) -> bool) -> (String, Vec<&Row>) {
     let (mut parts, mut others) = (Vec::new(), Vec::new());
     for list in List::varied_in(&rows).into_iter().filter(|it| !is_compared(*it)) {
@@ -142,6 +156,7 @@ fn fix_other_lists(mut rows: Vec<&Row>, is_compared: impl Fn(List) -> bool) -> (
         let Some(value) = usual.map(str::to_owned).or(list.values(&rows).pop()) else { continue };
         rows.retain(|row| list.value(row).is_none_or(|it| it == value));
         match list {
+            // The default strategy goes without saying.
             List::Strategy if usual.is_some() => {}
             List::Profile => parts.insert(0, format!("on {value}")),
             List::Mode => parts.push(format!("in {value} mode")),
@@ -152,7 +167,8 @@ fn fix_other_lists(mut rows: Vec<&Row>, is_compared: impl Fn(List) -> bool) -> (
     (parts.join(" "), rows)
 }
 
-/// Returns the views of the `answered` topic, followed by those of every other topic that has rows.
+/// Returns the views of the `answered` topic, followed by those of every other specific topic that has rows. If there
+/// are none, returns those of the first general topic that has rows.
 fn views<'a>(answered: Option<Topic>, rows: &[&'a Row]) -> Vec<View<'a>> {
     let topic = |it: &Question| it.study().map(|it| it.topic);
     let specific = SPECIFIC.into_iter().filter_map(topic).chain(topics::all(rows));

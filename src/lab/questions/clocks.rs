@@ -1,5 +1,5 @@
-//! The question `clocks`: how often a write loses to one that finished before it began, with Lamport clocks and with
-//! hybrid clocks.
+//! `compare clocks`: how often a write loses to one that finished before it began, with Lamport clocks and with hybrid
+//! clocks.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};
@@ -9,6 +9,7 @@ use crate::lab::summary::ranking::beats;
 use crate::lab::summary::row::Row;
 use crate::protocol::clock::Clock;
 
+/// Runs at a fixed request rate, and compares the clocks. It cannot measure a running cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "clocks",
     defaults: "--clock=lamport,hybrid --profiles=split --keys=50 --consistency=eventual --strategies=eager+push-pull",
@@ -22,6 +23,7 @@ pub(super) const QUESTION: Question = Question {
 /// The smallest difference in lost overwrites that is not attributed to chance.
 const DIFFERENCE_MIN: u64 = 5;
 
+/// The report's table and chart. It applies only if the rows have different clocks.
 const TOPIC: Topic = Topic {
     title: "Does the later write win?",
     selects: |row, all| all.iter().any(|it| it.totals.clock != row.totals.clock),
@@ -31,6 +33,8 @@ const TOPIC: Topic = Topic {
         higher stamp, which takes a node that has not seen it, as in a partition.",
 };
 
+/// Returns the sentences of the report's answer, or `None` unless both clocks were measured. A clock `beats` the other
+/// if all of its runs had a lower share.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let row_for = |clock| rows.iter().copied().find(|it| it.totals.clock == clock);
     let (lamport, hybrid) = (row_for(Clock::Lamport)?, row_for(Clock::Hybrid)?);

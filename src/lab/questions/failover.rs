@@ -1,4 +1,7 @@
-//! The question `failover`: how long writers wait, and which writes are lost, when a node fails under load.
+//! `compare failover`: how long writers wait, and which writes are lost, when a node fails under load.
+//!
+//! A `Row` is the repeated runs of one configuration. A write is *stranded* if it was acknowledged, but exists only on
+//! the failed node.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};
@@ -10,6 +13,8 @@ use crate::lab::summary::ranking::beats;
 use crate::lab::summary::row::Row;
 use crate::text::{counted, printable};
 
+/// Runs at a fixed request rate, with and without a failure. On a running cluster (`--attach`) the user must make a
+/// node fail, so `compare lecture` skips the question there.
 pub(super) const QUESTION: Question = Question {
     name: "failover",
     defaults: "--down=0,primary@1s --strategies=eager+push-pull,push-pull",
@@ -21,11 +26,13 @@ pub(super) const QUESTION: Question = Question {
     }),
 };
 
+/// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "What happens when a node fails?",
     selects: |row, all| {
         row.summary.writes > 0 && all.iter().any(|it| it.totals.conditions.faults.is_some())
     },
+    // Stranded writes are counted only if the failing node had clients.
     columns: |rows| match rows[0].runs[0].detail.stranded {
         Some(_) => &[WRITER, LONGEST_WAIT, AVAILABLE, STRANDED],
         None => &[WRITER, LONGEST_WAIT, AVAILABLE, WORST],
@@ -35,7 +42,7 @@ const TOPIC: Topic = Topic {
         there the first replica fails. A run waits for a node that returns.",
 };
 
-/// The variant for a running cluster, where the user makes a node fail.
+/// The variant for a running cluster. A *dropout* is a peer whose link went down during the run.
 pub(super) const ATTACHED: Study = Study {
     topic: Topic {
         selects: |row, _| !row.runs[0].detail.dropouts.is_empty(),
@@ -50,17 +57,21 @@ const STRANDED: Metric = metric("Only at the dead node", "write", |row| {
     Spread::of(&[stranded(row).map(|it| it as f64)])
 });
 
-/// Returns how many acknowledged writes exist only on the failed node, summed over all runs.
+/// Returns the stranded writes of all runs, or `None` if the failing node had no clients.
 fn stranded(row: &Row) -> Option<usize> {
     row.runs.iter().filter_map(|it| it.detail.stranded).reduce(usize::saturating_add)
 }
 
+/// Returns the report's answer: a sentence each for strong mode, for eventual mode with eager push, and for eventual
+/// mode with anti-entropy rounds alone.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let (strong, eventual): (Vec<&Row>, Vec<_>) = rows.iter().partition(|it| it.is_strong());
     let (eager, rounds): (Vec<_>, Vec<_>) = eventual.iter().partition(|it| it.summary.eager);
     Some([strong, eager, rounds].iter().filter_map(|it| worst_fault(it)).collect())
 }
 
+/// Returns the answer for a running cluster: how the failure affected the other peers, and whether the failed nodes
+/// caught up.
 fn attached_answer(rows: &[&Row]) -> Option<Vec<String>> {
     let (row, dropouts) = (rows[0], &rows[0].runs[0].detail.dropouts);
     let failed_nodes = dropouts
@@ -88,6 +99,7 @@ fn attached_answer(rows: &[&Row]) -> Option<Vec<String>> {
 fn worst_fault(rows: &[&Row]) -> Option<String> {
     let (faulty, others): (Vec<&Row>, Vec<_>) =
         rows.iter().partition(|it| it.totals.conditions.faults.is_some());
+    // The tuples compare in this order: a lost write is worse than any wait.
     let severity = |row: &Row| {
         (row.total(|it| it.lost), stranded(row), row.refused(), LONGEST_WAIT.value(row))
     };
@@ -98,6 +110,7 @@ fn worst_fault(rows: &[&Row]) -> Option<String> {
         None => "a node".to_owned(),
     });
     let wait = LONGEST_WAIT.figure(row);
+    // A row without any failure shows how long writers usually wait.
     let effect = match others.iter().find(|it| it.totals.conditions.down == 0) {
         _ if row.refused() > 0 => {
             format!("left {} unacknowledged", counted(row.refused(), "write"))

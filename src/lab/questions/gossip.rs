@@ -1,5 +1,5 @@
-//! The question `gossip`: how the time for a write to reach all nodes grows with the cluster size or the gossip
-//! interval, with and without eager push.
+//! `compare gossip`: how the time for a write to reach all nodes grows with the cluster size or the gossip interval,
+//! with and without eager push.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};
@@ -9,6 +9,8 @@ use crate::lab::summary::lists::{List, SIZE};
 use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 
+/// Runs at a fixed request rate, and compares strategies and cluster sizes. It can also measure a running cluster
+/// (`--attach`) without the user's help.
 pub(super) const QUESTION: Question = Question {
     name: "gossip",
     defaults: "--simulate --profiles=lan --nodes=4,16,64,256 --consistency=eventual --strategies=eager+push-pull,push-pull --writes=100 --rate=50",
@@ -34,6 +36,7 @@ pub(super) const ATTACHED: Study = Study {
     answer: |rows| answer(rows, Swept::Interval),
 };
 
+/// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "How fast does gossip reach all nodes?",
     selects: |row, _| row.summary.writes > 0 && !row.is_strong(),
@@ -43,6 +46,8 @@ const TOPIC: Topic = Topic {
         with one random peer, so a write takes about log n rounds. Theory is a Monte Carlo model of that, for equal links.",
 };
 
+/// Returns the sentences of the report's answer: the times at the lowest and the highest value of `axis`, first with
+/// eager push and then with rounds alone. For rounds it adds the times that theory expects.
 fn answer(rows: &[&Row], axis: Swept) -> Option<Vec<String>> {
     let mut sentences = Vec::new();
     for (is_eager, subject) in [(true, "pushes reached all nodes in"), (false, "rounds alone took")]

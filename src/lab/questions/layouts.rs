@@ -1,5 +1,5 @@
-//! The question `layouts`: the memory per node, and the number of failures that all keys survive, when data is
-//! replicated, partitioned, or both.
+//! `compare layouts`: the memory per node, and the number of failures that all keys survive, when data is replicated,
+//! partitioned, or both. The code calls a row's layout its `shape`.
 //!
 //! The answer omits the time to reach all replicas, which the single-replica layout would win by replicating nothing.
 
@@ -12,6 +12,7 @@ use crate::lab::summary::lists::List;
 use crate::lab::summary::row::{Row, split_by};
 use crate::text::counted;
 
+/// Runs at a fixed request rate, and compares modes and layouts. It cannot measure a running cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "layouts",
     defaults: "--shards=12 --quick",
@@ -19,6 +20,7 @@ pub(super) const QUESTION: Question = Question {
     subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode, List::Layout], answer }),
 };
 
+/// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "What does each layout cost, and what does it survive?",
     selects: |row, _| row.shape().is_some(),
@@ -29,6 +31,8 @@ const TOPIC: Topic = Topic {
         placement: any so many nodes can fail at once, and every key is still served.",
 };
 
+/// Returns the sentences of the report's answer: the memory of each layout in the first mode, and for each mode the
+/// failures that each layout survives.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let modes = split_by(rows.iter().copied(), |row| row.level());
     let memory =
@@ -36,6 +40,7 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let survived = modes.iter().filter_map(|(mode, rows)| {
         let counts = list_by_layout(rows, |row| {
             SURVIVED.value(row).map(|it| match it as usize {
+                // Only the first item has the noun: "2 failures when replicated, none when …".
                 count if std::ptr::eq(row, rows[0]) => counted(count, "failure"),
                 0 => "none".to_owned(),
                 count => count.to_string(),
@@ -46,6 +51,7 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     Some([format!("the fullest node held {memory}.")].into_iter().chain(survived).collect())
 }
 
+/// Lists each row's value with its layout, as in "600 B when replicated and 400 B with both".
 fn list_by_layout(rows: &[&Row], figure: impl Fn(&Row) -> Option<String>) -> Option<String> {
     let parts = rows.iter().map(|row| {
         let shape = row.shape()?;

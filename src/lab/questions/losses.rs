@@ -1,5 +1,5 @@
-//! The sentences that follow every report's answer, on writes that were refused, lost, unfinished or discarded by
-//! conflicts.
+//! The sentences that follow the answer of every `compare` report, on writes that were refused, lost, unfinished or
+//! discarded by conflicts. A `Row` is the repeated runs of one configuration.
 
 use crate::lab::format::listed;
 use crate::lab::results::result::RunResult;
@@ -8,6 +8,7 @@ use crate::lab::summary::lists::List;
 use crate::lab::summary::row::Row;
 use crate::text::counted;
 
+/// Returns at most two sentences: one on failed writes, or on slow ones if none failed, and one on conflicts.
 pub(super) fn remarks(rows: &[&Row]) -> impl Iterator<Item = String> {
     failures(rows).or_else(|| worst_availability(rows)).into_iter().chain(conflicts(rows))
 }
@@ -34,12 +35,14 @@ fn failures(rows: &[&Row]) -> Option<String> {
     (!text.is_empty()).then(|| format!("Over all runs{scope}, {text}."))
 }
 
+/// Reports the lowest share of clients that were served within a second, unless it is 100 %.
 fn worst_availability(rows: &[&Row]) -> Option<String> {
     let served = rows.iter().filter_map(|row| Some((AVAILABLE.value(row)?, row)));
     let (_, row) = served.filter(|it| it.0 < 100.0).min_by(|a, b| a.0.total_cmp(&b.0))?;
     Some(format!("At worst, {} were served within 1 s ({}).", AVAILABLE.figure(row), row.level()))
 }
 
+/// Reports the highest share of writes that were discarded for a concurrent write.
 fn conflicts(rows: &[&Row]) -> Option<String> {
     let affected = || rows.iter().filter(|row| row.has_conflicts());
     let shares = affected().filter_map(|row| Some((CONFLICTS.value(row)?, row)));

@@ -1,12 +1,14 @@
 //! The *questions* that `compare` answers: named experiments such as `compare failover`. Each has a file with its
 //! default flags, rows, columns, chart and generated answer. `compare lecture` runs all of them.
 //!
-//! A *list* is a parameter with several values, such as `--nodes 3,5`. An answer has at most three sentences of 30
-//! words, and one more for each further list that the user gave. It reports the measured rows even where they
-//! contradict the textbook result.
+//! A report has one `Row` per configuration, which holds its repeated runs. A `Parameter` is something in which rows
+//! can differ, such as the cluster size with `--nodes 3,5`.
+//!
+//! An answer has at most three sentences of 30 words, and one more for each further parameter that the user varied. It
+//! reports the measured rows even where they contradict the textbook result.
 //!
 //! `choice` selects the question for a report, and `throughput` does so for `--peak`. Rows that fit no question get the
-//! tables and charts of `topics`, and one ratio from `sweep` if a single list varies.
+//! tables and charts of `topics`, and one ratio from `sweep` if a single parameter varies.
 
 mod attached;
 pub(super) mod choice;
@@ -53,7 +55,9 @@ pub(crate) const LECTURE: [&Question; 13] = [
     &voters::QUESTION,
 ];
 
+/// A named experiment: how to run it, and how to report on it.
 pub(crate) struct Question {
+    /// The word after `compare` on the command line.
     pub(crate) name: &'static str,
     /// The default flags of `compare`, separated by spaces, with `=` before each value.
     defaults: &'static str,
@@ -64,30 +68,39 @@ pub(crate) struct Question {
 /// Whether and how a question can be measured on a running cluster (`--attach`).
 #[derive(Clone, Copy)]
 pub(crate) enum Attach {
+    /// The question can be measured there.
     With {
+        /// These replace the question's own default flags.
         defaults: &'static str,
+        /// Whether it runs without the user's help, such as making a node fail. `compare lecture --attach` runs only
+        /// such questions.
         is_unattended: bool,
     },
-    /// The question cannot be measured there. `why` is the reason, phrased to follow "because". `flags` are needed to
-    /// run it on a saved profile instead.
+    /// The question cannot be measured there, but can be simulated on a saved profile of the cluster's network.
     Never {
+        /// The reason, phrased to follow "because".
         why: &'static str,
+        /// The extra flags that the question needs on such a profile.
         flags: &'static str,
     },
 }
 
+/// The kind of load that a question runs, with the code that reports on it.
 enum Subject {
+    /// Clients send requests at a given rate, and latencies are measured.
     Load(Study),
+    /// Clients send as fast as they get replies (`--peak`), and the rate is measured.
     Peak(Scaling),
 }
 
-/// A question about a load at a fixed rate.
+/// How a question about a load at a fixed rate is reported.
 struct Study {
+    /// The report's table and chart.
     topic: Topic,
-    /// The lists that its answer compares. Every other list is held at one value.
+    /// The parameters whose values the answer compares. The answer gets rows with one value of every other parameter.
     lists: &'static [List],
-    /// Generates the answer from at least one row. Sentences begin in lower case, so that a phrase with the fixed
-    /// parameter values can precede them.
+    /// Generates the answer's sentences from at least one row, or returns `None` if the rows cannot answer the
+    /// question. Sentences begin in lower case, so that a phrase with the fixed parameter values can precede them.
     answer: fn(&[&Row]) -> Option<Vec<String>>,
 }
 
@@ -96,6 +109,7 @@ impl Question {
         LECTURE.into_iter().find(|it| it.name == name)
     }
 
+    /// Returns the default flags, which differ for a running cluster (`--attach`).
     pub(crate) fn defaults(&self, is_attached: bool) -> &'static str {
         match self.attach {
             Attach::With { defaults, .. } if is_attached => defaults,
@@ -137,7 +151,8 @@ impl Question {
     }
 }
 
-/// Capitalizes and joins sentences, after prefixing the first with `scope`.
+/// Capitalizes and joins sentences, after prefixing the first with `scope`: a phrase such as "with 8 nodes", or
+/// nothing.
 fn paragraph(scope: &str, mut sentences: Vec<String>) -> String {
     if let Some(first) = sentences.first_mut().filter(|_| !scope.is_empty()) {
         *first = format!("{scope}, {first}");

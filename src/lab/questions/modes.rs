@@ -1,5 +1,8 @@
-//! The question `modes`: the time for a write to reach all nodes in eventual and in strong mode, and the cost in stale
-//! reads and messages.
+//! `compare modes`: the time for a write to reach all nodes in eventual and in strong mode, and the cost in stale reads
+//! and messages.
+//!
+//! A `Row` is the repeated runs of one configuration. It is *complete* if every write was acknowledged and reached all
+//! live replicas. One row `beats` another in a metric if all of its runs had a lower value.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject, by_mode};
@@ -9,6 +12,8 @@ use crate::lab::summary::lists::List;
 use crate::lab::summary::ranking::{against, beats, ratio, winner};
 use crate::lab::summary::row::Row;
 
+/// Runs at a fixed request rate, and compares modes and gossip strategies. It can also measure a running cluster
+/// (`--attach`) without the user's help.
 pub(super) const QUESTION: Question = Question {
     name: "modes",
     defaults: "--quick --profiles=lan",
@@ -16,6 +21,7 @@ pub(super) const QUESTION: Question = Question {
     subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode, List::Strategy], answer }),
 };
 
+/// The report's table and chart. Rows with experimental gossip (rumors or synchronous "classic" rounds) have their own.
 pub(super) const TOPIC: Topic = Topic {
     title: "How long does a write take, and what does it cost?",
     selects: |row, _| {
@@ -34,8 +40,11 @@ pub(super) const TOPIC: Topic = Topic {
         a write just acknowledged.",
 };
 
+/// Returns the sentences of the report's answer. If some clients were not served within a second, it gives the share
+/// that was, instead of the times.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let mut rows = rows.to_vec();
+    // Rows with eager push go first, so that one of them represents eventual mode.
     rows.sort_by_key(|row| !row.summary.eager);
     let modes = Vec::from_iter(by_mode(&rows).into_iter().flatten());
     if !is_all_served(&modes) {
@@ -66,6 +75,7 @@ fn is_all_served(rows: &[&Row]) -> bool {
     rows.iter().all(|row| AVAILABLE.value(row) == Some(100.0))
 }
 
+/// Says which mode reached all nodes sooner, and what that mode paid in stale reads or else in messages.
 fn compared(eventual: &Row, strong: &Row) -> String {
     let Some([fast, slow]) = winner(TO_ALL, eventual, strong) else {
         let (figures, tradeoff) = (against(TO_ALL, eventual, strong), stale(eventual, strong));
@@ -85,11 +95,14 @@ fn compared(eventual: &Row, strong: &Row) -> String {
     )
 }
 
+/// Returns a clause on the stale reads of `row`, if it clearly has more of them than `other`.
 fn stale(row: &Row, other: &Row) -> Option<String> {
     let share = if STALE.value(row)? < 100.0 { STALE.figure(row) + " of " } else { String::new() };
     beats(STALE, other, row).then(|| format!(", but {share}reads right after a write were stale"))
 }
 
+/// Returns a sentence on eventual mode without eager push, if that was measured. `rows` must have those with eager push
+/// first.
 fn rounds_alone(rows: &[&Row]) -> Option<String> {
     let mut eventual = rows.iter().filter(|it| !it.is_strong());
     let eager = eventual.next()?;

@@ -1,4 +1,4 @@
-//! The question `operations`: the traffic of a small append to a large value. Strong mode replicates the operation, and
+//! `compare operations`: the traffic of a small append to a large value. Strong mode replicates the operation, and
 //! eventual mode the whole value.
 
 use super::view::{Plot, Topic};
@@ -10,6 +10,7 @@ use crate::lab::summary::lists::List;
 use crate::lab::summary::ranking::{ratio, winner};
 use crate::lab::summary::row::Row;
 
+/// Runs at a fixed request rate, and compares the modes. It cannot measure a running cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "operations",
     defaults: "--workload=append --values=1mb",
@@ -20,6 +21,7 @@ pub(super) const QUESTION: Question = Question {
     subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode], answer }),
 };
 
+/// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "Replicate the operation or the data?",
     selects: |row, _| row.totals.conditions.workload == Some(Mix::Append),
@@ -29,6 +31,7 @@ const TOPIC: Topic = Topic {
         executes; non-voters get the data. Bytes are those of all nodes.",
 };
 
+/// Returns the sentences of the report's answer: the bytes that each mode sent per append, and which was cheaper.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let rows = Vec::from_iter(rows.iter().copied().filter(|it| BYTES.value(it).is_some()));
     let size = bytes(rows.first()?.runs[0].result.value_bytes as f64);
@@ -46,10 +49,13 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     Some([first].into_iter().chain(cheaper(&rows, &size)).collect())
 }
 
+/// Compares the bytes of both modes, for a value of the formatted `size`. Returns `None` unless both modes were
+/// measured and completed their writes.
 fn cheaper(rows: &[&Row], size: &str) -> Option<String> {
     let [Some(data), Some(operation)] = by_mode(rows) else { return None };
     let factor = ratio(BYTES, data, operation)?;
     let replicas = operation.shape().map_or(operation.summary.nodes, |it| it.replicas);
+    // Non-voters get the data in strong mode too, so the ratio would not compare the two approaches.
     if operation.totals.measures.voters.is_some_and(|voters| voters < replicas) {
         return Some("only voters get the operation; non-voters get the data.".to_owned());
     }

@@ -1,5 +1,6 @@
 //! `compare pictures`: how long one large value (a "picture") takes to reach all peers, by cluster size. The result is
-//! shown beside two times calculated from the writer's port rate: for one copy, and for one copy per receiver.
+//! shown beside two times calculated from the writer's uplink (its *port*): for one copy, and for one copy per
+//! receiver.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};
@@ -10,7 +11,8 @@ use crate::lab::summary::lists::{List, SIZE};
 use crate::lab::summary::row::Row;
 use crate::text::counted;
 
-/// The writes are spaced so far apart that they do not compete for bandwidth.
+/// Runs at a fixed request rate, so low that the writes do not compete for bandwidth, and compares cluster sizes. It
+/// can also measure a running cluster (`--attach`) without the user's help.
 pub(super) const QUESTION: Question = Question {
     name: "pictures",
     defaults: "--simulate --profiles=narrow --nodes=2,4,8,12,20 --values=1mb --consistency=eventual \
@@ -25,6 +27,7 @@ pub(super) const QUESTION: Question = Question {
 /// The smallest value that counts as a picture. A smaller one's time is mostly latency.
 const PICTURE_BYTES_MIN: usize = 10_000;
 
+/// The report's table and chart. The calculated times appear only if the writer's port has a known limit.
 const TOPIC: Topic = Topic {
     title: "How soon do all peers have a picture?",
     selects: |row, _| {
@@ -69,9 +72,11 @@ pub(super) const ATTACHED: Study = Study {
 
 const ONE_COPY_TIME: Metric =
     metric("Limit (calculated)", "ms", |row| transmit_time(row, receivers(row).min(1)));
+/// The time that the writer would need to send the value to each receiver itself.
 const SINGLE_SENDER_TIME: Metric =
     metric("One sender (calculated)", "ms", |row| transmit_time(row, receivers(row)));
 
+/// Returns the number of live nodes other than the writer.
 fn receivers(row: &Row) -> usize {
     row.summary.nodes.saturating_sub(row.totals.conditions.down).saturating_sub(1)
 }
@@ -86,6 +91,8 @@ fn transmit_time(row: &Row, copies: usize) -> Spread {
     Spread::of(&Vec::from_iter(ports.map(|rate| Some(bits / rate? / 1e3))))
 }
 
+/// Returns the sentences of the report's answer: the times of the smallest and the largest cluster that completed its
+/// writes, and the calculated times of the largest.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let mut rows = Vec::from_iter(rows.iter().copied().filter(|it| it.totals.complete));
     rows.sort_by_key(|row| row.summary.nodes);
@@ -98,6 +105,7 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     if ONE_COPY_TIME.value(large) > Some(0.0) {
         let time = TO_ALL.value(large)?;
         let comparison = match SINGLE_SENDER_TIME.value(large)? / time {
+            // A gain of less than 10 % counts as none.
             factor @ 1.1.. => format!("{} as long", times(factor)),
             _ => "so nothing was gained here".to_owned(),
         };

@@ -1,4 +1,4 @@
-//! `compare reads`: the cost of a read at each kind of node or in each mode, and whether it can be stale.
+//! `compare reads`: the cost of a read at each kind of node (`--read-at`) or in each mode, and whether it can be stale.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};
@@ -7,6 +7,8 @@ use crate::lab::summary::criteria::{AVAILABLE, OPERATION_MESSAGES, READER, STALE
 use crate::lab::summary::lists::List;
 use crate::lab::summary::row::Row;
 
+/// Runs at a fixed request rate, and compares modes and read locations. It can also measure a running cluster
+/// (`--attach`) without the user's help.
 pub(super) const QUESTION: Question = Question {
     name: "reads",
     defaults: "--read-at=primary,backup,non-voter,local --consistency=strong --profiles=wifi",
@@ -17,6 +19,7 @@ pub(super) const QUESTION: Question = Question {
     subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode, List::ReadAt], answer }),
 };
 
+/// The report's table and chart, for the rows that measure reads.
 const TOPIC: Topic = Topic {
     title: "Where do reads go, and what do they cost?",
     selects: |row, _| row.totals.conditions.counts_reads(),
@@ -30,8 +33,10 @@ const TOPIC: Topic = Topic {
         client reads its key right after its write. Messages include those of writes and idle rounds.",
 };
 
+/// Returns the sentences of the report's answer: the read latency of each row, and where reads were stale.
 fn answer(all: &[&Row]) -> Option<Vec<String>> {
     let has_places = List::ReadAt.values(all).len() > 1;
+    // Eventual mode always reads locally, so only strong-mode rows can compare locations.
     let rows = Vec::from_iter(all.iter().copied().filter(|it| it.is_strong() || !has_places));
     let name = |row: &Row| match row.totals.conditions.read_at.filter(|_| row.is_strong()) {
         Some(place) => place.phrase().to_owned(),
@@ -49,6 +54,7 @@ fn answer(all: &[&Row]) -> Option<Vec<String>> {
         let only = if stale.len() < rows.len() { "only " } else { "" };
         sentences.push(format!("reads were stale {only}{}.", listed(stale, "and")));
     } else if rows.iter().any(|row| row.summary.samples > 0 && STALE.value(row).is_some()) {
+        // This needs acknowledged writes and a measured share. Otherwise no read could have been found stale.
         sentences.push("no read was stale.".to_owned());
     }
     Some(sentences)

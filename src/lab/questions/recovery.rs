@@ -1,5 +1,8 @@
 //! `compare recovery`: the catch-up time of a node that returns with its data, compared with a new node that must fetch
 //! everything.
+//!
+//! A `Joiner` is the kind of node that catches up. It was absent during the whole load, so a row's `writes` are the
+//! writes that it missed.
 
 use super::view::{Plot, Topic};
 use super::{Attach, Question, Study, Subject};
@@ -12,7 +15,10 @@ use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 use crate::text::counted;
 
-/// Uses a slow network, so that the bytes sent determine the time. On `lan`, CPU time would dominate.
+/// Runs at a fixed request rate, and compares both kinds of node after each number of missed writes. It cannot measure
+/// a running cluster (`--attach`).
+///
+/// The network is slow, so that the bytes sent determine the time. On `lan`, CPU time would dominate.
 pub(super) const QUESTION: Question = Question {
     name: "recovery",
     defaults: "--missed=100,1000 --consistency=strong --profiles=narrow --keys=4000 --rate=1500",
@@ -27,6 +33,7 @@ pub(super) const QUESTION: Question = Question {
     }),
 };
 
+/// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "How long does a node take to catch up?",
     selects: |row, _| row.totals.conditions.joiner.is_some(),
@@ -36,7 +43,7 @@ const TOPIC: Topic = Topic {
         the keys from before the writes. Traffic is that of all nodes meanwhile.",
 };
 
-/// A sentence for the shortest absence, and one for the longest.
+/// Returns the sentences of the report's answer: one for the shortest absence, and one for the longest.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let rows_of =
         |joiner| rows.iter().filter(move |it| it.totals.conditions.joiner == Some(joiner));
@@ -56,6 +63,7 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     Some(sentences)
 }
 
+/// Compares the catch-up times of both nodes. There is a winner only if the ranges of their runs do not overlap.
 fn describe_pair(returning: &Row, new: &Row) -> String {
     let comparison = match (ratio(CATCH_UP, new, returning), winner(CATCH_UP, returning, new)) {
         (None, _) => "could not be ranked against".to_owned(),

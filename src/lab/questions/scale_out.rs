@@ -1,4 +1,7 @@
 //! `compare scale-out`: how adding nodes changes peak throughput, with replicas for reads and with shards for writes.
+//!
+//! All nodes run on one machine and share its cores, which limits the *measured* rate. The *projected* rate is
+//! extrapolated from CPU time to a machine per node.
 
 use super::throughput::{Scaling, speed};
 use super::{Attach, Question, Subject};
@@ -8,6 +11,7 @@ use crate::lab::plan::shape::Scheme;
 use crate::lab::summary::peak::Row;
 use crate::text::counted;
 
+/// Measures peak throughput at several cluster sizes. It cannot measure a running cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "scale-out",
     defaults: "--peak --nodes=1,3,6 --shards=12 --replicas=1 --workload=ycsb-c,ycsb-a --runs=3 --quick",
@@ -20,6 +24,8 @@ pub(super) const QUESTION: Question = Question {
     }),
 };
 
+/// Returns the sentences of the report's answer, which compare the largest cluster with the smallest: for reads, and
+/// for a workload with writes. Returns `None` with fewer than two sizes, or if no two rows are comparable.
 fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
     let sizes = || rows.iter().map(|it| it.setup.nodes);
     let (few, many) = sizes().min().zip(sizes().max()).filter(|it| it.0 < it.1)?;
@@ -29,6 +35,7 @@ fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
         let row = alike.find(|it| (it.setup.layout.scheme, it.setup.nodes) == (scheme, nodes))?;
         Some(if is_projected { row.projected } else { row.measured })
     };
+    // Each scheme (replicated or partitioned) comes with its name in the sentence.
     let sentence = |workload: Mix, schemes: &[(Scheme, &str)]| {
         let each = Vec::from_iter(schemes.iter().filter_map(|(scheme, name)| {
             // Sharding a single node gains nothing, so its baseline is the unsharded layout.

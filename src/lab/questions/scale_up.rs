@@ -1,4 +1,7 @@
 //! `compare scale-up`: how adding threads to a node changes its peak throughput.
+//!
+//! The node shares the machine's cores with its clients, which limits the *measured* rate. The *projected* rate is
+//! extrapolated from CPU time to a core per thread.
 
 use super::throughput::{Scaling, speed};
 use super::{Attach, Question, Subject};
@@ -7,6 +10,7 @@ use crate::lab::results::statistics::Spread;
 use crate::lab::summary::peak::Row;
 use crate::text::counted;
 
+/// Measures peak throughput at several thread counts. It cannot measure a running cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "scale-up",
     defaults: "--peak --threads=1,2 --nodes=1 --workload=ycsb-c --runs=3",
@@ -22,6 +26,8 @@ pub(super) const QUESTION: Question = Question {
     }),
 };
 
+/// Returns the sentences of the report's answer, which compare the most threads with the fewest for each workload.
+/// Returns `None` with fewer than two thread counts, or if a workload lacks its row for the fewest.
 fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
     let threads = || rows.iter().map(|it| it.setup.threads);
     let (few, many) = threads().min().zip(threads().max()).filter(|it| it.0 < it.1)?;

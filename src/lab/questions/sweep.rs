@@ -1,5 +1,8 @@
-//! The generic answer for a comparison in which one parameter (a `List`) varies: the ratio between its best and worst
-//! rows.
+//! The generic answer of a `compare` report that fits no named experiment: for one varied parameter, the ratio between
+//! its worst and best rows.
+//!
+//! A `Row` is the repeated runs of one configuration. It is *incomplete* if some operations were not answered, or some
+//! writes did not reach all live replicas.
 
 use crate::lab::format::times;
 use crate::lab::summary::criteria::{
@@ -25,10 +28,12 @@ pub(super) fn answer(list: List, rows: &[&Row]) -> Vec<String> {
     extremes(list, rows).into_iter().chain(incomplete).collect()
 }
 
+/// Returns the row's value of the parameter as a phrase, such as "on wan" or "with 8 nodes".
 fn name(list: List, row: &Row) -> Option<String> {
     Some(format!("{} {}", if list == List::Profile { "on" } else { "with" }, list.value(row)?))
 }
 
+/// Compares the complete rows with the lowest and the highest value of the metric.
 fn extremes(list: List, all: &[&Row]) -> Option<String> {
     let (metric, noun) = choose_metric(list, all);
     let named = all.iter().filter(|it| it.totals.complete);
@@ -40,6 +45,7 @@ fn extremes(list: List, all: &[&Row]) -> Option<String> {
     let both = format!("{first} and {} {highest}", metric.figure(high));
     Some(match ratio(metric, high, low).map(times) {
         _ if rows.len() == 1 => format!("{noun} was {first}."),
+        // A difference is clear only if the ranges of the runs do not overlap.
         _ if !beats(metric, low, high) => format!("{noun} showed no clear difference: {both}."),
         None => format!("{noun} was {both}."),
         Some(factor) => {
@@ -49,7 +55,7 @@ fn extremes(list: List, all: &[&Row]) -> Option<String> {
     })
 }
 
-/// Chooses the metric to compare, and its name in a sentence.
+/// Chooses the metric that suits the kind of experiment, and returns it with its name in a sentence.
 fn choose_metric(list: List, rows: &[&Row]) -> (Metric, &'static str) {
     let all = || rows.iter().map(|it| &it.totals.conditions);
     match list {

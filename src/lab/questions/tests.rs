@@ -1,5 +1,8 @@
-//! Tests each question's answer on synthetic rows with known figures, both where they agree with the textbook result
-//! and where they contradict it.
+//! Tests the generated answer of each `compare` question (a named experiment such as `compare failover`) on synthetic
+//! results, both where they agree with the textbook result and where they contradict it.
+//!
+//! A test describes each row (configuration) by the fields of a run's JSON that differ from a base run. The extra field
+//! `ms` sets the time from issue to all nodes.
 
 use serde_json::{Value, json};
 
@@ -10,11 +13,12 @@ use crate::lab::results::result::tests::sample_run;
 use crate::lab::summary::peak;
 use crate::lab::summary::row::Row;
 
+/// Merges JSON objects. A later object's fields replace an earlier one's.
 fn merged(parts: &[&Value]) -> Value {
     parts.iter().flat_map(|it| it.as_object().unwrap().clone()).collect()
 }
 
-/// Makes 3 runs of each row, whose times and rates lie 1 to 4 % around the given ones.
+/// Makes 3 runs of each row. One has the given times and rates, one lies 1 to 4 % below them, and one 1 to 4 % above.
 fn runs(seed: u64, base: &Value, rows: &[Value]) -> Vec<Value> {
     let (mut rng, mut all) = (fastrand::Rng::with_seed(seed), Vec::new());
     for row in rows {
@@ -34,6 +38,7 @@ fn runs(seed: u64, base: &Value, rows: &[Value]) -> Vec<Value> {
     all
 }
 
+/// Also checks the limit on an answer's length: three sentences of 30 words, without the remark on failed writes.
 #[track_caller]
 fn assert_short_and_equal(text: &str, expected: &str) {
     assert_eq!(text, expected);
@@ -54,6 +59,7 @@ fn check_named(name: Option<&str>, rows: &[Value], expected: &str) {
     }
 }
 
+/// Checks the answer of a report for which the user named no question.
 #[track_caller]
 fn check(rows: &[Value], expected: &str) {
     check_named(None, rows, expected);
@@ -156,6 +162,7 @@ fn failover() {
 
 #[test]
 fn voters() {
+    // Each set is (voters, the most failures that they survive, the most failures that are tried).
     let rows = |sets: &[(u32, u32, u32)]| {
         Vec::from_iter(sets.iter().flat_map(|&(voters, survived, tried)| {
             (0..=tried).map(move |down| {
@@ -327,7 +334,7 @@ fn each_parameter_that_the_user_varied_is_compared() {
     check(&rows, "Too much varies, so nothing is ranked.");
 }
 
-/// Each run's median is 100 ms times its factor.
+/// Each case has the runs of 2 and of 3 nodes. A run's median is 100 ms times its factor.
 #[test]
 fn overlapping_runs_have_no_winner() {
     let cases: [([&[_]; 2], _); 4] = [
@@ -360,6 +367,7 @@ fn overlapping_peaks_have_no_winner() {
     }
 }
 
+/// The fields that all runs of `--peak` share.
 fn peak_run() -> Value {
     json!({"consistency": "eventual", "reads": 1, "writes": 1, "seconds": 1, "convergence_ms": {}, "replicas_equal": true})
 }
@@ -372,6 +380,7 @@ fn rates(workload: &str, layout: &str, [nodes, threads, measured, projected]: [u
     })
 }
 
+/// Checks the answer of a `--peak` report and that its text fits 80 columns. Returns the text.
 #[track_caller]
 fn check_peak(rows: &[Value], expected: &str) -> String {
     let base = peak_run();
@@ -473,6 +482,7 @@ fn partition() {
 #[test]
 fn an_attached_answer_reports_pauses_dropouts_and_catch_up() {
     let answer = |name, row: Value| {
+        // A run counts as attached if it has a clock error. The extra field `longest_ms` sets its slowest write.
         let base = json!({"clock_error_ms": 0.1, "ms": 10, "ack_ms": {"max": 7}});
         let mut runs = runs(0, &merged(&[&json!(sample_run(0, 1)), &base]), &[row]);
         runs.truncate(1);

@@ -1,4 +1,7 @@
-//! Chooses the question that a `--peak` report answers, and describes the ratio of two throughputs.
+//! Chooses the question that a `compare --peak` report answers (`scale-up`, `scale-out` or a generic one), and
+//! describes the ratio of two throughputs.
+//!
+//! A `Row` is the repeated runs of one `Setup`: a mode, workload, layout, cluster size and number of threads.
 
 use super::{LECTURE, Question, Subject, paragraph};
 use crate::lab::format::{grouped, times};
@@ -7,17 +10,20 @@ use crate::lab::results::statistics::{Spread, ratio};
 use crate::lab::summary::peak::{Report, Row};
 use crate::text::{counted, printable};
 
-/// A question about the highest throughput.
+/// How a question about peak throughput is reported.
 pub(in crate::lab) struct Scaling {
     pub(in crate::lab) title: &'static str,
     /// The label of the chart's x axis, and a row's value on it.
     pub(in crate::lab) axis: (&'static str, fn(&Setup) -> usize),
-    /// Describes a row's parameters that the answer does not compare, as a phrase that can begin a sentence.
+    /// Describes a row's parameters that the answer does not compare, as a phrase that can begin a sentence. Only rows
+    /// with the same scope are compared.
     pub(super) scope: fn(&Setup) -> String,
-    /// Builds the answer's sentences from at least one row and the machine's core count.
+    /// Builds the answer's sentences from at least one row and the machine's core count. Returns `None` if the rows
+    /// cannot answer the question.
     pub(super) answer: fn(&[&Row], usize) -> Option<Vec<String>>,
 }
 
+/// The study for rows that fit no named question.
 const FALLBACK: Scaling = Scaling {
     title: "How many requests does the cluster serve?",
     axis: ("Nodes", |it| it.nodes),
@@ -25,7 +31,8 @@ const FALLBACK: Scaling = Scaling {
     answer: extremes,
 };
 
-/// Returns the question that fits the report, and its answer.
+/// Returns the study of the question that fits the report, and its answer. If the comparison failed or some replicas
+/// did not converge, the answer says only that.
 pub(in crate::lab) fn choose_and_answer(
     report: &Report,
     rows: &[Row],

@@ -1,4 +1,7 @@
-//! The tables and charts of comparisons that no named question covers.
+//! The tables and charts of comparisons that no named question (such as `compare failover`) covers.
+//!
+//! Each `Topic` defines one table with its chart. Its `includes_row` gets a row (the runs of one configuration) and all
+//! rows, and says whether that row belongs in the table.
 
 use super::modes;
 use super::view::{Plot, Topic};
@@ -16,6 +19,7 @@ const SIZES_MIN: usize = 3;
 /// The fallback for rows that no other topic selects.
 pub(super) const FALLBACK: Topic = Topic { selects: |_, _| true, ..modes::TOPIC };
 
+/// External stores that are measured from outside (`--against`).
 const STORES: Topic = Topic {
     title: "How soon does each store have a write everywhere?",
     selects: |row, _| row.totals.conditions.store.is_some(),
@@ -25,6 +29,7 @@ const STORES: Topic = Topic {
         at most the resolution: the time from the last poll that missed it to the reply that had it.",
 };
 
+/// The user's own node programs (`--program`), beside Quorumor.
 const PROGRAMS: Topic = Topic {
     title: "How does your protocol compare?",
     selects: |_, all| all.iter().any(|it| it.totals.conditions.program.is_some()),
@@ -34,6 +39,7 @@ const PROGRAMS: Topic = Topic {
         the hops to the farthest node.",
 };
 
+/// Eventual mode with a session or majority guarantee, beside the two plain modes.
 const GUARANTEES: Topic = Topic {
     title: "What lies between eventual and strong?",
     selects: |row, all| {
@@ -47,6 +53,7 @@ const GUARANTEES: Topic = Topic {
         of the rest can still be stale. A client is served if its write and its read each take at most 1 s.",
 };
 
+/// Rumor mongering, in which a push may miss some nodes.
 const RUMORS: Topic = Topic {
     title: "How many nodes does a rumor miss?",
     selects: |row, _| row.summary.writes > 0 && row.totals.conditions.rumor.is_some(),
@@ -57,6 +64,7 @@ const RUMORS: Topic = Topic {
         life of a rumor.",
 };
 
+/// Gossip along the edges of a graph instead of a full mesh.
 const TOPOLOGIES: Topic = Topic {
     title: "How does the topology affect convergence?",
     selects: |row, all| {
@@ -67,6 +75,7 @@ const TOPOLOGIES: Topic = Topic {
     note: "Pushes and rounds follow the edges. Theory is the links' latency times the hops to the farthest node.",
 };
 
+/// Synchronous rounds, as in the literature on epidemics.
 const CLASSIC: Topic = Topic {
     title: "How many rounds does a write take?",
     selects: |row, _| row.summary.writes > 0,
@@ -77,10 +86,12 @@ const CLASSIC: Topic = Topic {
         log2 ln n with push-pull, each without a small constant. The theory of times is a Monte Carlo model.",
 };
 
-/// Returns the topics that may select some of `rows`, the most specific first.
+/// Returns the topics that may include some of `rows`, the most specific first. Each numeric parameter with several
+/// values gets a topic with curves along it.
 pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
     let conditions = || rows.iter().map(|it| &it.totals.conditions);
     let is_classic = conditions().any(|it| it.classic);
+    // The questions `voters` and `recovery` have their own charts for their cluster sizes.
     let has_sizes = SIZE.values(rows).len() >= SIZES_MIN
         && conditions().all(|it| it.voters_wanted.is_none() && it.joiner.is_none());
     let mut axes = rows.first().map(|it| it.swept.clone()).unwrap_or_default();
@@ -88,11 +99,12 @@ pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
     let mut all = Vec::from_iter(has_sizes.then(|| sweep_topic(Swept::Nodes, is_classic)));
     all.extend([STORES, PROGRAMS, GUARANTEES, RUMORS, TOPOLOGIES]);
     all.extend(axes.iter().map(|axis| sweep_topic(*axis, is_classic)));
+    // A sweep of classic rounds already has the columns of this topic.
     all.extend((is_classic && !has_sizes && axes.is_empty()).then_some(CLASSIC));
     all
 }
 
-/// Returns the topic for a sweep along `axis`.
+/// Returns the topic with curves along the numeric parameter `axis`. `is_classic` says whether rounds are synchronous.
 fn sweep_topic(axis: Swept, is_classic: bool) -> Topic {
     let usual = Topic {
         title: axis.titles().2,

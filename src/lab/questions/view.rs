@@ -1,5 +1,7 @@
-//! Selects the rows and columns of a `compare` report's tables and charts. A `Topic` defines one table with its chart,
-//! and a `View` applies it to the rows of one profile and cluster size.
+//! Selects and labels the rows, columns and curves of a `compare` report's tables and charts.
+//!
+//! A `Row` is the repeated runs of one configuration, and a `Metric` is a column. A `Topic` defines one table with its
+//! chart. A `View` is a topic with the rows that it shows, which may have several network profiles and cluster sizes.
 
 use crate::lab::summary::criteria::{CONFLICTS, Metric};
 use crate::lab::summary::lists::{DOWN, List, SIZE};
@@ -9,29 +11,33 @@ use crate::lab::summary::sweep::Swept;
 const CONFLICTS_NOTE: &str = "Conflicts are writes that were discarded for a concurrent write to their key. A write \
     that its own side had already overwritten is not counted.";
 
+/// The definition of one table and its chart.
 #[derive(Clone, Copy)]
 pub(in crate::lab) struct Topic {
     pub(super) title: &'static str,
     /// Whether a row belongs to the topic. The second argument is all rows.
     pub(super) selects: fn(&Row, &[&Row]) -> bool,
+    /// Chooses the columns, given the topic's rows.
     pub(super) columns: fn(&[&Row]) -> &'static [Metric],
     pub(in crate::lab) plot: Plot,
     /// How to read the table.
     pub(super) note: &'static str,
 }
 
+/// The kind of chart.
 #[derive(Clone, Copy)]
 pub(in crate::lab) enum Plot {
     /// A bar for each cell of the table.
     Bars,
-    /// The bars, and the writers' waits during the run.
+    /// The bars, and a chart of the write latency over the course of a run.
     Waits,
-    /// A figure for each metric, along an axis.
+    /// A chart for each metric, against a swept numeric parameter.
     Curves(Swept, &'static [Metric]),
-    /// A measured time by cluster size, beside calculated bounds.
+    /// A chart of one measured time against the cluster size, with calculated times for comparison.
     Bounded(Metric, &'static [Metric]),
 }
 
+/// A topic with the rows that it shows.
 pub(in crate::lab) struct View<'a> {
     pub(in crate::lab) topic: Topic,
     /// Never empty.
@@ -42,11 +48,12 @@ pub(in crate::lab) struct View<'a> {
 pub(in crate::lab) type Curve<'a> = Vec<(f64, &'a Row)>;
 
 impl Topic {
-    /// Whether both topics would show the same data.
+    /// Whether both topics would show the same data: they have the same title, or plot along the same axis.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
         self.title == other.title || self.axis().is_some_and(|it| other.axis() == Some(it))
     }
 
+    /// Returns the parameter on the chart's x axis, or `None` for a bar chart.
     pub(in crate::lab) fn axis(&self) -> Option<Swept> {
         match self.plot {
             Plot::Curves(axis, _) => Some(axis),
@@ -57,8 +64,11 @@ impl Topic {
 }
 
 impl<'a> View<'a> {
-    /// Splits the rows into views by whether they have the default profile and cluster size. The view with the defaults
-    /// comes first.
+    /// Returns the topic's views of `rows`, omitting empty ones.
+    ///
+    /// By default `compare` measures two profiles and two cluster sizes, of which one each is the *headline value*. A
+    /// parameter with exactly these two values splits the rows, and the view with the headline values comes first.
+    /// Values that the user chose stay together in one view.
     pub(super) fn all(topic: Topic, rows: &[&'a Row]) -> Vec<Self> {
         let shows_sizes = topic.axis() == Some(Swept::Nodes)
             || rows.iter().any(|row| row.totals.conditions.voters_wanted.is_some());
@@ -78,6 +88,7 @@ impl<'a> View<'a> {
         settings.into_iter().filter_map(view).collect()
     }
 
+    /// Returns the topic's title, followed by the profile, cluster size and failed nodes that all rows share.
     pub(in crate::lab) fn title(&self) -> String {
         let shared = |list: &List| list.value(self.rows[0]).filter(|_| !self.varies(*list));
         let mut setting: Vec<_> = [List::Profile, SIZE].iter().filter_map(shared).collect();
@@ -89,12 +100,13 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Whether the rows of this view differ in `parameter`.
     fn varies(&self, list: List) -> bool {
         let first = list.value(self.rows[0]);
         self.rows.iter().any(|row| list.value(row) != first)
     }
 
-    /// The curves along an axis, with their names.
+    /// Returns the curves along `axis`, each with its label. Rows whose labels differ only in `axis` form one curve.
     pub(in crate::lab) fn curves(&self, axis: Swept) -> Vec<(String, Curve<'a>)> {
         let points = self.rows.iter().filter_map(|row| Some((row.value(axis)?, *row)));
         let mut all = split_by(points, |(_, row)| {
@@ -119,7 +131,8 @@ impl<'a> View<'a> {
         row.variant() + &self.suffix(row, None) + &row.voters_suffix() + row.incomplete_suffix()
     }
 
-    /// The numbers that are shown for each row.
+    /// Returns the metrics that are shown for each row: the topic's columns, a p99 beside each median that would hide a
+    /// long tail, and the conflicts if there were any.
     pub(in crate::lab) fn metrics(&self) -> Vec<Metric> {
         let columns = (self.topic.columns)(&self.rows).iter();
         let with_tails = columns.flat_map(|it| [Some(*it), it.notable_tail(&self.rows)]);
@@ -129,6 +142,7 @@ impl<'a> View<'a> {
         all
     }
 
+    /// Returns the note on how to read the table.
     pub(in crate::lab) fn note(&self) -> String {
         if self.has_conflicts() {
             format!("{} {CONFLICTS_NOTE}", self.topic.note)

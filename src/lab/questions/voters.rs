@@ -1,4 +1,5 @@
-//! `compare voters`: crashes a growing number of voters, until the rest refuse writes.
+//! `compare voters`: crashes a growing number of voters, until the rest refuse writes. Its answer checks the rule that
+//! 2f+1 voters survive f failures.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,8 @@ use crate::lab::summary::lists::{DOWN, List, SIZE};
 use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 
+/// Runs at a fixed request rate, and compares numbers of voters and of failed nodes. It cannot measure a running
+/// cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "voters",
     defaults: "--voters=3,5,7 --writes=100",
@@ -21,6 +24,7 @@ pub(super) const QUESTION: Question = Question {
     }),
 };
 
+/// The report's table and chart, for comparisons with `--voters` in which the number of crashed nodes varies.
 const TOPIC: Topic = Topic {
     title: "How many failures do 2f+1 voters survive?",
     selects: |row, all| {
@@ -34,6 +38,8 @@ const TOPIC: Topic = Topic {
         to the nodes that are up.",
 };
 
+/// Returns the sentences of the report's answer: how many failures each number of voters survived, how many stopped it,
+/// and whether that contradicts the rule.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     // For each number of voters and of failures: whether the cluster survived in all such rows.
     let mut survival = BTreeMap::<usize, BTreeMap<usize, bool>>::new();
@@ -69,14 +75,16 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     Some(all.into_iter().flatten().collect())
 }
 
-/// Whether every run still acknowledged and replicated some writes. On slow links a few time out during a failover,
-/// whereas a log without a majority acknowledges none.
+/// Whether every run still acknowledged some writes, and replicated all of those. On slow links a few writes time out
+/// during a failover, whereas a log without a majority acknowledges none. A run that compares layouts never counts,
+/// because its other shards can go on when one has stopped.
 fn kept_serving(row: &Row) -> bool {
     row.runs.iter().all(|it| {
         it.detail.layout.is_none() && it.result.acked > 0 && it.result.converged == it.result.acked
     })
 }
 
+/// Lists numbers with their noun, as in "3, 5 and 7 voters".
 fn counts(counts: &[usize], noun: &str) -> String {
     let plural = if counts == [1] { "" } else { "s" };
     format!("{} {noun}{plural}", listed(counts.iter().map(usize::to_string), "and"))

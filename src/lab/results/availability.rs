@@ -51,6 +51,8 @@ pub(in crate::lab) fn after_failures(
         worst_greedy(shards, nodes, failures)
     };
     let worst = served(shards, &failed);
+    // The greedy result is the true worst case if no key is left, if no shard can be stopped, or if each shard has one
+    // copy.
     let is_greedy_exact = worst == 0
         || shards.iter().all(|shard| shard.members.len() - shard.needed >= failures)
         || shards.iter().all(|shard| shard.members.len() == 1);
@@ -66,7 +68,7 @@ pub(in crate::lab) fn after_failures(
 }
 
 impl Quorum<'_> {
-    /// How many more members must fail to stop the shard; 0 if it has stopped.
+    /// How many more members must fail to stop the shard; 0 if it has stopped. `failed` has a flag for each node.
     fn margin(&self, failed: &[bool]) -> usize {
         let up = self.members.iter().filter(|node| !failed[**node]).count();
         (up + 1).saturating_sub(self.needed)
@@ -84,7 +86,8 @@ fn served(shards: &[Quorum<'_>], failed: &[bool]) -> usize {
     shards.iter().filter(|shard| shard.margin(failed) > 0).map(|shard| shard.keys).sum()
 }
 
-/// The fewest keys served, and by which set, when `more` nodes numbered `from` or higher also fail.
+/// Tries every way to fail `more` further nodes, numbered `from` or higher. Returns the fewest keys that are then
+/// served, and the flags of that set of failed nodes.
 fn worst_exhaustive(
     shards: &[Quorum<'_>],
     failed: &mut [bool],
@@ -108,11 +111,13 @@ fn worst_exhaustive(
 fn worst_greedy(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<bool> {
     let mut failed = vec![false; nodes];
     for left in (1..=failures).rev() {
+        // For each node: the keys of its shards that the remaining failures can still stop.
         let mut keys_at_risk = vec![0; nodes];
         for shard in shards.iter().filter(|shard| (1..=left).contains(&shard.margin(&failed))) {
             shard.members.iter().for_each(|node| keys_at_risk[*node] += shard.keys);
         }
-        // `keys_at_risk` sums over all shards of a node, which makes the choice exact if each shard has one copy.
+        // Scores a shard that can still be stopped, and picks its member with the most keys at risk. A shard
+        // with one copy scores all keys of that node, which makes the search exact for such layouts.
         let gain = |shard: &Quorum<'_>| {
             let margin = Some(shard.margin(&failed)).filter(|it| (1..=left).contains(it))?;
             let up = shard.members.iter().filter(|node| !failed[**node]);
@@ -140,6 +145,7 @@ fn choose(from: usize, count: usize) -> f64 {
 mod tests {
     use super::*;
 
+    /// Returns the mean and the worst percentage of keys served, and whether the worst is exact.
     fn percents(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> (f64, f64, bool) {
         let found = after_failures(shards, nodes, failures).unwrap();
         assert_eq!(found.worst_nodes.len(), failures);

@@ -1,8 +1,10 @@
-//! Grades a program's run of a Gossip Glomers broadcast challenge by Maelstrom's definitions.
+//! Grades a user's program on a broadcast challenge of Gossip Glomers (`compare --challenge`), by the definitions of
+//! Maelstrom, the Jepsen workbench that those challenges use. Clients broadcast numbers, and a read returns all numbers
+//! that its node has.
 //!
-//! Its latency is that of Jepsen's `set-full` checker: from a value's acknowledgement, or the first read that returns
-//! it if that ends earlier, to the start of the last read that lacks it. Reads are rare, so this is well below the time
-//! until the last node has the value.
+//! A value's latency is that of Jepsen's `set-full` checker. It runs from the value's acknowledgement, or from the
+//! first read that returns it if that ends earlier, to the start of the last read that lacks it. Reads are rare, so
+//! this is well below the time until the last node has the value.
 //!
 //! Two rules are stricter than Maelstrom's: a value is lost if any node's final read lacks it, where Maelstrom takes
 //! the last read only, and a value that nobody broadcast fails the program.
@@ -26,22 +28,27 @@ const SLOW_READS_ONE_IN: usize = 100;
 pub(crate) struct History {
     values: Vec<ValueHistory>,
     reads: usize,
+    /// The reads that were answered within `SLOW_READ`.
     prompt_reads: usize,
     /// The first value that a read returned and nobody had broadcast, with its node.
     invented: Option<(String, usize)>,
     /// The number of messages between nodes, up to the end of the final reads.
     pub(in crate::lab) messages: u64,
+    /// Behaviour that Maelstrom would reject, but that does not fail the run.
     pub(in crate::lab) warnings: Vec<String>,
     /// Malformed replies, which fail the run.
     pub(in crate::lab) malformed_replies: Vec<String>,
 }
 
+/// What the clients observed of one broadcast value.
 #[derive(Default)]
 struct ValueHistory {
     is_acknowledged: bool,
+    /// When the value was first acknowledged or returned by a read. Only such a value can be lost.
     known_at: Option<Duration>,
+    /// The start of the latest read that lacked the value.
     last_absent: Duration,
-    /// A node whose final read lacks it.
+    /// The number of a node whose final read lacks the value.
     missing_at: Option<usize>,
 }
 
@@ -71,10 +78,11 @@ pub(crate) enum GradeOutcome {
     Error,
 }
 
+/// The measurements of one run.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(in crate::lab) struct Figures {
     pub(in crate::lab) messages_per_operation: f64,
-    /// The median latency of the values that were not lost, or `None` if there are none.
+    /// The median latency of the values that were not lost, or `None` if there are none. `max_ms` is their maximum.
     pub(in crate::lab) median_ms: Option<u64>,
     pub(in crate::lab) max_ms: Option<u64>,
     pub(in crate::lab) lost: usize,
@@ -93,6 +101,7 @@ impl History {
         self.values.len() - 1
     }
 
+    /// Records that the broadcast of `value` was acknowledged.
     pub(in crate::lab) fn acknowledged(&mut self, value: usize, now: Duration) {
         self.values[value].is_acknowledged = true;
         self.values[value].known_at.get_or_insert(now);
@@ -103,7 +112,8 @@ impl History {
         self.reads += 1;
     }
 
-    /// Records the reply to a read. An `Err` among the `values` holds the text of a value that is not a number.
+    /// Records the reply to a read at `node`, which was `sent` then and is answered `now`. An `Err` among the `values`
+    /// holds the text of a value that is not a number. A final read is the node's last, after the load has ended.
     pub(in crate::lab) fn record_read_reply(
         &mut self,
         node: usize,
@@ -131,7 +141,7 @@ impl History {
         }
     }
 
-    /// Each lost value, with a node that lacks it.
+    /// Returns each lost value, with a node that lacks it.
     fn lost(&self) -> impl Iterator<Item = (usize, usize)> {
         let all = self.values.iter().enumerate();
         all.filter_map(|(number, it)| Some((number, it.known_at.and(it.missing_at)?)))
@@ -162,6 +172,7 @@ impl History {
         }
     }
 
+    /// Returns the reasons why the run fails the challenge. There are none if it passes.
     fn reasons(&self, challenge: &Challenge, figures: &Figures) -> Vec<String> {
         let mut reasons = self.malformed_replies.clone();
         if figures.acknowledged == 0 {
@@ -235,6 +246,7 @@ impl Grade {
         }
     }
 
+    /// Returns the worst verdict among `all`. Without any grade, it is an error.
     pub(crate) fn worst(all: &[Self]) -> GradeOutcome {
         all.iter().map(|it| it.verdict).max().unwrap_or(GradeOutcome::Error)
     }
@@ -246,6 +258,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
+    /// Records a read that is sent at `sent` ms, and returns `values` 2 ms later.
     fn read(history: &mut History, node: usize, sent: u32, values: &[usize], is_final: bool) {
         history.read();
         history.record_read_reply(

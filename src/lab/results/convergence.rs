@@ -1,7 +1,12 @@
-//! The convergence time that every output shows: from a write's issue until the last live replica has it.
+//! The convergence time that every output of `compare` shows: from a write's issue until the last live replica has it.
 //!
-//! A write that was refused, or has not arrived, is slower than all others. The released key `converge_from_issue_ms`
-//! leaves refused writes out, so no output but JSON and CSV reads it.
+//! A write that was refused, or has not arrived, is *censored*: it counts as slower than all others. The released JSON
+//! key `converge_from_issue_ms` leaves refused writes out, so tables and charts do not show it. JSON and CSV have it,
+//! and `--fail-if issue.p99` and its like check it.
+//!
+//! The p99 of a configuration is taken over the writes of all its runs together. To allow that without storing every
+//! time, each run keeps a sample of its slowest ones. A *rank* here counts from the slowest finished write, which has
+//! rank 0.
 
 use std::time::Duration;
 
@@ -16,7 +21,7 @@ use crate::lab::results::statistics::{Samples, Summary, milliseconds};
 /// of at most `1 / EXACT_RANKS`.
 const EXACT_RANKS: usize = 64;
 
-/// The times of all writes of one run.
+/// The convergence times of one run: their percentiles, and a sample of the slowest.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::lab) struct Convergence {
     #[serde(flatten)]
@@ -27,16 +32,18 @@ pub(in crate::lab) struct Convergence {
 }
 
 impl Convergence {
-    /// Summarizes one run of a row that has `runs` runs.
+    /// Summarizes one run of a configuration that is run `runs` times.
     pub(in crate::lab) fn new(measured: &Measured, runs: usize) -> Self {
         let samples = measured.converge_from_issue.censored_up_to(measured.writes);
+        // The slowest 1 % of all runs' writes could all belong to this run.
         let needed = ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
         let slowest = needed.map_while(|rank| samples.slowest(rank)).map(milliseconds).collect();
         Self { times: samples.summary(), slowest }
     }
 }
 
-/// A run's times as reports before version 7 define them, for ratios to such a report.
+/// A run's times by the definition of report formats before version 7, for ratios to such a report. There a write has
+/// arrived wherever its key has the same or a higher stamp.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::lab) struct ByStamp {
     pub(in crate::lab) converge_ms: Summary,
@@ -45,7 +52,8 @@ pub(in crate::lab) struct ByStamp {
 }
 
 impl ByStamp {
-    /// Summarizes one run of a row that has `runs` runs. `writes` must have been evaluated by `Recorder::finish`.
+    /// Summarizes one run of a configuration that is run `runs` times. `writes` must have been evaluated by
+    /// `Recorder::finish`.
     pub(in crate::lab) fn new(measured: &Measured, writes: &[Trace], runs: usize) -> Self {
         let since = |start: fn(&Trace) -> Option<Duration>| {
             let time = |it: &Trace| Some(it.everywhere_by_stamp?.saturating_sub(start(it)?));
@@ -64,8 +72,8 @@ impl ByStamp {
     }
 }
 
-/// Returns the percentiles of a run. In a report of an earlier version with refused writes, they can only be derived
-/// from the plot data.
+/// Returns the percentiles of a run, with refused writes counted as slowest. A report of an earlier version does not
+/// store these, so if it has refused writes, they are derived from its plot data.
 pub(in crate::lab) fn of_run(run: &Run) -> Summary {
     let (writes, acked) = (run.result.writes, run.result.acked);
     let at = |percent: usize| {
@@ -79,7 +87,8 @@ pub(in crate::lab) fn of_run(run: &Run) -> Summary {
     }
 }
 
-/// The percentiles of a row. Its p99 is that of all writes together, since a median would hide one run's slow writes.
+/// Returns the percentiles of a configuration, as medians over its runs. Only the p99 is that of all writes together,
+/// since a median would hide one run's slow writes.
 pub(in crate::lab) fn of_runs(runs: &[Run]) -> Percentiles {
     let mut times = Percentiles::of(runs, of_run);
     let all: Option<Vec<_>> = runs.iter().map(|run| run.detail.issue_to_all_ms.as_ref()).collect();
@@ -89,10 +98,12 @@ pub(in crate::lab) fn of_runs(runs: &[Run]) -> Percentiles {
     times
 }
 
+/// Returns the p99 of all runs' writes together, or `None` if it falls on a censored write.
 fn pooled_p99(runs: &[&Convergence]) -> Option<f64> {
     let sum = |count: fn(&Summary) -> usize| {
         runs.iter().map(|it| count(&it.times)).fold(0, usize::saturating_add)
     };
+    // The slowest 1 % lie above the p99. Skip that many writes, starting with the censored ones.
     let mut slower = (sum(|it| it.n) / 100).checked_sub(sum(|it| it.censored))?;
     let weighted = runs.iter().flat_map(|run| run.slowest.iter().copied().zip(ranks().map(step)));
     let mut times: Vec<_> = weighted.collect();
@@ -104,11 +115,12 @@ fn pooled_p99(runs: &[&Convergence]) -> Option<f64> {
     })
 }
 
-/// Returns the ranks at which times are kept. The slowest write has rank 0.
+/// Returns the ranks at which times are kept: each of the first `EXACT_RANKS`, and then ever fewer.
 fn ranks() -> impl Iterator<Item = usize> {
     std::iter::successors(Some(0), |rank: &usize| rank.checked_add(step(*rank)))
 }
 
+/// Returns how many writes the time kept at `rank` stands for, which is the distance to the next kept rank.
 fn step(rank: usize) -> usize {
     1 + rank / EXACT_RANKS
 }
@@ -117,7 +129,7 @@ fn step(rank: usize) -> usize {
 mod tests {
     use super::*;
 
-    /// One of 3 runs, whose writes took `times` in ms, and which refused some more.
+    /// Builds one of 3 runs. Its acknowledged writes took `times` in ms, and `refused` further writes were refused.
     fn run(times: impl Iterator<Item = u64>, refused: usize) -> Convergence {
         let converge_from_issue = Samples::new(times.map(Duration::from_millis).collect(), 0);
         let writes = converge_from_issue.len() + refused;

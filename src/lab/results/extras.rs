@@ -1,4 +1,9 @@
 //! Optional measurements of a `compare` run, which only some experiments produce.
+//!
+//! A `Point` describes the experiment. `History` holds each write with its arrival times, and `Observed` what else the
+//! run's driver saw. A *port* is a node's uplink, which all its links share, and a *medium* is bandwidth that all nodes
+//! share, as on Wi-Fi. A *rumor* is a push that nodes pass on at random until they lose interest, so it may miss some
+//! nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,10 +32,12 @@ pub(in crate::lab) struct Measures {
     pub(in crate::lab) pairs_available_percent: Option<f64>,
     /// The share of nodes to which no rumor brought a write.
     pub(in crate::lab) rumor_missed_percent: Option<f64>,
+    /// The same share, as the theory of rumor mongering predicts it.
     pub(in crate::lab) rumor_theory_percent: Option<f64>,
     /// The time from issue to arrival at all nodes, for the writes whose rumor missed a node.
     pub(in crate::lab) repair_p50_ms: Option<f64>,
-    /// The latency of the hops to the farthest node, for the median write and for the worst.
+    /// On a graph topology: the calculated latency of the hops to the farthest node, for the median write and for the
+    /// worst.
     pub(in crate::lab) hops_p50_ms: Option<f64>,
     pub(in crate::lab) hops_max_ms: Option<f64>,
     /// The time from the joining node's first dial until it has caught up, and the bytes that all nodes sent meanwhile.
@@ -40,7 +47,7 @@ pub(in crate::lab) struct Measures {
     /// p99.
     pub(in crate::lab) resolution_p50_ms: Option<f64>,
     pub(in crate::lab) resolution_p99_ms: Option<f64>,
-    /// See [`crate::lab::results::saturation::Load`].
+    /// The percentage of the busiest thread's runnable time in which it waited for a core.
     pub(in crate::lab) queued_percent: Option<f64>,
     /// The latency of every link, as theory assumes it.
     pub(in crate::lab) latency_ms: Option<f64>,
@@ -49,7 +56,7 @@ pub(in crate::lab) struct Measures {
     pub(in crate::lab) medium_percent: Option<f64>,
     /// The rate of the writer's port for the median write, in Mbit/s. If that has no limit, the profile's lowest rate.
     pub(in crate::lab) port_mbit: Option<f64>,
-    /// Whether `port_mbit` is the rate of another node's port.
+    /// Whether the median write's port has no limit, so that `port_mbit` is the rate of another node's port.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::lab) writer_port_unlimited: bool,
     /// The number of Zipf ranks that a YCSB workload hashed onto its keys.
@@ -57,7 +64,7 @@ pub(in crate::lab) struct Measures {
     /// The median delay of packets on emulated links: as the profile specifies it, and as this machine achieved it.
     pub(in crate::lab) delay_planned_ms: Option<f64>,
     pub(in crate::lab) delay_measured_ms: Option<f64>,
-    /// In an attached run, the mean time of a disk sync at the median peer.
+    /// On a running cluster (`--attach`), the mean time of a disk sync at the median peer.
     pub(in crate::lab) sync_ms: Option<f64>,
     /// The voters of a shard as the load begins, and the most of them that were down at once.
     pub(in crate::lab) voters: Option<usize>,
@@ -69,7 +76,9 @@ pub(in crate::lab) struct Measures {
     pub(in crate::lab) messages_per_operation: Option<f64>,
 }
 
-/// See `Detail::cut_writers`.
+/// Counts the nodes that could write during the profile's first network partition (*cut*). Returns the nodes that
+/// acknowledged most of their writes before the cut ended, and all nodes that got writes during it. Returns `None` if
+/// no write was issued during a cut.
 pub(super) fn cut_writers(point: &Point, history: &History) -> Option<[usize; 2]> {
     let cut = point.configuration.profile.cuts().min_by_key(|it| it.start)?;
     let (during, mut balances) = (cut.start..cut.start + cut.length, BTreeMap::<_, i64>::new());
@@ -84,6 +93,7 @@ pub(super) fn cut_writers(point: &Point, history: &History) -> Option<[usize; 2]
 
 impl Measures {
     /// Computes the measurements that follow from the network profile, the topology and the routes of rumors.
+    /// `is_sharded` says whether the run was evaluated shard by shard.
     pub(in crate::lab) fn of_spreading(
         point: &Point,
         history: &History,
@@ -91,6 +101,7 @@ impl Measures {
         is_partitioned: bool,
     ) -> Self {
         let (mut measures, graph) = (Self::default(), point.graph());
+        // The theoretical values assume that every node holds every key, and that nothing fails.
         let is_ideal = !is_partitioned && !point.has_disruptions();
         let latency = point.configuration.profile.common_latency();
         measures.latency_ms =
@@ -107,6 +118,8 @@ impl Measures {
             && point.configuration.spreading.eager
             && observed.clock_error.is_none()
         {
+            // A push floods the graph, so theory expects one link latency per hop to the farthest node. A run
+            // with a clock error is on a running cluster, which the profile does not describe.
             let mut farthest = BTreeMap::new();
             let hops =
                 |from: &usize| graph.hops(*from).into_iter().flatten().max().unwrap_or(0) as u32;
@@ -133,7 +146,8 @@ impl Measures {
 
     /// Records the median rate of the writers' ports, or the lowest rate of any port if that median is unlimited.
     fn record_port_rate(&mut self, point: &Point, history: &History, observed: &Observed) {
-        // Profiles and node names both number the nodes starting at the first primary.
+        // Profiles give the first primary the number 0, so it swaps numbers with the cluster's node 0. Its name is
+        // `n1`.
         let first = observed.peers.iter().position(|it| it == "n1").unwrap_or(0);
         let number = |node| {
             if node == 0 {
@@ -147,13 +161,15 @@ impl Measures {
         let ports = &point.configuration.profile.ports;
         let mut rates =
             Vec::from_iter(history.writes.iter().map(|it| ports.rate(number(it.planned.node))));
+        // An unlimited port (`None`) sorts as the fastest.
         rates.sort_unstable_by_key(|it| it.unwrap_or(std::num::NonZeroU64::MAX));
         let port = rates.get(rates.len() / 2).copied().unwrap_or(ports.rate(0));
+        // Profiles hold rates in bytes per second.
         self.port_mbit = port.or(ports.lowest()).map(|it| it.get() as f64 * 8.0 / 1e6);
         self.writer_port_unlimited = port.is_none() && self.port_mbit.is_some();
     }
 
-    /// Records the polling resolution. `gaps` holds, for each arrival, the most by which it may be timed late.
+    /// Records the polling resolution. `timing_errors` holds, for each arrival, the most by which it may be timed late.
     pub(in crate::lab) fn record_resolution(&mut self, gaps: Vec<Duration>) {
         let gaps = Samples::new(gaps, 0).summary();
         (self.resolution_p50_ms, self.resolution_p99_ms) = (gaps.p50, gaps.p99);
@@ -169,6 +185,7 @@ impl Measures {
             [planned, measured].map(|it| Samples::new(it, 0).summary().p50);
     }
 
+    /// Records the share of nodes that the rumors missed, and how long anti-entropy rounds took to repair such writes.
     fn record_rumors(&mut self, history: &History, observed: &Observed) {
         let acked = history
             .writes
@@ -200,8 +217,9 @@ impl Measures {
         self.repair_p50_ms = Spread::of(&missed.map(repair).collect::<Vec<_>>()).median;
     }
 
-    /// Combines runs of equal size. Shares are pooled and reads are summed. The worst hop time and the voters down take
-    /// the maximum, and the rest the median.
+    /// Combines runs of equal size. Shares are averaged and reads are summed. The worst hop time and the voters down
+    /// take the maximum, and other measured values the median. Values that follow from the configuration come from the
+    /// first run.
     pub(in crate::lab) fn combine(runs: &[Self]) -> Self {
         let pooled = |share: fn(&Self) -> Option<f64>| {
             Spread::pooled(runs.iter().map(|it| (share(it), 1))).median

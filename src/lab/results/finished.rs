@@ -1,6 +1,10 @@
-//! A finished run: its [`RunResult`], whose fields are a stable format, and everything measured beyond it.
+//! A finished run of `compare`: its [`RunResult`], whose fields are a stable format, and everything measured beyond it.
 //!
 //! Runs of every kind are evaluated by [`Run::new`], so all metrics have one definition.
+//!
+//! An *attached* run measures a running cluster (`--attach`). Two definitions say when a write has arrived at a node:
+//! *by dot*, when the node's version vector contains the write, and *by stamp*, when the node holds its stamp or a
+//! higher one for the key. Report formats before version 7 have only the second.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +34,7 @@ pub(crate) struct Measurements {
     pub(crate) notes: Vec<String>,
     /// The command that repeats the comparison. If `None`, it is derived from the `CompareConfig`.
     pub(crate) command: Option<String>,
-    /// The name of the question that was asked.
+    /// The name of the question (a named experiment such as `failover`) that was asked.
     pub(crate) question: Option<String>,
     /// Whether the rows without eager push were added by the question, for contrast, rather than by the user.
     #[serde(skip)]
@@ -49,24 +53,26 @@ pub(crate) struct Run {
     pub(in crate::lab) traces: Vec<Trace>,
 }
 
-/// The fields that later formats add to a run. `None` means not measured.
+/// The fields that report formats after version 1 add to a run. `None` means not measured.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Detail {
     pub(crate) clock: Clock,
     /// Error bound of times between two machines; present only in attached runs.
     pub(crate) clock_error_ms: Option<f64>,
-    /// Load of the measuring machine; see [`crate::lab::results::saturation`].
+    /// The percentage of the run in which this process's busiest thread ran or waited for a core.
     pub(in crate::lab) busy_percent: Option<f64>,
     pub(in crate::lab) stale_reads: Option<StaleReads>,
+    /// How often an older write won over a later one.
     pub(in crate::lab) inversions: Option<Inversions>,
     pub(in crate::lab) plots: Option<Plots>,
+    /// The convergence times, with refused writes counted as the slowest.
     pub(in crate::lab) issue_to_all_ms: Option<Convergence>,
     /// The definition of arrival behind the times and the computed stale reads. Reports before version 7 have no such
     /// field.
     #[serde(default = "before_version_7")]
     pub(in crate::lab) reached_by: ReachedBy,
-    /// The times by the older definition. Present only if `reached_by` is `Dot`.
+    /// The times by stamp, for ratios to older reports. Present only if `reached_by` is `Dot`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) by_stamp: Option<ByStamp>,
     /// Present only if layouts are compared.
@@ -88,8 +94,8 @@ pub(crate) struct Detail {
     /// includes them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) stranded: Option<usize>,
-    /// Two counts for the first partition: the nodes that acknowledged most of their writes during it, and all nodes
-    /// that got writes during it.
+    /// Two counts for the first network partition: the nodes that acknowledged most of their writes during it, and all
+    /// nodes that got writes during it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) cut_writers: Option<[usize; 2]>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -105,14 +111,16 @@ pub(crate) struct Detail {
 pub(in crate::lab) struct Dropout {
     pub(in crate::lab) name: String,
     pub(in crate::lab) was_primary: bool,
+    /// Whether its link came back before the run ended.
     pub(in crate::lab) returned: bool,
     /// How long its link was seen to be down. A link outlasts about 2 s of silence.
     pub(in crate::lab) unlinked_ms: f64,
-    /// The time from the last poll that found it unlinked to the first at which it had all that the others held when it
-    /// returned.
+    /// How long it took to catch up after its return. That runs from the last poll that found it unlinked, to the first
+    /// poll at which it had every write that the others held at its return.
     pub(in crate::lab) catch_up_ms: Option<f64>,
 }
 
+/// The definition of arrival in a report that names none.
 fn before_version_7() -> ReachedBy {
     ReachedBy::Stamp
 }
@@ -131,7 +139,7 @@ impl Detail {
 }
 
 impl Run {
-    /// Evaluates run number `run` of `point`.
+    /// Evaluates run number `run` of the experiment `point`.
     pub(crate) fn new(
         point: &Point,
         run: usize,
@@ -153,6 +161,7 @@ impl Run {
         );
         result.verdict = Verdict::of(&measured, point.may_refuse());
         let history = recorder.history(&observed.final_states);
+        // Stale reads can be computed from arrival times only if a read returns a full local replica at once.
         let has_reads =
             point.is_strong() || conditions.reads_back || conditions.external_system().is_some();
         let staleness = if conditions.has_readers() {
@@ -165,6 +174,7 @@ impl Run {
         } else {
             Staleness::of_reads(&observed.reads)
         };
+        // Two writes that are closer together than the clocks' error have no known order.
         let margin = observed.clock_error.unwrap_or_default();
         let detail = Detail {
             clock: point.clock,
@@ -175,6 +185,7 @@ impl Run {
             plots: (run < PLOTTED_RUNS_MAX).then(|| {
                 let plots =
                     Plots::new(&measured, &history, staleness.curve).with_waits(&history, point);
+                // Only the first run gets plots per peer, and only if every peer holds every write.
                 match run {
                     0 if is_unsharded => plots.with_peers(&history, point, &observed),
                     _ => plots,
@@ -200,7 +211,7 @@ impl Run {
         run
     }
 
-    /// The run with its times by [`ReachedBy::Stamp`], if it has both kinds.
+    /// Returns the run with its by-stamp times in place of the by-dot ones, if it has both kinds.
     pub(in crate::lab) fn by_stamp(&self) -> Option<Self> {
         let mut run = self.clone();
         let times = run.detail.by_stamp.take()?;
@@ -241,11 +252,13 @@ impl Run {
         self.detail.measures.pairs_available_percent.or(Some(self.result.available_percent))
     }
 
+    /// Whether the run measured a running cluster. Only such a run has a clock error.
     pub(in crate::lab) fn is_attached(&self) -> bool {
         self.detail.clock_error_ms.is_some()
     }
 
-    /// Whether the run's values were all equal, and large enough to be transferred only once.
+    /// Whether the run's values were all equal, and so large that nodes transfer a repeated one only once. Its times
+    /// and bytes are then too low. Before 0.9.0, attached runs and those with a joining node wrote equal values.
     pub(in crate::lab) fn has_repeated_values(&self) -> bool {
         let (detail, is_old) = (&self.detail, self.detail.network.is_none());
         self.result.value_bytes >= crate::protocol::transfer::VALUE_BYTES_MIN
@@ -253,7 +266,8 @@ impl Run {
                 || is_old && (self.is_attached() || detail.conditions.joiner.is_some()))
     }
 
-    /// Whether both are runs of one row.
+    /// Whether both runs repeat the same configuration, and so belong in one row of a report. The number of writes
+    /// counts only if a node misses them and then catches up.
     pub(in crate::lab) fn is_same_row(&self, other: &Self) -> bool {
         self.detail.has_same_settings(&other.detail)
             && self.result.same_configuration(&other.result)

@@ -1,4 +1,5 @@
-//! The costs and fault tolerance of a layout (a number of shards and replicas), as stored in the JSON and CSV reports.
+//! The *footprint* of a layout (a number of shards and replicas): its costs and fault tolerance, as stored in the JSON
+//! and CSV reports of `compare`.
 
 use serde::{Deserialize, Serialize};
 
@@ -35,8 +36,11 @@ pub(in crate::lab) struct Costs {
     pub(in crate::lab) memory_bytes_mean: f64,
     /// The largest share of all keys that one node holds.
     pub(in crate::lab) keys_percent_max: f64,
+    /// Messages per write that replicate it.
     pub(in crate::lab) replication_per_write: f64,
+    /// Messages per write that take a request to a node that holds the shard, or bring the reply.
     pub(in crate::lab) forwarding_per_write: f64,
+    /// Messages per write of anti-entropy rounds and of all other background work.
     pub(in crate::lab) rounds_per_write: f64,
 }
 
@@ -51,7 +55,8 @@ pub(in crate::lab) struct ShardResult {
 }
 
 impl Footprint {
-    /// Builds the footprint of one run. `memory` has an entry per node, and `by_shard` one per shard.
+    /// Builds the footprint of one run. `memory` has the bytes of each node, and `by_shard` the measurements of each
+    /// shard. With `may_refuse`, unacknowledged writes are expected and do not spoil a shard's verdict.
     pub(in crate::lab) fn of_run(
         shape: Shape,
         placement: &Placement,
@@ -96,13 +101,14 @@ impl Footprint {
         }
     }
 
-    /// The costs that reports show.
+    /// Returns the costs that reports show: the mean over a configuration's runs, or those of a single run.
     pub(in crate::lab) fn mean(&self) -> Costs {
         self.mean.unwrap_or(self.costs)
     }
 
     /// The most nodes that can fail, whichever they are, with every key still served. `None` without keys.
     pub(in crate::lab) fn failures_survived(&self) -> Option<usize> {
+        // Index `n` is for `n + 1` failures, so the first index that loses keys is the number survived.
         self.availability.iter().position(|it| it.worst_percent < 100.0)
     }
 

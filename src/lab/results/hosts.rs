@@ -1,4 +1,4 @@
-//! Read access to the nodes of a cluster in this process.
+//! Lets the lab inspect the nodes of a cluster that runs in this process, whether they are real or simulated.
 
 use std::sync::Arc;
 
@@ -8,16 +8,18 @@ use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
 use crate::server::Node;
 
-/// Access to a testbed's nodes by number. Each method returns `None` for a node that is not running.
+/// Access to a cluster's nodes by number, from 0. A method that takes a number returns `None` if that node is not
+/// running.
 pub(in crate::lab) trait Hosts {
     /// How many nodes there are, running or not.
     fn size(&self) -> usize;
 
     fn id(&self, node: usize) -> Option<NodeId>;
 
-    /// The placement that a node of a partitioned cluster follows.
+    /// The placement table that a node follows, or `None` if the cluster is not partitioned.
     fn table(&self, node: usize) -> Option<Arc<StoredTable>>;
 
+    /// Calls `read` with the node's replica of `shard` and the node's time. Returns `None` if it has no such replica.
     fn with_shard<T>(
         &self,
         node: usize,
@@ -25,10 +27,12 @@ pub(in crate::lab) trait Hosts {
         read: impl FnOnce(&Shard, Time) -> T,
     ) -> Option<T>;
 
+    /// Returns the numbers of the running nodes.
     fn running(&self) -> Vec<usize> {
         (0..self.size()).filter(|node| self.id(*node).is_some()).collect()
     }
 
+    /// Returns the number of the running node with this id.
     fn number(&self, id: NodeId) -> Option<usize> {
         (0..self.size()).find(|node| self.id(*node) == Some(id))
     }

@@ -1,4 +1,5 @@
-//! Counts how often the stamp order contradicts real time, so that the older write wins.
+//! Counts *inversions* in a `compare` run: a write begins after another write to its key was acknowledged, but gets the
+//! lower stamp, so that the older write wins.
 
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ pub(in crate::lab) struct Inversions {
 impl Inversions {
     /// Counts the inversions. Writes that overlap, or are at most `margin` apart, have no known order and do not count.
     pub(in crate::lab) fn count(writes: &[Trace], margin: Duration) -> Self {
+        // Each write has two events: its issue and its acknowledgement. They are (key, time, is_ack, stamp), so at
+        // equal times an issue sorts first.
         let mut events = Vec::new();
         for write in writes {
             if let (Some(issued), Some((acked, stamp))) = (write.issued, write.acked) {
@@ -54,10 +57,11 @@ mod tests {
     use super::*;
     use crate::lab::results::record::tests::{ms, trace};
 
-    /// The second write overlaps the first, the third loses to it, the fourth wins, and the fifth
-    /// has another key.
+    /// The second write overlaps the first, the third loses to the first, the fourth wins, and the fifth has another
+    /// key.
     #[test]
     fn only_writes_with_a_known_order_count() {
+        // (key, issue in ms, acknowledgement in ms, Lamport counter)
         let writes = [(0, 0, 5, 9), (0, 4, 6, 1), (0, 8, 9, 2), (0, 20, 21, 10), (1, 30, 31, 1)];
         let writes = writes.map(|(key, issued, acked, stamp)| trace(key, issued, acked, stamp));
         assert_eq!(Inversions::count(&writes, ms(0)), Inversions { overwrites: 2, older_won: 1 });

@@ -1,4 +1,4 @@
-//! What one run records, and the figures that follow from it. JSON reports hold these types.
+//! What one run of a lab experiment records, and the figures that follow from it. JSON reports hold these types.
 
 pub mod availability;
 pub(crate) mod challenge;

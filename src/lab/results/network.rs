@@ -1,4 +1,5 @@
-//! The results of `link test`, and the grouping of members and pairs with similar links.
+//! The results of `quorumor link test`, and their division into *groups* of members with similar links. A pair of
+//! members whose link differs from the others between their groups is an *outlier*.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +12,7 @@ const DIFFERENCE_FACTOR: f64 = 1.25;
 /// Two loss rates differ if the higher exceeds twice the lower by more than this many percentage points.
 pub(in crate::lab) const LOSS_DIFFERENCE: f64 = 3.0;
 
+/// The measured network of a running cluster.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Network {
     /// The primary comes first, as in a profile, followed by the others from nearest to farthest.
@@ -22,20 +24,22 @@ pub(crate) struct Network {
     pub(crate) unmeasured: Vec<String>,
 }
 
+/// The measurements of one member.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(in crate::lab) name: String,
-    /// The round trip to the nearer half of the other members, so that one slow member does not inflate everyone's
-    /// figure.
+    /// The lower median of the round trips to the other members, so that one slow member does not inflate everyone's
+    /// figure. `loss_percent` is chosen the same way.
     pub(in crate::lab) round_trip_ms: f64,
     pub(in crate::lab) loss_percent: f64,
     /// The send rate, excluding headers.
     pub(in crate::lab) sends_mbit: Option<f64>,
     pub(in crate::lab) receives_mbit: Option<f64>,
-    /// Whether its transfers slow those of other members. Inferred.
+    /// Whether its transfers slow those of other members, from which a shared medium is inferred.
     pub(in crate::lab) wireless: bool,
 }
 
+/// Two members, and the measurements of the link between them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(in crate::lab) struct Pair {
     pub(in crate::lab) names: [String; 2],
@@ -43,13 +47,16 @@ pub(in crate::lab) struct Pair {
     pub(in crate::lab) path: Path,
 }
 
+/// The measurements of one link.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(in crate::lab) struct Path {
     /// The median round trip.
     pub(in crate::lab) round_trip_ms: f64,
+    /// The shortest round trip.
     pub(in crate::lab) shortest_ms: f64,
     /// The loss per direction, assuming that it is equal in both.
     pub(in crate::lab) loss_percent: f64,
+    /// The number of probe packets behind these figures.
     pub(in crate::lab) packets: u16,
 }
 
@@ -57,6 +64,7 @@ pub(in crate::lab) fn median(numbers: impl IntoIterator<Item = f64>) -> Option<f
     Spread::of_numbers(Vec::from_iter(numbers)).median
 }
 
+/// Whether the round trip `one_ms` is significantly longer than `other_ms`.
 pub(in crate::lab) fn is_longer(one_ms: f64, other_ms: f64) -> bool {
     one_ms > other_ms * DIFFERENCE_FACTOR + DIFFERENCE_MS
 }
@@ -69,7 +77,7 @@ fn differ([one, other]: [(f64, f64); 2], loss_difference: f64) -> bool {
 }
 
 impl Path {
-    /// The median times and the mean loss.
+    /// Returns the median times and the mean loss of `all`, or `None` if it is empty.
     pub(in crate::lab) fn typical(all: &[Self]) -> Option<Self> {
         Some(Self {
             round_trip_ms: median(all.iter().map(|it| it.round_trip_ms))?,
@@ -81,7 +89,8 @@ impl Path {
 }
 
 impl Network {
-    /// Groups the members' numbers by similar round trip and loss.
+    /// Divides the members into groups, each a list of indexes into `members`. A member joins the first group whose
+    /// first member has a similar round trip and loss, and is wireless if it is.
     pub(in crate::lab) fn groups(&self) -> Vec<Vec<usize>> {
         let mut groups: Vec<Vec<usize>> = Vec::new();
         for (number, member) in self.members.iter().enumerate() {
@@ -100,7 +109,8 @@ impl Network {
         groups
     }
 
-    /// The pairs with one end in each group, and their typical path.
+    /// Returns the pairs with one end in each group, and their typical path. Returns `None` if no such pair was
+    /// measured.
     pub(in crate::lab) fn between(
         &self,
         one: &[usize],
@@ -114,7 +124,7 @@ impl Network {
         Path::typical(&Vec::from_iter(pairs.iter().map(|it| it.path))).map(|path| (pairs, path))
     }
 
-    /// The pairs that differ from others of their groups, the slowest first.
+    /// Returns the pairs that differ from the typical path between their groups, the slowest first.
     pub(in crate::lab) fn outlier_pairs(&self) -> Vec<&Pair> {
         let (groups, mut outliers) = (self.groups(), Vec::new());
         for (at, one) in groups.iter().enumerate() {

@@ -1,4 +1,7 @@
-//! Which nodes hold and vote for each shard of a cluster in this process.
+//! Which nodes hold and vote for each shard of a cluster in this process. The lab reads this *placement* to know when a
+//! new cluster has settled, and to compute which failures it survives.
+//!
+//! `Hosts` gives access to the cluster's nodes, real or simulated, by their number.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +43,7 @@ impl Placement {
         Self::read(nodes)
     }
 
-    /// [`Self::of`] for the running nodes of any testbed.
+    /// Like `Self::of`, for the running nodes of a real or simulated cluster.
     pub(in crate::lab) fn read(hosts: &(impl Hosts + ?Sized)) -> Option<Self> {
         let mut placement = match hosts.table(*hosts.running().first()?) {
             Some(stored) => Self::with(hosts, settled_replicas(hosts, &stored.table)?),
@@ -58,6 +61,7 @@ impl Placement {
         Self::with(hosts, vec![hosts.running()])
     }
 
+    /// Builds a placement from the replicas of each shard, without voters or key counts.
     fn with(hosts: &(impl Hosts + ?Sized), replicas: Vec<Vec<usize>>) -> Self {
         let shards = (0..).map(ShardId).zip(replicas);
         let shards =
@@ -73,14 +77,14 @@ impl Placement {
         after_failures(&quorums, self.nodes, failures)
     }
 
-    /// The most voters of one shard that do not run.
+    /// Returns the highest number of stopped voters that any shard has.
     pub(in crate::lab) fn voters_down(&self, hosts: &impl Hosts) -> usize {
         let down =
             |shard: &ShardNodes| shard.voters.iter().filter(|it| hosts.id(**it).is_none()).count();
         self.shards.iter().map(down).max().unwrap_or(0)
     }
 
-    /// Updates the key counts.
+    /// Updates each shard's key count, to that of its fullest replica.
     pub(in crate::lab) fn count_keys(&mut self, hosts: &(impl Hosts + ?Sized)) {
         for shard in &mut self.shards {
             let keys =
@@ -100,7 +104,7 @@ impl Placement {
 }
 
 impl ShardNodes {
-    /// Returns the node that considers itself the primary.
+    /// Returns the node that considers itself the primary. There is none in eventual mode.
     pub(in crate::lab) fn primary(&self, hosts: &impl Hosts) -> Option<usize> {
         let is_primary = |it: &Shard, _| it.strong_status().primary == Some(it.config().node);
         self.replicas
@@ -110,6 +114,7 @@ impl ShardNodes {
             .find(|node| hosts.with_shard(*node, self.id, is_primary) == Some(true))
     }
 
+    /// Returns the nodes that the shard needs to serve: any one replica in eventual mode, or a majority of its voters.
     fn quorum(&self) -> Quorum<'_> {
         match self.voters.len() {
             0 => Quorum { members: &self.replicas, needed: 1, keys: self.keys },
@@ -117,13 +122,15 @@ impl ShardNodes {
         }
     }
 
-    /// The voters, once every replica takes requests and all voters agree on who they are.
+    /// Returns the voters, which are none in eventual mode. Returns `None` until every replica takes requests, and all
+    /// voters know a primary and agree on who they are.
     fn settled_voters(&self, hosts: &(impl Hosts + ?Sized)) -> Option<Vec<usize>> {
         let (mut voters, mut views, mut is_strong) = (Vec::new(), Vec::new(), false);
         for node in &self.replicas {
             let (status, unready) = hosts
                 .with_shard(*node, self.id, |it, now| (it.strong_status(), it.unready(now)))?;
             let owes_vote = unready == Some(Unready::NotVoting);
+            // With `Posture::Held`, the replica holds or refuses requests.
             if owes_vote || status.switching || status.posture == Posture::Held {
                 return None;
             }
@@ -139,8 +146,8 @@ impl ShardNodes {
     }
 }
 
-/// The replicas of each shard, once all nodes follow the same balanced table and the control shard has
-/// all its voters.
+/// Returns the replicas of each shard. Returns `None` until all nodes follow the same balanced table, no shard is
+/// moving or switching modes, and the control shard has all its voters.
 fn settled_replicas(hosts: &(impl Hosts + ?Sized), table: &Table) -> Option<Vec<Vec<usize>>> {
     let nodes = hosts.running();
     let follows = |node: &usize| {
@@ -151,6 +158,7 @@ fn settled_replicas(hosts: &(impl Hosts + ?Sized), table: &Table) -> Option<Vec<
         let holds = |id| table.shards.iter().filter(|it| it.role(id).is_some()).count();
         nodes.iter().filter_map(|node| hosts.id(*node)).map(holds)
     };
+    // A table is balanced if the nodes' replica counts differ by at most one.
     let is_settled = table.is_at_rest()
         && table.nodes.len() == nodes.len()
         && nodes.iter().all(follows)

@@ -1,4 +1,7 @@
-//! The data behind the charts, reduced to a size that depends on neither writes nor nodes.
+//! The data behind the charts of one `compare` run, reduced to a size that depends on neither writes nor nodes.
+//!
+//! Charts over time divide the run into equal time *slots*. Charts per peer show each peer in a *lane*. The input is
+//! the run's `History`: its `writes`, and in `visible` each live node's arrival time for each write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,10 +21,10 @@ const LANES_MAX: usize = 10;
 /// The most nodes of a graph that is drawn.
 pub(in crate::lab) const GRAPH_NODES_MAX: usize = 40;
 
-/// Time slots of a timeline.
+/// The number of time slots into which a run is divided.
 const SLOTS: usize = 80;
 
-/// Plot data of one run. Distributions hold percentiles 0 to 100 in ms and end early if censored.
+/// Plot data of one run. A distribution holds percentiles 0 to 100 in ms. It ends early if some writes never finished.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::lab) struct Plots {
@@ -34,8 +37,8 @@ pub(in crate::lab) struct Plots {
     pub(in crate::lab) timeline: Option<Timeline>,
     pub(in crate::lab) median_write: Option<Propagation>,
     pub(in crate::lab) worst_write: Option<Propagation>,
-    /// Only with scheduled faults: for each time slot, its time in seconds and the longest wait in ms of a write issued
-    /// in it. The wait is `None` if such a write was never acknowledged.
+    /// Only if a node fails during the load: for each time slot, its middle in seconds and the longest write latency in
+    /// ms of a write issued in it. The latency is `None` if such a write was never acknowledged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) waits: Vec<(f64, Option<f64>)>,
     /// The edges of the topology, unless it is the mesh or too large to draw.
@@ -46,6 +49,7 @@ pub(in crate::lab) struct Plots {
 /// How far each peer lagged during a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::lab) struct Timeline {
+    /// The length of the run.
     pub(in crate::lab) seconds: f64,
     /// Start and end of each partition and scheduled fault, in seconds.
     pub(in crate::lab) partitions: Vec<(f64, f64)>,
@@ -68,13 +72,14 @@ pub(in crate::lab) struct Propagation {
     pub(in crate::lab) ack_ms: f64,
     /// Peer names and arrival times: the writer, then the others in order of arrival.
     pub(in crate::lab) arrivals: Vec<(String, Option<f64>)>,
-    /// For each of `arrivals`: the index of the closest preceding listed peer on the write's route, and whether a push
-    /// or a round made the last hop.
+    /// For each of `arrivals`: the index in `arrivals` of the peer from which the write came, and whether a push or a
+    /// round made the last hop. If that peer is not listed, it is the nearest listed one on the route.
     #[serde(default)]
     pub(in crate::lab) routes: Vec<Option<(usize, Carrier)>>,
 }
 
 impl Plots {
+    /// Computes the distributions. `stale` is the finished curve of stale reads.
     pub(in crate::lab) fn new(
         measured: &Measured,
         history: &History,
@@ -92,6 +97,7 @@ impl Plots {
         }
     }
 
+    /// Adds `waits`, if a node fails during the load.
     pub(in crate::lab) fn with_waits(self, history: &History, point: &Point) -> Self {
         let width = point.config.issuing().as_secs_f64() / SLOTS as f64;
         let mut slots = BTreeMap::new();
@@ -112,7 +118,8 @@ impl Plots {
         Self { waits: waits.collect(), ..self }
     }
 
-    /// Adds the timeline and the median and worst writes.
+    /// Adds the data per peer: the timeline, the spread of the median and of the slowest write, and the topology's
+    /// edges.
     pub(in crate::lab) fn with_peers(
         self,
         history: &History,
@@ -121,6 +128,7 @@ impl Plots {
     ) -> Self {
         let name =
             |node: usize| run.peers.get(node).cloned().unwrap_or_else(|| format!("n{}", node + 1));
+        // The acknowledged writes as (time to all nodes, index), the fastest first.
         let mut ranked = Vec::new();
         for (index, write) in history.writes.iter().enumerate() {
             let Some(issued) = write.acked.and(write.issued) else { continue };
@@ -139,6 +147,7 @@ impl Plots {
             .iter()
             .map(|(node, at)| Lane::new(name(*node), *node, history, at, seconds));
         let mut peers: Vec<Lane> = lanes.collect();
+        // Sort by total lag, so that the lanes that are kept include the best and the worst peer.
         if peers.len() > LANES_MAX {
             peers.sort_by_cached_key(|lane| (lane.lag_ms.iter().sum::<f64>() * 1e3) as u64);
         }
@@ -157,6 +166,7 @@ impl Plots {
 }
 
 impl Lane {
+    /// Builds the lane of `node`, for a run of `seconds`. `visible` holds the node's arrival time for each write.
     fn new(
         name: String,
         node: usize,
@@ -174,7 +184,8 @@ impl Lane {
             if is_late && write.planned.node == node {
                 lane.unavailable.insert(slot(from));
             }
-            // A write that is still waiting for its quorum is not missing anywhere.
+            // A write that is still waiting for its quorum is not missing anywhere. So skip an unacknowledged write,
+            // and count the lag of a late one only from its acknowledgement.
             let Some((acked, _)) = write.acked else { continue };
             let from = if is_late { acked.as_secs_f64() } else { from };
             let until = visible.map_or(seconds, |at| at.as_secs_f64());
@@ -188,6 +199,7 @@ impl Lane {
 }
 
 impl Propagation {
+    /// Describes how write number `index` spread. Returns `None` if it was not acknowledged.
     fn new(
         history: &History,
         index: usize,
@@ -199,6 +211,7 @@ impl Propagation {
         let since = |at: Duration| milliseconds(at.saturating_sub(issued));
         let mut arrivals: Vec<_> =
             history.visible.iter().map(|(node, at)| (*node, at[index])).collect();
+        // The writer is missing if it was down at the end, but its lane must come first.
         if arrivals.iter().all(|(node, _)| *node != writer) {
             arrivals.push((writer, None));
         }
@@ -225,7 +238,8 @@ fn thinned<T: Clone>(items: Vec<T>) -> Vec<T> {
     (0..LANES_MAX).map(|at| items[at * (items.len() - 1) / (LANES_MAX - 1)].clone()).collect()
 }
 
-/// The periods in which any link was cut, at most [`SLOTS`] per partition of the profile.
+/// Returns the start and end of each period in which any link was cut, in a run that lasts `seconds`. A repeating
+/// partition of the profile yields at most `SLOTS` periods.
 fn partitions(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64, f64)> {
     let mut cuts = BTreeSet::new();
     if profile.first_cut().is_some() {

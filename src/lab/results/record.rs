@@ -4,9 +4,9 @@
 //! acknowledgement (and, separately, from its issue) until it has reached the last live node. An acknowledged write
 //! that does not reach all of them before the deadline is *unfinished*: its time is censored, not dropped.
 //!
-//! A recorder from [`Recorder::new`] knows no dots. There a write has reached a node that holds its stamp or a higher
-//! one for its key. That is exact if each write has its own key. Otherwise a write that loses a conflict counts as
-//! present wherever the winner is, as in reports before version 7.
+//! That is the definition *by dot*. A recorder from [`Recorder::new`] knows no dots, and works *by stamp*: a write has
+//! reached a node that holds its stamp or a higher one for its key. That is exact if each write has its own key.
+//! Otherwise a write that loses a conflict counts as present wherever the winner is, as in reports before version 7.
 //!
 //! Nodes report what they apply without knowing which write it is, because other nodes may have a write before its
 //! issuer learns its dot. Matching happens after the run.
@@ -18,7 +18,7 @@
 //! - *unfinished* is an acknowledged write that is not lost and that some live node never saw or no longer holds.
 //!
 //! The recorder is fed from many threads while the run is measured, so it does as little as possible then: one short
-//! lock without contention and one append per event, into memory reserved before.
+//! lock without contention and one append per event, into memory that was reserved in advance.
 //!
 //! Invariants: all instants are on one clock, counted from the start of the run; every issued write ends up in exactly
 //! one of converged, unfinished, lost or unacknowledged.
@@ -55,7 +55,9 @@ pub(crate) enum ReachedBy {
 #[derive(Debug)]
 pub struct Recorder {
     writes: Box<[Mutex<Trace>]>,
+    /// For each node, when it applied each stamp. This gives the arrivals by stamp.
     sightings: Box<[Mutex<Vec<Sighting>>]>,
+    /// For each node, when it received each dot. This gives the arrivals by dot.
     receipts: Box<[Mutex<Receipts>]>,
     pub(in crate::lab) reached_by: ReachedBy,
 }
@@ -65,6 +67,7 @@ pub struct Recorder {
 pub(in crate::lab) struct Trace {
     pub(in crate::lab) planned: PlannedWrite,
     pub(in crate::lab) issued: Option<Duration>,
+    /// When the write was acknowledged, and with which stamp.
     pub(in crate::lab) acked: Option<(Duration, Stamp)>,
     pub(in crate::lab) dot: Option<(ShardId, Dot)>,
     /// When the write reached the last live replica. It is set when the run is evaluated.
@@ -83,7 +86,8 @@ pub(in crate::lab) struct History {
 }
 
 impl History {
-    /// The time from `start` to visibility, for each write at each peer other than its writer.
+    /// Returns the time from `start` to arrival, for each write at each peer other than its writer. A write without a
+    /// `start` is skipped, and one that never arrived is censored.
     pub(in crate::lab) fn delays(&self, start: fn(&Trace) -> Option<Duration>) -> Samples {
         let (mut finished, mut censored) = (Vec::new(), 0);
         for (node, visible) in &self.visible {
@@ -119,6 +123,7 @@ pub struct NodeEnd {
 }
 
 impl NodeEnd {
+    /// Whether the write was acknowledged, and this node holds its stamp or a higher one for its key.
     fn holds(&self, write: &Trace) -> bool {
         let held = self.stamps.get(write.planned.key).copied().flatten();
         write.acked.is_some_and(|(_, stamp)| held >= Some(stamp))
@@ -165,11 +170,12 @@ pub struct Measured {
 impl Recorder {
     /// A recorder for this load in a cluster of `nodes`.
     ///
-    /// Memory is reserved for each node to see each write once; more only costs time.
+    /// Memory is reserved for each node to see each write once. Further sightings are recorded too, but may allocate.
     pub fn new(nodes: usize, plan: &[PlannedWrite]) -> Self {
         Self::with(ReachedBy::Stamp, nodes, plan)
     }
 
+    /// Like `Self::new`, with the given definition of arrival.
     pub(in crate::lab) fn with(reached_by: ReachedBy, nodes: usize, plan: &[PlannedWrite]) -> Self {
         let trace = |planned: &PlannedWrite| {
             Mutex::new(Trace {
@@ -226,6 +232,7 @@ impl Recorder {
         }
     }
 
+    /// Changes the trace of write number `write`.
     pub(in crate::lab) fn amend(&self, write: usize, change: impl FnOnce(&mut Trace)) {
         change(&mut self.writes[write].lock());
     }
@@ -240,7 +247,8 @@ impl Recorder {
         self.finish_keys(final_states, |_| true)
     }
 
-    /// Evaluates the writes to the keys of one shard. Only the shard's replicas have an entry in `final_states`.
+    /// Evaluates the writes to the keys of one shard, and sets `everywhere` in their traces. Only the shard's replicas
+    /// have an entry in `final_states`.
     pub(in crate::lab) fn finish_keys(
         &self,
         final_states: &[Option<NodeEnd>],
@@ -251,6 +259,7 @@ impl Recorder {
         let traces: Vec<Trace> = traces.filter(|trace| is_in_shard(trace.planned.key)).collect();
         let live: Vec<usize> =
             (0..final_states.len()).filter(|node| final_states[*node].is_some()).collect();
+        // For each write, its latest arrival among the live nodes, or `None` if one of them never got it.
         let last_arrivals = |reached_by| {
             let mut last = vec![Some(Duration::ZERO); traces.len()];
             for node in &live {
@@ -297,12 +306,12 @@ impl Recorder {
         }
     }
 
-    /// Matches writes with sightings at the nodes that are alive at the end.
+    /// Returns every write with its arrivals at the nodes that are alive at the end.
     pub(in crate::lab) fn history(&self, final_states: &[Option<NodeEnd>]) -> History {
         self.history_at((0..final_states.len()).filter(|node| final_states[*node].is_some()))
     }
 
-    /// Matches writes with their arrivals at `nodes`.
+    /// Returns every write with its arrivals at `nodes`.
     pub(in crate::lab) fn history_at(&self, nodes: impl Iterator<Item = usize>) -> History {
         let writes: Vec<Trace> = self.writes.iter().map(|trace| *trace.lock()).collect();
         let visible =
@@ -341,8 +350,11 @@ impl Recorder {
             .collect();
         order.sort_unstable_by_key(|(key, stamp, _)| (*key, std::cmp::Reverse(*stamp)));
 
+        // Both lists are sorted by key, and then by falling stamp. So one sweep suffices: the sightings that count
+        // for a write include all that counted for the previous write to its key.
         let mut visible = vec![None; traces.len()];
         let mut sightings = sightings.into_iter().peekable();
+        // The current key, and the earliest of its sightings so far.
         let mut earliest: Option<(usize, Duration)> = None;
         for (key, stamp, write) in order {
             earliest = earliest.filter(|(of_key, _)| *of_key == key);
@@ -449,11 +461,12 @@ pub(in crate::lab) mod tests {
         Stamp { epoch: Epoch(0), lamport: Lamport(counter), origin: Origin(1) }
     }
 
-    /// Builds a digest hash or a fingerprint from a number.
+    /// Builds a digest hash or a fingerprint from a number. Their fields are private, so it goes through JSON.
     fn numbered<T: serde::de::DeserializeOwned>(number: u8) -> T {
         serde_json::from_str(&number.to_string()).unwrap()
     }
 
+    /// Plans one write at node 0 for each of `keys`, 1 ms apart.
     fn plan(keys: &[usize]) -> Vec<PlannedWrite> {
         keys.iter()
             .enumerate()
@@ -461,6 +474,7 @@ pub(in crate::lab) mod tests {
             .collect()
     }
 
+    /// A live node whose keys have stamps with these Lamport counters.
     fn final_state(counters: &[Option<u64>]) -> Option<NodeEnd> {
         let stamps = counters.iter().map(|counter| counter.map(stamp)).collect();
         Some(NodeEnd { stamps, digest_hash: numbered(1), fingerprint: numbered(1) })
@@ -509,7 +523,7 @@ pub(in crate::lab) mod tests {
     }
 
     /// Node 1 sees only the second of two writes to a key, at 5. Both are visible there from then
-    /// on: the first is not waited for, though it never arrives.
+    /// on, so the first counts as arrived although node 1 never gets it.
     #[test]
     fn a_later_write_counts_as_the_arrival_of_an_earlier_one() {
         let recorder = Recorder::new(2, &plan(&[0, 0]));
@@ -626,7 +640,7 @@ pub(in crate::lab) mod tests {
     }
 
     proptest! {
-        /// The sorted sweep finds what the definition says, for any sightings.
+        /// The sorted sweep of `arrivals_by_stamp` agrees with a search of all sightings, for any input.
         #[test]
         fn the_sweep_agrees_with_the_definition(
             writes in prop::collection::vec((0usize..4, 0u64..12), 1..30),
@@ -698,12 +712,13 @@ pub(in crate::lab) fn groups_of<T>(
     groups
 }
 
-/// What the driver of a run observed outside the [`Recorder`].
+/// What the code that drove a run observed, besides the events in the [`Recorder`].
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// The final state of each node; `None` if it is down.
     pub(crate) final_states: Vec<Option<NodeEnd>>,
     pub(crate) costs: Costs,
+    /// How each write first came to each node.
     pub(crate) routes: Vec<Route>,
     /// The live replicas of a shard, on average.
     pub(crate) copies: f64,
@@ -724,11 +739,13 @@ pub(crate) struct Route {
     pub(in crate::lab) stamp: Stamp,
     pub(in crate::lab) from: usize,
     pub(in crate::lab) to: usize,
+    /// Whether a push or an anti-entropy round carried it.
     pub(in crate::lab) carrier: Carrier,
 }
 
 impl Route {
-    /// The arrivals at node `to`, from the senders that have a `number`.
+    /// Converts the `arrivals` that node `to` recorded. `number` gives a sender's node number, and arrivals from
+    /// senders without one are skipped.
     pub(in crate::lab) fn all(
         to: usize,
         arrivals: &[Arrival],

@@ -1,7 +1,8 @@
-//! The numbers of a comparison, as they are written to JSON and read back as a baseline.
+//! The results of `compare`, as they are written to JSON and read back as a baseline. A *configuration* is one
+//! combination of mode, gossip strategy, network profile and cluster size.
 //!
 //! A [`RunResult`] holds the raw results of one run. A [`Summarised`] aggregates the repeated runs of one
-//! configuration, for tables, thresholds and baselines. The first fields of both JSON objects, up to `seconds`, are a
+//! configuration, for tables, thresholds and baselines. The first fields of a `RunResult`, up to `seconds`, are a
 //! stable format: they keep their names and order, and their meaning within a version. More may follow them, and a
 //! reader must accept that. A percentile that falls on an unfinished write is `null`.
 //!
@@ -42,7 +43,7 @@ pub enum Verdict {
 pub struct RunResult {
     /// The mode.
     pub consistency: Consistency,
-    /// The direction of the rounds.
+    /// The direction of the anti-entropy rounds: push, pull or both.
     pub strategy: Strategy,
     /// Whether writes were also pushed at once.
     pub eager: bool,
@@ -66,11 +67,11 @@ pub struct RunResult {
     pub diverged: usize,
     /// Acknowledged writes that some live node lacks.
     pub unfinished: usize,
-    /// Writes that were dropped for a concurrent one, as the winner's writer had not seen them.
+    /// Writes that were discarded for a concurrent write, whose writer had not seen them.
     pub conflicts: u64,
     /// From issue to acknowledgement.
     pub ack_ms: Summary,
-    /// From acknowledgement to visible at the last live node.
+    /// From the acknowledgement until the last live node has the write.
     pub converge_ms: Summary,
     /// Messages sent by all nodes, per write; NaN, and `null` in JSON, if they cannot be counted.
     #[serde(deserialize_with = "nan_if_null")]
@@ -101,7 +102,7 @@ pub struct RunResult {
     /// The length of a value.
     #[serde(default)]
     pub value_bytes: usize,
-    /// From issue to visible at the last live node, over acknowledged writes.
+    /// From the issue until the last live node has the write, over acknowledged writes.
     #[serde(default)]
     pub converge_from_issue_ms: Summary,
     /// From the planned instant of a write to its issue: large if the machine could not keep up.
@@ -142,7 +143,7 @@ pub struct Costs {
 pub struct Summarised {
     /// The mode.
     pub consistency: Consistency,
-    /// The direction of the rounds.
+    /// The direction of the anti-entropy rounds: push, pull or both.
     pub strategy: Strategy,
     /// Whether writes were also pushed at once.
     pub eager: bool,
@@ -168,9 +169,9 @@ pub struct Summarised {
     pub conflicts: u64,
     /// From issue to acknowledgement.
     pub ack_ms: Percentiles,
-    /// From acknowledgement to visible at the last live node.
+    /// From the acknowledgement until the last live node has the write.
     pub converge_ms: Percentiles,
-    /// From issue to visible at the last live node, over acknowledged writes.
+    /// From the issue until the last live node has the write, over acknowledged writes.
     pub converge_from_issue_ms: Percentiles,
     /// Messages sent by all nodes, per write.
     pub messages_per_write: Spread,
@@ -252,10 +253,12 @@ impl RunResult {
         Self { rounds_expected: result.relies_on_rounds().then(expected), ..result }
     }
 
+    /// Whether only anti-entropy rounds carry the writes: eventual mode without eager push.
     pub(in crate::lab) fn relies_on_rounds(&self) -> bool {
         !self.eager && self.consistency == Consistency::Eventual
     }
 
+    /// Like `Self::new`, but without `rounds_expected`, whose simulation is costly.
     pub(in crate::lab) fn without_theory(
         config: &crate::lab::plan::config::CompareConfig,
         configuration: &Configuration,
@@ -266,6 +269,7 @@ impl RunResult {
     ) -> Self {
         let Spreading { eager, strategy } = configuration.spreading;
         let cut = configuration.profile.first_cut();
+        // In strong mode, nodes that a partition cuts off during the load must refuse writes.
         let may_refuse = configuration.consistency == Consistency::Strong
             && cut.is_some_and(|cut| cut < config.issuing());
         let per_write = |count: u64| rounded(count as f64 / measured.writes.max(1) as f64);
@@ -378,6 +382,7 @@ impl Summarised {
 }
 
 impl Percentiles {
+    /// Returns the spread of each percentile over `runs`. `summary` gives the percentiles of one run.
     pub(in crate::lab) fn of<T>(runs: &[T], summary: fn(&T) -> Summary) -> Self {
         let spread = |percentile: fn(Summary) -> Option<f64>| {
             let observations: Vec<_> = runs.iter().map(|run| percentile(summary(run))).collect();
@@ -419,8 +424,8 @@ pub(crate) mod tests {
     use super::*;
     use crate::lab::plan::config::tests::small_config;
 
-    /// Run `run` of the first configuration of [`small_config`], 200 writes that took `factor`
-    /// times 1 to 200 ms.
+    /// Builds run number `run` of the first configuration of [`small_config`]. Its 200 writes took `factor` times 1 to
+    /// 200 ms.
     pub(crate) fn sample_run(run: usize, factor: u64) -> RunResult {
         let config = small_config();
         let times: Vec<_> = (1..=200).map(|ms| Duration::from_millis(ms * factor)).collect();

@@ -1,4 +1,4 @@
-//! Detects when the measuring machine, not the protocol, limits a run.
+//! Detects when the measuring machine, not the protocol, limits a `compare` run.
 //!
 //! There are three signs: writes are issued late, a thread of this process is nearly always running or waiting for a
 //! core, or other processes keep its threads waiting. Only Linux reports the waits.
@@ -8,15 +8,18 @@ use std::time::Instant;
 
 use crate::system::runnable_nanos;
 
-/// The highest acceptable p99 of the issue lag: five times the timer overshoot of a machine that is merely busy.
+/// The highest acceptable p99 of the *issue lag*, the time by which writes are issued later than planned. It is five
+/// times the timer overshoot of a machine that is merely busy.
 pub(in crate::lab) const ISSUE_LAG_MS_MAX: f64 = 10.0;
 
 /// Above this utilisation, queueing takes several times as long as the work.
 pub(in crate::lab) const BUSY_PERCENT_MAX: f64 = 80.0;
 
-/// Beyond this, waiting for a core adds over half to the time of the work. On an idle machine it adds almost nothing.
+/// The highest acceptable `Load::queued_percent`. Beyond it, waiting for a core adds over half to the time of the work.
+/// On an idle machine it adds almost nothing.
 pub(in crate::lab) const QUEUED_PERCENT_MAX: f64 = 33.0;
 
+/// How busy this process was during a run.
 pub(in crate::lab) struct Load {
     /// The share of time in which the busiest thread ran or waited for a core.
     pub(in crate::lab) busy_percent: f64,
@@ -36,6 +39,7 @@ impl LoadMeter {
         Self { start: Instant::now(), runnable: runnable_nanos() }
     }
 
+    /// Returns the load of the busiest thread that has existed since the start, or `None` if the system reports none.
     pub(in crate::lab) fn read(&self) -> Option<Load> {
         let now = runnable_nanos();
         let spent = |(thread, before): (_, &[u64; 2])| {

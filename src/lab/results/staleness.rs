@@ -1,4 +1,5 @@
-//! Stale reads: the share of reads at another peer, t after an acknowledgement, that miss the write.
+//! Measures stale reads in a `compare` run: the share of reads at another peer that miss a write, if they start a time
+//! t after its acknowledgement.
 //!
 //! This is the t-visibility of Bailis et al. 2012, "Probabilistically Bounded Staleness for Practical
 //! Partial Quorums". An eventual-mode read returns the local replica, so the curve follows from
@@ -18,6 +19,7 @@ use crate::lab::results::statistics::milliseconds;
 pub(crate) struct Read {
     /// From the acknowledgement to the start of the read.
     pub(crate) after: Duration,
+    /// Whether the read missed the write.
     pub(crate) stale: bool,
 }
 
@@ -37,6 +39,7 @@ pub(in crate::lab) struct Staleness {
 }
 
 impl StaleReads {
+    /// Returns the percentage of stale reads, rounded to three decimal places.
     pub(in crate::lab) fn percent(self) -> f64 {
         (1e5 * self.stale as f64 / self.reads.max(1) as f64).round() / 1e3
     }
@@ -52,6 +55,7 @@ impl StaleReads {
 impl Staleness {
     /// Computes, for every acknowledged write at every other live peer, whether a local read would miss it.
     pub(in crate::lab) fn of_replicas(history: &History) -> Self {
+        // For each write and peer, the time from the acknowledgement to the arrival.
         let lags = history.delays(|write| Some(write.acked?.0));
         let at = |t| StaleReads { reads: lags.len() as u64, stale: lags.above(t) as u64 };
         // 12 steps per decade, from 10 µs to 10,000 s.
@@ -59,6 +63,7 @@ impl Staleness {
         let mut curve = Vec::new();
         for t in [0.0].into_iter().chain(grid).map(Duration::from_secs_f64) {
             curve.extend((!lags.is_empty()).then(|| (milliseconds(t), at(t).percent())));
+            // From here on only the writes that never arrive are missing, so the curve stays flat.
             if lags.above(t) == lags.censored() {
                 break;
             }
@@ -66,16 +71,18 @@ impl Staleness {
         Self { total: at(Duration::ZERO), curve }
     }
 
-    /// Like [`Self::of_reads`], but the total counts only reads issued right at the acknowledgement, as
-    /// [`Self::of_replicas`] does.
+    /// Like `Self::of_reads`, but the total counts only the reads issued within 1 ms of the acknowledgement, so that it
+    /// is comparable with that of `Self::from_arrival_times`.
     pub(in crate::lab) fn of_reads_at_once(reads: &[Read]) -> Self {
         let at_once: Vec<_> =
             reads.iter().copied().filter(|it| it.after < Duration::from_millis(1)).collect();
         Self { total: Self::of_reads(&at_once).total, ..Self::of_reads(reads) }
     }
 
-    /// Groups reads by their delay, rounded down to 0, 0.1, 1, 10 ms and so on.
+    /// Evaluates reads that were really issued. The curve groups them by their delay, rounded down to 0, 0.1, 1, 10 ms
+    /// and so on.
     pub(in crate::lab) fn of_reads(reads: &[Read]) -> Self {
+        // The key is `None` below 0.1 ms, 0 from 0.1 ms, 1 from 1 ms, and so on.
         let mut decades: BTreeMap<Option<u32>, StaleReads> = BTreeMap::new();
         for read in reads {
             let count = decades.entry((read.after.as_micros() / 100).checked_ilog10()).or_default();

@@ -115,7 +115,7 @@ impl Samples {
         }
     }
 
-    /// Returns a copy that is padded with censored samples up to `total`.
+    /// Returns a copy with `total` samples, in which all but the finished ones are censored.
     pub(in crate::lab) fn censored_up_to(&self, total: usize) -> Self {
         Self {
             finished: self.finished.clone(),
@@ -123,12 +123,12 @@ impl Samples {
         }
     }
 
-    /// A finished sample, counted from the slowest.
+    /// Returns the finished sample at `rank`, where the slowest has rank 0.
     pub(in crate::lab) fn slowest(&self, rank: usize) -> Option<Duration> {
         self.finished.iter().nth_back(rank).copied()
     }
 
-    /// All samples of several parts.
+    /// Merges the samples of several parts, such as the shards of one run.
     pub(in crate::lab) fn pooled<'a>(parts: impl Iterator<Item = &'a Self> + Clone) -> Self {
         let finished = parts.clone().flat_map(|part| &part.finished).copied().collect();
         Self::new(finished, parts.map(|part| part.censored).sum())
@@ -161,8 +161,8 @@ impl Spread {
         }
     }
 
-    /// Returns the spread of a share or rate over runs, given each run's value and number of writes. `median` holds the
-    /// mean weighted by writes.
+    /// Returns the spread of a share or rate over runs, given each run's value and number of writes. Despite its name,
+    /// `median` then holds the mean weighted by writes, because that is the field that tables show.
     pub(in crate::lab) fn pooled(runs: impl Iterator<Item = (Option<f64>, usize)>) -> Self {
         let runs: Vec<_> =
             runs.filter_map(|(value, writes)| Some((value?, writes as f64))).collect();
@@ -174,7 +174,7 @@ impl Spread {
         }
     }
 
-    /// Returns the same spread with the maximum in place of the median.
+    /// Returns the same spread with the maximum in place of the median, so that tables show the worst run.
     pub(in crate::lab) fn worst(self) -> Self {
         Self { median: self.max, ..self }
     }

@@ -83,7 +83,7 @@ const WRITES_SMALL: usize = 250;
 const NODES_SMALL: usize = 32;
 /// How many writes are simulated in each larger cluster.
 const WRITES_LARGE: usize = 8;
-/// Large clusters vary little, so fewer are simulated: about this many nodes in all.
+/// Large clusters vary little, so fewer of them are simulated: about this many nodes in all.
 const SAMPLES: usize = 20_000;
 
 /// The rounds expected of this protocol's schedule among `nodes` nodes, from `seed`.
@@ -98,13 +98,14 @@ pub fn rounds_expected(strategy: Strategy, nodes: usize, seed: u64) -> RoundsExp
 pub(in crate::lab) struct Model {
     pub(in crate::lab) strategy: Strategy,
     pub(in crate::lab) nodes: usize,
-    /// The latency of a link.
+    /// The latency of a link, as a fraction of the period.
     pub(in crate::lab) hop: f64,
-    /// The fan-out, if rounds are synchronous as in the classic model.
+    /// The fan-out, if rounds are synchronous as in the classic model. `None` for Quorumor's schedule.
     pub(in crate::lab) classic: Option<usize>,
 }
 
 impl Model {
+    /// Simulates many writes in many clusters, and returns the percentiles of their time to reach all nodes.
     pub(in crate::lab) fn expected(self, seed: u64) -> RoundsExpected {
         let mut rng = fastrand::Rng::with_seed(seed);
         let writes = if self.nodes <= NODES_SMALL { WRITES_SMALL } else { WRITES_LARGE };
@@ -125,7 +126,8 @@ impl Model {
         }
     }
 
-    /// Percentiles 1 to 100 of the time until a given other peer has a write, among at least 2 nodes.
+    /// Returns percentiles 1 to 100 of the time until a given peer other than the writer has a write. There must be at
+    /// least 2 nodes.
     pub(in crate::lab) fn to_peer(self, seed: u64) -> Vec<f64> {
         let (mut rng, mut all) = (fastrand::Rng::with_seed(seed), Vec::new());
         for _ in 0..(SAMPLES / self.nodes).max(self.clusters()) {
@@ -136,19 +138,23 @@ impl Model {
         (1..=100).map(|percent| percentile(&mut all, percent)).collect()
     }
 
+    /// Returns how many clusters to simulate.
     fn clusters(self) -> usize {
         (SAMPLES / self.nodes.max(1)).clamp(CLUSTERS / 20, CLUSTERS)
     }
 
+    /// Draws each node's timer phase, as a fraction of the period.
     fn phases(self, rng: &mut fastrand::Rng) -> Vec<f64> {
         (0..self.nodes).map(|_| rng.f64()).collect()
     }
 
+    /// Returns the closed form from the module documentation, generalized to the fan-out.
     fn closed_form(self) -> f64 {
         if self.nodes < 2 {
             return 0.0;
         }
         let (n, fanout) = (self.nodes as f64, self.classic.unwrap_or(1) as f64);
+        // The rounds of the final phase, in which the uninformed share is squared each time.
         let squaring = n.ln().max(1.0).log(fanout + 1.0);
         let leading = match self.strategy {
             Strategy::Push => n.log(fanout + 1.0) + n.ln() / fanout,
@@ -160,10 +166,13 @@ impl Model {
 
     /// Returns the delays from the start of a round until the initiator sends its delta, and until the partner does.
     fn send_delays(self) -> (f64, f64) {
+        // The initiator sends after the open and the partner's digest. The partner can answer the open with its
+        // delta only if the open includes the version vector, which is so in small clusters.
         (2.0 * self.hop, if self.nodes <= INLINE_RANGES_MAX { self.hop } else { 3.0 * self.hop })
     }
 
-    /// When each node has a write that is issued at a random instant at a random node.
+    /// Simulates one write, issued at a random instant at a random node. Returns when each node has it, counted from
+    /// the issue.
     fn arrivals(self, phases: &[f64], rng: &mut fastrand::Rng) -> Vec<f64> {
         let (nodes, issued) = (self.nodes, rng.f64());
         if nodes < 2 {
@@ -182,6 +191,7 @@ impl Model {
         while round < latest(&arrival_times) {
             for &(wait, node) in &order {
                 if self.classic.is_some() {
+                    // Synchronous rounds choose partners independently, so start a new permutation.
                     cycles[node].left = 0;
                 }
                 for _ in 0..self.classic.unwrap_or(1).clamp(1, nodes - 1) {
@@ -236,8 +246,9 @@ pub fn ignorant_after_round(strategy: Strategy, ignorant: f64) -> f64 {
     }
 }
 
-/// The share s of nodes that a rumor never reaches in a large cluster: s = e^−(k+1)(1−s), from Demers et al.
-/// 1987, section 1.4.
+/// Returns the share s of nodes that a rumor never reaches in a large cluster, if a node stops spreading it with
+/// probability 1/k after each unnecessary call. It solves s = e^−(k+1)(1−s), from Demers et al. 1987, section 1.4, by
+/// fixed-point iteration.
 pub(in crate::lab) fn rumor_residue(k: u8) -> f64 {
     (0..100).fold(0.0, |share: f64, _| (-(f64::from(k) + 1.0) * (1.0 - share)).exp())
 }
@@ -251,12 +262,13 @@ struct PartnerCycle {
 }
 
 impl PartnerCycle {
-    /// A permutation of which a random part was used before. The rest is a uniformly random subset
-    /// in random order, so its draws need only differ from each other.
+    /// Starts at a random position in a permutation. The remaining partners are a uniformly random subset in random
+    /// order, so it is enough that the draws differ from each other.
     fn midway(nodes: usize, rng: &mut fastrand::Rng) -> Self {
         Self { left: rng.usize(1..nodes), drawn: Vec::new() }
     }
 
+    /// Draws the next partner of `node`, and starts a new permutation if this one is used up.
     fn next(&mut self, node: usize, nodes: usize, rng: &mut fastrand::Rng) -> usize {
         if self.left == 0 {
             self.left = nodes - 1;
@@ -302,6 +314,7 @@ mod tests {
         }
     }
 
+    /// Returns the mean number of rounds over `trials` simulated writes.
     fn mean(strategy: Strategy, schedule: Schedule, nodes: usize, trials: usize) -> f64 {
         let mut rng = fastrand::Rng::with_seed(1);
         (0..trials).map(|_| play(strategy, schedule, nodes, &mut rng)).sum::<f64>() / trials as f64

@@ -1,10 +1,13 @@
-//! The messages of a run, by purpose.
+//! Classifies the messages of a `compare` run by their purpose.
 
 /// The messages that all nodes have sent, by purpose, and their bytes.
 #[derive(Clone, Copy, Default)]
 pub(in crate::lab) struct Traffic {
+    /// Messages that carry writes to replicas: pushes, large values, and in strong mode the log's messages.
     pub(super) replication: u64,
+    /// Requests to a node that holds the key's shard, and their replies.
     pub(super) forwarding: u64,
+    /// Anti-entropy rounds and all other background messages.
     pub(super) rounds: u64,
     pub(in crate::lab) bytes: u64,
 }
@@ -16,7 +19,7 @@ impl Traffic {
         for (kind, messages, bytes) in kinds {
             sum.bytes += bytes;
             match kind {
-                // In eventual mode only the control shard has a log.
+                // In eventual mode only the control shard has a log, so these messages replicate no client's write.
                 "strong" if !is_strong => sum.rounds += messages,
                 "push" | "strong" | "transfer" => sum.replication += messages,
                 "route" => sum.forwarding += messages,

@@ -1,4 +1,4 @@
-//! `--baseline`: compares the results with those of an earlier report.
+//! `compare --baseline`: compares the results with those of an earlier report.
 //!
 //! Configurations are matched when they have the same parameters (see [`RunResult::same_configuration`]); seeds and
 //! numbers of writes may differ. The report shows the ratio of the medians over runs, current to baseline: 2.00 is
@@ -7,6 +7,10 @@
 //!
 //! Too few samples give no verdict: a p99 of fewer than [`SAMPLES_MIN`] writes is only their maximum. Then, or if
 //! nothing matches, the comparison says so (exit code 8) and shows what it has.
+//!
+//! Releases have changed what some flags and built-in profiles mean. So that the ratios show changes of the software
+//! and not of the experiment, `Baseline::align` repeats the baseline's version of the experiment, and `adopt_load`
+//! takes over its load.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -110,8 +114,8 @@ impl Baseline {
         Self { runs: runs.into_iter().map(Run::from).collect() }
     }
 
-    /// What the baseline measured for each configuration of `runs`, in their order; `None` where
-    /// it has none.
+    /// Matches each configuration of `runs` with the baseline's results for it, in the order of `runs`. A configuration
+    /// that the baseline lacks gives `None`.
     pub fn matches(&self, runs: &[RunResult]) -> Vec<Option<Match>> {
         let detail = &Detail::default();
         let pair = |(group, now): (Vec<&RunResult>, _)| {
@@ -122,8 +126,10 @@ impl Baseline {
         grouped(runs).into_iter().zip(summarised(runs)).map(pair).collect()
     }
 
-    /// Adjusts run number `run` of `point` to match the baseline's experiment, where an earlier release gave the same
-    /// flags another meaning. Returns a note for each adjustment.
+    /// Adjusts run number `run` of the experiment `point` to match the baseline's, where an earlier release gave the
+    /// same flags another meaning. Returns a note for each adjustment.
+    ///
+    /// Each step recognizes such a baseline by its runs, mostly by a field that they lack.
     pub(crate) fn align(&self, point: &mut Point, run: usize) -> Vec<&'static str> {
         let mut notes = Vec::new();
         self.align_seed(point, run, &mut notes);
@@ -133,6 +139,8 @@ impl Baseline {
         notes
     }
 
+    /// Earlier releases derived the runs' seeds differently. If the base seed is the same, shifts it so that this run
+    /// gets the seed that it had in the baseline.
     fn align_seed(&self, point: &mut Point, run: usize, notes: &mut Vec<&'static str>) {
         let config = &mut point.config;
         let seed = |run| self.runs.iter().find(|it| it.result.run == run).map(|it| it.result.seed);
@@ -146,6 +154,8 @@ impl Baseline {
         }
     }
 
+    /// Removes the shared bandwidth limits that a built-in profile lacked in the baseline: the *medium* that all links
+    /// share, and the *port* that the links of one node share.
     fn align_network(&self, point: &mut Point, notes: &mut Vec<&'static str>) {
         let profile = &mut point.configuration.profile;
         let lacks_medium = |old: &Run| {
@@ -165,8 +175,10 @@ impl Baseline {
         }
     }
 
+    /// Restores the baseline's skew of YCSB keys, and its failing node without clients.
     fn align_load(&self, point: &mut Point, notes: &mut Vec<&'static str>) {
         let details = || self.runs.iter().map(|it| &it.detail);
+        // Here and below, `take` switches the newer behaviour off, and tells whether it was on.
         if details().any(|it| it.conditions.has_readers() && it.measures.zipf_ranks.is_none())
             && point.zipf_ranks.take().is_some()
         {
@@ -179,6 +191,7 @@ impl Baseline {
         }
     }
 
+    /// Lets a node that returns after missing writes (a *joiner*) be a voter, if it was one in the baseline.
     fn align_joiner(&self, point: &mut Point, notes: &mut Vec<&'static str>) {
         let had_voter = |Run { result, detail, .. }: &Run| {
             (result.consistency, result.nodes) == (Consistency::Strong, point.configuration.nodes)
@@ -203,9 +216,12 @@ impl Baseline {
         if !same.is_empty() {
             return same;
         }
+        // Release 0.4.0 wrote faults in another notation.
         self.runs_with(run, &Detail { conditions: detail.conditions.as_of_0_4(), ..detail.clone() })
     }
 
+    /// Returns the baseline's runs whose parameters equal those of `run` and `detail`. Two profile names are equal if
+    /// they are paths to one file, and the returned runs then get the name of `run`.
     fn runs_with(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
         let missed = |run: &RunResult| detail.conditions.joiner.map(|_| run.writes);
         let earlier = || {
@@ -225,8 +241,9 @@ impl Baseline {
     }
 }
 
-/// Copies each load parameter from the baseline's runs of the same kind, unless the user has set it or one of those
-/// runs already has the current value. Returns the flags that changed, with their values.
+/// Copies each load parameter (`--writes`, `--rate`, `--keys`, `--values`) from the baseline's runs of the same kind of
+/// experiment, unless the user has set it or one of those runs already has the current value. `axes` holds the values
+/// that the comparison varies. Returns the flags that changed, with their values.
 pub(crate) fn adopt_load(
     config: &mut CompareConfig,
     axes: &Axes,
@@ -250,6 +267,7 @@ pub(crate) fn adopt_load(
     let writes = |run: &Run| axes.missed.is_empty().then(|| run.operations() as f64);
     let keys = |run: &Run| {
         let conditions = &run.detail.conditions;
+        // With programs, external stores and appends, the experiment itself sets the number of keys.
         let is_chosen = axes.programs.is_empty()
             && conditions.store.is_none()
             && conditions.workload != Some(Mix::Append);
@@ -282,7 +300,9 @@ impl Match {
 }
 
 impl Change {
+    /// Compares the spread of one number over the current runs with that over the baseline's.
     pub(in crate::lab) fn between(now: Spread, before: Spread) -> Self {
+        // `None` is a value that was not reached, which lies above every number.
         let is_below = |low: Spread, high: Spread| match (low.max, high.min) {
             (Some(low), Some(high)) => low < high,
             (Some(_), None) => true,

@@ -4,10 +4,12 @@
 use crate::lab::format::listed;
 use crate::lab::results::finished::Run;
 
+/// Nodes transfer a repeated large value only once, so a load that repeats one looks faster and cheaper than it is.
 const REPEATED: &str = "all large values were equal and travelled only once, as before 0.9.0, so its times and bytes \
     are too low. Measure it again.";
 
-/// Returns a warning if a report from before 0.9.0 repeated one large value. A current report stores its own note.
+/// Returns a warning if a report from before 0.9.0 repeated one large value. A later report marks such runs with
+/// `equal_values` and stores its own note, so it needs no warning.
 pub(super) fn repeated_values(runs: &[Run]) -> Option<String> {
     let is_affected = |run: &Run| run.has_repeated_values() && !run.detail.equal_values;
     runs.iter().any(is_affected).then(|| format!("In this report {REPEATED}"))
@@ -34,7 +36,6 @@ pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
         ),
         (one_has(|it| it.detail.measures.medium_percent.is_some()), "whether links share a medium"),
         (
-            // 0.9.0 reported no port where the writer had none.
             one_has(|it| it.detail.measures.port_mbit.is_some()) && !is_same_profile,
             "whether a node's links share a port",
         ),

@@ -1,4 +1,8 @@
-//! The metrics by which a report's rows are compared, and their formatting.
+//! The metrics by which the rows of a `compare` report are compared, and their formatting.
+//!
+//! A `Row` is the repeated runs of one configuration. A metric gives a `Spread` for it: the range over those runs, and
+//! in `median` the value to show. For most shares and costs, that value is *pooled*: taken over the writes of all runs
+//! together. "To all" means from a write's issue until all live replicas have it.
 
 use crate::lab::format::{bytes, number, share, short};
 use crate::lab::results::convergence;
@@ -11,16 +15,20 @@ use crate::text::counted;
 const TAIL_FACTOR: f64 = 5.0;
 const TAIL_MS_MIN: f64 = 100.0;
 
+/// One column of a table, or one quantity in a chart.
 #[derive(Clone, Copy)]
 pub(in crate::lab) struct Metric {
     pub(in crate::lab) title: &'static str,
+    /// `ms`, `%`, `B` for bytes, a noun such as `node` for a count, or empty for a plain number.
     pub(in crate::lab) unit: &'static str,
     pub(in crate::lab) of: fn(&Row) -> Spread,
+    /// The value that theory predicts for a row, if there is one.
     pub(in crate::lab) theory: fn(&Row) -> Option<f64>,
     /// The matching p99 metric, if this one is a median.
     tail: Option<&'static Metric>,
 }
 
+/// Defines a metric without a theoretical value or a p99.
 pub(in crate::lab) const fn metric(
     title: &'static str,
     unit: &'static str,
@@ -71,14 +79,17 @@ pub(in crate::lab) const STALE: Metric = metric("Stale reads", "%", |row| {
     let runs: Vec<_> = row.runs.iter().map(|run| Some(run.detail.stale_reads?.percent())).collect();
     Spread { median: row.totals.stale_reads.map(|it| it.percent()), ..Spread::of(&runs) }
 });
+/// The share of clients whose write, and read if they make one, took at most a second.
 pub(in crate::lab) const AVAILABLE: Metric = metric("Served in 1 s", "%", |row| {
     Spread::pooled(row.runs.iter().map(|run| (run.served_percent(), run.operations())))
 });
+/// The share of writes that all live nodes held at the end.
 pub(in crate::lab) const EVERYWHERE: Metric = metric("On every node", "%", |row| {
     pooled(&row.runs, |it| {
         Some(100.0 * it.result.converged as f64 / it.result.writes.max(1) as f64)
     })
 });
+/// The share of overwrites that lost to a write which was acknowledged before they began.
 pub(in crate::lab) const OLDER_WON: Metric = metric("Older won", "%", |row| {
     let percent = |counts: Option<Inversions>| {
         counts
@@ -95,6 +106,7 @@ pub(in crate::lab) const MEMORY: Metric = metric("Memory, fullest node", "B", |r
     let bytes = row.runs.iter().map(|it| Some(it.detail.layout.as_ref()?.mean().memory_bytes_max));
     Spread::pooled(bytes.map(|it| (it, 1)))
 });
+/// The most nodes that can fail at once, whichever they are, with every key still served.
 pub(in crate::lab) const SURVIVED: Metric = metric("Failures survived", "node", |row| {
     Spread::of(&[row.totals.layout.as_ref().and_then(|it| Some(it.failures_survived()? as f64))])
 });
@@ -104,16 +116,20 @@ pub(in crate::lab) const OPERATION_MESSAGES: Metric = metric("Messages per opera
     Spread::pooled(row.runs.iter().map(|run| (run.detail.measures.messages_per_operation, 1)))
 });
 pub(in crate::lab) const BYTES: Metric = metric("Bytes per write", "B", |row| row.costs()[1]);
+/// With rumor mongering, the share of nodes that a write's rumor did not reach.
 pub(in crate::lab) const MISSED: Metric = Metric {
     theory: |row| row.totals.measures.rumor_theory_percent,
     ..metric("Nodes missed", "%", |row| {
         pooled(&row.runs, |it| it.detail.measures.rumor_missed_percent)
     })
 };
+/// The time to all for the writes whose rumor missed a node, so that anti-entropy rounds had to deliver them.
 pub(in crate::lab) const REPAIRED: Metric =
     metric("Time until repaired", "ms", |row| row.spread(|it| it.repair_p50_ms));
+/// For an external store or program, the most by which polling may time an arrival late.
 pub(in crate::lab) const RESOLUTION: Metric =
     metric("Resolution", "ms", |row| row.spread(|it| it.resolution_p50_ms));
+/// The time that a new or returning node takes to catch up. `CATCH_UP_BYTES` is the traffic of all nodes meanwhile.
 pub(in crate::lab) const CATCH_UP: Metric =
     metric("Time to agree", "ms", |row| row.spread(|it| it.catch_up_ms));
 pub(in crate::lab) const CATCH_UP_BYTES: Metric =
@@ -128,7 +144,8 @@ pub(in crate::lab) fn range(spread: Spread) -> String {
 }
 
 impl Metric {
-    /// Returns the row's value. It is infinite if the percentile was not reached, and `None` if it was not measured.
+    /// Returns the row's value, or `None` if it was not measured. It is infinite if the percentile was not reached,
+    /// which means that it falls on an operation that never finished.
     pub(in crate::lab) fn value(&self, row: &Row) -> Option<f64> {
         let has_unserved = !row.totals.complete
             || row.totals.measures.pairs_available_percent.is_some_and(|it| it < 100.0);
@@ -149,7 +166,7 @@ impl Metric {
         rows.iter().any(is_notable).then_some(tail)
     }
 
-    /// The row's value with its unit.
+    /// Formats the row's value with its unit.
     pub(in crate::lab) fn figure(&self, row: &Row) -> String {
         match self.value(row) {
             Some(f64::INFINITY) => "not reached".to_owned(),

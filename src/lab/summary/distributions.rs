@@ -1,11 +1,12 @@
-//! Computes a row's distribution curves for charts, weighting all its plotted runs equally. Each point is a time in ms
-//! and a percentage.
+//! Computes the distribution curves of a `Row` (the repeated runs of one configuration) for the charts of `compare`.
+//! All runs that have plot data weigh equally. Each point is a time in ms and a percentage.
 
 use crate::lab::results::finished::Run;
 use crate::lab::results::plots::Plots;
 use crate::lab::results::result::Percentiles;
 use crate::lab::summary::row::Row;
 
+/// Returns the cumulative distribution of the time from issue to acknowledgement.
 pub(in crate::lab) fn acknowledged(row: &Row) -> Vec<(f64, f64)> {
     or_percentiles(pooled(row, |it| &it.ack_ms, |_| 1.0), row.summary.ack_ms)
 }
@@ -17,12 +18,12 @@ pub(in crate::lab) fn converged(row: &Row) -> Vec<(f64, f64)> {
     or_percentiles(pooled(row, |it| &it.issue_to_all_ms, acked), row.totals.issue_to_all_ms)
 }
 
-/// The share of other peers that an acknowledged write has reached.
+/// Returns the share of other peers that an acknowledged write has reached, by the time since its issue.
 pub(in crate::lab) fn reached(row: &Row) -> Vec<(f64, f64)> {
     pooled(row, |it| &it.issue_to_peer_ms, |_| 1.0)
 }
 
-/// The probability of a stale read.
+/// Returns the probability of a stale read, by the time since the acknowledgement.
 pub(in crate::lab) fn stale(row: &Row) -> Vec<(f64, f64)> {
     let curves: Vec<_> = plotted(row).map(|it| &it.1.stale).filter(|it| !it.is_empty()).collect();
     let mut times: Vec<f64> = curves.iter().flat_map(|it| it.iter().map(|point| point.0)).collect();
@@ -41,9 +42,11 @@ fn plotted(row: &Row) -> impl Iterator<Item = (&Run, &Plots)> {
     row.runs.iter().filter_map(|run| Some((run, run.detail.plots.as_ref()?)))
 }
 
-/// A cumulative distribution, from percentiles that cover a `share` of each run's writes.
+/// Merges the runs' percentiles into one cumulative distribution. `pick` selects a run's percentiles 0 to 100, and
+/// `share` is the fraction of its writes that they cover.
 fn pooled(row: &Row, pick: fn(&Plots) -> &Vec<f64>, share: fn(&Run) -> f64) -> Vec<(f64, f64)> {
     let runs = plotted(row).count() as f64;
+    // Each percentile from 1 on raises its run's curve by `share` percentage points.
     let steps = plotted(row)
         .flat_map(|(run, plots)| pick(plots).iter().skip(1).map(move |time| (*time, share(run))));
     let mut steps: Vec<_> = steps.collect();
@@ -56,7 +59,7 @@ fn pooled(row: &Row, pick: fn(&Plots) -> &Vec<f64>, share: fn(&Run) -> f64) -> V
     start.into_iter().chain(steps).map(add).collect()
 }
 
-/// Falls back to the summary's four percentiles if there is no plot data.
+/// Returns `curve`, or the summary's four percentiles if the curve is empty because there is no plot data.
 fn or_percentiles(curve: Vec<(f64, f64)>, times: Percentiles) -> Vec<(f64, f64)> {
     if !curve.is_empty() {
         return curve;

@@ -1,4 +1,5 @@
-//! The JSON of `compare lecture`: the report of each finished question.
+//! The JSON of `compare lecture`, which runs all *questions* (named experiments such as `compare failover`). It holds
+//! the report of each question that finished.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -6,21 +7,25 @@ use serde_json::value::RawValue;
 use super::saved::{FORMAT_VERSION, ReadError, Saved};
 use crate::lab::run::peak::cores;
 
+/// The `kind` that distinguishes this report from the others of `compare --json`.
 pub(crate) const KIND: &str = "lecture";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Lecture {
     format_version: u32,
     kind: String,
+    /// The program's version.
     pub(in crate::lab) version: String,
     pub(in crate::lab) cores: usize,
     /// Why questions are missing.
     pub(crate) notes: Vec<String>,
-    /// With `--attach`: the measured network, and the title and command of each question that was left out.
+    /// With `--attach`: the running cluster's measured network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) network: Option<crate::lab::results::network::Network>,
+    /// With `--attach`: the title of each question that was left out, and the command that simulates it instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) replays: Vec<(String, String)>,
+    /// Each question's report, as unparsed JSON.
     questions: Vec<Box<RawValue>>,
 }
 
@@ -43,6 +48,7 @@ impl Lecture {
         self.questions.push(RawValue::from_string(json).expect("a report's own JSON"));
     }
 
+    /// Parses the report of each question.
     pub(crate) fn reports(&self) -> Result<Vec<Saved>, ReadError> {
         self.questions.iter().map(|it| Saved::parse(it.get())).collect()
     }

@@ -1,4 +1,7 @@
-//! Says how a comparison was measured, for the terminal and the HTML report.
+//! The sentences that say how a comparison was measured, for the terminal and the HTML report.
+//!
+//! A `Row` is the repeated runs of one configuration, and its `swept` lists the numeric parameters that vary between
+//! rows. With `Swept::Missed`, the load is the writes that an absent node misses, so it has no single size.
 
 use crate::lab::format::{bytes, number, plain, short};
 use crate::lab::results::extras::Measures;
@@ -7,7 +10,7 @@ use crate::lab::summary::row::{Row, split_by};
 use crate::lab::summary::sweep::Swept;
 use crate::text::{counted, printable};
 
-/// The error bound of an attached comparison.
+/// Returns a note on the error of times between machines, if a running cluster (`--attach`) was measured.
 pub(in crate::lab) fn clock_error(rows: &[Row]) -> Option<String> {
     let bound = rows.iter().filter_map(|row| row.totals.clock_error_ms).reduce(f64::max)?;
     Some(format!(
@@ -16,7 +19,7 @@ pub(in crate::lab) fn clock_error(rows: &[Row]) -> Option<String> {
     ))
 }
 
-/// The kind of cluster and the size of the sample, in few words.
+/// Returns the kind of cluster and the size of the sample in few words, as in "Simulated, 3 runs of 200 writes."
 pub(in crate::lab) fn sample(rows: &[Row]) -> Option<String> {
     let run = &rows.first()?.runs[0].result;
     let mut sample = counted(rows.iter().map(|row| row.runs.len()).min()?, "run");
@@ -26,8 +29,9 @@ pub(in crate::lab) fn sample(rows: &[Row]) -> Option<String> {
     Some(format!("{}, {sample}.", if run.simulated { "Simulated" } else { "Real nodes" }))
 }
 
-/// One sentence on the cluster, its load and its links.
+/// Returns one sentence on the cluster, its load and its links.
 pub(in crate::lab) fn set_up(rows: &[&Row]) -> String {
+    // Formats a parameter's values among the rows, as "5" or "3 to 5".
     let span = |of: fn(&Run) -> f64| {
         let [low, high] = [f64::min, f64::max]
             .map(|pick| plain(rows.iter().map(|it| of(&it.runs[0])).fold(f64::NAN, pick)));
@@ -65,7 +69,8 @@ pub(in crate::lab) fn set_up(rows: &[&Row]) -> String {
     }
 }
 
-/// The workload and the kind of cluster.
+/// Returns the full description: the kind of cluster, how the runs were combined, and the load. Parameters that vary
+/// between rows are left out.
 pub(in crate::lab) fn method(rows: &[Row]) -> Option<String> {
     let row = rows.first()?;
     let run = &row.runs[0].result;
@@ -116,11 +121,13 @@ pub(in crate::lab) fn batching(rows: &[Row]) -> &'static str {
      --interval, which is 1 s by default on a node."
 }
 
+/// Returns the size of one run's load, as in "200 writes".
 fn load(rows: &[Row]) -> String {
     let noun = rows[0].totals.conditions.workload.map_or("write", |_| "operation");
     counted(rows[0].runs[0].operations(), noun)
 }
 
+/// Returns a note on how the user's programs (`--program`) were measured, if there are any.
 fn programs(rows: &[Row]) -> Option<String> {
     let programs =
         split_by(rows.iter().filter(|it| it.totals.conditions.program.is_some()), |it| it.level());

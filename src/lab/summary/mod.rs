@@ -1,4 +1,5 @@
-//! Groups runs into rows, and evaluates them: caveats, thresholds and baselines.
+//! Groups the runs of `compare` into rows, one per configuration, and evaluates them: metrics, caveats, `--fail-if`
+//! thresholds and ratios to a baseline.
 
 pub mod baseline;
 mod comparability;

@@ -1,4 +1,5 @@
-//! The layouts of one mode side by side, for the terminal and the HTML report.
+//! Builds the table that shows the layouts (replicated, partitioned, or both) of one mode side by side, for the
+//! terminal and the HTML report.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +14,10 @@ use crate::text::counted;
 /// The table ends at this many failures. The chart, JSON and CSV have them all.
 const FAILURES_SHOWN_MAX: usize = 5;
 
-/// The rows that differ only in their layout.
+/// One table, with a column for each of the rows that differ only in their layout.
 pub(in crate::lab) struct Panel<'a> {
     pub(in crate::lab) title: String,
-    /// Never empty.
+    /// Each layout's runs, and its costs and fault tolerance. Never empty.
     pub(in crate::lab) columns: Vec<(&'a Row, &'a Footprint)>,
 }
 
@@ -29,7 +30,8 @@ pub(in crate::lab) struct Line {
 }
 
 impl<'a> Panel<'a> {
-    /// One panel for each setting, mode, strategy and clock in which layouts were compared.
+    /// Returns one panel for each network profile, cluster size, mode, strategy and clock with which layouts were
+    /// compared.
     pub(in crate::lab) fn all(rows: &'a [Row]) -> Vec<Self> {
         let columns = rows.iter().filter_map(|row| Some((row, row.totals.layout.as_ref()?)));
         let groups =
@@ -41,6 +43,7 @@ impl<'a> Panel<'a> {
         self.columns[0].0.setting()
     }
 
+    /// Returns the table's lines, one per measure.
     pub(in crate::lab) fn lines(&self) -> Vec<Line> {
         let times = |it: Percentiles| format!("{} / {}", median(it.p50), median(it.p99));
         let part = |line| Line { is_part: true, ..line };
@@ -82,7 +85,7 @@ impl<'a> Panel<'a> {
         lines
     }
 
-    /// The shards whose verdict is not ok.
+    /// Returns a warning for each layout and failing verdict, which names the affected shards.
     pub(in crate::lab) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (row, Footprint { shape, .. }) in &self.columns {
@@ -97,6 +100,7 @@ impl<'a> Panel<'a> {
         warnings
     }
 
+    /// Builds a line by calling `cell` for each column.
     pub(in crate::lab) fn line(
         &self,
         label: &str,

@@ -1,4 +1,5 @@
-//! The report of `--peak`, as JSON holds it, and its rows.
+//! The report of `compare --peak`, which measures the highest throughput: its runs as JSON holds them, and their
+//! summary in rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,8 @@ use crate::text::counted;
 /// The `kind` that distinguishes this report from the others of `compare --json`.
 pub(super) const KIND: &str = "peak";
 
-/// The load fills the cores by itself, so only the share of other processes shows a busy machine.
+/// The highest share of the cores that other processes may take without a warning. The load fills the cores by itself,
+/// so only their share shows a busy machine.
 const OTHERS_PERCENT_MAX: f64 = 20.0;
 
 const REPEATED: &str = "Note: before 0.9.0, the load repeated its large values, and some travelled only once, so \
@@ -24,8 +26,10 @@ const REPEATED: &str = "Note: before 0.9.0, the load repeated its large values, 
 pub(crate) struct Report {
     format_version: u32,
     kind: String,
+    /// The program's version.
     pub(in crate::lab) version: String,
     pub(in crate::lab) command: String,
+    /// The name of the experiment that was asked for, such as `scale-out`.
     pub(in crate::lab) question: Option<String>,
     pub(in crate::lab) cores: usize,
     pub(crate) notes: Vec<String>,
@@ -34,11 +38,14 @@ pub(crate) struct Report {
     pub(crate) runs: Vec<Run>,
 }
 
-/// The runs of one setup.
+/// The runs of one `Setup`: a mode, workload, layout, cluster size and number of threads.
 pub(in crate::lab) struct Row {
     pub(in crate::lab) setup: Setup,
+    /// The operations per second on this machine, whose cores all nodes and clients share.
     pub(in crate::lab) measured: Spread,
+    /// The operations per second, extrapolated from CPU time to a machine per node and a core per thread.
     pub(in crate::lab) projected: Spread,
+    /// The median and the longest time until all replicas had a sampled write.
     pub(in crate::lab) p50_ms: Spread,
     pub(in crate::lab) max_ms: Spread,
     pub(in crate::lab) has_converged: bool,
@@ -74,14 +81,15 @@ impl Report {
         self.notes.iter().cloned().chain(busy).chain(repeated).collect()
     }
 
-    /// Whether the report comes from a release that repeated its values, and used large ones. Only the command line
-    /// records their size.
+    /// Whether the report comes from a release whose load repeated its values, and used large ones. Nodes transfer a
+    /// repeated large value only once. Only the command line records the values' size.
     fn has_repeated_values(&self) -> bool {
         let size = self.command.split(' ').skip_while(|it| *it != "--values").nth(1);
         matches!(self.version.as_str(), "0.7.0" | "0.8.0")
             && size.and_then(|it| it.parse().ok()).is_some_and(|it: usize| it >= VALUE_BYTES_MIN)
     }
 
+    /// Explains the measured and the projected rates.
     pub(in crate::lab) fn legend(&self) -> String {
         let projected = if self.has_projection() {
             "for a machine per node and a core per thread, from the CPU time of the busiest thread"
@@ -98,6 +106,7 @@ impl Report {
         self.runs.iter().all(|it| it.projected_ops_per_second.is_some())
     }
 
+    /// Summarizes the runs of each setup, in the order in which each first occurs.
     pub(in crate::lab) fn rows(&self) -> Vec<Row> {
         let mut rows = Vec::<Row>::new();
         for &Run { setup, .. } in &self.runs {
@@ -120,6 +129,7 @@ impl Report {
 }
 
 impl Row {
+    /// Describes the workload and mode, as the heading of the rows that share them.
     pub(in crate::lab) fn load(&self) -> String {
         let Setup { workload, consistency, .. } = self.setup;
         format!("{workload} ({:.0} % reads), {consistency} mode", 100.0 * workload.read_share())

@@ -1,9 +1,11 @@
-//! Decides which rows did better. A difference counts only if the ranges of the runs do not overlap.
+//! Decides which of two rows of a `compare` report did better in a metric, where lower is better. A row is the repeated
+//! runs of one configuration. A difference counts only if the ranges of the runs do not overlap.
 
 use crate::lab::summary::criteria::Metric;
 use crate::lab::summary::row::Row;
 
-/// The range around a time from a single run. Two runs of one configuration can differ by about 20 %.
+/// A time from a single run has no range, so it gets this relative margin on both sides. Two runs of one configuration
+/// can differ by about 20 %.
 const SINGLE_RUN_MARGIN: f64 = 0.1;
 
 /// Whether every run of `one` had a lower value than every run of `other`, by enough to show in the table.
@@ -22,19 +24,21 @@ pub(in crate::lab) fn winner<'a>(
     [[one, other], [other, one]].into_iter().find(|[one, other]| beats(metric, one, other))
 }
 
-/// Both figures, as in `200 against 700 ms`.
+/// Formats both rows' values, as in "200 against 700 ms".
 pub(in crate::lab) fn against(metric: Metric, one: &Row, other: &Row) -> String {
     let (one, other) = (metric.figure(one), metric.figure(other));
     let bare = one.strip_suffix(" ms").filter(|_| other.ends_with(" ms"));
     format!("{} against {other}", bare.unwrap_or(&one))
 }
 
-/// Returns `one` divided by `other`, unless either is 0 or incomplete.
+/// Returns the value of `one` divided by that of `other`. Returns `None` if either is 0 or not reached, or if either
+/// row has operations that did not complete.
 pub(in crate::lab) fn ratio(metric: Metric, one: &Row, other: &Row) -> Option<f64> {
     let ratio = metric.value(one)? / metric.value(other)?;
     (ratio.is_normal() && one.totals.complete && other.totals.complete).then_some(ratio)
 }
 
+/// Returns the lowest and the highest value of the row's runs. A value that was not reached is infinite.
 fn range(metric: Metric, row: &Row) -> Option<[f64; 2]> {
     let (value, spread) = (metric.value(row)?, (metric.of)(row));
     let margin = if row.runs.len() == 1 && metric.unit == "ms" { SINGLE_RUN_MARGIN } else { 0.0 };

@@ -1,4 +1,9 @@
-//! How the rows of one comparison differ from those of another.
+//! Computes how the rows of one `compare` report differ from those of another: for `--baseline`, and for `quorumor
+//! report` with two files, which calls them A and B.
+//!
+//! A row is the repeated runs of one configuration. Reports time a write's arrival at a node either *by dot* (the
+//! node's version vector contains it) or, before format version 7, *by stamp* (the node has its stamp or a higher one
+//! for the key). Newer reports store both, so that they can be compared with older ones.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +15,7 @@ use crate::lab::summary::criteria::{
 use crate::lab::summary::row::Row;
 use crate::lab::table;
 
-/// The note for a pair of reports of which only one times arrivals by dots; see `ReachedBy`.
+/// The note for a pair of reports of which only one times arrivals by dot.
 const BY_STAMP: &str = "The ratios use the definition of reports before version 7 on both sides: a \
     write counts as present wherever its key has a higher stamp. Save a new report to compare the corrected times.";
 
@@ -24,6 +29,8 @@ pub(in crate::lab) struct Pair {
 }
 
 impl Pair {
+    /// Pairs two rows. If their definitions of arrival differ, the row that has both kinds of times uses those by
+    /// stamp.
     pub(in crate::lab) fn new(now: &Row, before: &Row) -> Self {
         let differ = now.runs[0].detail.reached_by != before.runs[0].detail.reached_by;
         let [now_by_stamp, before_by_stamp] =
@@ -55,7 +62,7 @@ impl Pair {
     }
 }
 
-/// The ratios of B to A, for rows with the same setting and variant.
+/// The table of the ratios of B to A, for the configurations that both have.
 pub(crate) struct Ratios {
     pub(in crate::lab) columns: &'static [Metric],
     /// A row's name, and a cell for each column.
@@ -70,6 +77,7 @@ impl Ratios {
         } else {
             &[WRITER, TO_ALL, TAIL, BYTES]
         };
+        // The numeric parameters that vary in either file.
         let axes: Vec<_> =
             a.first().into_iter().chain(b.first()).flat_map(|row| &row.swept).collect();
         // If each file has exactly one program, treat them as two versions of it, whatever their commands.
@@ -89,12 +97,14 @@ impl Ratios {
         };
         let mut notes = BTreeSet::new();
         let line = |row: &Row| {
+            // Prefer an exact match, and else allow the notation in which release 0.4.0 wrote faults.
             let find = |normalize| a.iter().find(|it| is_match(it, row, normalize));
             let earlier = find(Conditions::clone).or_else(|| find(Conditions::as_of_0_4))?;
             let name = format!(
                 "{}: {}{}",
                 row.setting(),
                 row.variant(),
+                // The suffix is empty for a complete row, so `max` marks the name if either row is incomplete.
                 row.incomplete_suffix().max(earlier.incomplete_suffix())
             );
             let pair = Pair::new(row, earlier);
@@ -105,6 +115,7 @@ impl Ratios {
         Self { columns, lines, notes }
     }
 
+    /// Returns the text below the table: how to read it, and the caveats.
     pub(in crate::lab) fn note(&self) -> String {
         let legend = "Below 1, B is faster or cheaper. A ! marks ranges of at least 3 runs that do not overlap.";
         if self.lines.is_empty() {
@@ -129,6 +140,7 @@ impl Ratios {
     }
 }
 
+/// Formats a ratio. A `!` marks a clear difference, where the ranges of enough runs do not overlap.
 pub(in crate::lab) fn change(change: Change) -> String {
     let sign = if change.clear { "!" } else { "" };
     change.ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}{sign}"))

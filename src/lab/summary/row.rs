@@ -1,4 +1,9 @@
-//! One row of a report: the runs of one configuration, clock and layout, and their totals.
+//! One row of a `compare` report: the repeated runs of one configuration, their totals, and the row's labels and table
+//! cells.
+//!
+//! Rows with the same network profile and cluster size are shown together, and the *variant* label tells them apart.
+//! `Conditions` holds the less common parameters, such as faults, the topology or an external system to measure. A
+//! *pooled* figure is taken over the writes of all runs together.
 
 use serde::Serialize;
 
@@ -26,14 +31,16 @@ use crate::text::printable;
 /// The repeated runs of one configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct Row {
+    /// The figures of report format 1. `totals` has those that later formats added.
     pub(in crate::lab) summary: Summarised,
     pub(in crate::lab) totals: Totals,
     /// Never empty.
     pub(in crate::lab) runs: Vec<Run>,
     /// Whether labels include the clock, because it differs between rows or from the default.
     pub(in crate::lab) names_clock: bool,
-    /// Whether labels include the topology, for the same reasons. `swept` lists the numeric axes that they include.
+    /// Whether labels include the topology, for the same reasons.
     pub(in crate::lab) names_topology: bool,
+    /// The numeric parameters that labels include, for the same reasons.
     pub(in crate::lab) swept: Vec<Swept>,
 }
 
@@ -44,14 +51,17 @@ pub(in crate::lab) struct Totals {
     pub(in crate::lab) clock: Clock,
     pub(in crate::lab) clock_error_ms: Option<f64>,
     pub(in crate::lab) busy_percent: Option<f64>,
+    /// Whether the measuring machine, and not the protocol, limited the runs.
     pub(in crate::lab) saturated: bool,
-    /// Whether every write was acknowledged and reached all live replicas. Only such a row can be named best.
+    /// Whether every read was answered, and every write was acknowledged and reached all live replicas. Only such a row
+    /// can be named best.
     pub(in crate::lab) complete: bool,
     /// The share of the writes of all runs that was acknowledged within a second.
     pub(in crate::lab) served_percent: Option<f64>,
     /// Warnings to show beside the numbers.
     pub(in crate::lab) caveats: Vec<String>,
     pub(in crate::lab) stale_reads: Option<StaleReads>,
+    /// How often an older write won over a later one.
     pub(in crate::lab) inversions: Option<Inversions>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) layout: Option<Footprint>,
@@ -126,7 +136,8 @@ impl Row {
         Self { summary, totals, runs, names_clock, names_topology, swept: swept.to_vec() }
     }
 
-    /// Returns the row with its stamp-based times, if it has both those and dot-based ones.
+    /// Returns the row with times by the older definition of arrival, in which a higher stamp for the key counts too.
+    /// Returns `None` unless its runs have both kinds of times.
     pub(in crate::lab) fn by_stamp(&self) -> Option<Self> {
         let runs = self.runs.iter().map(Run::by_stamp).collect::<Option<_>>()?;
         Some(Self::new(runs, self.names_clock, self.names_topology, &self.swept))
@@ -136,6 +147,7 @@ impl Row {
         self.summary.consistency == Consistency::Strong
     }
 
+    /// Returns how writes spread in eventual mode, as `--strategies` names it.
     pub(in crate::lab) fn method(&self) -> Method {
         let spreading = Spreading { eager: self.summary.eager, strategy: self.summary.strategy };
         Method {
@@ -152,6 +164,7 @@ impl Row {
         self.totals.conditions.external_system().map_or(level.to_string(), printable)
     }
 
+    /// Returns the row's value of a numeric parameter, or `None` if the row does not depend on it.
     pub(in crate::lab) fn value(&self, axis: Swept) -> Option<f64> {
         axis.value(&self.runs[0])
     }
@@ -182,7 +195,8 @@ impl Row {
             && !self.names_topology
     }
 
-    /// The network and cluster size: what rows that are compared have in common.
+    /// Returns the network profile and the cluster size, as in "lan, 3 nodes". Rows that are compared have these in
+    /// common.
     pub(in crate::lab) fn setting(&self) -> String {
         let Summarised { profile, nodes, .. } = &self.summary;
         format!("{}, {nodes} node{}", printable(profile), if *nodes == 1 { "" } else { "s" })
@@ -193,12 +207,13 @@ impl Row {
         self.runs[0].detail.shape()
     }
 
-    /// Returns the label that distinguishes this row from others with the same `setting`.
+    /// Returns the label that distinguishes this row from others with the same profile and size.
     pub(in crate::lab) fn variant(&self) -> String {
         self.label(None) + &self.layout_suffix()
     }
 
-    /// The variant without its layout, and `without` one of its axes.
+    /// Returns the variant label without the layout, and without the value of `omitted_axis`, which a chart shows on
+    /// its axis.
     pub(in crate::lab) fn label(&self, without: Option<Swept>) -> String {
         let conditions @ Conditions { topology, joiner, .. } = &self.totals.conditions;
         let mut parts = vec![if self.is_strong() || conditions.external_system().is_some() {
@@ -215,6 +230,7 @@ impl Row {
         let faults: Vec<_> =
             conditions.chosen_faults().iter().map(|it| format!("{it:#} ")).collect();
         parts.extend((!faults.is_empty()).then(|| faults.concat() + "down"));
+        // "0 down" would contradict the scheduled faults that the label has just named.
         let is_implied =
             |axis: Swept| axis == Swept::Down && conditions.down == 0 && !faults.is_empty();
         let axes = self.swept.iter().filter(|axis| Some(**axis) != without && !is_implied(**axis));
@@ -231,10 +247,12 @@ impl Row {
         }
     }
 
+    /// Returns a label suffix with the layout, or nothing if layouts are not compared.
     pub(in crate::lab) fn layout_suffix(&self) -> String {
         self.shape().map_or(String::new(), |shape| format!(", {shape}"))
     }
 
+    /// Returns a label suffix with the clock, or nothing if clocks are not compared.
     pub(in crate::lab) fn clock_suffix(&self) -> String {
         if self.names_clock { format!(", {}", self.totals.clock) } else { String::new() }
     }
@@ -269,7 +287,7 @@ impl Row {
         self.summary.conflicts > 0
     }
 
-    /// A count over all runs.
+    /// Sums a count over all runs.
     pub(in crate::lab) fn total(&self, count: fn(&RunResult) -> usize) -> usize {
         self.runs.iter().map(|it| count(&it.result)).fold(0, usize::saturating_add)
     }
@@ -304,7 +322,7 @@ impl Row {
         }
     }
 
-    /// How many of the overwrites lost, as a table cell.
+    /// Formats how many overwrites lost to an older write, and how many overwrites there were, as a table cell.
     pub(in crate::lab) fn older_won(&self) -> String {
         let cell = |it: Inversions| format!("{}/{}", it.older_won, it.overwrites);
         self.totals.inversions.map_or("-".to_owned(), cell)
@@ -325,7 +343,7 @@ impl Row {
     }
 }
 
-/// A share or a cost per write, over the writes of all `runs`.
+/// Pools a share or a cost per write: the result's `median` is the mean over `runs`, weighted by their writes.
 pub(in crate::lab) fn pooled<'a>(
     runs: impl IntoIterator<Item = &'a Run>,
     value: fn(&Run) -> Option<f64>,

@@ -1,4 +1,5 @@
-//! A finished comparison as the HTML report needs it, from a JSON file of any version or from memory.
+//! Loads the files that `compare --json` writes, of any format version, for `quorumor report`. A comparison that has
+//! just finished is converted to the same types, so both give the same HTML page.
 
 use std::io;
 use std::path::Path;
@@ -18,11 +19,15 @@ pub(in crate::lab) const FORMAT_VERSION: u32 = 8;
 /// What `compare --json` writes.
 pub(crate) enum File {
     Report(Saved),
+    /// The file of `compare lecture`, with the report of each of its experiments.
     Lecture(Lecture, Vec<Saved>),
 }
 
+/// The report of one comparison.
 pub(crate) enum Saved {
+    /// Latencies at a fixed request rate.
     Load(Comparison),
+    /// Peak throughput (`--peak`).
     Peak(peak::Report),
 }
 
@@ -31,6 +36,7 @@ pub(crate) enum Saved {
 pub(crate) struct Comparison {
     /// The file that it was read from, if any.
     pub(crate) name: String,
+    /// The name of the experiment that was asked for, such as `failover`.
     pub(crate) question: Option<String>,
     pub(crate) rows: Vec<Row>,
     pub(crate) notes: Vec<String>,
@@ -58,11 +64,15 @@ pub(crate) enum ReadError {
 #[serde(default, expecting = "a JSON object")]
 struct Header {
     format_version: u32,
+    /// `lecture`, `peak`, or empty for a comparison at a fixed rate.
     kind: String,
+    /// The version of the program that wrote the file.
     version: String,
+    /// The `--fail-if` conditions that were met.
     crossed: Vec<Failure>,
 }
 
+/// A `--fail-if` condition, and the configuration that met it.
 #[derive(Deserialize)]
 struct Failure {
     condition: String,
@@ -110,7 +120,7 @@ impl Header {
     }
 }
 
-/// Fails if the JSON has a format that this program does not know.
+/// Fails if the JSON has a newer format than this program knows. Other errors are left to the caller's own parsing.
 pub(super) fn check_version(json: &str) -> Result<(), serde_json::Error> {
     match Header::parse(json) {
         Err(newer @ ReadError::Newer(_)) => Err(serde::de::Error::custom(newer)),

@@ -1,4 +1,5 @@
-//! The numeric axes of a comparison, as reports name them.
+//! The numeric parameters that a comparison can *sweep*, which means measure at several values. Each can be a chart's
+//! axis. This file reads their values from a run, and names them for reports.
 
 use crate::lab::format::plain;
 use crate::lab::plan::config::Consistency;
@@ -7,18 +8,23 @@ use crate::lab::results::finished::Run;
 /// A numeric parameter that a comparison can sweep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::lab) enum Swept {
+    /// The writes that a node misses before it catches up.
     Missed,
     Fanout,
+    /// The time between anti-entropy rounds.
     Interval,
+    /// The packet loss.
     Loss,
+    /// The number of nodes that crash as the load begins.
     Down,
     Rate,
-    /// The cluster size. It is part of `Row::setting`, so it never appears in `Row::swept`.
+    /// The cluster size. Reports show it beside the profile, so `Swept::varied_in` never returns it.
     Nodes,
 }
 
 impl Swept {
-    /// The axes that tell some of `runs` apart, or that are not at their default.
+    /// Returns the parameters that a row's label must name: those that differ between `runs`, or are not at their
+    /// default.
     pub(in crate::lab) fn varied_in(runs: &[Run]) -> Vec<Self> {
         let is_named = |axis: &Self| {
             let first = runs.iter().find_map(|run| axis.value(run));

@@ -1,4 +1,4 @@
-//! `--fail-if`: a condition under which a comparison counts as failed.
+//! Parses and checks the conditions of `compare --fail-if`, under which a comparison counts as failed.
 //!
 //! ```text
 //! condition  = metric operator number [unit]        p99>500ms   lost>0   ack.p50>=2ms   p99>1.2x
@@ -7,15 +7,17 @@
 //! unit       = "us" | "ms" | "s" | "x"
 //! ```
 //!
-//! Metrics are named as in the JSON: `p50`, `p90`, `p99`, `max` are convergence times from the acknowledgement,
-//! `ack.p50` and so on the acknowledgement's, `issue.p50` and so on convergence times from the issue; then `lost`,
-//! `diverged`, `unfinished`, `conflicts`, `messages_per_write`, `bytes_per_write` and `acked_per_second`. A time
-//! without unit is in milliseconds, as in the JSON; other metrics have no unit. `x` is "times the baseline's", for any
-//! metric, and needs `--baseline`.
+//! Metrics are named as in the JSON. `p50`, `p90`, `p99` and `max` are times from the acknowledgement until all nodes
+//! have a write. With the prefix `issue.` they start at the issue instead, and with `ack.` they run from the issue to
+//! the acknowledgement. The other metrics are `lost`, `diverged`, `unfinished`, `conflicts`, `messages_per_write`,
+//! `bytes_per_write` and `acked_per_second`.
+//!
+//! A time without unit is in milliseconds, as in the JSON; other metrics have no unit. The unit `x` means a multiple of
+//! the baseline's value, for any metric, and needs `--baseline`.
 //!
 //! A condition is checked for every configuration: for times and costs against the median over its runs (one noisy run
-//! must not fail a build), for counts against the worst run (one lost write must). A time that was not reached is
-//! greater than every number, so `p99>500ms` fails if p99 was not reached.
+//! must not fail a build), for counts against the worst run (one lost write must). A percentile that falls on a write
+//! that never finished is *not reached*. It is greater than every number, so `p99>500ms` then fails the comparison.
 
 use std::fmt;
 use std::str::FromStr;
@@ -141,7 +143,7 @@ impl Threshold {
         text.split(',').map(|part| part.trim().parse()).collect()
     }
 
-    /// Whether it needs a baseline.
+    /// Whether the bound is a multiple of the baseline's value.
     pub fn needs_baseline(&self) -> bool {
         matches!(self.bound, Bound::TimesBaseline(_))
     }
@@ -158,6 +160,7 @@ impl Threshold {
                 let before = baseline.and_then(|before| self.metric.of(before));
                 match (ratio(found, before), found, before) {
                     (Some(ratio), ..) => (ratio, bound),
+                    // The baseline reached this percentile, and the current run did not.
                     (None, None, Some(_)) => (f64::INFINITY, bound),
                     _ => return Finding::Unknown,
                 }
@@ -175,7 +178,7 @@ impl Threshold {
         let is_program = |row: &Row| row.totals.conditions.program.is_some();
         let checks_all = matches!(self.metric, Metric::BytesPerWrite | Metric::Conflicts)
             || !rows.iter().any(is_program);
-        // Rows without writes are skipped. If there are no others, they stay, so that the verdict is unknown.
+        // Rows without writes are skipped. If all rows lack writes they stay, so that the verdict is unknown.
         let lacks_writes = move |row: &Row| self.metric.lacks_writes(&row.summary);
         let all_lack = rows.iter().all(lacks_writes);
         rows.iter().enumerate().filter(move |(_, row)| {
@@ -185,7 +188,7 @@ impl Threshold {
 }
 
 impl Metric {
-    /// Its value for a configuration; `None` if it was not reached.
+    /// Returns the metric's value for a configuration, or `None` if it was not reached or not measured.
     pub fn of(self, summary: &Summarised) -> Option<f64> {
         let column =
             |percentiles: &crate::lab::results::result::Percentiles, percentile| -> Spread {
@@ -210,13 +213,13 @@ impl Metric {
         }
     }
 
-    /// Whether it is a time, cost or rate of writes, and the load had none.
+    /// Whether the metric is a time, cost or rate of writes, and the load had no writes.
     fn lacks_writes(self, summary: &Summarised) -> bool {
         summary.writes == 0
             && !matches!(self, Self::Lost | Self::Diverged | Self::Unfinished | Self::Conflicts)
     }
 
-    /// Whether it is a time.
+    /// Whether the metric is a time.
     pub fn is_time(self) -> bool {
         matches!(self, Metric::Converge(_) | Metric::Ack(_) | Metric::Issue(_))
     }

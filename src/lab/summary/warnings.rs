@@ -1,4 +1,5 @@
-//! The caveats shown beside a row's numbers: incomplete work, and results that are artefacts of the measurement.
+//! The caveats shown beside the numbers of a `compare` report's row (the runs of one configuration): incomplete work,
+//! and results that are artefacts of the measurement.
 //!
 //! The table, the HTML page and the JSON all show these sentences.
 
@@ -17,11 +18,14 @@ use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::gossip::Peers;
 use crate::text::printable;
 
+/// The start of the caveat that the measuring machine was the limit. Other modules find that caveat by this text.
 pub(in crate::lab) const SATURATED: &str = "machine saturated";
+/// The end of the caveat on small samples. Other modules find that caveat by this text.
 pub(in crate::lab) const FEW_WRITES: &str = "p99 is only its slowest write";
 const WRONG_DELAY: &str = "The emulated delay is off";
 
-/// With headers, acknowledgements and bursts, this load fills the queue of a shared medium.
+/// The highest acceptable use of a shared medium such as Wi-Fi. With headers, acknowledgements and bursts, this load
+/// already fills its queue.
 const MEDIUM_PERCENT_MAX: f64 = 60.0;
 
 /// A program that answers this late has a long queue of messages.
@@ -51,7 +55,8 @@ pub(in crate::lab) fn shortfall(runs: &[Run]) -> Option<String> {
         .reduce(|all, next| format!("{all}; {next}"))
 }
 
-/// The evidence that the measuring machine was the limit, if it was.
+/// Returns a caveat with the evidence that the measuring machine was the limit, if it was. `run` is the row's first
+/// run, and the other arguments cover all its runs.
 pub(in crate::lab) fn saturation(
     run: &Run,
     summary: &Summarised,
@@ -72,6 +77,7 @@ pub(in crate::lab) fn saturation(
             .map(|it| {
                 format!("the program's reads were {} ms apart (p99), unless it blocks", short(it))
             }),
+        // Writes that waited for a connection to an external store say nothing about this machine.
         lag(summary).filter(|_| !lacks_connections(run, summary)),
     ];
     let signs = signs.into_iter().flatten().reduce(|all, next| format!("{all}, {next}"))?;
@@ -83,7 +89,8 @@ pub(in crate::lab) fn saturation(
         .then(|| format!("{SATURATED}: {signs}; the times are too high"))
 }
 
-/// Returns the caveats that follow from how a row was measured.
+/// Returns the caveats that follow from how a row was measured. `run` is its first run, and `swept` lists the numeric
+/// parameters that vary between rows.
 pub(in crate::lab) fn of_method(
     run: &Run,
     summary: &Summarised,
@@ -112,17 +119,20 @@ pub(in crate::lab) fn of_method(
     all.into_iter().flatten()
 }
 
+/// Says how much later than planned the writes were issued, if that is too late.
 fn lag(summary: &Summarised) -> Option<String> {
     let lag = summary.issue_lag_p99_ms.filter(|it| *it > ISSUE_LAG_MS_MAX)?;
     Some(format!("writes were issued {} ms late (p99)", short(lag)))
 }
 
-/// Whether a store replies so slowly that a burst of writes finds no free connection.
+/// Whether an external store replies so slowly that a burst of writes finds no free connection. The load has at least
+/// `WRITERS_MIN` connections.
 fn lacks_connections(run: &Run, summary: &Summarised) -> bool {
     let in_flight = summary.ack_ms.p99.max.map(|ms| run.result.rate * ms / 1e3);
     run.detail.conditions.store.is_some() && in_flight > Some(WRITERS_MIN as f64 / 3.0)
 }
 
+/// Returns a caveat if a user's program was polled so rarely that this inflates its convergence time.
 fn coarse_polling(run: &Run) -> Option<String> {
     let resolution =
         run.detail.conditions.program.as_ref().and(run.detail.measures.resolution_p50_ms)?;
@@ -131,6 +141,7 @@ fn coarse_polling(run: &Run) -> Option<String> {
     })
 }
 
+/// Returns a caveat if the messages nearly fill the bandwidth that all links share.
 fn full_medium(run: &Run) -> Option<String> {
     let share = run.detail.measures.medium_percent.filter(|it| *it > MEDIUM_PERCENT_MAX)?;
     let model =
@@ -140,6 +151,7 @@ fn full_medium(run: &Run) -> Option<String> {
     ))
 }
 
+/// Returns a caveat if the nodes used a lower fan-out than the one that the user chose.
 fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
     let fanout = run.result.fanout;
     Swept::Fanout.value(run).filter(|_| {
@@ -155,6 +167,7 @@ fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
     ))
 }
 
+/// Returns how many nodes hold each key.
 fn replicas(run: &Run) -> usize {
     run.detail.shape().map_or(run.result.nodes, |shape| shape.replicas)
 }
@@ -167,7 +180,7 @@ pub(in crate::lab) fn of_profiles(config: &CompareConfig, runs: &[Run]) -> Vec<S
         .collect()
 }
 
-/// A note for each profile whose delay this machine missed by half or more, in the median run.
+/// Returns a note for each profile whose emulated delay was off by half or more, in the median run.
 fn wrong_delays(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = String> {
     config.links.iter().filter_map(|links| {
         let name = links.profile.name();
@@ -189,7 +202,7 @@ fn wrong_delays(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = St
     })
 }
 
-/// A note for each profile whose first partition comes after the last write.
+/// Returns a note for each profile whose first network partition comes after the last write was issued.
 fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = String> {
     config.links.iter().filter_map(|links| {
         let cut = links.profile.first_cut()?.as_secs_f64();
@@ -210,7 +223,7 @@ fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item
     })
 }
 
-/// A note for each profile that names a node beyond a cluster's size.
+/// Returns a note for each profile that names a node beyond the smallest cluster's size.
 fn absent_nodes(config: &CompareConfig) -> impl Iterator<Item = String> {
     config.links.iter().filter_map(|links| {
         let (node, size) = (links.profile.highest_node()?, *links.nodes.iter().min()?);
@@ -244,7 +257,7 @@ mod tests {
             ([125; 3], Some("0.125 ms")),
             ([374, 250, 5_000], None),
         ] {
-            // A program's run has no such measure.
+            // The last run has no measured delay, like that of a user's program.
             let runs = [&micros.map(run)[..], &[sample_run(0, 1).into()]].concat();
             let notes = of_profiles(&small_config(), &runs);
             assert_eq!(notes.len(), expected.iter().len(), "{notes:?}");

@@ -1,4 +1,8 @@
-//! Builds the chart that answers a report's question: a bar for each row, or curves over a swept parameter.
+//! Builds the part of an HTML page that answers a report's question, such as "What happens when a node fails?": the
+//! answer in prose, with bars for each row or with curves over a swept parameter.
+//!
+//! A `Row` is the repeated runs of one configuration. A `View` selects the rows and metrics to show, and a `Pen` is the
+//! colour and marker of one series. The template `answer.html` renders the result.
 
 use super::Figure;
 use super::axis::Axis;
@@ -10,12 +14,16 @@ use crate::lab::summary::criteria::{self, Metric};
 use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 
+/// The data of `answer.html`.
 #[derive(Default)]
 pub(super) struct Answer {
     pub(super) title: String,
     /// The answer in prose. It is empty in all but the first view of a comparison.
     pub(super) text: String,
+    /// A sentence on the cluster, its load and its links. It is empty without `text`, and if an external system was
+    /// measured.
     pub(super) set_up: String,
+    /// How to read the chart.
     pub(super) note: String,
     /// A bar chart uses `columns` and `bars`. A curve chart uses `figures`, with `keys` as its legend.
     pub(super) columns: Vec<Column>,
@@ -24,9 +32,11 @@ pub(super) struct Answer {
     pub(super) figures: Vec<Figure>,
 }
 
+/// One configuration in a bar chart, with a bar for each column.
 pub(super) struct BarRow {
     pub(super) label: String,
     pub(super) pen: Pen,
+    /// A thumbnail of the row's topology.
     pub(super) graph: Option<Drawing>,
     pub(super) bars: Vec<Bar>,
 }
@@ -35,7 +45,7 @@ pub(super) struct BarRow {
 pub(super) struct Bar {
     pub(super) text: String,
     pub(super) median: f64,
-    /// The range over runs.
+    /// `low` and `high` are the ends of the range over the runs.
     pub(super) low: f64,
     pub(super) high: f64,
 }
@@ -44,6 +54,8 @@ pub(super) struct Bar {
 /// be a sliver.
 const LINEAR_RATIO_MAX: f64 = 20.0;
 
+/// A log scale starts below the smallest value, by this fraction of the values' range in decades. That keeps the
+/// shortest bar visible.
 /// A metric with the scale of its bars.
 pub(super) struct Column {
     pub(super) metric: Metric,
@@ -53,6 +65,8 @@ pub(super) struct Column {
 }
 
 impl Answer {
+    /// Builds the answer for one view. `tag` prefixes the title if the page shows two comparisons, `text` is the answer
+    /// in prose, and `pen` gives each row's pen.
     pub(super) fn new(tag: &str, view: &View<'_>, text: &str, pen: impl Fn(&Row) -> Pen) -> Self {
         let columns: Vec<_> =
             view.metrics().into_iter().map(|it| Column::new(it, &view.rows)).collect();
@@ -62,6 +76,7 @@ impl Answer {
         let figures = match view.topic.plot {
             Plot::Bars => Vec::new(),
             Plot::Waits => {
+                // These are the rows that have a timeline. On a running cluster, the user causes the fault.
                 let with_faults = view.rows.iter().filter(|row| {
                     row.totals.conditions.faults.is_some() || row.runs[0].is_attached()
                 });
@@ -106,6 +121,7 @@ impl Column {
         Self { metric, start: is_log.then(|| least / (end / least).powf(0.2)), end }
     }
 
+    /// Returns the suffix of the column's title that marks a log scale.
     pub(super) fn scale(&self) -> &'static str {
         if self.start.is_some() { " (log scale)" } else { "" }
     }
@@ -126,7 +142,10 @@ impl Column {
     }
 }
 
-/// Plots each metric, such as time or cost, against a swept parameter.
+/// Returns a figure for each measured metric, such as time or cost, against the swept parameter `axis`.
+///
+/// Dashed lines show the theoretical values, or for the time to all nodes without theory, its p99. Crosses mark rows in
+/// which some operations did not complete.
 fn sweep(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
     let values: Vec<_> = curves.iter().flatten().map(|(value, _)| *value).collect();
     let highest = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
@@ -182,8 +201,8 @@ fn sweep(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
     figures.collect()
 }
 
-/// Plots a time against the number of peers, with the calculated `bounds` as dashed lines. Adds a legend entry for each
-/// bound.
+/// Plots a time against the number of peers, with the calculated `bounds` as dashed lines. Adds an entry for each bound
+/// to the legend `keys`.
 fn bounded(
     curves: &[Curve<'_>],
     metric: Metric,
@@ -210,8 +229,9 @@ fn bounded(
     Figure { title: metric.title, caption: "Dashed: calculated.".to_owned(), svg }
 }
 
-/// Plots the write latency over the course of the first run, and shades the outages.
+/// Plots the write latency over the course of each row's first run, and shades the periods in which a node is down.
 fn waits(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
+    // For each time slot: its time, and its longest write latency, or `None` if a write got no acknowledgement.
     let slots = |row: &&Row| {
         row.runs[0].detail.plots.as_ref().map(|it| it.waits.clone()).unwrap_or_default()
     };
@@ -257,6 +277,7 @@ fn medians(curves: &[Curve<'_>], metric: Metric) -> Chart {
     chart
 }
 
+/// Returns the points (swept value, `number`) of a curve. Rows that lack the number are skipped.
 fn points(curve: &Curve<'_>, number: impl Fn(&Row) -> Option<f64>) -> Vec<(f64, f64)> {
     curve.iter().filter_map(|(value, row)| Some((*value, number(row)?))).collect()
 }

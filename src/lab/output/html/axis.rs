@@ -1,4 +1,6 @@
-//! One axis type for linear, logarithmic and labelled scales, so that plotters is instantiated once.
+//! The axes of the HTML report's charts: linear, logarithmic, or with one labelled *lane* (a horizontal line) per peer.
+//!
+//! All three are one type, so that the generic code of the `plotters` crate is compiled only once.
 
 use std::ops::Range;
 
@@ -16,6 +18,7 @@ const NAME_CHARS_MAX: usize = 11;
 pub(super) struct Axis {
     pub(super) title: &'static str,
     pub(super) span: Range<f64>,
+    /// The position and label of each tick.
     pub(super) ticks: Vec<(f64, String)>,
     is_log: bool,
 }
@@ -24,6 +27,7 @@ impl Axis {
     /// Creates a linear axis from 0 to a little above `max`.
     pub(super) fn linear(title: &'static str, max: f64) -> Self {
         let max = max.clamp(10.0 * SMALLEST, LARGEST);
+        // The step is the smallest of 1, 2, 5 or 10 times a power of ten that covers `max` in five steps.
         let decade = 10f64.powf((max / 5.0).log10().floor());
         let step = [1.0, 2.0, 5.0].into_iter().find(|step| step * decade * 5.0 >= max);
         let step = step.unwrap_or(10.0) * decade;
@@ -43,10 +47,12 @@ impl Axis {
             200.0..5_000.0 => &[1.0, 3.0],
             _ => &[1.0],
         };
+        // These powers span `SMALLEST` to `LARGEST`.
         let ticks = (-4..=12).flat_map(|power| steps.iter().map(move |it| it * 10f64.powi(power)));
         let mut ticks: Vec<_> = ticks.filter(|at| (low..high).contains(at)).map(tick).collect();
         let mut span = low..high;
         if values.iter().any(|value| *value <= 0.0) {
+            // Zero has no place on a log scale, so extend the axis by a tenth and draw zero on its edge.
             span.start = low / (high / low).powf(0.1);
             ticks.insert(0, (span.start, "0".to_owned()));
         }
@@ -65,6 +71,7 @@ impl Axis {
     /// the first.
     pub(super) fn lanes(names: &[&str], headroom: f64) -> Self {
         let ticks = names.iter().zip(0..).map(|(name, at)| (f64::from(-at), shortened(name)));
+        // The axis ends 0.4 below the last lane.
         let span = 0.6 - names.len().max(1) as f64..headroom;
         Self { title: "Peer", span, ticks: ticks.collect(), is_log: false }
     }
@@ -88,6 +95,7 @@ impl Ranged for Axis {
     type FormatOption = NoDefaultFormatting;
     type ValueType = f64;
 
+    /// Converts a value to a pixel between `from` and `to`.
     fn map(&self, value: &f64, (from, to): (i32, i32)) -> i32 {
         let Range { start, end } = self.span;
         let scaled = |value: f64| if self.is_log { value.ln() } else { value };

@@ -1,4 +1,5 @@
-//! Draws marks between two axes as SVG, with plotters.
+//! Draws the HTML report's charts as SVG, with the `plotters` crate. A chart is a list of *marks*: lines, markers or
+//! areas, each with its points.
 //!
 //! Plotters rounds to whole pixels, so charts are drawn at three times their displayed size.
 
@@ -26,7 +27,7 @@ const COLOURS: [RGBColor; 7] = [
     BLACK,
 ];
 
-/// Marker outlines, which keep series apart in greyscale print.
+/// The corners of each marker, in pixels from its centre. Different shapes keep series apart in greyscale print.
 const SHAPES: [&[(i32, i32)]; 6] = [
     &[(-12, -5), (-5, -12), (5, -12), (12, -5), (12, 5), (5, 12), (-5, 12), (-12, 5)],
     &[(-11, -11), (11, -11), (11, 11), (-11, 11)],
@@ -48,6 +49,7 @@ pub(super) enum Mark {
     Markers(Pen),
     /// Hollow markers.
     Outlines(Pen),
+    /// A filled polygon.
     Area(Pen),
     /// A grey background polygon.
     Shade,
@@ -98,7 +100,7 @@ impl Chart {
         self.0.is_empty()
     }
 
-    /// All x and all y values.
+    /// Returns the x values and the y values of all points.
     pub(super) fn values(&self) -> (Vec<f64>, Vec<f64>) {
         self.0.iter().flat_map(|(_, points)| points.iter().copied()).unzip()
     }

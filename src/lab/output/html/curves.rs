@@ -1,4 +1,8 @@
-//! Figures that compare configurations: distributions, stale reads, cluster size and cost.
+//! The HTML report's figures that compare configurations: latency distributions, stale reads, and convergence time
+//! against cluster size and traffic.
+//!
+//! A `Series` is the runs of one configuration (its `row`), with a label and a `Pen` (colour and marker). Each figure's
+//! function returns `None` if there is nothing to plot.
 
 use super::axis::Axis;
 use super::chart::{Chart, HALF, Mark, Pen};
@@ -36,7 +40,8 @@ pub(super) fn converged(series: &[&Series<'_>]) -> Option<Figure> {
     })
 }
 
-/// The share of peers reached over time, beside the epidemic model.
+/// The share of peers reached over time. Where the theory of epidemics applies, its prediction is drawn too, once for
+/// each distinct model.
 pub(super) fn reached(series: &[&Series<'_>]) -> Option<Figure> {
     let (mut chart, mut models) = (Chart::default(), Vec::new());
     for one in series {
@@ -133,6 +138,7 @@ pub(super) fn by_cost(series: &[&Series<'_>]) -> Option<Figure> {
     })
 }
 
+/// Renders percentages over a logarithmic time axis as SVG. `x` and `y` are the axes' titles.
 fn share_over_time(chart: &Chart, x: &'static str, y: &'static str) -> Option<String> {
     (!chart.is_empty())
         .then(|| chart.svg(HALF, Axis::log(x, &chart.values().0), Axis::linear(y, 100.0)))

@@ -13,7 +13,8 @@ pub(super) struct Drawing {
 }
 
 impl Drawing {
-    /// Lays out a row's topology. Returns `None` if the topology is irrelevant to the report, or has too many nodes.
+    /// Lays out the topology of a row, which is the runs of one configuration. Returns `None` if the report does not
+    /// compare topologies, the row has too many nodes, or its edges were not recorded.
     pub(super) fn of(row: &Row) -> Option<Self> {
         let (count, topology) = (row.summary.nodes, row.totals.conditions.topology);
         if !row.names_topology || count > GRAPH_NODES_MAX {
@@ -54,9 +55,11 @@ fn position(topology: Topology, node: usize, count: usize) -> (f64, f64) {
         Topology::Star if node == 0 => (0.5, 0.5),
         Topology::Star => on_circle(node, count - 1),
         Topology::Grid => {
+            // The grid takes the middle 60 % of the width, which makes it square.
             (0.2 + 0.6 * middle(node % width, width), middle(node / width, count.div_ceil(width)))
         }
         Topology::Tree | Topology::Tree3 | Topology::Tree4 => {
+            // Nodes are numbered level by level, from the root.
             let branches = topology.branches().unwrap_or(2);
             let depth = |node: usize| (node * (branches - 1) + 1).ilog(branches);
             let level_width = branches.pow(depth(node));

@@ -1,4 +1,7 @@
-//! The HTML page with one heading, answer and chart per question, for `compare lecture` and `compare --peak`.
+//! The HTML page of `compare lecture` and `compare --peak`, meant as a handout for a class.
+//!
+//! It has a section for each *question* (a named experiment such as `compare failover`), with a heading, the answer in
+//! prose and one chart.
 
 use askama::Template;
 
@@ -21,20 +24,24 @@ struct Page<'a> {
     title: &'static str,
     machine: String,
     notes: &'a [String],
+    /// With `--attach`: the cluster's measured network.
     network: Option<&'a Network>,
+    /// The title of each question that could not be measured on the running cluster, and the command that simulates it.
     replays: &'a [(String, String)],
     sections: Vec<Section>,
-    /// The table of `--peak`.
+    /// The table of `--peak`, with its rows grouped by workload and mode.
     loads: Vec<&'a [Row]>,
 }
 
 struct Section {
     answer: Answer,
     notes: Vec<String>,
+    /// How the figures were measured.
     method: String,
     command: String,
 }
 
+/// Renders the page of `compare lecture`, from the report of each finished question.
 pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved]) -> String {
     let sections = reports.iter().filter_map(|report| match report {
         Saved::Load(comparison) => Section::of_load(comparison),
@@ -55,6 +62,7 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved]) -> String {
     page.to_string()
 }
 
+/// Renders the page of `compare --peak`.
 pub(crate) fn peak(report: &Report) -> String {
     let rows = report.rows();
     let page = Page {
@@ -74,15 +82,18 @@ fn machine(version: &str, cores: usize) -> String {
 }
 
 impl Section {
+    /// Builds the section of a comparison at a fixed request rate. Returns `None` if the comparison has no rows.
     fn of_load(comparison: &Comparison) -> Option<Self> {
         let Findings { text, views } =
             Findings::of(&comparison.rows, comparison.question.as_deref());
         let view = views.first()?;
+        // A row's colour and marker follow from its position in the view.
         let pen = |row: &row::Row| {
             Pen(view.rows.iter().take_while(|it| !std::ptr::eq(**it, row)).count())
         };
         let mut notes = [comparison.notes.clone(), all_caveats(&comparison.rows)].concat();
         notes.extend(method::clock_error(&comparison.rows));
+        // The caveat that a p99 rests on too few writes matters only if the chart shows a p99.
         let has_p99 = view.metrics().iter().any(|it| it.title.contains("p99"));
         notes.retain(|it| has_p99 || !it.contains(FEW_WRITES));
         Some(Self {

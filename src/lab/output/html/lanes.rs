@@ -1,4 +1,5 @@
-//! Figures with one lane per peer: the timeline of a run and space-time diagrams of single writes.
+//! The HTML report's figures with one horizontal *lane* per peer: how far each peer lagged during a run, and space-time
+//! diagrams that show how single writes spread. Lane `n` lies at y = `-n`.
 
 use super::axis::Axis;
 use super::chart::{Chart, Mark, Pen, THIRD};
@@ -7,7 +8,7 @@ use crate::lab::format::short;
 use crate::lab::results::plots::{Propagation, Timeline};
 use crate::protocol::overlay::Carrier;
 
-/// The timeline, median write and worst write of the first run.
+/// Returns the lag timeline and the diagrams of the median and the slowest write, for the first run of a configuration.
 pub(super) fn figures(series: &Series<'_>) -> Vec<Figure> {
     let Some(plots) = series.plots().next() else { return Vec::new() };
     let figures = [
@@ -21,11 +22,13 @@ pub(super) fn figures(series: &Series<'_>) -> Vec<Figure> {
     figures.into_iter().flatten().collect()
 }
 
+/// The height of the highest lag, as a fraction of the distance between lanes.
 fn timeline(timeline: &Timeline, pen: Pen) -> Figure {
     let names: Vec<_> = timeline.peers.iter().map(|lane| lane.name.as_str()).collect();
     let y = Axis::lanes(&names, 1.0);
     let mut chart = Chart::default();
     timeline.partitions.iter().for_each(|period| chart.shade(*period, &y));
+    // The floor avoids a division by zero if no peer lagged.
     let peak = timeline.peers.iter().flat_map(|lane| &lane.lag_ms).copied().fold(1e-9, f64::max);
     for (lane, &(base, _)) in timeline.peers.iter().zip(&y.ticks) {
         let time = |slot: usize| timeline.seconds * slot as f64 / lane.lag_ms.len() as f64;
@@ -34,7 +37,6 @@ fn timeline(timeline: &Timeline, pen: Pen) -> Figure {
             outline.extend([slot, slot + 1].map(|edge| (time(edge), base + 0.85 * lag / peak)));
         }
         chart.add(Mark::Area(pen), outline);
-        // Crosses in adjacent slots would merge into a bar.
         let mut slots: Vec<_> = lane.unavailable.iter().copied().collect();
         slots.dedup_by(|next, kept| *next - *kept < 3);
         chart.add(Mark::Crosses, slots.into_iter().map(|slot| (time(slot), base)).collect());
@@ -46,6 +48,8 @@ fn timeline(timeline: &Timeline, pen: Pen) -> Figure {
     }
 }
 
+/// Draws a line from each sender of the write to its receiver: solid for a push, and dashed for an anti-entropy round.
+/// A vertical line marks the acknowledgement.
 fn space_time(title: &'static str, write: &Propagation, pen: Pen) -> Figure {
     let names: Vec<_> = write.arrivals.iter().map(|(name, _)| name.as_str()).collect();
     let y = Axis::lanes(&names, 0.4);

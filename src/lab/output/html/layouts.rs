@@ -1,4 +1,8 @@
-//! The part of the report that compares layouts: placement diagrams, tables and availability charts.
+//! The part of the HTML report that compares *layouts* (replicated, partitioned, or both): placement diagrams, tables
+//! and availability charts. The template `layouts.html` renders it.
+//!
+//! A `Panel` is the table of one mode, with a column for each layout. A column holds the layout's `Row` (its runs) and
+//! its `Footprint` (its costs and fault tolerance).
 
 use super::axis::{Axis, tick};
 use super::chart::{Chart, HALF, Mark, Pen};
@@ -7,7 +11,7 @@ use crate::lab::results::availability::Availability;
 use crate::lab::summary::panel::Panel;
 use crate::lab::summary::row::{Row, split_by};
 
-/// The panels of one network and cluster size.
+/// The diagrams and tables of one network profile and cluster size.
 pub(super) struct Setting<'a> {
     pub(super) title: String,
     pub(super) maps: Vec<Map>,
@@ -33,7 +37,8 @@ pub(super) struct Map {
     pub(super) replicas: Vec<(u16, usize)>,
 }
 
-/// Groups the rows that compare layouts by network and cluster size. `series` supplies each row's pen.
+/// Groups the rows that compare layouts by network profile and cluster size. `tag` prefixes the titles if the page
+/// shows two comparisons, and `series` supplies each row's pen (colour and marker).
 pub(super) fn settings<'a>(tag: &str, rows: &'a [Row], series: &[Series<'_>]) -> Vec<Setting<'a>> {
     let pen = |row: &Row| {
         series.iter().find(|one| std::ptr::eq(one.row, row)).map_or(Pen::BLACK, |one| one.pen)
@@ -52,6 +57,7 @@ pub(super) fn settings<'a>(tag: &str, rows: &'a [Row], series: &[Series<'_>]) ->
     split_by(Panel::all(rows), Panel::setting).into_iter().map(setting).collect()
 }
 
+/// Returns the placement of the row's first run.
 fn map(row: &Row, pen: Pen) -> Option<Map> {
     let first = row.runs[0].detail.layout.as_ref()?;
     let replicas = first.placement.iter();
@@ -65,6 +71,8 @@ fn map(row: &Row, pen: Pen) -> Option<Map> {
     })
 }
 
+/// Plots the share of keys that each layout still serves against the number of failed nodes. Returns `None` if no key
+/// was written.
 fn availability(panel: &Panel<'_>, keys: &[(String, Pen)]) -> Option<Figure> {
     let mut chart = Chart::default();
     for ((_, footprint), (_, pen)) in panel.columns.iter().zip(keys) {
@@ -79,6 +87,7 @@ fn availability(panel: &Panel<'_>, keys: &[(String, Pen)]) -> Option<Figure> {
     let failures_max =
         chart.values().0.into_iter().reduce(f64::max).filter(|failures_max| *failures_max > 0.0)?;
     let mut x = Axis::linear("Nodes that fail at once", failures_max);
+    // Failures are whole numbers, so a short axis gets one tick for each.
     if failures_max <= 10.0 {
         x.ticks = (0..=failures_max as u32).map(f64::from).map(tick).collect();
     }

@@ -1,7 +1,10 @@
-//! The HTML report: one file with inline SVG, no scripts and no external resources.
+//! The HTML report of `compare`: one file with inline SVG, no scripts and no external resources.
 //!
 //! It is built only from what the JSON report holds, so `compare --html` and `quorumor report` give the
 //! same page. The template escapes all text; only the SVG from [`chart`] is inserted as it is.
+//!
+//! A `Row` is the repeated runs of one configuration, a `Figure` is a rendered chart, and a `Pen` is the colour and
+//! marker that identify a row in all charts.
 
 mod answer;
 mod axis;
@@ -39,10 +42,12 @@ pub(crate) fn charts(comparison: &Comparison) -> Vec<(String, String)> {
     with_page(std::slice::from_ref(comparison), |page| standalone::files(page, &comparison.command))
 }
 
+/// Builds the page's data and passes it to `use_page`. The page borrows from local variables, so it cannot be returned.
 fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> T) -> T {
     let tags = if comparisons.len() > 1 { ["A: ", "B: "] } else { ["", ""] };
     let sources: Vec<_> =
         comparisons.iter().zip(tags).map(|(it, tag)| Source::new(it, tag)).collect();
+    // Rows with the same label share a pen, so a configuration has one colour in all profiles and cluster sizes.
     let (mut series, mut labels) = (Vec::new(), Vec::new());
     for source in &sources {
         for row in &source.comparison.rows {
@@ -64,6 +69,7 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
     let answers = sources.iter().flat_map(|source| {
         let Comparison { rows, question, .. } = source.comparison;
         let Findings { mut text, views } = Findings::of(rows, question.as_deref());
+        // Only the first view gets the answer in prose, because `take` leaves the text empty.
         views
             .into_iter()
             .map(move |it| Answer::new(source.tag, &it, &std::mem::take(&mut text), pen))
@@ -87,26 +93,32 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
 const NO_PLOTS: &str = "This file has no plot data, so its distributions show only p50, p90, p99 and \
     the maximum. Repeat the command for all charts.";
 
-/// Terms that only the wide table uses.
+/// The terms that only the terminal's wide table uses. The page omits their definitions.
 const NOT_SHOWN: [&str; 3] = ["to all", "acked/s", "available, gap"];
 
+/// The data of the template `report.html`.
 #[derive(Template)]
 #[template(path = "report.html", config = "src/lab/output/html/askama.toml")]
 struct Page<'a> {
     sources: Vec<Source<'a>>,
     /// The charts that answer questions. The first is shown, and the others are collapsed.
     answers: Vec<Answer>,
+    /// The comparison of replicated and partitioned layouts, if the rows have them.
     layouts: Vec<layouts::Setting<'a>>,
+    /// The result tables: a heading and the rows for each network profile and cluster size.
     settings: Vec<(String, Vec<&'a Series<'a>>)>,
+    /// With two comparisons, how the second differs from the first.
     ratios: Option<Ratios>,
     sections: Vec<Section<'a>>,
     definitions: Vec<(&'static str, &'static str)>,
+    /// How many runs of each configuration have plot data.
     plotted_runs: usize,
 }
 
 /// One comparison on the page, with its method description and notes.
 struct Source<'a> {
     comparison: &'a Comparison,
+    /// The prefix `A: ` or `B: ` if the page shows two comparisons, or else empty.
     tag: &'static str,
     method: String,
     notes: Vec<String>,
@@ -124,6 +136,7 @@ struct Section<'a> {
     title: String,
     legend: Vec<&'a Series<'a>>,
     figures: Vec<Figure>,
+    /// For each row, the figures that show its peers one by one.
     per_peer: Vec<(&'a Series<'a>, Vec<Figure>)>,
 }
 

@@ -1,4 +1,7 @@
-//! The charts of throughput over nodes or threads, one for each workload.
+//! The HTML charts of `compare --peak`: throughput against the number of nodes or threads, one chart for each workload.
+//!
+//! Each series has two curves. The *measured* rate is that of this machine, whose cores all nodes share. The
+//! *projected* rate is extrapolated to a machine per node and a core per thread.
 
 use super::Figure;
 use super::answer::Answer;
@@ -14,6 +17,7 @@ const NOTE: &str = "Nodes are processes on loopback, in memory. Replicated: ever
     than others. The projection leaves out the network, disks and waits for locks.";
 
 impl Answer {
+    /// Builds the answer to the question that fits the report, with its charts.
     pub(super) fn of_peak(report: &Report) -> Self {
         let rows = report.rows();
         let (question, text) = throughput::choose_and_answer(report, &rows);

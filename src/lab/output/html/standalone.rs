@@ -1,4 +1,5 @@
-//! Exports the charts of a report page as standalone SVG files, each with its heading, legend and caption.
+//! Turns the charts of an HTML report into standalone SVG files for `compare --export`, each with its heading, legend
+//! and caption.
 
 use askama::Template;
 
@@ -8,9 +9,11 @@ use super::{Figure, Page};
 use crate::lab::output::report::write_wrapped;
 use crate::text::printable;
 
+/// The data of one SVG file.
 #[derive(Template)]
 #[template(path = "standalone.svg", config = "src/lab/output/html/askama.toml", escape = "html")]
 struct Sheet<'a> {
+    /// The command that repeats the comparison.
     command: String,
     title: &'static str,
     /// The wrapped heading and caption, followed by the legend entries with their pens.
@@ -18,15 +21,17 @@ struct Sheet<'a> {
     body: Body<'a>,
 }
 
+/// The chart below the text.
 enum Body<'a> {
     Figure(&'a Figure),
-    /// One column of an answer.
+    /// The bars of one metric: a question's bar chart, and the index of one of its columns.
     Bars(&'a Answer, usize),
 }
 
 /// Returns the name and contents of each SVG file.
 pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, String)> {
     let mut files = Vec::new();
+    // Adds one file. `keys` is its legend: the label and the pen (colour and marker) of each series.
     let mut add = |heading: &str, keys: &[(String, Pen)], body: Body<'a>| {
         let (title, caption) = match body {
             Body::Figure(figure) => (figure.title, figure.caption.as_str()),
@@ -66,10 +71,12 @@ pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, Strin
 }
 
 impl Sheet<'_> {
+    /// The y coordinate at which the chart begins. The title takes 40 pixels, and each line of text 18.
     fn top(&self) -> usize {
         40 + 18 * self.lines.len()
     }
 
+    /// The file's height in pixels. A bar takes 40 with its label, as in the template.
     fn height(&self) -> usize {
         self.top()
             + match self.body {
@@ -80,7 +87,8 @@ impl Sheet<'_> {
 }
 
 impl Figure {
-    /// The chart without a size of its own, so that it fills the element around it.
+    /// Returns the chart's SVG without the width and height that precede `viewBox`, so that it fills the element around
+    /// it.
     fn scalable(&self) -> String {
         self.svg.find("viewBox").map_or(self.svg.clone(), |at| format!("<svg {}", &self.svg[at..]))
     }
