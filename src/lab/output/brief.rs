@@ -10,7 +10,7 @@ use crate::lab::output::report::TEXT_COLUMNS;
 use crate::lab::questions::choice::Findings;
 use crate::lab::questions::throughput;
 use crate::lab::questions::view::View;
-use crate::lab::summary::criteria::median;
+use crate::lab::summary::criteria::format_median;
 use crate::lab::summary::lecture::Lecture;
 use crate::lab::summary::method;
 use crate::lab::summary::row::{Row, all_caveats, split_by};
@@ -30,17 +30,18 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> S
     text.extend(lecture.network.iter().map(|it| it.text(columns) + "\n"));
     for report in reports {
         let (title, answer, notes) = match report {
-            Saved::Load(it) => {
-                let Findings { text, views } = Findings::of(&it.rows, it.question.as_deref());
-                let mut notes = Vec::from_iter(method::sample(&it.rows));
-                let is_saturated = it.rows.iter().any(|row| row.totals.saturated);
+            Saved::Load(comparison) => {
+                let Findings { text, views } =
+                    Findings::of(&comparison.rows, comparison.question.as_deref());
+                let mut notes = Vec::from_iter(method::sample_sentence(&comparison.rows));
+                let is_saturated = comparison.rows.iter().any(|row| row.totals.saturated);
                 notes.extend(is_saturated.then(|| "The machine was saturated in some.".to_owned()));
-                notes.extend(it.notes.clone());
+                notes.extend(comparison.notes.clone());
                 (views.first().map(View::title).unwrap_or_default(), text, notes)
             }
-            Saved::Peak(it) => {
-                let (question, answer) = throughput::choose_and_answer(it, &it.rows());
-                (question.title.to_owned(), answer, it.all_notes())
+            Saved::Peak(peak) => {
+                let (question, answer) = throughput::choose_and_answer(peak, &peak.rows());
+                (question.title.to_owned(), answer, peak.all_notes())
             }
         };
         text += &wrapped(&title, "", columns);
@@ -69,15 +70,21 @@ pub(super) fn text(
     let findings = Findings::of(rows, question);
     let tables = tables(rows, &findings.views, columns);
     let columns = columns.min(TEXT_COLUMNS);
-    let footer =
-        wrapped(&format!("{} {hint}", method::sample(rows).unwrap_or_default()), "", columns);
+    let footer = wrapped(
+        &format!("{} {hint}", method::sample_sentence(rows).unwrap_or_default()),
+        "",
+        columns,
+    );
     let notes = all_notes(rows, notes, columns);
-    let gap = if notes.is_empty() { "" } else { "\n" };
-    format!("{tables}{baseline}{notes}{gap}{}{footer}", result(&findings.text, columns))
+    let blank_line = if notes.is_empty() { "" } else { "\n" };
+    format!(
+        "{tables}{baseline}{notes}{blank_line}{}{footer}",
+        result_paragraph(&findings.text, columns)
+    )
 }
 
 /// Formats a question's answer as the paragraph "Result: …". An empty answer gives no paragraph.
-pub(super) fn result(answer: &str, columns: usize) -> String {
+pub(super) fn result_paragraph(answer: &str, columns: usize) -> String {
     let mut text = answer.to_owned();
     if let Some(initial) = text.get_mut(..1) {
         initial.make_ascii_lowercase();
@@ -87,7 +94,7 @@ pub(super) fn result(answer: &str, columns: usize) -> String {
 
 /// Formats the comparison's `notes` and the caveats of its rows.
 pub(super) fn all_notes(rows: &[Row], notes: &[String], columns: usize) -> String {
-    let all = notes.iter().cloned().chain(all_caveats(rows)).chain(method::clock_error(rows));
+    let all = notes.iter().cloned().chain(all_caveats(rows)).chain(method::clock_error_note(rows));
     all.map(|note| wrapped(&printable(&note), "  ", columns)).collect()
 }
 
@@ -109,28 +116,28 @@ fn tables(rows: &[Row], views: &[View<'_>], columns: usize) -> String {
 fn view_table(view: &View<'_>, columns: usize) -> String {
     let metrics = view.metrics();
     let titles: Vec<_> = metrics.iter().map(|it| it.title).collect();
-    let line = |row: &&Row| (view.name(row), metrics.iter().map(|it| it.text(row)).collect());
+    let line = |row: &&Row| (view.row_label(row), metrics.iter().map(|it| it.text(row)).collect());
     let lines: Vec<_> = view.rows.iter().map(line).collect();
     wrapped(&view.title(), "", columns) + &table::compact(&titles, &lines, columns) + "\n"
 }
 
 /// Formats each row's latencies, stale reads and messages, under one heading per network profile and cluster size.
 fn modes_table(rows: &[Row], columns: usize) -> String {
-    let name = |row: &Row| row.variant() + &row.voters_suffix();
-    let width = rows.iter().map(|row| name(row).chars().count()).max().unwrap_or(0);
+    let name = |row: &Row| row.variant_label() + &row.voters_suffix();
+    let name_width = rows.iter().map(|row| name(row).chars().count()).max().unwrap_or(0);
     // For each column after the times: whether it is shown, and its width.
     let optional = [
         (true, 6),
         (rows.iter().any(|row| row.totals.served_percent < Some(100.0)), 6),
         (rows.iter().any(Row::has_conflicts), 9),
         (true, 6),
-        (rows.iter().any(|row| row.names_clock), 11),
+        (rows.iter().any(|row| row.shows_clock), 11),
     ];
     let line = |name: &str, times: &str, optional_cells: [&str; 5]| {
         let shown = optional.into_iter().zip(optional_cells).filter(|it| it.0.0);
         let cells =
             shown.fold(times.to_owned(), |all, ((_, width), cell)| format!("{all} {cell:>width$}"));
-        table::line(name, width, &cells, columns)
+        table::line(name, name_width, &cells, columns)
     };
     let mut text =
         line("", "  writer waits  issue to all", ["stale", "acked", "", "msgs/", "older won/"]);
@@ -139,23 +146,23 @@ fn modes_table(rows: &[Row], columns: usize) -> String {
         &" p50 ms p99 ms".repeat(2),
         ["reads", "in 1s", "conflicts", "write", "overwrites"],
     );
-    let percent = |cell: String| if cell == "-" { cell } else { cell + "%" };
-    for (setting, rows) in split_by(rows, |row| row.setting()) {
-        text += &wrapped(&setting, "", columns);
+    let with_percent_sign = |cell: String| if cell == "-" { cell } else { cell + "%" };
+    for (heading, rows) in split_by(rows, |row| row.profile_and_size()) {
+        text += &wrapped(&heading, "", columns);
         for row in rows {
             let (ack, to_all) = (row.summary.ack_ms, row.totals.issue_to_all_ms);
-            let times =
-                [ack.p50, ack.p99, to_all.p50, to_all.p99].map(|it| format!(" {:>6}", median(it)));
+            let times = [ack.p50, ack.p99, to_all.p50, to_all.p99]
+                .map(|it| format!(" {:>6}", format_median(it)));
             let optional_cells = [
-                percent(row.stale()),
-                percent(row.available()),
-                percent(row.conflicts_share()),
-                median(row.costs()[0]),
-                row.older_won(),
+                with_percent_sign(row.stale_reads_cell()),
+                with_percent_sign(row.served_cell()),
+                with_percent_sign(row.conflicts_cell()),
+                format_median(row.costs()[0]),
+                row.older_won_cell(),
             ];
             text +=
                 &line(&name(row), &times.concat(), optional_cells.each_ref().map(String::as_str));
-            text.extend((!row.totals.complete).then(|| format!("    ^ {}\n", row.outcome())));
+            text.extend((!row.totals.complete).then(|| format!("    ^ {}\n", row.verdict_label())));
         }
     }
     text + "\n"

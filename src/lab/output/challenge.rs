@@ -36,10 +36,10 @@ const CSV_COLUMNS: [&str; 17] = [
     "warnings",
 ];
 
-const DEFINITIONS: &str = "As in Maelstrom, messages between nodes are divided by broadcasts plus reads, and a \
+const DEFINITIONS_NOTE: &str = "As in Maelstrom, messages between nodes are divided by broadcasts plus reads, and a \
     latency runs from a value's acknowledgement to the last read that lacks it.";
 
-const OVERLOAD: &str = "overloaded: its nodes were slow to answer reads, so the figures depend on this machine. \
+const OVERLOAD_REMARK: &str = "overloaded: its nodes were slow to answer reads, so the figures depend on this machine. \
     Send fewer messages, log less, or use more cores";
 
 /// A challenge and its results.
@@ -55,9 +55,9 @@ impl GradeSheet {
     /// failing and its warnings.
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
-        write_wrapped(&mut text, "", &self.setting(), "");
+        write_wrapped(&mut text, "", &self.describe_challenge(), "");
         let mut names = vec!["program", "verdict", "msgs/op", "median ms", "max ms", "lost"];
-        let mut rows: Vec<_> = self.grades.iter().map(row).collect();
+        let mut rows: Vec<_> = self.grades.iter().map(table_row).collect();
         rows.extend(self.challenge.limits.map(|it| {
             let limits = [it.messages_per_operation, it.median_ms, it.max_ms];
             let names = ["(limits)".to_owned(), String::new()].into_iter();
@@ -71,7 +71,7 @@ impl GradeSheet {
         }
         text += &format!("\n{}\n\n", table::fitted(&names, &rows, 1, None));
         for grade in &self.grades {
-            let overload = grade.figures.filter(|it| it.overloaded).map(|_| OVERLOAD);
+            let overload = grade.figures.filter(|it| it.overloaded).map(|_| OVERLOAD_REMARK);
             for remark in
                 grade.reasons.iter().chain(&grade.warnings).map(String::as_str).chain(overload)
             {
@@ -79,24 +79,26 @@ impl GradeSheet {
                 text += &format!("{}: {}\n", printable(&grade.program), lines.join("\n  "));
             }
         }
-        write_wrapped(&mut text, "", DEFINITIONS, "");
+        write_wrapped(&mut text, "", DEFINITIONS_NOTE, "");
         text
     }
 
     pub(crate) fn json(&self) -> String {
-        format!("{:#}\n", self.value())
+        format!("{:#}\n", self.json_value())
     }
 
     pub(crate) fn write_csv(&self, to: impl io::Write) -> io::Result<()> {
-        let (mut csv, sheet) = (csv::Writer::from_writer(to), self.value());
+        let (mut csv, sheet) = (csv::Writer::from_writer(to), self.json_value());
         csv.write_record(CSV_COLUMNS)?;
         for grade in sheet["programs"].as_array().into_iter().flatten() {
-            csv.write_record(CSV_COLUMNS.map(|key| cell(grade.get(key).unwrap_or(&sheet[key]))))?;
+            csv.write_record(
+                CSV_COLUMNS.map(|key| json_cell(grade.get(key).unwrap_or(&sheet[key]))),
+            )?;
         }
         csv.flush()
     }
 
-    fn value(&self) -> Value {
+    fn json_value(&self) -> Value {
         json!({
             "challenge": self.challenge.name,
             "verdict": Grade::worst(&self.grades),
@@ -108,7 +110,7 @@ impl GradeSheet {
         })
     }
 
-    fn setting(&self) -> String {
+    fn describe_challenge(&self) -> String {
         let Challenge { name, nodes, rate, latency_ms, has_partitions, load, .. } = self.challenge;
         format!(
             "Challenge {name}: {}, topology {}, {latency_ms} ms links{}, {rate} operations/s for {load:?}, seed {}.{}",
@@ -123,12 +125,15 @@ impl GradeSheet {
     }
 }
 
-fn row(grade: &Grade) -> Vec<String> {
-    let figures = grade.figures.map_or(["-"; 4].map(str::to_owned), |it| {
-        let cost = format!("{:.1}", it.messages_per_operation);
-        [cost, or_dash(it.median_ms), or_dash(it.max_ms), it.lost.to_string()]
+fn table_row(grade: &Grade) -> Vec<String> {
+    let figures = grade.figures.map_or(["-"; 4].map(str::to_owned), |figures| {
+        let cost = format!("{:.1}", figures.messages_per_operation);
+        [cost, or_dash(figures.median_ms), or_dash(figures.max_ms), figures.lost.to_string()]
     });
-    [printable(&grade.program), cell(&json!(grade.verdict))].into_iter().chain(figures).collect()
+    [printable(&grade.program), json_cell(&json!(grade.verdict))]
+        .into_iter()
+        .chain(figures)
+        .collect()
 }
 
 fn or_dash(number: Option<impl ToString>) -> String {
@@ -136,13 +141,13 @@ fn or_dash(number: Option<impl ToString>) -> String {
 }
 
 /// Formats a JSON value as a single-line cell. Of each message in a list, only the first line is kept.
-fn cell(value: &Value) -> String {
+fn json_cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => spreadsheet_cell(&printable(text)),
         Value::Array(texts) => {
             let first_lines = texts.iter().filter_map(|it| it.as_str()?.lines().next());
-            cell(&first_lines.collect::<Vec<_>>().join("; ").into())
+            json_cell(&first_lines.collect::<Vec<_>>().join("; ").into())
         }
         other => other.to_string(),
     }

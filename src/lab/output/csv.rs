@@ -25,12 +25,13 @@ pub(in crate::lab) fn write(
         (runs.iter().map(|run| run.nodes).max().unwrap_or(0), Detail::default());
     let appended = |detail| appended_cells(detail, version, nodes_max).into_iter();
     csv.write_record(
-        names().chain(appended(details.first().unwrap_or(&default_detail)).map(|(name, _)| name)),
+        base_names()
+            .chain(appended(details.first().unwrap_or(&default_detail)).map(|(name, _)| name)),
     )?;
-    for (at, run) in runs.iter().enumerate() {
-        let detail = details.get(at).unwrap_or(&default_detail);
+    for (index, run) in runs.iter().enumerate() {
+        let detail = details.get(index).unwrap_or(&default_detail);
         csv.write_record(
-            values(run, detail).into_iter().chain(appended(detail).map(|(_, value)| value)),
+            base_values(run, detail).into_iter().chain(appended(detail).map(|(_, value)| value)),
         )?;
     }
     csv.flush()
@@ -43,19 +44,21 @@ fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(Strin
     cells.extend(detail.layout.iter().flat_map(|layout| layout.csv(nodes_max)));
     let objects = [serde_json::json!(detail.conditions), serde_json::json!(detail.measures)];
     let fields = objects.iter().filter_map(Value::as_object).flatten();
-    cells.extend(fields.map(|(name, value)| (name.clone(), cell(value))));
+    cells.extend(fields.map(|(name, value)| (name.clone(), json_cell(value))));
     // Both sorts are stable and `None` sorts first, so they move the listed columns to the end.
-    cells.sort_by_key(|(name, _)| LATER_COLUMNS.iter().position(|it| it.contains(&name.as_str())));
+    cells.sort_by_key(|(name, _)| {
+        FORMAT_4_AND_5_COLUMNS.iter().position(|it| it.contains(&name.as_str()))
+    });
     let times = detail.issue_to_all_ms.as_ref().map(|it| it.times).unwrap_or_default();
     let times = PERCENTILE_NAMES.iter().zip([times.p50, times.p90, times.p99, times.max]);
     cells.extend(times.map(|(name, time)| {
         (format!("issue_to_all_ms.{name}"), time.map_or(String::new(), number_cell))
     }));
-    cells.sort_by_key(|(name, _)| LAST_COLUMNS.iter().position(|it| it == name));
+    cells.sort_by_key(|(name, _)| FORMAT_7_AND_8_COLUMNS.iter().position(|it| it == name));
     cells
 }
 
-fn cell(value: &Value) -> String {
+fn json_cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => spreadsheet_cell(text),
@@ -68,13 +71,13 @@ fn number_cell(number: f64) -> String {
 }
 
 /// The columns that formats 4 and 5 add.
-const LATER_COLUMNS: [&[&str]; 2] = [
+const FORMAT_4_AND_5_COLUMNS: [&[&str]; 2] = [
     &["classic", "faults", "latency_ms", "medium_percent", "queued_percent"],
     &["program", "voters_wanted", "voters", "voters_down"],
 ];
 
 /// The columns that formats 7 and 8 add, after those of `issue_to_all_ms`.
-const LAST_COLUMNS: &[&str] = &[
+const FORMAT_7_AND_8_COLUMNS: &[&str] = &[
     "workload",
     "read_at",
     "reads",
@@ -99,7 +102,7 @@ enum Column {
     Detail(fn(&Detail) -> Option<String>),
 }
 
-const CSV_COLUMNS: &[(&str, Column)] = &[
+const BASE_COLUMNS: &[(&str, Column)] = &[
     ("consistency", Column::Plain(|run| run.consistency.to_string())),
     ("strategy", Column::Plain(|run| run.strategy.to_string())),
     ("eager", Column::Plain(|run| run.eager.to_string())),
@@ -141,16 +144,16 @@ const CSV_COLUMNS: &[(&str, Column)] = &[
 ];
 
 /// Returns the names of the base columns. They match the JSON keys, with nested keys joined by a dot.
-fn names() -> impl Iterator<Item = String> {
-    CSV_COLUMNS.iter().flat_map(|(name, column)| match column {
+fn base_names() -> impl Iterator<Item = String> {
+    BASE_COLUMNS.iter().flat_map(|(name, column)| match column {
         Column::Times(_) => PERCENTILE_NAMES.map(|inner| format!("{name}.{inner}")).into(),
         _ => vec![(*name).to_owned()],
     })
 }
 
-fn values(run: &RunResult, detail: &Detail) -> Vec<String> {
+fn base_values(run: &RunResult, detail: &Detail) -> Vec<String> {
     let time = |time: Option<f64>| time.map_or(String::new(), |ms| ms.to_string());
-    let values = CSV_COLUMNS.iter().flat_map(|(_, column)| match column {
+    let values = BASE_COLUMNS.iter().flat_map(|(_, column)| match column {
         Column::Plain(value) => vec![value(run)],
         Column::Times(summary) => {
             let Summary { p50, p90, p99, max, n, censored } = summary(run);

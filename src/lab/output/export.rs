@@ -15,9 +15,9 @@ use crate::lab::results::statistics::milliseconds;
 use crate::lab::summary::saved::Comparison;
 use crate::text::spreadsheet_cell;
 
-const WRITES: &str = "writes.csv";
-const ROWS: &str = "rows.csv";
-const COLUMNS: [&str; 9] =
+const WRITES_FILE: &str = "writes.csv";
+const ROWS_FILE: &str = "rows.csv";
+const WRITE_COLUMNS: [&str; 9] =
     ["row", "run", "write", "node", "key", "issued_ms", "ack_ms", "to_all_ms", "read_ms"];
 
 /// A directory that is filled run by run, so that memory does not grow with the writes of all runs.
@@ -30,7 +30,7 @@ pub(crate) struct Export {
 
 impl Export {
     /// The names of the CSV files.
-    pub(crate) const TABLES: [&str; 2] = [WRITES, ROWS];
+    pub(crate) const TABLES: [&str; 2] = [WRITES_FILE, ROWS_FILE];
 
     /// Creates the export directory. Refuses one that has files, which could be overwritten or mistaken for results.
     pub(crate) fn create(directory: &Path) -> io::Result<Self> {
@@ -38,8 +38,8 @@ impl Export {
         if crate::system::only_clutter(directory)?.is_none() {
             return Err(io::Error::other("it is not empty; name a new directory"));
         }
-        let mut writes = csv::Writer::from_path(directory.join(WRITES))?;
-        writes.write_record(COLUMNS)?;
+        let mut writes = csv::Writer::from_path(directory.join(WRITES_FILE))?;
+        writes.write_record(WRITE_COLUMNS)?;
         Ok(Self { directory: directory.to_owned(), writes, rows: Vec::new() })
     }
 
@@ -51,13 +51,13 @@ impl Export {
         rows.extend((row == rows.len()).then(|| run.clone()));
         for trace in traces {
             let Some(issued) = trace.issued else { continue };
-            let since = |at: Option<Duration>| Some(at?.saturating_sub(issued));
+            let since_issue = |at: Option<Duration>| Some(at?.saturating_sub(issued));
             let numbers =
                 [row, run.result.run, trace.planned.index, trace.planned.node, trace.planned.key];
             let times = [
                 Some(issued),
-                since(trace.acked.map(|it| it.0)),
-                since(trace.everywhere),
+                since_issue(trace.acked.map(|it| it.0)),
+                since_issue(trace.everywhere),
                 trace.read,
             ];
             let times =
@@ -69,13 +69,13 @@ impl Export {
 
     /// Writes `rows.csv` and the charts, once all runs have finished.
     pub(crate) fn finish(self, comparison: &Comparison) -> io::Result<()> {
-        let mut rows = csv::Writer::from_path(self.directory.join(ROWS))?;
+        let mut rows = csv::Writer::from_path(self.directory.join(ROWS_FILE))?;
         rows.write_record(["row", "setting", "name"])?;
-        for (at, row) in comparison.rows.iter().enumerate() {
+        for (number, row) in comparison.rows.iter().enumerate() {
             rows.write_record([
-                at.to_string(),
-                spreadsheet_cell(&row.setting()),
-                spreadsheet_cell(&row.variant()),
+                number.to_string(),
+                spreadsheet_cell(&row.profile_and_size()),
+                spreadsheet_cell(&row.variant_label()),
             ])?;
         }
         rows.flush()?;

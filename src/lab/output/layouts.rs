@@ -51,8 +51,8 @@ pub(super) fn tables(rows: &[Row], columns: usize) -> Option<String> {
     let mut text = String::new();
     for panel in Panel::all(rows) {
         text += &wrapped(&panel.title, "", columns);
-        let names = panel.line("", |_, it| it.shape.to_string());
-        for line in std::iter::once(names).chain(panel.lines()) {
+        let header = panel.line("", |_, footprint| footprint.shape.to_string());
+        for line in std::iter::once(header).chain(panel.lines()) {
             let label = format!("{}{}", if line.is_part { "  " } else { "" }, line.label);
             let cells = line.cells.iter().fold(String::new(), |all, it| format!("{all} {it:>14}"));
             let _ = writeln!(text, "  {}", format!("{label:33}{cells}").trim_end());

@@ -33,41 +33,41 @@ impl Network {
 
     /// Returns each member's name, and its cell for each of `COLUMNS`.
     pub(super) fn rows(&self) -> Vec<(String, Vec<String>)> {
-        let cells = |it: &Member| {
+        let cells = |member: &Member| {
             vec![
-                short(it.round_trip_ms),
-                format!("{:.1}", it.loss_percent),
-                number(it.sends_mbit),
-                number(it.receives_mbit),
+                short(member.round_trip_ms),
+                format!("{:.1}", member.loss_percent),
+                number(member.sends_mbit),
+                number(member.receives_mbit),
             ]
         };
-        self.members.iter().map(|it| (printable(&it.name), cells(it))).collect()
+        self.members.iter().map(|member| (printable(&member.name), cells(member))).collect()
     }
 
     /// Returns remarks on outlier pairs, on a shared medium such as Wi-Fi, and on anything that was not measured.
     pub(super) fn remarks(&self) -> Vec<String> {
         let outliers = self.outlier_pairs();
-        let mut all = Vec::from_iter(outliers.iter().take(LISTED_MAX).map(|it| {
+        let mut remarks = Vec::from_iter(outliers.iter().take(LISTED_MAX).map(|pair| {
             format!(
                 "The pair {} differs: {} ms, {:.1} % loss.",
-                it.names.join(" and "),
-                short(it.path.round_trip_ms),
-                it.path.loss_percent
+                pair.names.join(" and "),
+                short(pair.path.round_trip_ms),
+                pair.path.loss_percent
             )
         }));
-        all.extend(
+        remarks.extend(
             (outliers.len() > LISTED_MAX)
                 .then(|| format!("{} pairs differ in all; --json has each.", outliers.len())),
         );
-        all.extend(self.medium_mbit.map(|rate| {
+        remarks.extend(self.medium_mbit.map(|rate| {
             format!(
                 "Transfers of {} slow each other, as on Wi-Fi with {} Mbit/s for all.",
-                self.names(|it| it.wireless),
+                self.names_where(|it| it.wireless),
                 short(rate)
             )
         }));
-        all.extend(self.unmeasured.iter().map(|it| format!("Not measured: {it}")));
-        all.iter().map(|it| printable(it)).collect()
+        remarks.extend(self.unmeasured.iter().map(|it| format!("Not measured: {it}")));
+        remarks.iter().map(|it| printable(it)).collect()
     }
 
     /// Names the network's weakest part in one sentence. In order of precedence, that is packet loss, a slow member, a
@@ -81,31 +81,31 @@ impl Network {
         };
         let ([_, loss], [rate_min, rate_max], [round_trip_min, round_trip_max]) =
             (range(|it| it.loss_percent), range(rate), range(|it| it.round_trip_ms));
-        let outliers = self.outlier_pairs().into_iter().find(|it| {
+        let bad_link = self.outlier_pairs().into_iter().find(|it| {
             it.path.loss_percent >= LOSS_DIFFERENCE
                 || is_longer(it.path.round_trip_ms, round_trip_max)
         });
         let part = if loss >= LOSS_DIFFERENCE {
             format!(
                 "the loss at {}: up to {loss:.0} % of the packets",
-                self.names(|it| it.loss_percent > loss / 2.0)
+                self.names_where(|it| it.loss_percent > loss / 2.0)
             )
         } else if rate_max > 2.0 * rate_min && self.medium_mbit.is_none_or(|it| rate_min < it / 3.0)
         {
             format!(
                 "the rate of {}: down to {} Mbit/s, so 1 MB takes {} ms",
-                self.names(|it| rate(it) < 1.5 * rate_min),
+                self.names_where(|it| rate(it) < 1.5 * rate_min),
                 short(rate_min),
                 short(8e3 / rate_min)
             )
         } else if let Some(medium) = self.medium_mbit {
             format!("the shared medium of {} Mbit/s", short(medium))
-        } else if let Some(pair) = outliers {
+        } else if let Some(pair) = bad_link {
             format!("the link between {}", printable(&pair.names.join(" and ")))
         } else if is_longer(round_trip_max, round_trip_min) {
             format!(
                 "the round trip of {}: up to {} ms",
-                self.names(|it| !is_longer(round_trip_max, it.round_trip_ms)),
+                self.names_where(|it| !is_longer(round_trip_max, it.round_trip_ms)),
                 short(round_trip_max)
             )
         } else {
@@ -123,7 +123,7 @@ impl Network {
     }
 
     /// Lists the members that pass `filter` by name, or counts them if there are too many.
-    fn names(&self, filter: impl Fn(&Member) -> bool) -> String {
+    fn names_where(&self, filter: impl Fn(&Member) -> bool) -> String {
         let names = Vec::from_iter(
             self.members.iter().filter(|it| filter(it)).map(|it| printable(&it.name)),
         );

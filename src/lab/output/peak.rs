@@ -8,7 +8,7 @@ use super::brief;
 use crate::lab::format::{grouped, wrapped};
 use crate::lab::questions::throughput;
 use crate::lab::results::statistics::Spread;
-use crate::lab::summary::criteria::median;
+use crate::lab::summary::criteria::format_median;
 use crate::lab::summary::peak::{Report, Row};
 
 /// The definition of the "to all" columns.
@@ -44,14 +44,14 @@ impl Report {
         let rows = self.rows();
         let (question, answer) = throughput::choose_and_answer(self, &rows);
         let mut text = wrapped(question.title, "", columns);
-        text.extend([0, 1].map(|at| line(COLUMNS.map(|title| title[at]))));
+        text.extend([0, 1].map(|half| line(COLUMNS.map(|title| title[half]))));
         for rows in rows.chunk_by(Row::has_same_load) {
             text += &format!("{}\n", rows[0].load());
             text.extend(rows.iter().map(|it| line(cells(it).each_ref().map(String::as_str))));
         }
         let legend = wrapped(&format!("{} {TO_ALL}", self.legend()), "", columns);
         let notes = brief::all_notes(&[], &self.all_notes(), columns);
-        format!("{text}\n{legend}{notes}\n{}", brief::result(&answer, columns))
+        format!("{text}\n{legend}{notes}\n{}", brief::result_paragraph(&answer, columns))
     }
 
     /// Writes a header and one line per run.
@@ -80,7 +80,7 @@ pub(super) fn cells(row: &Row) -> [String; 8] {
         }
         _ => String::new(),
     };
-    let replicas = match (row.has_converged, row.setup.layout.replicas) {
+    let replica_state = match (row.has_converged, row.setup.layout.replicas) {
         (false, _) => "FAILED",
         (true, 1) => "one copy",
         (true, _) => "equal",
@@ -91,8 +91,8 @@ pub(super) fn cells(row: &Row) -> [String; 8] {
         row.setup.threads.to_string(),
         grouped(row.measured.median) + &range,
         grouped(row.projected.median),
-        median(row.p50_ms),
-        median(row.max_ms),
-        replicas.to_owned(),
+        format_median(row.p50_ms),
+        format_median(row.max_ms),
+        replica_state.to_owned(),
     ]
 }

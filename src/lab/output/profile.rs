@@ -29,22 +29,23 @@ impl Network {
         let groups = self.groups();
         let typical = (0..groups.len()).rev().max_by_key(|it| groups[*it].len()).unwrap_or(0);
         let mut lines = self.header_lines();
-        let port = self
-            .own_rate(median(groups[typical].iter().filter_map(|it| self.members[*it].sends_mbit)));
-        lines.push(format!("port = {}", rate(port)));
+        let typical_uplink = self.rate_unless_medium_limited(median(
+            groups[typical].iter().filter_map(|it| self.members[*it].sends_mbit),
+        ));
+        lines.push(format!("port = {}", toml_rate(typical_uplink)));
         if self.medium_mbit.is_some() {
             let wireless = (0..groups.len()).filter(|it| self.members[groups[*it][0]].wireless);
             lines.push(format!(
                 "medium = {} # inferred from transfers that ran at once",
-                rate(self.medium_mbit)
+                toml_rate(self.medium_mbit)
             ));
             lines.push(format!(
                 "wireless = [{}] # inferred",
-                Vec::from_iter(wireless.map(group)).join(", ")
+                Vec::from_iter(wireless.map(toml_group_name)).join(", ")
             ));
         }
         self.write_groups(&groups, typical, &mut lines);
-        self.write_rates(port, &mut lines);
+        self.write_rates(typical_uplink, &mut lines);
         self.write_links(&groups, typical, &mut lines);
         lines.join("\n") + "\n"
     }
@@ -79,36 +80,47 @@ impl Network {
             self.members
                 .iter()
                 .zip(0..)
-                .map(|(it, number)| format!("{} = {number}", key(&it.name))),
+                .map(|(member, number)| format!("{} = {number}", toml_member_name(&member.name))),
         );
         lines.push(
             "# Inferred: members with like links. Further nodes join the largest group.".to_owned(),
         );
-        for (at, members) in groups.iter().enumerate() {
-            let further = (at == typical).then(|| format!("\"{size}-\""));
+        for (index, members) in groups.iter().enumerate() {
+            let extra_nodes_range = (index == typical).then(|| format!("\"{size}-\""));
             lines.push(format!(
                 "{} = [{}]",
-                group(at),
-                Vec::from_iter(members.iter().map(usize::to_string).chain(further)).join(", ")
+                toml_group_name(index),
+                Vec::from_iter(members.iter().map(usize::to_string).chain(extra_nodes_range))
+                    .join(", ")
             ));
         }
     }
 
     /// Writes `[ports]` for the members whose uplink rate differs from the typical one, and `[downlinks]` for those
     /// whose receive rate is limited.
-    fn write_rates(&self, port: Option<f64>, lines: &mut Vec<String>) {
-        let entry =
-            |it: &Member, mbit| format!("{} = {}", key(&it.name), rate(self.own_rate(mbit)));
-        let differs = |it: &&Member| match self.own_rate(it.sends_mbit).zip(port) {
-            Some((one, other)) => one.max(other) > RATE_FACTOR * one.min(other),
-            None => it.sends_mbit.is_some() && self.own_rate(it.sends_mbit) != port,
+    fn write_rates(&self, typical_uplink: Option<f64>, lines: &mut Vec<String>) {
+        let entry = |it: &Member, mbit| {
+            format!(
+                "{} = {}",
+                toml_member_name(&it.name),
+                toml_rate(self.rate_unless_medium_limited(mbit))
+            )
         };
+        let differs =
+            |it: &&Member| match self.rate_unless_medium_limited(it.sends_mbit).zip(typical_uplink)
+            {
+                Some((one, other)) => one.max(other) > RATE_FACTOR * one.min(other),
+                None => {
+                    it.sends_mbit.is_some()
+                        && self.rate_unless_medium_limited(it.sends_mbit) != typical_uplink
+                }
+            };
         lines.push("\n[ports]".to_owned());
         lines.extend(self.members.iter().filter(differs).map(|it| entry(it, it.sends_mbit)));
         lines.push("\n[downlinks] # where the receiver was the limit".to_owned());
         let is_limited = |member: &&Member| {
             let mut others = self.members.iter().filter(|it| it.name != member.name);
-            self.own_rate(member.receives_mbit)
+            self.rate_unless_medium_limited(member.receives_mbit)
                 .is_some_and(|rate| others.any(|it| it.sends_mbit > Some(1.5 * rate)))
         };
         lines.extend(self.members.iter().filter(is_limited).map(|it| entry(it, it.receives_mbit)));
@@ -117,31 +129,34 @@ impl Network {
     /// Writes `[default]` from the typical group, and a `[[link]]` for each other pair of groups and each outlier.
     fn write_links(&self, groups: &[Vec<usize>], typical: usize, lines: &mut Vec<String>) {
         let all = Vec::from_iter(0..self.members.len());
-        let default_path =
-            self.between(&groups[typical], &groups[typical]).or_else(|| self.between(&all, &all));
+        let default_path = self
+            .pairs_between(&groups[typical], &groups[typical])
+            .or_else(|| self.pairs_between(&all, &all));
         lines.extend(default_path.map(|it| {
-            format!("\n[default] # inferred: both directions of a link are equal\n{}", path(it.1))
+            format!(
+                "\n[default] # inferred: both directions of a link are equal\n{}",
+                toml_link_fields(it.1)
+            )
         }));
-        let link = |from, to, it| format!("\n[[link]]\nfrom = {from}\nto = {to}\n{}", path(it));
+        let link = |from, to, it| {
+            format!("\n[[link]]\nfrom = {from}\nto = {to}\n{}", toml_link_fields(it))
+        };
         for (one, other) in
             (0..groups.len()).flat_map(|one| (one..groups.len()).map(move |it| (one, it)))
         {
             let found = self
-                .between(&groups[one], &groups[other])
+                .pairs_between(&groups[one], &groups[other])
                 .filter(|_| (one, other) != (typical, typical));
-            lines.extend(found.map(|it| link(group(one), group(other), it.1)));
+            lines.extend(found.map(|it| link(toml_group_name(one), toml_group_name(other), it.1)));
         }
-        lines.extend(
-            self.outlier_pairs()
-                .iter()
-                .take(OUTLIER_PAIRS_MAX)
-                .map(|it| link(key(&it.names[0]), key(&it.names[1]), it.path)),
-        );
+        lines.extend(self.outlier_pairs().iter().take(OUTLIER_PAIRS_MAX).map(|it| {
+            link(toml_member_name(&it.names[0]), toml_member_name(&it.names[1]), it.path)
+        }));
     }
 
     /// Returns `None`, which a profile writes as unlimited, for a rate near the shared medium's. The medium was then
     /// the bottleneck, and the member's own rate is unknown.
-    fn own_rate(&self, rate: Option<f64>) -> Option<f64> {
+    fn rate_unless_medium_limited(&self, rate: Option<f64>) -> Option<f64> {
         rate.filter(|it| self.medium_mbit.is_none_or(|all| !(0.4..1.3).contains(&(it / all))))
     }
 }
@@ -151,23 +166,23 @@ fn quoted(text: &str) -> String {
     serde_json::Value::from(printable(text)).to_string()
 }
 
-fn group(at: usize) -> String {
-    format!("\"group {}\"", at + 1)
+fn toml_group_name(index: usize) -> String {
+    format!("\"group {}\"", index + 1)
 }
 
 /// Returns a member's name as a TOML key, with a prefix if the name is reserved or could collide with a generated one.
-fn key(name: &str) -> String {
+fn toml_member_name(name: &str) -> String {
     let is_taken =
         Profile::is_reserved(name) || name.starts_with("group ") || name.starts_with("member ");
     quoted(&format!("{}{name}", if is_taken { "member " } else { "" }))
 }
 
-fn rate(mbit: Option<f64>) -> String {
+fn toml_rate(mbit: Option<f64>) -> String {
     mbit.map_or("\"unlimited\"".to_owned(), |it| format!("\"{} Mbit/s\"", short(it.max(0.01))))
 }
 
 /// Formats a link's one-way latency, jitter and loss. The jitter is the median delay minus the shortest.
-fn path(Path { round_trip_ms, shortest_ms, loss_percent, .. }: Path) -> String {
+fn toml_link_fields(Path { round_trip_ms, shortest_ms, loss_percent, .. }: Path) -> String {
     let [latency, jitter] =
         [round_trip_ms, round_trip_ms - shortest_ms].map(|it| (500.0 * it) as u64);
     format!("latency = \"{latency}us\"\njitter = \"{jitter}us\"\nloss = \"{loss_percent:.1}%\"")

@@ -29,11 +29,13 @@ use crate::lab::results::finished::{Detail, Measurements, Run};
 use crate::lab::results::record::ReachedBy;
 use crate::lab::results::result::{RunResult, Summarised, Verdict};
 use crate::lab::summary::baseline::{Baseline, Match, RUNS_CLEAR, SAMPLES_MIN};
-use crate::lab::summary::criteria::{CATCH_UP, CATCH_UP_BYTES, TO_ALL, median, range};
-use crate::lab::summary::lists::List;
-use crate::lab::summary::ratios::{Pair, change};
+use crate::lab::summary::criteria::{
+    CATCH_UP_BYTES, CATCH_UP_TIME, TIME_TO_ALL, format_median, format_range,
+};
+use crate::lab::summary::lists::Parameter;
+use crate::lab::summary::ratios::{Pair, format_change};
 use crate::lab::summary::row::{Row, Totals};
-use crate::lab::summary::saved::{Comparison, FORMAT_VERSION, failure};
+use crate::lab::summary::saved::{Comparison, FORMAT_VERSION, failure_note};
 use crate::lab::summary::sweep::Swept;
 use crate::lab::summary::threshold::{Finding, Threshold};
 use crate::lab::summary::{method, warnings};
@@ -172,11 +174,11 @@ impl Serialize for Report {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let runs = self.runs.iter().enumerate();
         let runs: Vec<_> =
-            runs.map(|(at, base)| Extended { base, more: self.details.get(at) }).collect();
-        let totals = |at: usize| self.rows.get(at).map(|row| &row.totals);
+            runs.map(|(index, base)| Extended { base, more: self.details.get(index) }).collect();
+        let totals = |index: usize| self.rows.get(index).map(|row| &row.totals);
         let rows = self.configurations.iter().enumerate();
         let rows: Vec<Extended<'_, _, Totals>> =
-            rows.map(|(at, base)| Extended { base, more: totals(at) }).collect();
+            rows.map(|(index, base)| Extended { base, more: totals(index) }).collect();
         let mut report = serializer.serialize_struct("Report", 11)?;
         report.serialize_field("verdict", &self.verdict)?;
         report.serialize_field("runs", &runs)?;
@@ -238,33 +240,34 @@ impl Report {
         let (runs, details): (Vec<_>, _) =
             runs.into_iter().map(|run| (run.result, run.detail)).unzip();
         let configurations = rows.iter().map(|row| row.summary.clone()).collect();
-        let pair = |row: &Row| {
-            let earlier =
+        let pair_with_baseline = |row: &Row| {
+            let baseline_rows =
                 Row::group(&baseline?.matching_runs(&row.runs[0].result, &row.runs[0].detail));
-            Some(Pair::new(row, earlier.first()?))
+            Some(Pair::new(row, baseline_rows.first()?))
         };
-        let pairs: Vec<_> = rows.iter().map(pair).collect();
+        let pairs: Vec<_> = rows.iter().map(pair_with_baseline).collect();
         notes.extend(std::collections::BTreeSet::from_iter(
             pairs.iter().flatten().flat_map(Pair::notes),
         ));
-        let matched =
+        let to_match =
             |it: &Pair| Match { now: it.now.summary.clone(), before: it.before.summary.clone() };
         let matches: Option<Vec<_>> =
-            baseline.map(|_| pairs.iter().map(|it| it.as_ref().map(matched)).collect());
+            baseline.map(|_| pairs.iter().map(|it| it.as_ref().map(to_match)).collect());
         let is_contrast = |row: &Row| has_contrast && !row.is_strong() && !row.summary.eager;
-        let (crossed, inconclusive) = check_all(thresholds, &rows, matches.as_deref(), is_contrast);
+        let (crossed, inconclusive) =
+            check_thresholds(thresholds, &rows, matches.as_deref(), is_contrast);
         if rows.iter().any(is_contrast) && thresholds.iter().any(|it| !it.needs_baseline()) {
             notes.push(CONTRAST_NOTE.to_owned());
         }
-        let has_enough = |(found, row): (&Option<Match>, &Row)| {
+        let has_enough_samples = |(found, row): (&Option<Match>, &Row)| {
             // Only a contrast row may be missing from the baseline.
             found.as_ref().map_or(is_contrast(row), Match::enough)
         };
-        let is_comparable = matches.iter().flatten().zip(&rows).all(has_enough);
+        let is_comparable = matches.iter().flatten().zip(&rows).all(has_enough_samples);
         let worst = runs.iter().map(|run| run.verdict).max().unwrap_or_default();
-        let crossing = if crossed.is_empty() { Verdict::Ok } else { Verdict::Threshold };
+        let threshold_verdict = if crossed.is_empty() { Verdict::Ok } else { Verdict::Threshold };
         Self {
-            verdict: worst.max(crossing),
+            verdict: worst.max(threshold_verdict),
             runs,
             configurations,
             crossed,
@@ -304,18 +307,18 @@ impl Report {
         if let Some(tables) = layouts::tables(&self.rows, text_columns(columns)) {
             text += &(tables + &wrapped(layouts::LEGEND, "", text_columns(columns)) + "\n");
         }
-        self.write_questions(&mut text, columns);
+        self.write_question_tables(&mut text, columns);
         self.write_baseline(&mut text, columns);
-        self.write_findings(&mut text);
+        self.write_failures(&mut text);
         self.write_notes(&mut text, has_definitions, text_columns(columns));
         text
     }
 
     /// Formats the short form of [`Report::text`], for a terminal that is `columns` wide.
     pub(crate) fn brief(&self, columns: usize) -> String {
-        let (mut baseline, mut findings) = (String::new(), String::new());
+        let (mut baseline, mut failures) = (String::new(), String::new());
         self.write_baseline(&mut baseline, Some(columns.min(TEXT_COLUMNS)));
-        self.write_findings(&mut findings);
+        self.write_failures(&mut failures);
         let hint = "--wide and --html FILE show more.";
         let mut text = brief::text(
             &self.rows,
@@ -325,7 +328,7 @@ impl Report {
             hint,
             columns,
         );
-        text.extend(findings.lines().map(|line| wrapped(line, "  ", columns.min(TEXT_COLUMNS))));
+        text.extend(failures.lines().map(|line| wrapped(line, "  ", columns.min(TEXT_COLUMNS))));
         text
     }
 
@@ -367,10 +370,16 @@ impl Report {
                 FORMAT_VERSION
             }
             _ if detail.reached_by == ReachedBy::Dot => 7,
-            it if matches!(it.topology, Topology::Tree3 | Topology::Tree4) => 6,
-            it if it.program.is_some() || it.voters_wanted.is_some() => 5,
-            it if it.classic || it.faults.is_some() || it.store.is_some() => 4,
-            it if *it != Conditions::default() => 3,
+            conditions if matches!(conditions.topology, Topology::Tree3 | Topology::Tree4) => 6,
+            conditions if conditions.program.is_some() || conditions.voters_wanted.is_some() => 5,
+            conditions
+                if conditions.classic
+                    || conditions.faults.is_some()
+                    || conditions.store.is_some() =>
+            {
+                4
+            }
+            conditions if *conditions != Conditions::default() => 3,
             _ => 2,
         };
         self.details.iter().map(version_needed).max().unwrap_or(2)
@@ -388,20 +397,20 @@ impl Report {
     }
 
     /// Writes the table of each question whose columns the general tables do not have.
-    fn write_questions(&self, text: &mut String, columns: Option<usize>) {
-        for question in self.findings().views.iter().filter(|it| !it.is_general()) {
-            let metrics = question.metrics();
+    fn write_question_tables(&self, text: &mut String, columns: Option<usize>) {
+        for view in self.findings().views.iter().filter(|it| !it.is_general()) {
+            let metrics = view.metrics();
             let names: Vec<_> = [""].into_iter().chain(metrics.iter().map(|it| it.title)).collect();
             let line = |row: &&Row| {
-                [question.name(row)]
+                [view.row_label(row)]
                     .into_iter()
                     .chain(metrics.iter().map(|it| it.text(row)))
                     .collect()
             };
-            let lines: Vec<_> = question.rows.iter().map(line).collect();
+            let lines: Vec<_> = view.rows.iter().map(line).collect();
             let table = table::fitted(&names, &lines, 1, columns);
-            let note = wrapped(&question.note(), "", text_columns(columns));
-            let _ = writeln!(text, "{}\n{table}\n{note}", question.title());
+            let note = wrapped(&view.note(), "", text_columns(columns));
+            let _ = writeln!(text, "{}\n{table}\n{note}", view.title());
         }
     }
 
@@ -422,44 +431,44 @@ impl Report {
         let mut rows = Vec::new();
         let has_joiners = self.rows.iter().any(|row| row.totals.conditions.joiner.is_some());
         let extra_metrics = [
-            ("issue to all p50", TO_ALL),
-            ("catch-up time", CATCH_UP),
+            ("issue to all p50", TIME_TO_ALL),
+            ("catch-up time", CATCH_UP_TIME),
             ("catch-up bytes", CATCH_UP_BYTES),
         ];
         let extra_metrics = &extra_metrics[..if has_joiners { 3 } else { 1 }];
         names.extend(extra_metrics.iter().map(|it| it.0));
         for ((matched, now), pair) in matches.iter().zip(&self.rows).zip(&self.pairs) {
             let summary = &now.summary;
-            let mut row = vec![
+            let mut cells = vec![
                 printable(&summary.profile),
                 summary.nodes.to_string(),
                 now.totals
                     .conditions
                     .external_system()
-                    .map_or(now.method().to_string(), |_| "-".to_owned()),
-                if now.is_plain() {
-                    now.level() + &now.clock_suffix() + &now.layout_suffix()
+                    .map_or(now.gossip_method().to_string(), |_| "-".to_owned()),
+                if now.has_default_conditions() {
+                    now.mode_name() + &now.clock_suffix() + &now.layout_suffix()
                 } else {
-                    now.variant()
+                    now.variant_label()
                 },
             ];
             match matched {
                 Some(_) if pair.iter().any(|it| !it.is_complete()) => {
-                    row.push("incomplete".to_owned())
+                    cells.push("incomplete".to_owned())
                 }
-                Some(matched) => row.extend([
-                    change(matched.change(|summary| summary.converge_ms.p50)),
-                    change(matched.change(|summary| summary.converge_ms.p99)),
-                    change(matched.change(|summary| summary.ack_ms.p50)),
-                    change(matched.change(|summary| summary.messages_per_write)),
-                    change(matched.change(|summary| summary.bytes_per_write)),
+                Some(matched) => cells.extend([
+                    format_change(matched.change(|summary| summary.converge_ms.p50)),
+                    format_change(matched.change(|summary| summary.converge_ms.p99)),
+                    format_change(matched.change(|summary| summary.ack_ms.p50)),
+                    format_change(matched.change(|summary| summary.messages_per_write)),
+                    format_change(matched.change(|summary| summary.bytes_per_write)),
                 ]),
-                None => row.push("not in the baseline".to_owned()),
+                None => cells.push("not in the baseline".to_owned()),
             }
-            row.extend(
+            cells.extend(
                 extra_metrics.iter().filter_map(|(_, metric)| Some(pair.as_ref()?.cell(metric))),
             );
-            rows.push(row);
+            rows.push(cells);
         }
         let title = format!(
             "Against the baseline, ratios of medians now to then (! where at least {RUNS_CLEAR} \
@@ -470,7 +479,7 @@ impl Report {
     }
 
     /// Writes a line for each failed row, each crossed condition, and each check that had too few samples.
-    fn write_findings(&self, text: &mut String) {
+    fn write_failures(&self, text: &mut String) {
         for matched in self.baseline.iter().flatten().flatten().filter(|matched| !matched.enough())
         {
             let _ = writeln!(
@@ -488,10 +497,10 @@ impl Report {
                 "{}: {}: {} lost, {} diverged, {} unfinished of {} writes",
                 row.summary.verdict.word(),
                 row.name(),
-                row.total(|it| it.lost),
-                row.total(|it| it.diverged),
-                row.total(|it| it.unfinished),
-                row.total(|it| it.writes)
+                row.sum_over_runs(|it| it.lost),
+                row.sum_over_runs(|it| it.diverged),
+                row.sum_over_runs(|it| it.unfinished),
+                row.sum_over_runs(|it| it.writes)
             );
         }
         for Crossed { condition, configuration } in &self.crossed {
@@ -505,7 +514,7 @@ impl Report {
     /// Writes the text below the tables: the method, the definitions, the caveats, the result and the command.
     fn write_notes(&self, text: &mut String, has_definitions: bool, columns: usize) {
         let config = &self.config;
-        let shared = format!(
+        let method_from_config = format!(
             "Times in ms{}. n = {} writes in each run, {} per second over all nodes, open-loop, \
              to {} keys, values of {} bytes; rounds every {} ms{}; unfinished after {} s.{}",
             if config.runs > 1 {
@@ -520,20 +529,28 @@ impl Report {
             short(crate::lab::results::statistics::milliseconds(config.interval)),
             if config.simulate { ", in virtual time" } else { ", real QUIC links" },
             config.deadline.as_secs_f64(),
-            method::batching(&self.rows),
+            method::batching_note(&self.rows),
         );
         let method = method::method(&self.rows).filter(|_| {
-            !self.rows.iter().all(|row| row.is_plain() && row.runs.len() == config.runs)
+            !self
+                .rows
+                .iter()
+                .all(|row| row.has_default_conditions() && row.runs.len() == config.runs)
         });
-        *text += &wrapped(&method.map_or(shared, |it| format!("Times in ms. {it}")), "", columns);
+        *text += &wrapped(
+            &method.map_or(method_from_config, |it| format!("Times in ms. {it}")),
+            "",
+            columns,
+        );
         for (term, meaning) in definitions(&self.rows).iter().filter(|_| has_definitions) {
             *text += &wrapped(&format!("  {term}: {meaning}."), "    ", columns);
         }
         if has_definitions && self.configurations.iter().any(|found| found.theory_ms.is_some()) {
             *text += &wrapped(&format!("  {DEFINITION_THEORY}."), "    ", columns);
         }
-        let result = brief::result(&self.findings().text, columns);
-        let _ = writeln!(text, "{}\n{result}", brief::all_notes(&self.rows, &self.notes, columns));
+        let conclusion = brief::result_paragraph(&self.findings().text, columns);
+        let _ =
+            writeln!(text, "{}\n{conclusion}", brief::all_notes(&self.rows, &self.notes, columns));
         let _ = writeln!(text, "Seed {}, version {}. Repeat with:", self.seed, self.version);
         let _ = writeln!(text, "  {}", self.command);
     }
@@ -562,9 +579,9 @@ impl<'a> ResultsTable<'a> {
             swept: rows.first().map_or(&[][..], |row| &row.swept),
             has_several_runs,
             has_theory,
-            has_modes: rows.iter().any(|row| row.level() != "eventual"),
+            has_modes: rows.iter().any(|row| row.mode_name() != "eventual"),
             has_details: rows.iter().any(|row| row.totals.inversions.is_some()),
-            has_topologies: rows.iter().any(|row| row.names_topology),
+            has_topologies: rows.iter().any(|row| row.shows_topology),
             has_faults: rows.iter().any(|row| row.totals.conditions.faults.is_some()),
             has_voters: rows.iter().any(|row| row.totals.measures.voters.is_some()),
         }
@@ -575,7 +592,7 @@ impl<'a> ResultsTable<'a> {
         let base_columns = names.len();
         // Newer columns go last, because scripts select columns by position.
         names.extend(self.detail_names());
-        let mut lists = vec![("workload", List::Workload), ("read at", List::ReadAt)];
+        let mut lists = vec![("workload", Parameter::Workload), ("read at", Parameter::ReadAt)];
         lists.retain(|it| self.rows.iter().any(|row| it.1.value(row).is_some()));
         names.extend(lists.iter().map(|it| it.0));
         let mut lines = Vec::new();
@@ -609,21 +626,23 @@ impl<'a> ResultsTable<'a> {
         let mut cells = vec![
             printable(&summary.profile),
             summary.nodes.to_string(),
-            conditions.external_system().map_or(row.method().to_string(), |_| "-".to_owned()),
+            conditions
+                .external_system()
+                .map_or(row.gossip_method().to_string(), |_| "-".to_owned()),
         ];
-        cells.extend(self.has_modes.then(|| row.level()));
+        cells.extend(self.has_modes.then(|| row.mode_name()));
         cells.push(summary.verdict.word().to_owned());
-        cells.extend([to_all.p50, to_all.p90, to_all.p99, to_all.max.worst()].map(median));
-        cells.extend([summary.ack_ms.p50, summary.ack_ms.p99].map(median));
+        cells.extend([to_all.p50, to_all.p90, to_all.p99, to_all.max.worst()].map(format_median));
+        cells.extend([summary.ack_ms.p50, summary.ack_ms.p99].map(format_median));
         cells.extend([
-            median(row.acked_per_second()),
-            row.available(),
-            median(summary.gap_ms.worst()),
+            format_median(row.acked_per_second()),
+            row.served_cell(),
+            format_median(summary.gap_ms.worst()),
         ]);
-        cells.extend(row.costs().map(median));
+        cells.extend(row.costs().map(format_median));
         cells.push(summary.conflicts.to_string());
         if self.has_several_runs {
-            cells.extend([to_all.p50, to_all.p99].map(range));
+            cells.extend([to_all.p50, to_all.p99].map(format_range));
         }
         if let Some(expected) = summary.theory_ms {
             let (low, high) = (short(expected.run_p50_low), short(expected.run_p50_high));
@@ -652,12 +671,14 @@ impl<'a> ResultsTable<'a> {
         let mut cells = Vec::new();
         let clock =
             conditions.external_system().map_or(row.totals.clock.to_string(), |_| "-".to_owned());
-        cells.extend([summary.converge_ms.p50, summary.converge_ms.p99].map(median));
-        cells.extend([row.stale(), clock, row.older_won()]);
+        cells.extend([summary.converge_ms.p50, summary.converge_ms.p99].map(format_median));
+        cells.extend([row.stale_reads_cell(), clock, row.older_won_cell()]);
         cells.push(if row.totals.saturated { "yes" } else { "no" }.to_owned());
         cells.extend(row.shape().map(|shape| shape.to_string()));
         cells.extend(self.has_topologies.then(|| conditions.topology.to_string()));
-        cells.extend(self.swept.iter().map(|axis| row.value(*axis).map_or("-".to_owned(), plain)));
+        cells.extend(
+            self.swept.iter().map(|axis| row.swept_value(*axis).map_or("-".to_owned(), plain)),
+        );
         cells.extend(conditions.joiner.map(|it| it.to_string().replace(" node", "")));
         cells.extend(
             self.has_faults.then(|| conditions.faults.as_deref().unwrap_or("-").replace(' ', ",")),
@@ -675,7 +696,8 @@ impl Comparison {
     /// Converts a report that has just finished to the form in which saved reports are loaded, which the HTML page
     /// needs.
     pub(crate) fn of(report: &Report) -> Self {
-        let failures = report.crossed.iter().map(|it| failure(&it.condition, &it.configuration));
+        let failures =
+            report.crossed.iter().map(|it| failure_note(&it.condition, &it.configuration));
         Self {
             name: String::new(),
             question: report.question.clone(),
@@ -697,7 +719,7 @@ pub(in crate::lab) fn definitions<'a>(
 
 /// Evaluates every threshold on every configuration. Returns the conditions that triggered, and those with too few
 /// samples. A contrast row is checked only against its own baseline.
-fn check_all(
+fn check_thresholds(
     thresholds: &[Threshold],
     configurations: &[Row],
     matches: Option<&[Option<Match>]>,
@@ -710,13 +732,14 @@ fn check_all(
             if is_contrast(row) && !(threshold.needs_baseline() && matched.is_some()) {
                 continue;
             }
-            let enough = !threshold.needs_baseline() || matched.is_some_and(Match::enough);
+            let has_enough_samples =
+                !threshold.needs_baseline() || matched.is_some_and(Match::enough);
             let now =
                 matched.filter(|_| threshold.needs_baseline()).map_or(&row.summary, |it| &it.now);
             match threshold.check(now, matched.map(|matched| &matched.before)) {
-                Finding::Crossed if enough => crossed
+                Finding::Crossed if has_enough_samples => crossed
                     .push(Crossed { condition: threshold.to_string(), configuration: row.name() }),
-                Finding::Kept if enough => {}
+                Finding::Kept if has_enough_samples => {}
                 _ => inconclusive.push(format!("{threshold}: {}", row.name())),
             }
         }

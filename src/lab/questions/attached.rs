@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::by_mode;
+use super::first_row_per_mode;
 use crate::lab::format::listed;
-use crate::lab::summary::criteria::{LONGEST_WAIT, Metric, TO_ALL, WORST};
+use crate::lab::summary::criteria::{LONGEST_WAIT, Metric, TIME_TO_ALL, TIME_TO_ALL_MAX};
 use crate::lab::summary::row::Row;
 use crate::text::printable;
 
@@ -16,28 +16,30 @@ const PAUSE_FACTOR: f64 = 10.0;
 
 /// Returns the remarks. `question` is the name of the experiment that the user asked for, such as `modes`.
 pub(super) fn remarks(rows: &[&Row], question: Option<&str>) -> impl Iterator<Item = String> {
-    let missing = match (question, by_mode(rows)) {
+    let missing = match (question, first_row_per_mode(rows)) {
         (Some("modes" | "reads"), [_, None]) => Some("strong"),
         (Some("modes"), [None, _]) => Some("eventual"),
         _ => None,
     };
     let mode_hint = missing.map(|it| format!("to measure {it} mode too, add --consistency eventual,strong, which switches the cluster and back."));
-    pause(rows).filter(|_| question != Some("failover")).into_iter().chain(mode_hint)
+    describe_pause(rows).filter(|_| question != Some("failover")).into_iter().chain(mode_hint)
 }
 
 /// Says which nodes dropped out or that writes paused, and how long the slowest writes took. Returns `None` for an
 /// undisturbed run.
-fn pause(rows: &[&Row]) -> Option<String> {
+fn describe_pause(rows: &[&Row]) -> Option<String> {
     let dropouts = rows.iter().flat_map(|it| &it.runs).flat_map(|it| &it.detail.dropouts);
-    let seconds = (dropouts.clone().map(|it| it.unlinked_ms).fold(0.0, f64::max) / 1e3).floor();
+    let longest_dropout_seconds =
+        (dropouts.clone().map(|it| it.unlinked_ms).fold(0.0, f64::max) / 1e3).floor();
     let names = listed(BTreeSet::from_iter(dropouts.map(|it| printable(&it.name))), "and");
-    let is_paused = |row: &&Row| {
-        WORST.value(row) > TO_ALL.value(row).map(|it| PAUSE_MS_MIN.max(PAUSE_FACTOR * it))
+    let has_pause = |row: &&Row| {
+        TIME_TO_ALL_MAX.value(row)
+            > TIME_TO_ALL.value(row).map(|median| PAUSE_MS_MIN.max(PAUSE_FACTOR * median))
     };
     let cause = if names.is_empty() {
-        rows.iter().any(is_paused).then(|| "there was a pause".to_owned())?
-    } else if seconds >= 1.0 {
-        format!("during the run, {names} dropped out for over {seconds} s")
+        rows.iter().any(has_pause).then(|| "there was a pause".to_owned())?
+    } else if longest_dropout_seconds >= 1.0 {
+        format!("during the run, {names} dropped out for over {longest_dropout_seconds} s")
     } else {
         format!("during the run, {names} dropped out")
     };
@@ -47,7 +49,7 @@ fn pause(rows: &[&Row]) -> Option<String> {
             .filter_map(|it| Some((metric.value(it)?, it)))
             .max_by(|a, b| a.0.total_cmp(&b.0))?;
         Some(if time.is_finite() {
-            format!("up to {}", metric.figure(row))
+            format!("up to {}", metric.formatted(row))
         } else {
             "beyond the deadline".to_owned()
         })
@@ -55,6 +57,6 @@ fn pause(rows: &[&Row]) -> Option<String> {
     Some(format!(
         "{cause}: writers waited {}, and reaching all measured peers took {}.",
         longest(LONGEST_WAIT)?,
-        longest(WORST)?
+        longest(TIME_TO_ALL_MAX)?
     ))
 }

@@ -16,7 +16,7 @@ use super::{
     paragraph, pictures, reads, recovery, sweep, topics, voters,
 };
 use crate::lab::format::listed;
-use crate::lab::summary::lists::{DOWN, List};
+use crate::lab::summary::lists::{NODES_DOWN, Parameter};
 use crate::lab::summary::row::Row;
 
 /// The questions whose tables have columns of their own. They take precedence over `GENERAL`, and a report includes the
@@ -33,7 +33,7 @@ const SPECIFIC: [&Question; 5] = [
 const GENERAL: [&Question; 4] =
     [&layouts::QUESTION, &clocks::QUESTION, &modes::QUESTION, &pictures::QUESTION];
 
-const NO_RANKING: &str = "too much varies, so nothing is ranked.";
+const NO_RANKING_ANSWER: &str = "too much varies, so nothing is ranked.";
 
 /// The maximum length of a sentence about a ratio. A longer one is omitted, and the table has the figures.
 const WORDS_MAX: usize = 30;
@@ -51,12 +51,14 @@ impl<'a> Findings<'a> {
     /// that fits them, or else gives plain ratios.
     pub(in crate::lab) fn of(rows: &'a [Row], name: Option<&str>) -> Self {
         let all = Vec::from_iter(rows);
-        let mut custom_lists = List::varied_in(&all);
-        custom_lists.retain(|list| list.primary_default(&all).is_none());
+        let mut user_varied = Parameter::varied_in(&all);
+        user_varied.retain(|parameter| parameter.headline_value(&all).is_none());
         let studies = SPECIFIC.into_iter().chain(GENERAL).filter_map(Question::study);
         let mut fitting = studies.filter(|it| {
-            custom_lists.iter().all(|list| it.compares(*list, &all))
-                && all.iter().all(|row| is_plain_mode(row) && (it.topic.selects)(row, &all))
+            user_varied.iter().all(|parameter| it.compares(*parameter, &all))
+                && all.iter().all(|row| {
+                    is_quorumor_without_guarantee(row) && (it.topic.includes_row)(row, &all)
+                })
         });
         let try_answer = |study: &Study| Some((study.topic, study.answer_text(&all)?));
         let named = name.and_then(Question::named);
@@ -70,50 +72,54 @@ impl<'a> Findings<'a> {
         };
         let answered = study.and_then(try_answer);
         let unanswerable = named.filter(|_| answered.is_none());
-        let mut parts = Vec::from_iter(
+        let mut sentences = Vec::from_iter(
             unanswerable.map(|it| format!("these rows cannot answer `{}`.", it.name)),
         );
         let answered = answered.or_else(|| fitting.find_map(try_answer));
         let views = views(answered.as_ref().map(|it| it.0), &all);
-        parts.push(match answered {
+        sentences.push(match answered {
             Some((_, answer)) => answer,
-            None => ratio_text(&custom_lists, &all),
+            None => ratio_text(&user_varied, &all),
         });
-        parts.extend(attached::remarks(&all, name).filter(|_| is_attached));
-        parts.extend(losses::remarks(&all));
-        parts.retain(|it| !it.is_empty());
-        Self { text: paragraph("", parts), views }
+        sentences.extend(attached::remarks(&all, name).filter(|_| is_attached));
+        sentences.extend(losses::remarks(&all));
+        sentences.retain(|it| !it.is_empty());
+        Self { text: paragraph("", sentences), views }
     }
 }
 
 impl Study {
     /// Whether this study's answer compares the values of `parameter`. For modes and strategies, it can compare only
     /// the two default values.
-    fn compares(&self, list: List, rows: &[&Row]) -> bool {
-        self.lists.contains(&list)
-            && (![List::Mode, List::Strategy].contains(&list)
-                || list.primary_default(rows).is_some())
+    fn compares(&self, parameter: Parameter, rows: &[&Row]) -> bool {
+        self.compared.contains(&parameter)
+            && (![Parameter::Mode, Parameter::Strategy].contains(&parameter)
+                || parameter.headline_value(rows).is_some())
     }
 
     /// Returns the study's answer, prefixed by the values of the fixed parameters. Returns `None` if the rows cannot
     /// answer it.
     fn answer_text(&self, all: &[&Row]) -> Option<String> {
         let mut selected = all.to_vec();
-        selected.retain(|row| is_plain_mode(row) && (self.topic.selects)(row, all));
+        selected.retain(|row| {
+            is_quorumor_without_guarantee(row) && (self.topic.includes_row)(row, all)
+        });
         let (scope, rows) =
-            fix_other_lists(selected.clone(), |list| self.compares(list, &selected));
+            fix_other_parameters(selected.clone(), |parameter| self.compares(parameter, &selected));
         rows.first()?;
         let mut sentences = vec![paragraph(&scope, (self.answer)(&rows)?)];
         // The main answer holds a user-supplied list at its last value, so add a sentence for its first value.
-        for list in List::varied_in(&selected)
+        for parameter in Parameter::varied_in(&selected)
             .into_iter()
-            .filter(|it| !self.compares(*it, &selected) && it.primary_default(&selected).is_none())
+            .filter(|it| !self.compares(*it, &selected) && it.headline_value(&selected).is_none())
         {
-            let (_, mut rows) =
-                fix_other_lists(selected.clone(), |it| it == list || self.compares(it, &selected));
-            let [first, _, ..] = &list.values(&rows)[..] else { continue };
-            rows.retain(|row| list.value(row).is_none_or(|it| it == *first));
-            let scope = format!("{} {first}", if list == List::Profile { "on" } else { "with" });
+            let (_, mut rows) = fix_other_parameters(selected.clone(), |it| {
+                it == parameter || self.compares(it, &selected)
+            });
+            let [first, _, ..] = &parameter.values(&rows)[..] else { continue };
+            rows.retain(|row| parameter.value(row).is_none_or(|it| it == *first));
+            let scope =
+                format!("{} {first}", if parameter == Parameter::Profile { "on" } else { "with" });
             sentences.extend(
                 (self.answer)(&rows).map(|it| paragraph(&scope, it.into_iter().take(1).collect())),
             );
@@ -124,42 +130,50 @@ impl Study {
 
 /// Returns the answer for rows that fit no question: the ratio of the worst to the best row for each user-varied
 /// parameter, if there are at most two. Without any, it compares the modes.
-fn ratio_text(custom_lists: &[List], all: &[&Row]) -> String {
-    let ratio = |list: List, sentences| {
-        let (scope, rows) = fix_other_lists(all.to_vec(), |it| it == list);
-        paragraph(&scope, sweep::answer(list, &rows).into_iter().take(sentences).collect())
+fn ratio_text(user_varied: &[Parameter], all: &[&Row]) -> String {
+    let ratio = |parameter: Parameter, sentences_max| {
+        let (scope, rows) = fix_other_parameters(all.to_vec(), |it| it == parameter);
+        paragraph(&scope, sweep::answer(parameter, &rows).into_iter().take(sentences_max).collect())
     };
-    match custom_lists {
-        [] | [_] => ratio(custom_lists.first().copied().unwrap_or(List::Mode), usize::MAX),
+    match user_varied {
+        [] | [_] => ratio(user_varied.first().copied().unwrap_or(Parameter::Mode), usize::MAX),
         [_, _] => {
-            let both = custom_lists.iter().map(|list| ratio(*list, 1));
+            let both = user_varied.iter().map(|parameter| ratio(*parameter, 1));
             let short = both.filter(|it| (1..=WORDS_MAX).contains(&it.split_whitespace().count()));
-            short.reduce(|one, other| format!("{one} {other}")).unwrap_or(NO_RANKING.to_owned())
+            short
+                .reduce(|one, other| format!("{one} {other}"))
+                .unwrap_or(NO_RANKING_ANSWER.to_owned())
         }
-        _ => NO_RANKING.to_owned(),
+        _ => NO_RANKING_ANSWER.to_owned(),
     }
 }
 
 /// Whether the row measures Quorumor itself, without an additional session or majority guarantee.
-fn is_plain_mode(row: &Row) -> bool {
+fn is_quorumor_without_guarantee(row: &Row) -> bool {
     row.totals.conditions.guarantee.is_none() && row.totals.conditions.external_system().is_none()
 }
 
 /// Keeps the rows with one value of each varied parameter that is not compared: its headline value, or else its last.
 /// Returns a phrase that names those values, such as "on wan with 8 nodes", and the remaining rows.
-fn fix_other_lists(mut rows: Vec<&Row>, is_compared: impl Fn(List) -> bool) -> (String, Vec<&Row>) {
+fn fix_other_parameters(
+    mut rows: Vec<&Row>,
+    is_compared: impl Fn(Parameter) -> bool,
+) -> (String, Vec<&Row>) {
     let (mut parts, mut others) = (Vec::new(), Vec::new());
-    for list in List::varied_in(&rows).into_iter().filter(|it| !is_compared(*it)) {
+    for parameter in Parameter::varied_in(&rows).into_iter().filter(|it| !is_compared(*it)) {
         // When failures are compared, pick strong mode, where they matter most because it needs a majority.
-        let is_strong = list == List::Mode && is_compared(DOWN);
-        let usual = list.primary_default(&rows).map(|it| if is_strong { "strong" } else { it });
-        let Some(value) = usual.map(str::to_owned).or(list.values(&rows).pop()) else { continue };
-        rows.retain(|row| list.value(row).is_none_or(|it| it == value));
-        match list {
+        let prefers_strong = parameter == Parameter::Mode && is_compared(NODES_DOWN);
+        let headline =
+            parameter.headline_value(&rows).map(|it| if prefers_strong { "strong" } else { it });
+        let Some(value) = headline.map(str::to_owned).or(parameter.values(&rows).pop()) else {
+            continue;
+        };
+        rows.retain(|row| parameter.value(row).is_none_or(|it| it == value));
+        match parameter {
             // The default strategy goes without saying.
-            List::Strategy if usual.is_some() => {}
-            List::Profile => parts.insert(0, format!("on {value}")),
-            List::Mode => parts.push(format!("in {value} mode")),
+            Parameter::Strategy if headline.is_some() => {}
+            Parameter::Profile => parts.insert(0, format!("on {value}")),
+            Parameter::Mode => parts.push(format!("in {value} mode")),
             _ => others.push(value),
         }
     }
@@ -174,7 +188,7 @@ fn views<'a>(answered: Option<Topic>, rows: &[&'a Row]) -> Vec<View<'a>> {
     let specific = SPECIFIC.into_iter().filter_map(topic).chain(topics::all(rows));
     let mut all = Vec::<View<'_>>::new();
     for topic in answered.into_iter().chain(specific) {
-        if !all.iter().any(|it| it.topic.overlaps(&topic)) {
+        if !all.iter().any(|it| it.topic.duplicates(&topic)) {
             all.extend(View::all(topic, rows));
         }
     }

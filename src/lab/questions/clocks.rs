@@ -2,9 +2,9 @@
 //! clocks.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, Study, Subject};
+use super::{Attach, Experiment, Question, Study};
 use crate::lab::summary::criteria::OLDER_WON;
-use crate::lab::summary::lists::List;
+use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::ranking::beats;
 use crate::lab::summary::row::Row;
 use crate::protocol::clock::Clock;
@@ -12,12 +12,16 @@ use crate::protocol::clock::Clock;
 /// Runs at a fixed request rate, and compares the clocks. It cannot measure a running cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "clocks",
-    defaults: "--clock=lamport,hybrid --profiles=split --keys=50 --consistency=eventual --strategies=eager+push-pull",
+    default_flags: "--clock=lamport,hybrid --profiles=split --keys=50 --consistency=eventual --strategies=eager+push-pull",
     attach: Attach::Never {
         why: "a node chooses its clock when it starts",
-        flags: "--strategies push-pull",
+        replay_flags: "--strategies push-pull",
     },
-    subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Clock], answer }),
+    experiment: Experiment::FixedRate(Study {
+        topic: TOPIC,
+        compared: &[Parameter::Clock],
+        answer,
+    }),
 };
 
 /// The smallest difference in lost overwrites that is not attributed to chance.
@@ -26,7 +30,7 @@ const DIFFERENCE_MIN: u64 = 5;
 /// The report's table and chart. It applies only if the rows have different clocks.
 const TOPIC: Topic = Topic {
     title: "Does the later write win?",
-    selects: |row, all| all.iter().any(|it| it.totals.clock != row.totals.clock),
+    includes_row: |row, all| all.iter().any(|it| it.totals.clock != row.totals.clock),
     columns: |_| &[OLDER_WON],
     plot: Plot::Bars,
     note: "An overwrite begins after another write to its key was acknowledged. The older write wins if it has the \
@@ -53,8 +57,8 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     };
     let shares = format!(
         "the older write won {} of the overwrites with Lamport clocks, and {} with hybrid clocks.",
-        OLDER_WON.figure(lamport),
-        OLDER_WON.figure(hybrid)
+        OLDER_WON.formatted(lamport),
+        OLDER_WON.formatted(hybrid)
     );
     Some(vec![shares, conclusion.to_owned()])
 }

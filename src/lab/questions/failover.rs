@@ -4,11 +4,13 @@
 //! the failed node.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, Study, Subject};
+use super::{Attach, Experiment, Question, Study};
 use crate::lab::format::{listed, short};
 use crate::lab::results::statistics::Spread;
-use crate::lab::summary::criteria::{AVAILABLE, LONGEST_WAIT, Metric, WORST, WRITER, metric};
-use crate::lab::summary::lists::{DOWN, List};
+use crate::lab::summary::criteria::{
+    AVAILABILITY, LONGEST_WAIT, Metric, TIME_TO_ALL_MAX, WRITE_LATENCY, metric,
+};
+use crate::lab::summary::lists::{NODES_DOWN, Parameter};
 use crate::lab::summary::ranking::beats;
 use crate::lab::summary::row::Row;
 use crate::text::{counted, printable};
@@ -17,11 +19,14 @@ use crate::text::{counted, printable};
 /// node fail, so `compare lecture` skips the question there.
 pub(super) const QUESTION: Question = Question {
     name: "failover",
-    defaults: "--down=0,primary@1s --strategies=eager+push-pull,push-pull",
-    attach: Attach::With { defaults: "--writes=2000 --rate=50 --runs=1", is_unattended: false },
-    subject: Subject::Load(Study {
+    default_flags: "--down=0,primary@1s --strategies=eager+push-pull,push-pull",
+    attach: Attach::With {
+        default_flags: "--writes=2000 --rate=50 --runs=1",
+        is_unattended: false,
+    },
+    experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        lists: &[List::Mode, List::Strategy, DOWN],
+        compared: &[Parameter::Mode, Parameter::Strategy, NODES_DOWN],
         answer,
     }),
 };
@@ -29,15 +34,15 @@ pub(super) const QUESTION: Question = Question {
 /// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "What happens when a node fails?",
-    selects: |row, all| {
+    includes_row: |row, all| {
         row.summary.writes > 0 && all.iter().any(|it| it.totals.conditions.faults.is_some())
     },
     // Stranded writes are counted only if the failing node had clients.
     columns: |rows| match rows[0].runs[0].detail.stranded {
-        Some(_) => &[WRITER, LONGEST_WAIT, AVAILABLE, STRANDED],
-        None => &[WRITER, LONGEST_WAIT, AVAILABLE, WORST],
+        Some(_) => &[WRITE_LATENCY, LONGEST_WAIT, AVAILABILITY, STRANDED_WRITES],
+        None => &[WRITE_LATENCY, LONGEST_WAIT, AVAILABILITY, TIME_TO_ALL_MAX],
     },
-    plot: Plot::Waits,
+    plot: Plot::BarsWithLatencyTimeline,
     note: "The node falls silent at the time after @, and clients then use the others. Eventual mode has no primary, so \
         there the first replica fails. A run waits for a node that returns.",
 };
@@ -45,20 +50,20 @@ const TOPIC: Topic = Topic {
 /// The variant for a running cluster. A *dropout* is a peer whose link went down during the run.
 pub(super) const ATTACHED: Study = Study {
     topic: Topic {
-        selects: |row, _| !row.runs[0].detail.dropouts.is_empty(),
+        includes_row: |row, _| !row.runs[0].detail.dropouts.is_empty(),
         note: "The times are those of the peers that stayed. Writes at the failed machine are not counted.",
         ..TOPIC
     },
-    lists: &[],
+    compared: &[],
     answer: attached_answer,
 };
 
-const STRANDED: Metric = metric("Only at the dead node", "write", |row| {
-    Spread::of(&[stranded(row).map(|it| it as f64)])
+const STRANDED_WRITES: Metric = metric("Only at the dead node", "write", |row| {
+    Spread::of(&[stranded_writes(row).map(|it| it as f64)])
 });
 
 /// Returns the stranded writes of all runs, or `None` if the failing node had no clients.
-fn stranded(row: &Row) -> Option<usize> {
+fn stranded_writes(row: &Row) -> Option<usize> {
     row.runs.iter().filter_map(|it| it.detail.stranded).reduce(usize::saturating_add)
 }
 
@@ -66,54 +71,60 @@ fn stranded(row: &Row) -> Option<usize> {
 /// mode with anti-entropy rounds alone.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let (strong, eventual): (Vec<&Row>, Vec<_>) = rows.iter().partition(|it| it.is_strong());
-    let (eager, rounds): (Vec<_>, Vec<_>) = eventual.iter().partition(|it| it.summary.eager);
-    Some([strong, eager, rounds].iter().filter_map(|it| worst_fault(it)).collect())
+    let (eager, rounds_only): (Vec<_>, Vec<_>) = eventual.iter().partition(|it| it.summary.eager);
+    Some([strong, eager, rounds_only].iter().filter_map(|it| describe_worst_fault(it)).collect())
 }
 
 /// Returns the answer for a running cluster: how the failure affected the other peers, and whether the failed nodes
 /// caught up.
 fn attached_answer(rows: &[&Row]) -> Option<Vec<String>> {
     let (row, dropouts) = (rows[0], &rows[0].runs[0].detail.dropouts);
-    let failed_nodes = dropouts
-        .iter()
-        .map(|it| printable(&it.name) + if it.was_primary { " (a primary)" } else { "" });
-    let effect = match row.refused() {
-        0 => format!("made the other peers' writers wait {} at most", LONGEST_WAIT.figure(row)),
+    let failed_nodes = dropouts.iter().map(|dropout| {
+        printable(&dropout.name) + if dropout.was_primary { " (a primary)" } else { "" }
+    });
+    let effect = match row.unacknowledged_writes() {
+        0 => format!("made the other peers' writers wait {} at most", LONGEST_WAIT.formatted(row)),
         count => format!("left {} unacknowledged", counted(count, "write")),
     };
-    let recoveries = dropouts.iter().map(|it| {
-        printable(&it.name)
-            + &match it.catch_up_ms {
+    let recoveries = dropouts.iter().map(|dropout| {
+        printable(&dropout.name)
+            + &match dropout.catch_up_ms {
                 Some(ms) => format!(" caught up within {} ms of its new link", short(ms)),
-                None if it.returned => " returned, but did not catch up in time".to_owned(),
+                None if dropout.returned => " returned, but did not catch up in time".to_owned(),
                 None => " did not return in time".to_owned(),
             }
     });
     Some(vec![
-        format!("in {} mode, losing {} {effect}.", row.level(), listed(failed_nodes, "and")),
+        format!("in {} mode, losing {} {effect}.", row.mode_name(), listed(failed_nodes, "and")),
         format!("then {}.", listed(recoveries, "and")),
     ])
 }
 
 /// Describes the effect of the most harmful fault among `rows`, in one sentence.
-fn worst_fault(rows: &[&Row]) -> Option<String> {
+fn describe_worst_fault(rows: &[&Row]) -> Option<String> {
     let (faulty, others): (Vec<&Row>, Vec<_>) =
         rows.iter().partition(|it| it.totals.conditions.faults.is_some());
     // The tuples compare in this order: a lost write is worse than any wait.
     let severity = |row: &Row| {
-        (row.total(|it| it.lost), stranded(row), row.refused(), LONGEST_WAIT.value(row))
+        (
+            row.sum_over_runs(|it| it.lost),
+            stranded_writes(row),
+            row.unacknowledged_writes(),
+            LONGEST_WAIT.value(row),
+        )
     };
     let row = faulty.into_iter().reduce(|a, b| if severity(b) > severity(a) { b } else { a })?;
-    let failed_nodes = row.totals.conditions.chosen_faults().into_iter().map(|it| match it.node {
-        Some(node) => format!("n{}", node.saturating_add(1)),
-        None if row.is_strong() => "the primary".to_owned(),
-        None => "a node".to_owned(),
-    });
-    let wait = LONGEST_WAIT.figure(row);
+    let failed_nodes =
+        row.totals.conditions.chosen_faults().into_iter().map(|fault| match fault.node {
+            Some(node) => format!("n{}", node.saturating_add(1)),
+            None if row.is_strong() => "the primary".to_owned(),
+            None => "a node".to_owned(),
+        });
+    let wait = LONGEST_WAIT.formatted(row);
     // A row without any failure shows how long writers usually wait.
     let effect = match others.iter().find(|it| it.totals.conditions.down == 0) {
-        _ if row.refused() > 0 => {
-            format!("left {} unacknowledged", counted(row.refused(), "write"))
+        _ if row.unacknowledged_writes() > 0 => {
+            format!("left {} unacknowledged", counted(row.unacknowledged_writes(), "write"))
         }
         Some(fault_free) if beats(LONGEST_WAIT, fault_free, row) => {
             format!("paused writes for up to {wait}")
@@ -121,7 +132,7 @@ fn worst_fault(rows: &[&Row]) -> Option<String> {
         Some(_) => "made no writer wait longer than usual".to_owned(),
         None => format!("left writes waiting {wait} at most"),
     };
-    let lost = match (row.total(|it| it.lost), stranded(row)) {
+    let lost = match (row.sum_over_runs(|it| it.lost), stranded_writes(row)) {
         (0, Some(count @ 1..)) => {
             format!(", but left {} only at the dead node", counted(count, "acknowledged write"))
         }
@@ -131,7 +142,7 @@ fn worst_fault(rows: &[&Row]) -> Option<String> {
         (count, _) => format!(", and lost {}", counted(count, "acknowledged write")),
     };
     let mode = if row.is_strong() || row.summary.eager {
-        format!("in {} mode", row.level())
+        format!("in {} mode", row.mode_name())
     } else {
         "with rounds alone".to_owned()
     };

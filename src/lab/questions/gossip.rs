@@ -2,10 +2,10 @@
 //! with and without eager push.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, Study, Subject};
+use super::{Attach, Experiment, Question, Study};
 use crate::lab::format::{listed, short};
-use crate::lab::summary::criteria::{MESSAGES, TO_ALL};
-use crate::lab::summary::lists::{List, SIZE};
+use crate::lab::summary::criteria::{MESSAGES_PER_WRITE, TIME_TO_ALL};
+use crate::lab::summary::lists::{CLUSTER_SIZE, Parameter};
 use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 
@@ -13,14 +13,14 @@ use crate::lab::summary::sweep::Swept;
 /// (`--attach`) without the user's help.
 pub(super) const QUESTION: Question = Question {
     name: "gossip",
-    defaults: "--simulate --profiles=lan --nodes=4,16,64,256 --consistency=eventual --strategies=eager+push-pull,push-pull --writes=100 --rate=50",
+    default_flags: "--simulate --profiles=lan --nodes=4,16,64,256 --consistency=eventual --strategies=eager+push-pull,push-pull --writes=100 --rate=50",
     attach: Attach::With {
-        defaults: "--strategies=eager+push-pull,push-pull --interval=50ms,200ms,800ms --writes=100 --rate=25 --runs=1",
+        default_flags: "--strategies=eager+push-pull,push-pull --interval=50ms,200ms,800ms --writes=100 --rate=25 --runs=1",
         is_unattended: true,
     },
-    subject: Subject::Load(Study {
+    experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        lists: &[List::Strategy, SIZE],
+        compared: &[Parameter::Strategy, CLUSTER_SIZE],
         answer: |rows| answer(rows, Swept::Nodes),
     }),
 };
@@ -29,19 +29,19 @@ pub(super) const QUESTION: Question = Question {
 pub(super) const ATTACHED: Study = Study {
     topic: Topic {
         title: "How does the time to all nodes follow the gossip interval?",
-        plot: Plot::Curves(Swept::Interval, &[TO_ALL, MESSAGES]),
+        plot: Plot::Curves(Swept::Interval, &[TIME_TO_ALL, MESSAGES_PER_WRITE]),
         ..TOPIC
     },
-    lists: &[List::Strategy, List::Number(Swept::Interval)],
+    compared: &[Parameter::Strategy, Parameter::Number(Swept::Interval)],
     answer: |rows| answer(rows, Swept::Interval),
 };
 
 /// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "How fast does gossip reach all nodes?",
-    selects: |row, _| row.summary.writes > 0 && !row.is_strong(),
-    columns: |_| &[TO_ALL, MESSAGES],
-    plot: Plot::Curves(Swept::Nodes, &[TO_ALL, MESSAGES]),
+    includes_row: |row, _| row.summary.writes > 0 && !row.is_strong(),
+    columns: |_| &[TIME_TO_ALL, MESSAGES_PER_WRITE],
+    plot: Plot::Curves(Swept::Nodes, &[TIME_TO_ALL, MESSAGES_PER_WRITE]),
     note: "With eager push, a node sends each write at once, in a large cluster through relays. In a round, it compares its data \
         with one random peer, so a write takes about log n rounds. Theory is a Monte Carlo model of that, for equal links.",
 };
@@ -55,17 +55,22 @@ fn answer(rows: &[&Row], axis: Swept) -> Option<Vec<String>> {
         let mut points = Vec::from_iter(
             rows.iter()
                 .filter(|it| it.summary.eager == is_eager)
-                .filter_map(|it| Some((it.value(axis)?, *it))),
+                .filter_map(|it| Some((it.swept_value(axis)?, *it))),
         );
         points.sort_by(|one, other| one.0.total_cmp(&other.0));
         let Some((last, rest)) = points.split_last() else { continue };
         let first_and_last = || rest.first().into_iter().chain([last]);
         let times = first_and_last().map(|(value, row)| {
-            format!("{} with {}{}", TO_ALL.figure(row), axis.label(*value), row.incomplete_suffix())
+            format!(
+                "{} with {}{}",
+                TIME_TO_ALL.formatted(row),
+                axis.label(*value),
+                row.incomplete_suffix()
+            )
         });
         sentences.push(format!("{subject} {}.", listed(times, "and")));
         let theory = Option::<Vec<_>>::from_iter(
-            first_and_last().map(|it| (TO_ALL.theory)(it.1).map(short)),
+            first_and_last().map(|it| (TIME_TO_ALL.theory)(it.1).map(short)),
         )
         .filter(|_| !is_eager);
         sentences.extend(

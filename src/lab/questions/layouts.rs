@@ -4,27 +4,34 @@
 //! The answer omits the time to reach all replicas, which the single-replica layout would win by replicating nothing.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, Study, Subject};
+use super::{Attach, Experiment, Question, Study};
 use crate::lab::format::listed;
 use crate::lab::plan::shape::Scheme;
-use crate::lab::summary::criteria::{MEMORY, MESSAGES, SURVIVED};
-use crate::lab::summary::lists::List;
+use crate::lab::summary::criteria::{FAILURES_SURVIVED, MEMORY, MESSAGES_PER_WRITE};
+use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::row::{Row, split_by};
 use crate::text::counted;
 
 /// Runs at a fixed request rate, and compares modes and layouts. It cannot measure a running cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "layouts",
-    defaults: "--shards=12 --quick",
-    attach: Attach::Never { why: "a running cluster cannot change its layout", flags: "--nodes 6" },
-    subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode, List::Layout], answer }),
+    default_flags: "--shards=12 --quick",
+    attach: Attach::Never {
+        why: "a running cluster cannot change its layout",
+        replay_flags: "--nodes 6",
+    },
+    experiment: Experiment::FixedRate(Study {
+        topic: TOPIC,
+        compared: &[Parameter::Mode, Parameter::Layout],
+        answer,
+    }),
 };
 
 /// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "What does each layout cost, and what does it survive?",
-    selects: |row, _| row.shape().is_some(),
-    columns: |_| &[MEMORY, SURVIVED, MESSAGES],
+    includes_row: |row, _| row.shape().is_some(),
+    columns: |_| &[MEMORY, FAILURES_SURVIVED, MESSAGES_PER_WRITE],
     plot: Plot::Bars,
     note: "Replicated: every node holds every key. Partitioned: one copy of each shard. Both: several copies of each \
         shard. Failures survived, computed from the \
@@ -34,12 +41,12 @@ const TOPIC: Topic = Topic {
 /// Returns the sentences of the report's answer: the memory of each layout in the first mode, and for each mode the
 /// failures that each layout survives.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
-    let modes = split_by(rows.iter().copied(), |row| row.level());
+    let modes = split_by(rows.iter().copied(), |row| row.mode_name());
     let memory =
-        list_by_layout(&modes[0].1, |row| Some(MEMORY.figure(row) + row.incomplete_suffix()))?;
+        list_by_layout(&modes[0].1, |row| Some(MEMORY.formatted(row) + row.incomplete_suffix()))?;
     let survived = modes.iter().filter_map(|(mode, rows)| {
         let counts = list_by_layout(rows, |row| {
-            SURVIVED.value(row).map(|it| match it as usize {
+            FAILURES_SURVIVED.value(row).map(|failures| match failures as usize {
                 // Only the first item has the noun: "2 failures when replicated, none when …".
                 count if std::ptr::eq(row, rows[0]) => counted(count, "failure"),
                 0 => "none".to_owned(),
@@ -52,11 +59,11 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
 }
 
 /// Lists each row's value with its layout, as in "600 B when replicated and 400 B with both".
-fn list_by_layout(rows: &[&Row], figure: impl Fn(&Row) -> Option<String>) -> Option<String> {
+fn list_by_layout(rows: &[&Row], format_value: impl Fn(&Row) -> Option<String>) -> Option<String> {
     let parts = rows.iter().map(|row| {
         let shape = row.shape()?;
         let preposition = if shape.scheme == Scheme::Both { "with" } else { "when" };
-        Some(format!("{} {preposition} {shape}", figure(row)?))
+        Some(format!("{} {preposition} {shape}", format_value(row)?))
     });
     Some(listed(parts.collect::<Option<Vec<_>>>()?, "and"))
 }

@@ -3,20 +3,23 @@
 
 use crate::lab::format::listed;
 use crate::lab::results::result::RunResult;
-use crate::lab::summary::criteria::{AVAILABLE, CONFLICTS};
-use crate::lab::summary::lists::List;
+use crate::lab::summary::criteria::{AVAILABILITY, CONFLICTS};
+use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::row::Row;
 use crate::text::counted;
 
 /// Returns at most two sentences: one on failed writes, or on slow ones if none failed, and one on conflicts.
 pub(super) fn remarks(rows: &[&Row]) -> impl Iterator<Item = String> {
-    failures(rows).or_else(|| worst_availability(rows)).into_iter().chain(conflicts(rows))
+    describe_failures(rows)
+        .or_else(|| describe_worst_availability(rows))
+        .into_iter()
+        .chain(describe_conflicts(rows))
 }
 
 /// Describes the failed writes and diverged nodes, summed over all rows. The report's notes name the affected rows.
-fn failures(rows: &[&Row]) -> Option<String> {
+fn describe_failures(rows: &[&Row]) -> Option<String> {
     let sum = |count: fn(&RunResult) -> usize| {
-        rows.iter().map(|row| row.total(count)).fold(0, usize::saturating_add)
+        rows.iter().map(|row| row.sum_over_runs(count)).fold(0, usize::saturating_add)
     };
     let counts = [
         (sum(|it| it.writes.saturating_sub(it.acked)), "write", "got no acknowledgement"),
@@ -28,22 +31,26 @@ fn failures(rows: &[&Row]) -> Option<String> {
     let text =
         listed(parts.map(|(count, noun, predicate)| counted(count, noun) + " " + predicate), "and");
     let incomplete = Vec::from_iter(rows.iter().copied().filter(|it| !it.totals.complete));
-    let scope = match &List::Mode.values(&incomplete)[..] {
-        [mode] if List::Mode.primary_default(rows).is_some() => format!(" in {mode} mode"),
+    let scope = match &Parameter::Mode.values(&incomplete)[..] {
+        [mode] if Parameter::Mode.headline_value(rows).is_some() => format!(" in {mode} mode"),
         _ => String::new(),
     };
     (!text.is_empty()).then(|| format!("Over all runs{scope}, {text}."))
 }
 
 /// Reports the lowest share of clients that were served within a second, unless it is 100 %.
-fn worst_availability(rows: &[&Row]) -> Option<String> {
-    let served = rows.iter().filter_map(|row| Some((AVAILABLE.value(row)?, row)));
+fn describe_worst_availability(rows: &[&Row]) -> Option<String> {
+    let served = rows.iter().filter_map(|row| Some((AVAILABILITY.value(row)?, row)));
     let (_, row) = served.filter(|it| it.0 < 100.0).min_by(|a, b| a.0.total_cmp(&b.0))?;
-    Some(format!("At worst, {} were served within 1 s ({}).", AVAILABLE.figure(row), row.level()))
+    Some(format!(
+        "At worst, {} were served within 1 s ({}).",
+        AVAILABILITY.formatted(row),
+        row.mode_name()
+    ))
 }
 
 /// Reports the highest share of writes that were discarded for a concurrent write.
-fn conflicts(rows: &[&Row]) -> Option<String> {
+fn describe_conflicts(rows: &[&Row]) -> Option<String> {
     let affected = || rows.iter().filter(|row| row.has_conflicts());
     let shares = affected().filter_map(|row| Some((CONFLICTS.value(row)?, row)));
     let (_, row) = shares.max_by(|a, b| a.0.total_cmp(&b.0))?;
@@ -53,5 +60,5 @@ fn conflicts(rows: &[&Row]) -> Option<String> {
     } else {
         format!("in {} mode", row.summary.consistency)
     };
-    Some(format!("Conflicts discarded {bound}{} of the writes {scope}.", CONFLICTS.figure(row)))
+    Some(format!("Conflicts discarded {bound}{} of the writes {scope}.", CONFLICTS.formatted(row)))
 }

@@ -33,9 +33,9 @@ mod topics;
 pub(super) mod view;
 mod voters;
 
-use self::throughput::Scaling;
+use self::throughput::PeakStudy;
 use self::view::Topic;
-use crate::lab::summary::lists::List;
+use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::row::Row;
 
 /// All questions, in the lecture's order.
@@ -60,9 +60,9 @@ pub(crate) struct Question {
     /// The word after `compare` on the command line.
     pub(crate) name: &'static str,
     /// The default flags of `compare`, separated by spaces, with `=` before each value.
-    defaults: &'static str,
+    default_flags: &'static str,
     pub(crate) attach: Attach,
-    subject: Subject,
+    experiment: Experiment,
 }
 
 /// Whether and how a question can be measured on a running cluster (`--attach`).
@@ -71,7 +71,7 @@ pub(crate) enum Attach {
     /// The question can be measured there.
     With {
         /// These replace the question's own default flags.
-        defaults: &'static str,
+        default_flags: &'static str,
         /// Whether it runs without the user's help, such as making a node fail. `compare lecture --attach` runs only
         /// such questions.
         is_unattended: bool,
@@ -81,16 +81,16 @@ pub(crate) enum Attach {
         /// The reason, phrased to follow "because".
         why: &'static str,
         /// The extra flags that the question needs on such a profile.
-        flags: &'static str,
+        replay_flags: &'static str,
     },
 }
 
 /// The kind of load that a question runs, with the code that reports on it.
-enum Subject {
+enum Experiment {
     /// Clients send requests at a given rate, and latencies are measured.
-    Load(Study),
+    FixedRate(Study),
     /// Clients send as fast as they get replies (`--peak`), and the rate is measured.
-    Peak(Scaling),
+    PeakThroughput(PeakStudy),
 }
 
 /// How a question about a load at a fixed rate is reported.
@@ -98,7 +98,7 @@ struct Study {
     /// The report's table and chart.
     topic: Topic,
     /// The parameters whose values the answer compares. The answer gets rows with one value of every other parameter.
-    lists: &'static [List],
+    compared: &'static [Parameter],
     /// Generates the answer's sentences from at least one row, or returns `None` if the rows cannot answer the
     /// question. Sentences begin in lower case, so that a phrase with the fixed parameter values can precede them.
     answer: fn(&[&Row]) -> Option<Vec<String>>,
@@ -112,8 +112,8 @@ impl Question {
     /// Returns the default flags, which differ for a running cluster (`--attach`).
     pub(crate) fn defaults(&self, is_attached: bool) -> &'static str {
         match self.attach {
-            Attach::With { defaults, .. } if is_attached => defaults,
-            _ => self.defaults,
+            Attach::With { default_flags, .. } if is_attached => default_flags,
+            _ => self.default_flags,
         }
     }
 
@@ -127,14 +127,15 @@ impl Question {
     /// matters to it.
     pub(crate) fn replay(&self) -> String {
         let links = if self.is_peak() { "" } else { " --simulate --profiles ours.toml" };
-        let flags = if let Attach::Never { flags, .. } = self.attach { flags } else { "" };
-        format!("quorumor compare {}{links} {flags}", self.name).trim_end().to_owned()
+        let replay_flags =
+            if let Attach::Never { replay_flags, .. } = self.attach { replay_flags } else { "" };
+        format!("quorumor compare {}{links} {replay_flags}", self.name).trim_end().to_owned()
     }
 
     pub(crate) fn title(&self) -> &'static str {
-        match &self.subject {
-            Subject::Load(study) => study.topic.title,
-            Subject::Peak(scaling) => scaling.title,
+        match &self.experiment {
+            Experiment::FixedRate(study) => study.topic.title,
+            Experiment::PeakThroughput(study) => study.title,
         }
     }
 
@@ -144,9 +145,9 @@ impl Question {
     }
 
     fn study(&self) -> Option<&Study> {
-        match &self.subject {
-            Subject::Load(study) => Some(study),
-            Subject::Peak(_) => None,
+        match &self.experiment {
+            Experiment::FixedRate(study) => Some(study),
+            Experiment::PeakThroughput(_) => None,
         }
     }
 }
@@ -162,6 +163,6 @@ fn paragraph(scope: &str, mut sentences: Vec<String>) -> String {
 }
 
 /// Returns the first eventual-mode row and the first strong-mode row.
-fn by_mode<'a>(rows: &[&'a Row]) -> [Option<&'a Row>; 2] {
+fn first_row_per_mode<'a>(rows: &[&'a Row]) -> [Option<&'a Row>; 2] {
     [false, true].map(|is_strong| rows.iter().copied().find(|it| it.is_strong() == is_strong))
 }

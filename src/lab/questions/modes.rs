@@ -5,34 +5,40 @@
 //! live replicas. One row `beats` another in a metric if all of its runs had a lower value.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, Study, Subject, by_mode};
+use super::{Attach, Experiment, Question, Study, first_row_per_mode};
 use crate::lab::format::{listed, multiple, times};
-use crate::lab::summary::criteria::{AVAILABLE, MESSAGES, STALE, TO_ALL, WRITER};
-use crate::lab::summary::lists::List;
-use crate::lab::summary::ranking::{against, beats, ratio, winner};
+use crate::lab::summary::criteria::{
+    AVAILABILITY, MESSAGES_PER_WRITE, STALE_READ_SHARE, TIME_TO_ALL, WRITE_LATENCY,
+};
+use crate::lab::summary::lists::Parameter;
+use crate::lab::summary::ranking::{beats, format_against, ratio, winner_and_loser};
 use crate::lab::summary::row::Row;
 
 /// Runs at a fixed request rate, and compares modes and gossip strategies. It can also measure a running cluster
 /// (`--attach`) without the user's help.
 pub(super) const QUESTION: Question = Question {
     name: "modes",
-    defaults: "--quick --profiles=lan",
-    attach: Attach::With { defaults: "--quick --writes=100 --rate=50", is_unattended: true },
-    subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode, List::Strategy], answer }),
+    default_flags: "--quick --profiles=lan",
+    attach: Attach::With { default_flags: "--quick --writes=100 --rate=50", is_unattended: true },
+    experiment: Experiment::FixedRate(Study {
+        topic: TOPIC,
+        compared: &[Parameter::Mode, Parameter::Strategy],
+        answer,
+    }),
 };
 
 /// The report's table and chart. Rows with experimental gossip (rumors or synchronous "classic" rounds) have their own.
 pub(super) const TOPIC: Topic = Topic {
     title: "How long does a write take, and what does it cost?",
-    selects: |row, _| {
+    includes_row: |row, _| {
         let conditions = &row.totals.conditions;
         row.summary.writes > 0 && conditions.rumor.is_none() && !conditions.classic
     },
     columns: |rows| {
-        if is_all_served(rows) {
-            &[WRITER, TO_ALL, STALE, MESSAGES]
+        if are_all_served_in_time(rows) {
+            &[WRITE_LATENCY, TIME_TO_ALL, STALE_READ_SHARE, MESSAGES_PER_WRITE]
         } else {
-            &[AVAILABLE, WRITER, TO_ALL, STALE]
+            &[AVAILABILITY, WRITE_LATENCY, TIME_TO_ALL, STALE_READ_SHARE]
         }
     },
     plot: Plot::Bars,
@@ -46,64 +52,76 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let mut rows = rows.to_vec();
     // Rows with eager push go first, so that one of them represents eventual mode.
     rows.sort_by_key(|row| !row.summary.eager);
-    let modes = Vec::from_iter(by_mode(&rows).into_iter().flatten());
-    if !is_all_served(&modes) {
-        let per_mode =
-            modes.iter().map(|it| format!("{} in {} mode", AVAILABLE.figure(it), it.level()));
+    let modes = Vec::from_iter(first_row_per_mode(&rows).into_iter().flatten());
+    if !are_all_served_in_time(&modes) {
+        let per_mode = modes
+            .iter()
+            .map(|it| format!("{} in {} mode", AVAILABILITY.formatted(it), it.mode_name()));
         let shares = listed(per_mode, "and");
         return Some(vec![format!("the share of clients served within 1 s was {shares}.")]);
     }
-    let first = match modes[..] {
+    let main_sentence = match modes[..] {
         [eventual, strong] if eventual.totals.complete && strong.totals.complete => {
-            compared(eventual, strong)
+            compare_modes(eventual, strong)
         }
         _ => {
             let per_mode = modes.iter().map(|it| {
                 if it.totals.complete {
-                    format!("{} mode reached all nodes in {}", it.level(), TO_ALL.figure(it))
+                    format!(
+                        "{} mode reached all nodes in {}",
+                        it.mode_name(),
+                        TIME_TO_ALL.formatted(it)
+                    )
                 } else {
-                    format!("{} mode did not converge", it.level())
+                    format!("{} mode did not converge", it.mode_name())
                 }
             });
             listed(per_mode, "and") + "."
         }
     };
-    Some([first].into_iter().chain(rounds_alone(&rows)).collect())
+    Some([main_sentence].into_iter().chain(describe_rounds_alone(&rows)).collect())
 }
 
-fn is_all_served(rows: &[&Row]) -> bool {
-    rows.iter().all(|row| AVAILABLE.value(row) == Some(100.0))
+fn are_all_served_in_time(rows: &[&Row]) -> bool {
+    rows.iter().all(|row| AVAILABILITY.value(row) == Some(100.0))
 }
 
 /// Says which mode reached all nodes sooner, and what that mode paid in stale reads or else in messages.
-fn compared(eventual: &Row, strong: &Row) -> String {
-    let Some([fast, slow]) = winner(TO_ALL, eventual, strong) else {
-        let (figures, tradeoff) = (against(TO_ALL, eventual, strong), stale(eventual, strong));
+fn compare_modes(eventual: &Row, strong: &Row) -> String {
+    let Some([fast, slow]) = winner_and_loser(TIME_TO_ALL, eventual, strong) else {
+        let (figures, tradeoff) =
+            (format_against(TIME_TO_ALL, eventual, strong), stale_reads_clause(eventual, strong));
         let tradeoff = tradeoff.unwrap_or_default();
         return format!("eventual mode was not clearly faster than strong ({figures}){tradeoff}.");
     };
-    let factor = ratio(TO_ALL, slow, fast).map(|it| times(it) + " ").unwrap_or_default();
-    let messages = ratio(MESSAGES, fast, slow).filter(|_| beats(MESSAGES, slow, fast));
-    let tradeoff =
-        stale(fast, slow).or(messages.map(|it| format!(", but took {} the messages", times(it))));
+    let factor = ratio(TIME_TO_ALL, slow, fast).map(|it| times(it) + " ").unwrap_or_default();
+    let messages =
+        ratio(MESSAGES_PER_WRITE, fast, slow).filter(|_| beats(MESSAGES_PER_WRITE, slow, fast));
+    let tradeoff = stale_reads_clause(fast, slow)
+        .or(messages.map(|it| format!(", but took {} the messages", times(it))));
     format!(
         "{} mode reached all nodes {factor}sooner than {} ({}){}.",
-        fast.level(),
-        slow.level(),
-        against(TO_ALL, fast, slow),
+        fast.mode_name(),
+        slow.mode_name(),
+        format_against(TIME_TO_ALL, fast, slow),
         tradeoff.unwrap_or_default()
     )
 }
 
 /// Returns a clause on the stale reads of `row`, if it clearly has more of them than `other`.
-fn stale(row: &Row, other: &Row) -> Option<String> {
-    let share = if STALE.value(row)? < 100.0 { STALE.figure(row) + " of " } else { String::new() };
-    beats(STALE, other, row).then(|| format!(", but {share}reads right after a write were stale"))
+fn stale_reads_clause(row: &Row, other: &Row) -> Option<String> {
+    let share = if STALE_READ_SHARE.value(row)? < 100.0 {
+        STALE_READ_SHARE.formatted(row) + " of "
+    } else {
+        String::new()
+    };
+    beats(STALE_READ_SHARE, other, row)
+        .then(|| format!(", but {share}reads right after a write were stale"))
 }
 
 /// Returns a sentence on eventual mode without eager push, if that was measured. `rows` must have those with eager push
 /// first.
-fn rounds_alone(rows: &[&Row]) -> Option<String> {
+fn describe_rounds_alone(rows: &[&Row]) -> Option<String> {
     let mut eventual = rows.iter().filter(|it| !it.is_strong());
     let eager = eventual.next()?;
     if !eager.summary.eager {
@@ -112,7 +130,12 @@ fn rounds_alone(rows: &[&Row]) -> Option<String> {
         );
     }
     let rounds = eventual.next()?;
-    let factor = multiple(ratio(MESSAGES, rounds, eager)?);
-    let messages = winner(MESSAGES, rounds, eager).map(|_| format!(", with {factor} the messages"));
-    Some(format!("rounds alone took {}{}.", TO_ALL.figure(rounds), messages.unwrap_or_default()))
+    let factor = multiple(ratio(MESSAGES_PER_WRITE, rounds, eager)?);
+    let messages = winner_and_loser(MESSAGES_PER_WRITE, rounds, eager)
+        .map(|_| format!(", with {factor} the messages"));
+    Some(format!(
+        "rounds alone took {}{}.",
+        TIME_TO_ALL.formatted(rounds),
+        messages.unwrap_or_default()
+    ))
 }

@@ -3,11 +3,13 @@
 //! receiver.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, Study, Subject};
+use super::{Attach, Experiment, Question, Study};
 use crate::lab::format::{bytes, listed, times};
 use crate::lab::results::statistics::Spread;
-use crate::lab::summary::criteria::{BYTES, Metric, TO_ALL, WORST, WRITER, metric};
-use crate::lab::summary::lists::{List, SIZE};
+use crate::lab::summary::criteria::{
+    BYTES_PER_WRITE, Metric, TIME_TO_ALL, TIME_TO_ALL_MAX, WRITE_LATENCY, metric,
+};
+use crate::lab::summary::lists::{CLUSTER_SIZE, Parameter};
 use crate::lab::summary::row::Row;
 use crate::text::counted;
 
@@ -15,13 +17,13 @@ use crate::text::counted;
 /// can also measure a running cluster (`--attach`) without the user's help.
 pub(super) const QUESTION: Question = Question {
     name: "pictures",
-    defaults: "--simulate --profiles=narrow --nodes=2,4,8,12,20 --values=1mb --consistency=eventual \
+    default_flags: "--simulate --profiles=narrow --nodes=2,4,8,12,20 --values=1mb --consistency=eventual \
         --strategies=eager+push-pull --writes=3 --rate=0.1 --even",
     attach: Attach::With {
-        defaults: "--values=1mb --writes=5 --rate=0.25 --even --runs=1 --deadline=1m",
+        default_flags: "--values=1mb --writes=5 --rate=0.25 --even --runs=1 --deadline=1m",
         is_unattended: true,
     },
-    subject: Subject::Load(Study { topic: TOPIC, lists: &[SIZE], answer }),
+    experiment: Experiment::FixedRate(Study { topic: TOPIC, compared: &[CLUSTER_SIZE], answer }),
 };
 
 /// The smallest value that counts as a picture. A smaller one's time is mostly latency.
@@ -30,7 +32,7 @@ const PICTURE_BYTES_MIN: usize = 10_000;
 /// The report's table and chart. The calculated times appear only if the writer's port has a known limit.
 const TOPIC: Topic = Topic {
     title: "How soon do all peers have a picture?",
-    selects: |row, _| {
+    includes_row: |row, _| {
         let conditions = &row.totals.conditions;
         row.runs[0].result.value_bytes >= PICTURE_BYTES_MIN
             && conditions.workload.is_none()
@@ -38,13 +40,13 @@ const TOPIC: Topic = Topic {
             && row.shape().is_none()
     },
     columns: |rows| {
-        if (ONE_COPY_TIME.of)(rows[0]).median.is_some() {
-            &[TO_ALL, ONE_COPY_TIME, SINGLE_SENDER_TIME, BYTES]
+        if (ONE_COPY_TIME.spread_of)(rows[0]).median.is_some() {
+            &[TIME_TO_ALL, ONE_COPY_TIME, SINGLE_SENDER_TIME, BYTES_PER_WRITE]
         } else {
-            &[TO_ALL, WORST, WRITER, BYTES]
+            &[TIME_TO_ALL, TIME_TO_ALL_MAX, WRITE_LATENCY, BYTES_PER_WRITE]
         }
     },
-    plot: Plot::Bounded(TO_ALL, &[ONE_COPY_TIME, SINGLE_SENDER_TIME]),
+    plot: Plot::VersusCalculated(TIME_TO_ALL, &[ONE_COPY_TIME, SINGLE_SENDER_TIME]),
     note: "The limit is the time of one copy through the writer's port. One sender that serves everybody takes that time for \
         each receiver. On a switch, Quorumor's receivers pass the pieces of a large value on to each other.",
 };
@@ -57,10 +59,15 @@ pub(super) const ATTACHED: Study = Study {
             where that is faster.",
         ..TOPIC
     },
-    lists: &[List::Mode],
+    compared: &[Parameter::Mode],
     answer: |rows| {
         let times = rows.iter().map(|it| {
-            format!("{} in {} mode{}", TO_ALL.figure(it), it.level(), it.incomplete_suffix())
+            format!(
+                "{} in {} mode{}",
+                TIME_TO_ALL.formatted(it),
+                it.mode_name(),
+                it.incomplete_suffix()
+            )
         });
         let size = bytes(rows[0].runs[0].result.value_bytes as f64);
         Some(vec![format!(
@@ -96,24 +103,26 @@ fn transmit_time(row: &Row, copies: usize) -> Spread {
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let mut rows = Vec::from_iter(rows.iter().copied().filter(|it| it.totals.complete));
     rows.sort_by_key(|row| row.summary.nodes);
-    let (large, smaller) = rows.split_last()?;
+    let (largest, smaller) = rows.split_last()?;
     let peers = |row: &Row| counted(receivers(row) + 1, "peer");
-    let extremes = smaller.first().into_iter().chain([large]);
-    let reached = extremes.map(|row| format!("{} after {}", peers(row), TO_ALL.figure(row)));
-    let size = bytes(large.runs[0].result.value_bytes as f64);
+    let extremes = smaller.first().into_iter().chain([largest]);
+    let reached =
+        extremes.map(|row| format!("{} after {}", peers(row), TIME_TO_ALL.formatted(row)));
+    let size = bytes(largest.runs[0].result.value_bytes as f64);
     let mut sentences = vec![format!("a picture of {size} was on {}.", listed(reached, "and"))];
-    if ONE_COPY_TIME.value(large) > Some(0.0) {
-        let time = TO_ALL.value(large)?;
-        let comparison = match SINGLE_SENDER_TIME.value(large)? / time {
+    if ONE_COPY_TIME.value(largest) > Some(0.0) {
+        let time = TIME_TO_ALL.value(largest)?;
+        let comparison = match SINGLE_SENDER_TIME.value(largest)? / time {
             // A gain of less than 10 % counts as none.
             factor @ 1.1.. => format!("{} as long", times(factor)),
             _ => "so nothing was gained here".to_owned(),
         };
-        let [limit, single_sender] = [ONE_COPY_TIME, SINGLE_SENDER_TIME].map(|it| it.figure(large));
+        let [limit, single_sender] =
+            [ONE_COPY_TIME, SINGLE_SENDER_TIME].map(|it| it.formatted(largest));
         sentences.push(format!("one copy alone takes {limit}, by calculation."));
         sentences.push(format!(
             "with {}, a sender that served everybody itself would need {single_sender}, {comparison}.",
-            peers(large)
+            peers(largest)
         ));
     }
     Some(sentences)

@@ -1,31 +1,37 @@
 //! `compare reads`: the cost of a read at each kind of node (`--read-at`) or in each mode, and whether it can be stale.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, Study, Subject};
+use super::{Attach, Experiment, Question, Study};
 use crate::lab::format::listed;
-use crate::lab::summary::criteria::{AVAILABLE, OPERATION_MESSAGES, READER, STALE, WRITER};
-use crate::lab::summary::lists::List;
+use crate::lab::summary::criteria::{
+    AVAILABILITY, MESSAGES_PER_OPERATION, READ_LATENCY, STALE_READ_SHARE, WRITE_LATENCY,
+};
+use crate::lab::summary::lists::Parameter;
 use crate::lab::summary::row::Row;
 
 /// Runs at a fixed request rate, and compares modes and read locations. It can also measure a running cluster
 /// (`--attach`) without the user's help.
 pub(super) const QUESTION: Question = Question {
     name: "reads",
-    defaults: "--read-at=primary,backup,non-voter,local --consistency=strong --profiles=wifi",
+    default_flags: "--read-at=primary,backup,non-voter,local --consistency=strong --profiles=wifi",
     attach: Attach::With {
-        defaults: "--read-at=primary,backup,non-voter,local --runs=1",
+        default_flags: "--read-at=primary,backup,non-voter,local --runs=1",
         is_unattended: true,
     },
-    subject: Subject::Load(Study { topic: TOPIC, lists: &[List::Mode, List::ReadAt], answer }),
+    experiment: Experiment::FixedRate(Study {
+        topic: TOPIC,
+        compared: &[Parameter::Mode, Parameter::ReadAt],
+        answer,
+    }),
 };
 
 /// The report's table and chart, for the rows that measure reads.
 const TOPIC: Topic = Topic {
     title: "Where do reads go, and what do they cost?",
-    selects: |row, _| row.totals.conditions.counts_reads(),
+    includes_row: |row, _| row.totals.conditions.counts_reads(),
     columns: |rows| match rows[0].totals.conditions.read_at {
-        Some(_) => &[READER, STALE, OPERATION_MESSAGES, AVAILABLE],
-        None => &[READER, WRITER, STALE, OPERATION_MESSAGES],
+        Some(_) => &[READ_LATENCY, STALE_READ_SHARE, MESSAGES_PER_OPERATION, AVAILABILITY],
+        None => &[READ_LATENCY, WRITE_LATENCY, STALE_READ_SHARE, MESSAGES_PER_OPERATION],
     },
     plot: Plot::Bars,
     note: "In strong mode even the primary checks with a majority, a non-voter forwards the read, and a local read \
@@ -35,25 +41,38 @@ const TOPIC: Topic = Topic {
 
 /// Returns the sentences of the report's answer: the read latency of each row, and where reads were stale.
 fn answer(all: &[&Row]) -> Option<Vec<String>> {
-    let has_places = List::ReadAt.values(all).len() > 1;
+    let compares_read_locations = Parameter::ReadAt.values(all).len() > 1;
     // Eventual mode always reads locally, so only strong-mode rows can compare locations.
-    let rows = Vec::from_iter(all.iter().copied().filter(|it| it.is_strong() || !has_places));
-    let name = |row: &Row| match row.totals.conditions.read_at.filter(|_| row.is_strong()) {
-        Some(place) => place.phrase().to_owned(),
-        None => format!("in {} mode", row.level()),
-    };
-    let waits = rows.iter().map(|row| match (READER.of)(row).median {
-        Some(_) => format!("{} {}{}", READER.figure(row), name(row), row.incomplete_suffix()),
-        None => format!("without an answer {}", name(row)),
+    let rows =
+        Vec::from_iter(all.iter().copied().filter(|it| it.is_strong() || !compares_read_locations));
+    let location_or_mode =
+        |row: &Row| match row.totals.conditions.read_at.filter(|_| row.is_strong()) {
+            Some(place) => place.phrase().to_owned(),
+            None => format!("in {} mode", row.mode_name()),
+        };
+    let latency_phrases = rows.iter().map(|row| match (READ_LATENCY.spread_of)(row).median {
+        Some(_) => format!(
+            "{} {}{}",
+            READ_LATENCY.formatted(row),
+            location_or_mode(row),
+            row.incomplete_suffix()
+        ),
+        None => format!("without an answer {}", location_or_mode(row)),
     });
-    let subject = if has_places { "in strong mode, a read" } else { "a read" };
-    let mut sentences = vec![format!("{subject} waited {}.", listed(waits, "and"))];
-    let stale = rows.iter().filter(|row| STALE.value(row) > Some(0.0));
-    let stale = Vec::from_iter(stale.map(|row| format!("{} ({})", name(row), STALE.figure(row))));
-    if !stale.is_empty() {
-        let only = if stale.len() < rows.len() { "only " } else { "" };
-        sentences.push(format!("reads were stale {only}{}.", listed(stale, "and")));
-    } else if rows.iter().any(|row| row.summary.samples > 0 && STALE.value(row).is_some()) {
+    let subject = if compares_read_locations { "in strong mode, a read" } else { "a read" };
+    let mut sentences = vec![format!("{subject} waited {}.", listed(latency_phrases, "and"))];
+    let stale_phrases = rows.iter().filter(|row| STALE_READ_SHARE.value(row) > Some(0.0));
+    let stale_phrases = Vec::from_iter(
+        stale_phrases
+            .map(|row| format!("{} ({})", location_or_mode(row), STALE_READ_SHARE.formatted(row))),
+    );
+    if !stale_phrases.is_empty() {
+        let only = if stale_phrases.len() < rows.len() { "only " } else { "" };
+        sentences.push(format!("reads were stale {only}{}.", listed(stale_phrases, "and")));
+    } else if rows
+        .iter()
+        .any(|row| row.summary.samples > 0 && STALE_READ_SHARE.value(row).is_some())
+    {
         // This needs acknowledged writes and a measured share. Otherwise no read could have been found stale.
         sentences.push("no read was stale.".to_owned());
     }

@@ -5,12 +5,12 @@
 //! writes that it missed.
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, Study, Subject};
+use super::{Attach, Experiment, Question, Study};
 use crate::lab::format::times;
 use crate::lab::plan::point::Joiner;
-use crate::lab::summary::criteria::{CATCH_UP, CATCH_UP_BYTES};
-use crate::lab::summary::lists::List;
-use crate::lab::summary::ranking::{against, ratio, winner};
+use crate::lab::summary::criteria::{CATCH_UP_BYTES, CATCH_UP_TIME};
+use crate::lab::summary::lists::Parameter;
+use crate::lab::summary::ranking::{format_against, ratio, winner_and_loser};
 use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 use crate::text::counted;
@@ -21,14 +21,14 @@ use crate::text::counted;
 /// The network is slow, so that the bytes sent determine the time. On `lan`, CPU time would dominate.
 pub(super) const QUESTION: Question = Question {
     name: "recovery",
-    defaults: "--missed=100,1000 --consistency=strong --profiles=narrow --keys=4000 --rate=1500",
+    default_flags: "--missed=100,1000 --consistency=strong --profiles=narrow --keys=4000 --rate=1500",
     attach: Attach::Never {
         why: "it stops a node and adds a new one",
-        flags: "--nodes 5 --rate 200 --deadline 1m",
+        replay_flags: "--nodes 5 --rate 200 --deadline 1m",
     },
-    subject: Subject::Load(Study {
+    experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        lists: &[List::Joiner, List::Number(Swept::Missed)],
+        compared: &[Parameter::Joiner, Parameter::Number(Swept::Missed)],
         answer,
     }),
 };
@@ -36,9 +36,9 @@ pub(super) const QUESTION: Question = Question {
 /// The report's table and chart.
 const TOPIC: Topic = Topic {
     title: "How long does a node take to catch up?",
-    selects: |row, _| row.totals.conditions.joiner.is_some(),
-    columns: |_| &[CATCH_UP, CATCH_UP_BYTES],
-    plot: Plot::Curves(Swept::Missed, &[CATCH_UP, CATCH_UP_BYTES]),
+    includes_row: |row, _| row.totals.conditions.joiner.is_some(),
+    columns: |_| &[CATCH_UP_TIME, CATCH_UP_BYTES],
+    plot: Plot::Curves(Swept::Missed, &[CATCH_UP_TIME, CATCH_UP_BYTES]),
     note: "From the node's first dial until it is a full member and agrees with its peers. A new node also fetches \
         the keys from before the writes. Traffic is that of all nodes meanwhile.",
 };
@@ -65,13 +65,16 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
 
 /// Compares the catch-up times of both nodes. There is a winner only if the ranges of their runs do not overlap.
 fn describe_pair(returning: &Row, new: &Row) -> String {
-    let comparison = match (ratio(CATCH_UP, new, returning), winner(CATCH_UP, returning, new)) {
+    let comparison = match (
+        ratio(CATCH_UP_TIME, new, returning),
+        winner_and_loser(CATCH_UP_TIME, returning, new),
+    ) {
         (None, _) => "could not be ranked against".to_owned(),
         (_, None) => "was not clearly faster than".to_owned(),
         (Some(factor @ 1.0..), _) => format!("caught up {} sooner than", times(factor)),
         (Some(factor), _) => format!("took {} as long as", times(factor.recip())),
     };
     let (missed, figures) =
-        (counted(returning.summary.writes, "write"), against(CATCH_UP, returning, new));
+        (counted(returning.summary.writes, "write"), format_against(CATCH_UP_TIME, returning, new));
     format!("after missing {missed}, a returning node {comparison} a new one ({figures}).")
 }

@@ -3,8 +3,8 @@
 //! All nodes run on one machine and share its cores, which limits the *measured* rate. The *projected* rate is
 //! extrapolated from CPU time to a machine per node.
 
-use super::throughput::{Scaling, speed};
-use super::{Attach, Question, Subject};
+use super::throughput::{PeakStudy, speedup_phrase};
+use super::{Attach, Experiment, Question};
 use crate::lab::format::listed;
 use crate::lab::plan::mix::Mix;
 use crate::lab::plan::shape::Scheme;
@@ -14,12 +14,17 @@ use crate::text::counted;
 /// Measures peak throughput at several cluster sizes. It cannot measure a running cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "scale-out",
-    defaults: "--peak --nodes=1,3,6 --shards=12 --replicas=1 --workload=ycsb-c,ycsb-a --runs=3 --quick",
-    attach: Attach::Never { why: "it starts clusters of other sizes, under full load", flags: "" },
-    subject: Subject::Peak(Scaling {
+    default_flags: "--peak --nodes=1,3,6 --shards=12 --replicas=1 --workload=ycsb-c,ycsb-a --runs=3 --quick",
+    attach: Attach::Never {
+        why: "it starts clusters of other sizes, under full load",
+        replay_flags: "",
+    },
+    experiment: Experiment::PeakThroughput(PeakStudy {
         title: "Do more nodes serve more requests?",
-        axis: ("Nodes", |it| it.nodes),
-        scope: |it| format!("in {} mode with {}", it.consistency, counted(it.threads, "thread")),
+        axis: ("Nodes", |setup| setup.nodes),
+        scope: |setup| {
+            format!("in {} mode with {}", setup.consistency, counted(setup.threads, "thread"))
+        },
         answer,
     }),
 };
@@ -28,28 +33,31 @@ pub(super) const QUESTION: Question = Question {
 /// for a workload with writes. Returns `None` with fewer than two sizes, or if no two rows are comparable.
 fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
     let sizes = || rows.iter().map(|it| it.setup.nodes);
-    let (few, many) = sizes().min().zip(sizes().max()).filter(|it| it.0 < it.1)?;
+    let (fewest, most) = sizes().min().zip(sizes().max()).filter(|it| it.0 < it.1)?;
     let is_projected = rows.iter().all(|it| it.projected.median.is_some());
     let rate = |workload, scheme, nodes| {
-        let mut alike = rows.iter().filter(|it| it.setup.workload == workload);
-        let row = alike.find(|it| (it.setup.layout.scheme, it.setup.nodes) == (scheme, nodes))?;
+        let mut same_workload = rows.iter().filter(|it| it.setup.workload == workload);
+        let row =
+            same_workload.find(|it| (it.setup.layout.scheme, it.setup.nodes) == (scheme, nodes))?;
         Some(if is_projected { row.projected } else { row.measured })
     };
     // Each scheme (replicated or partitioned) comes with its name in the sentence.
-    let sentence = |workload: Mix, schemes: &[(Scheme, &str)]| {
-        let each = Vec::from_iter(schemes.iter().filter_map(|(scheme, name)| {
+    let describe_workload = |workload: Mix, schemes: &[(Scheme, &str)]| {
+        let speedups = Vec::from_iter(schemes.iter().filter_map(|(scheme, name)| {
             // Sharding a single node gains nothing, so its baseline is the unsharded layout.
-            let base = rate(workload, if few == 1 { Scheme::Replicated } else { *scheme }, few)?;
-            Some(format!("{} with {name}", speed(rate(workload, *scheme, many)?, base)?))
+            let base =
+                rate(workload, if fewest == 1 { Scheme::Replicated } else { *scheme }, fewest)?;
+            Some(format!("{} with {name}", speedup_phrase(rate(workload, *scheme, most)?, base)?))
         }));
-        each.first()?;
+        speedups.first()?;
         let verb = if is_projected { "would be" } else { "were" };
-        let (load, speeds) = (workload.phrase(), listed(each, "and"));
-        Some(format!("{load}, {many} nodes in place of {few} {verb} {speeds}."))
+        let (load, all_speedups) = (workload.phrase(), listed(speedups, "and"));
+        Some(format!("{load}, {most} nodes in place of {fewest} {verb} {all_speedups}."))
     };
     let both = [(Scheme::Partitioned, "single-copy shards"), (Scheme::Replicated, "replicas")];
-    let mut sentences = Vec::from_iter(sentence(Mix::YcsbC, &both[1..]));
-    sentences.extend([Mix::YcsbA, Mix::YcsbB].into_iter().find_map(|it| sentence(it, &both)));
+    let mut sentences = Vec::from_iter(describe_workload(Mix::YcsbC, &both[1..]));
+    sentences
+        .extend([Mix::YcsbA, Mix::YcsbB].into_iter().find_map(|it| describe_workload(it, &both)));
     sentences.first()?;
     let cores = counted(cores, "core");
     sentences.push(if is_projected {

@@ -3,8 +3,8 @@
 //! The node shares the machine's cores with its clients, which limits the *measured* rate. The *projected* rate is
 //! extrapolated from CPU time to a core per thread.
 
-use super::throughput::{Scaling, speed};
-use super::{Attach, Question, Subject};
+use super::throughput::{PeakStudy, speedup_phrase};
+use super::{Attach, Experiment, Question};
 use crate::lab::format::listed;
 use crate::lab::results::statistics::Spread;
 use crate::lab::summary::peak::Row;
@@ -13,15 +13,17 @@ use crate::text::counted;
 /// Measures peak throughput at several thread counts. It cannot measure a running cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "scale-up",
-    defaults: "--peak --threads=1,2 --nodes=1 --workload=ycsb-c --runs=3",
+    default_flags: "--peak --threads=1,2 --nodes=1 --workload=ycsb-c --runs=3",
     attach: Attach::Never {
         why: "it starts nodes with other numbers of threads, under full load",
-        flags: "",
+        replay_flags: "",
     },
-    subject: Subject::Peak(Scaling {
+    experiment: Experiment::PeakThroughput(PeakStudy {
         title: "Do more threads serve more requests?",
-        axis: ("Threads", |it| it.threads),
-        scope: |it| format!("on {} ({}, {})", counted(it.nodes, "node"), it.consistency, it.layout),
+        axis: ("Threads", |setup| setup.threads),
+        scope: |setup| {
+            format!("on {} ({}, {})", counted(setup.nodes, "node"), setup.consistency, setup.layout)
+        },
         answer,
     }),
 };
@@ -30,22 +32,23 @@ pub(super) const QUESTION: Question = Question {
 /// Returns `None` with fewer than two thread counts, or if a workload lacks its row for the fewest.
 fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
     let threads = || rows.iter().map(|it| it.setup.threads);
-    let (few, many) = threads().min().zip(threads().max()).filter(|it| it.0 < it.1)?;
-    let speeds = |rate: fn(&Row) -> Spread| {
-        let each = rows.iter().filter(|it| it.setup.threads == many).map(|row| {
+    let (fewest, most) = threads().min().zip(threads().max()).filter(|it| it.0 < it.1)?;
+    let list_speedups = |rate: fn(&Row) -> Spread| {
+        let per_workload = rows.iter().filter(|it| it.setup.threads == most).map(|row| {
             let workload = row.setup.workload;
-            let base =
-                rows.iter().find(|it| (it.setup.threads, it.setup.workload) == (few, workload))?;
-            Some(format!("{} {}", speed(rate(row), rate(base))?, workload.phrase()))
+            let base = rows
+                .iter()
+                .find(|it| (it.setup.threads, it.setup.workload) == (fewest, workload))?;
+            Some(format!("{} {}", speedup_phrase(rate(row), rate(base))?, workload.phrase()))
         });
-        Some(listed(each.collect::<Option<Vec<_>>>()?, "and"))
+        Some(listed(per_workload.collect::<Option<Vec<_>>>()?, "and"))
     };
     let measured = format!(
-        "{many} threads in place of {few} were {}, on {} shared with the clients.",
-        speeds(|it| it.measured)?,
+        "{most} threads in place of {fewest} were {}, on {} shared with the clients.",
+        list_speedups(|it| it.measured)?,
         counted(cores, "core")
     );
-    let projected = speeds(|it| it.projected)
+    let projected = list_speedups(|it| it.projected)
         .map(|it| format!("with a core each, they are projected to be {it}."));
     Some([measured].into_iter().chain(projected).collect())
 }

@@ -69,16 +69,16 @@ fn strong(row: Value) -> Value {
     merged(&[&row, &json!({"consistency": "strong"})])
 }
 
-fn stale(percent: u32) -> Value {
+fn stale_reads(percent: u32) -> Value {
     json!({"reads": 100, "stale": percent})
 }
 
 #[test]
-fn modes() {
+fn modes_names_the_faster_mode_and_what_it_costs() {
     let rows = |ms| {
         vec![
-            json!({"ms": ms, "stale_reads": stale(80)}),
-            strong(json!({"ms": 30, "stale_reads": stale(0), "messages_per_write": 12})),
+            json!({"ms": ms, "stale_reads": stale_reads(80)}),
+            strong(json!({"ms": 30, "stale_reads": stale_reads(0), "messages_per_write": 12})),
         ]
     };
     check(
@@ -104,7 +104,7 @@ fn modes() {
 }
 
 #[test]
-fn an_answer_says_what_its_rows_lack() {
+fn rows_that_cannot_answer_a_question_get_another_answer() {
     check_named(
         Some("clocks"),
         &[json!({"eager": false})],
@@ -118,7 +118,7 @@ fn an_answer_says_what_its_rows_lack() {
 }
 
 #[test]
-fn clocks() {
+fn clocks_names_the_better_clock_only_if_the_difference_is_clear() {
     for (won, [lamport, hybrid], conclusion) in [
         (
             [10, 0],
@@ -141,7 +141,7 @@ fn clocks() {
 }
 
 #[test]
-fn failover() {
+fn failover_reports_the_pause_and_the_lost_writes() {
     for (row, effect) in [
         (json!({"ack_ms": {"max": 235}}), "paused writes for up to 235 ms, and lost no write."),
         (
@@ -161,7 +161,7 @@ fn failover() {
 }
 
 #[test]
-fn voters() {
+fn voters_reports_the_failures_survived_and_any_contradiction_of_theory() {
     // Each set is (voters, the most failures that they survive, the most failures that are tried).
     let rows = |sets: &[(u32, u32, u32)]| {
         Vec::from_iter(sets.iter().flat_map(|&(voters, survived, tried)| {
@@ -187,14 +187,16 @@ fn voters() {
 }
 
 #[test]
-fn reads() {
+fn reads_reports_each_latency_and_where_reads_were_stale() {
     for ([primary, local], conclusion) in [
         ([0, 40], "Reads were stale only locally (40.0 %)."),
         ([1, 40], "Reads were stale at the primary (1.00 %) and locally (40.0 %)."),
         ([0, 0], "No read was stale."),
     ] {
-        let row = |at, ms, share| {
-            strong(json!({"read_at": at, "read_p50_ms": ms, "stale_reads": stale(share)}))
+        let row = |location, ms, share| {
+            strong(
+                json!({"read_at": location, "read_p50_ms": ms, "stale_reads": stale_reads(share)}),
+            )
         };
         check(
             &[row("primary", 6, primary), row("local", 0, local)],
@@ -206,7 +208,7 @@ fn reads() {
 }
 
 #[test]
-fn operations() {
+fn operations_names_the_mode_that_sends_fewer_bytes() {
     for (bytes, size, sent, conclusion) in [
         (
             1_000_000,
@@ -236,7 +238,7 @@ fn operations() {
 }
 
 #[test]
-fn layouts() {
+fn layouts_reports_the_memory_and_the_failures_survived() {
     let row = |name, bytes, survived| {
         let availability = Vec::from_iter((1..=3).map(|failures| {
             let share = if failures <= survived { 100 } else { 50 };
@@ -261,7 +263,7 @@ fn layouts() {
 }
 
 #[test]
-fn recovery() {
+fn recovery_compares_a_returning_node_with_a_new_one() {
     let row = |joiner, missed, ms| json!({"joiner": joiner, "writes": missed, "catch_up_ms": ms});
     check(
         &[
@@ -281,7 +283,7 @@ fn recovery() {
 }
 
 #[test]
-fn pictures() {
+fn pictures_compares_the_measured_time_with_the_calculated_ones() {
     let row =
         |nodes, ms| json!({"nodes": nodes, "ms": ms, "value_bytes": 1_000_000, "port_mbit": 20});
     for (ms, conclusion) in [(500, "8.0 times as long"), (4_100, "so nothing was gained here")] {
@@ -355,10 +357,10 @@ fn overlapping_runs_have_no_winner() {
 }
 
 #[test]
-fn overlapping_peaks_have_no_winner() {
+fn overlapping_peak_rates_have_no_winner() {
     for (slowest, expected_text) in [(210, "2.0 times as fast"), (190, "not clearly faster")] {
         let runs = [(1, 100), (2, slowest), (1, 200), (2, 390)].map(|(threads, rate)| {
-            merged(&[&peak_run(), &rates("ycsb-a", "replicated", [1, threads, rate, rate])])
+            merged(&[&peak_run(), &peak_row("ycsb-a", "replicated", [1, threads, rate, rate])])
         });
         let mut report = peak::Report::new(String::new(), None);
         report.runs = serde_json::from_value(json!(runs)).unwrap();
@@ -373,7 +375,11 @@ fn peak_run() -> Value {
 }
 
 /// Builds a `--peak` row. A `projected` rate of 0 means that there is no projection.
-fn rates(workload: &str, layout: &str, [nodes, threads, measured, projected]: [u32; 4]) -> Value {
+fn peak_row(
+    workload: &str,
+    layout: &str,
+    [nodes, threads, measured, projected]: [u32; 4],
+) -> Value {
     json!({
         "workload": workload, "layout": {"name": layout, "shards": 1, "replicas": 1}, "nodes": nodes, "threads": threads,
         "ops_per_second": measured, "projected_ops_per_second": (projected > 0).then_some(projected),
@@ -396,8 +402,8 @@ fn check_peak(rows: &[Value], expected: &str) -> String {
 }
 
 #[test]
-fn scale_up() {
-    for (measured, projected, speed, more) in [
+fn scale_up_reports_the_measured_and_the_projected_speedup() {
+    for (measured, projected, speed, projection_sentence) in [
         (
             101,
             380,
@@ -408,23 +414,23 @@ fn scale_up() {
     ] {
         check_peak(
             &[[1, 1, 100, 200], [1, 2, measured, projected]]
-                .map(|it| rates("ycsb-c", "replicated", it)),
+                .map(|it| peak_row("ycsb-c", "replicated", it)),
             &format!(
-                "2 threads in place of 1 were {speed} for reads, on 2 cores shared with the clients.{more}"
+                "2 threads in place of 1 were {speed} for reads, on 2 cores shared with the clients.{projection_sentence}"
             ),
         );
     }
 }
 
 #[test]
-fn scale_out() {
+fn scale_out_prefers_projected_rates_to_measured_ones() {
     let mut rows = [
-        rates("ycsb-c", "replicated", [1, 1, 900, 1_000]),
-        rates("ycsb-c", "replicated", [6, 1, 600, 5_000]),
-        rates("ycsb-a", "replicated", [1, 1, 400, 500]),
-        rates("ycsb-a", "replicated", [6, 1, 100, 200]),
-        rates("ycsb-a", "partitioned", [1, 1, 300, 400]),
-        rates("ycsb-a", "partitioned", [6, 1, 401, 1_750]),
+        peak_row("ycsb-c", "replicated", [1, 1, 900, 1_000]),
+        peak_row("ycsb-c", "replicated", [6, 1, 600, 5_000]),
+        peak_row("ycsb-a", "replicated", [1, 1, 400, 500]),
+        peak_row("ycsb-a", "replicated", [6, 1, 100, 200]),
+        peak_row("ycsb-a", "partitioned", [1, 1, 300, 400]),
+        peak_row("ycsb-a", "partitioned", [6, 1, 401, 1_750]),
     ];
     check_peak(
         &rows,
@@ -445,7 +451,7 @@ fn scale_out() {
 fn added_nodes_get_no_credit_for_a_change_of_layout() {
     let rows = [("replicated", 2, 100), ("partitioned", 2, 300), ("partitioned", 3, 450)];
     check_peak(
-        &rows.map(|(layout, nodes, rate)| rates("ycsb-a", layout, [nodes, 1, rate, 0])),
+        &rows.map(|(layout, nodes, rate)| peak_row("ycsb-a", layout, [nodes, 1, rate, 0])),
         "At 50 % writes, 3 nodes in place of 2 were 1.5 times as fast with single-copy shards. All nodes shared 2 \
          cores, so more of them need not be faster.",
     );
@@ -453,20 +459,20 @@ fn added_nodes_get_no_credit_for_a_change_of_layout() {
 
 #[test]
 fn a_peak_warns_of_a_busy_machine_and_ranks_nothing_that_diverged() {
-    let mut rows =
-        [("ycsb-a", 400), ("ycsb-c", 1_000)].map(|it| rates(it.0, "replicated", [1, 1, it.1, 0]));
+    let mut rows = [("ycsb-a", 400), ("ycsb-c", 1_000)]
+        .map(|it| peak_row(it.0, "replicated", [1, 1, it.1, 0]));
     let ratio = "On 2 shared cores, compared with ycsb-a, ycsb-c was 2.5 times as fast (1,000 against 400 requests per second).";
     for (others, warns) in [(5, false), (45, true)] {
         rows[0]["others_percent"] = others.into();
         assert_eq!(check_peak(&rows, ratio).contains("machine saturated"), warns);
     }
     rows[0]["replicas_equal"] = false.into();
-    let none = "None, because the replicas did not converge in time after ycsb-a on 1 node (eventual, replicated, 1 thread).";
-    assert!(check_peak(&rows, none).contains("FAILED"));
+    let no_result = "None, because the replicas did not converge in time after ycsb-a on 1 node (eventual, replicated, 1 thread).";
+    assert!(check_peak(&rows, no_result).contains("FAILED"));
 }
 
 #[test]
-fn partition() {
+fn partition_reports_the_writable_nodes_and_the_discarded_writes() {
     for (lost, loss_text) in [(0, "lost none"), (1, "discarded 3")] {
         let rows = [strong(json!({"cut_writers": [2, 3], "lost": lost}))];
         let runs = runs(0, &merged(&[&json!(sample_run(0, 1)), &json!({"conflicts": 0})]), &rows);

@@ -3,7 +3,7 @@
 //!
 //! A `Row` is the repeated runs of one `Setup`: a mode, workload, layout, cluster size and number of threads.
 
-use super::{LECTURE, Question, Subject, paragraph};
+use super::{Experiment, LECTURE, Question, paragraph};
 use crate::lab::format::{grouped, times};
 use crate::lab::plan::peak::Setup;
 use crate::lab::results::statistics::{Spread, ratio};
@@ -11,7 +11,7 @@ use crate::lab::summary::peak::{Report, Row};
 use crate::text::{counted, printable};
 
 /// How a question about peak throughput is reported.
-pub(in crate::lab) struct Scaling {
+pub(in crate::lab) struct PeakStudy {
     pub(in crate::lab) title: &'static str,
     /// The label of the chart's x axis, and a row's value on it.
     pub(in crate::lab) axis: (&'static str, fn(&Setup) -> usize),
@@ -24,11 +24,11 @@ pub(in crate::lab) struct Scaling {
 }
 
 /// The study for rows that fit no named question.
-const FALLBACK: Scaling = Scaling {
+const FALLBACK: PeakStudy = PeakStudy {
     title: "How many requests does the cluster serve?",
     axis: ("Nodes", |it| it.nodes),
     scope: |_| String::new(),
-    answer: extremes,
+    answer: compare_extremes,
 };
 
 /// Returns the study of the question that fits the report, and its answer. If the comparison failed or some replicas
@@ -36,34 +36,33 @@ const FALLBACK: Scaling = Scaling {
 pub(in crate::lab) fn choose_and_answer(
     report: &Report,
     rows: &[Row],
-) -> (&'static Scaling, String) {
-    let answered = |scaling: &'static Scaling, allows_subset: bool| {
-        let scope = (scaling.scope)(&rows.first()?.setup);
-        let in_scope = Vec::from_iter(rows.iter().filter(|it| (scaling.scope)(&it.setup) == scope));
-        let scope =
-            if in_scope.len() < rows.len() { allows_subset.then_some(&*scope)? } else { "" };
-        Some((scaling, paragraph(scope, (scaling.answer)(&in_scope, report.cores)?)))
+) -> (&'static PeakStudy, String) {
+    let try_answer = |study: &'static PeakStudy, is_named: bool| {
+        let scope = (study.scope)(&rows.first()?.setup);
+        let in_scope = Vec::from_iter(rows.iter().filter(|it| (study.scope)(&it.setup) == scope));
+        let scope = if in_scope.len() < rows.len() { is_named.then_some(&*scope)? } else { "" };
+        Some((study, paragraph(scope, (study.answer)(&in_scope, report.cores)?)))
     };
-    let scaling_of = |question: &'static Question| match &question.subject {
-        Subject::Peak(scaling) => Some(scaling),
-        Subject::Load(_) => None,
+    let study_of = |question: &'static Question| match &question.experiment {
+        Experiment::PeakThroughput(study) => Some(study),
+        Experiment::FixedRate(_) => None,
     };
-    let named = report.question.as_deref().and_then(Question::named).and_then(scaling_of);
-    let mut fitting = LECTURE.into_iter().filter_map(scaling_of).chain([&FALLBACK]);
-    let (scaling, answer) = named
-        .and_then(|it| answered(it, true))
-        .or_else(|| fitting.find_map(|it| answered(it, false)))
+    let named = report.question.as_deref().and_then(Question::named).and_then(study_of);
+    let mut fitting = LECTURE.into_iter().filter_map(study_of).chain([&FALLBACK]);
+    let (study, answer) = named
+        .and_then(|it| try_answer(it, true))
+        .or_else(|| fitting.find_map(|it| try_answer(it, false)))
         .unwrap_or((&FALLBACK, "Several lists vary, so nothing is ranked.".to_owned()));
     let problem = match (&report.error, rows.iter().find(|it| !it.has_converged)) {
         (Some(error), _) => format!("the comparison is incomplete: {}", printable(error)),
         (_, Some(row)) => format!("the replicas did not converge in time after {}", row.setup),
-        _ => return (scaling, answer),
+        _ => return (study, answer),
     };
-    (scaling, format!("None, because {problem}."))
+    (study, format!("None, because {problem}."))
 }
 
 /// How `own` compares with `base`. A difference counts if the runs' ranges do not overlap; a single run is ±10 %.
-pub(super) fn speed(own: Spread, base: Spread) -> Option<String> {
+pub(super) fn speedup_phrase(own: Spread, base: Spread) -> Option<String> {
     let margin = if own.n.min(base.n) > 1 { 1.0 } else { 1.1 / 0.9 };
     let overlap = own.min? <= margin * base.max? && base.min? <= margin * own.max?;
     Some(match ratio(own.median, base.median)? {
@@ -75,27 +74,27 @@ pub(super) fn speed(own: Spread, base: Spread) -> Option<String> {
 
 /// The fallback answer: the rate of a single row, or the ratio of the fastest to the slowest row if exactly one
 /// parameter varies.
-fn extremes(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
-    let lists: [fn(&Setup) -> String; 5] = [
+fn compare_extremes(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
+    let parameters: [fn(&Setup) -> String; 5] = [
         |it| format!("{} mode", it.consistency),
         |it| it.workload.to_string(),
         |it| format!("the layout {}", it.layout),
         |it| counted(it.nodes, "node"),
         |it| counted(it.threads, "thread"),
     ];
-    let varied = lists
+    let varied = parameters
         .iter()
         .filter(|value_of| rows.iter().any(|it| value_of(&it.setup) != value_of(&rows[0].setup)));
-    let key = |row: &&&Row| row.measured.median.unwrap_or(0.0) as u64;
-    let (slow, fast) = (rows.iter().min_by_key(key)?, rows.iter().max_by_key(key)?);
+    let rate = |row: &&&Row| row.measured.median.unwrap_or(0.0) as u64;
+    let (slow, fast) = (rows.iter().min_by_key(rate)?, rows.iter().max_by_key(rate)?);
     let [low, high] = [slow, fast].map(|it| grouped(it.measured.median));
     let result = match Vec::from_iter(varied)[..] {
         [] => format!("the cluster served {high} requests per second"),
-        [name] => format!(
+        [value_of] => format!(
             "compared with {}, {} was {} ({high} against {low} requests per second)",
-            name(&slow.setup),
-            name(&fast.setup),
-            speed(fast.measured, slow.measured)?
+            value_of(&slow.setup),
+            value_of(&fast.setup),
+            speedup_phrase(fast.measured, slow.measured)?
         ),
         _ => return None,
     };

@@ -6,10 +6,11 @@
 use super::modes;
 use super::view::{Plot, Topic};
 use crate::lab::summary::criteria::{
-    AVAILABLE, BYTES, EVERYWHERE, MESSAGES, MISSED, READER, REPAIRED, RESOLUTION, ROUNDS, STALE,
-    TAIL, TO_ALL, WORST, WRITER,
+    AVAILABILITY, BYTES_PER_WRITE, CONVERGED_SHARE, MESSAGES_PER_WRITE, POLL_RESOLUTION,
+    READ_LATENCY, REPAIR_TIME, ROUNDS, RUMOR_MISSED_SHARE, STALE_READ_SHARE, TIME_TO_ALL,
+    TIME_TO_ALL_MAX, TIME_TO_ALL_P99, WRITE_LATENCY,
 };
-use crate::lab::summary::lists::{List, SIZE};
+use crate::lab::summary::lists::{CLUSTER_SIZE, Parameter};
 use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 
@@ -17,13 +18,13 @@ use crate::lab::summary::sweep::Swept;
 const SIZES_MIN: usize = 3;
 
 /// The fallback for rows that no other topic selects.
-pub(super) const FALLBACK: Topic = Topic { selects: |_, _| true, ..modes::TOPIC };
+pub(super) const FALLBACK: Topic = Topic { includes_row: |_, _| true, ..modes::TOPIC };
 
 /// External stores that are measured from outside (`--against`).
 const STORES: Topic = Topic {
     title: "How soon does each store have a write everywhere?",
-    selects: |row, _| row.totals.conditions.store.is_some(),
-    columns: |_| &[WRITER, TO_ALL, TAIL, RESOLUTION],
+    includes_row: |row, _| row.totals.conditions.store.is_some(),
+    columns: |_| &[WRITE_LATENCY, TIME_TO_ALL, TIME_TO_ALL_P99, POLL_RESOLUTION],
     plot: Plot::Bars,
     note: "Each store is written at its first server and polled with GET at the others. An arrival is timed late by \
         at most the resolution: the time from the last poll that missed it to the reply that had it.",
@@ -32,8 +33,8 @@ const STORES: Topic = Topic {
 /// The user's own node programs (`--program`), beside Quorumor.
 const PROGRAMS: Topic = Topic {
     title: "How does your protocol compare?",
-    selects: |_, all| all.iter().any(|it| it.totals.conditions.program.is_some()),
-    columns: |_| &[WRITER, TO_ALL, EVERYWHERE, MESSAGES],
+    includes_row: |_, all| all.iter().any(|it| it.totals.conditions.program.is_some()),
+    columns: |_| &[WRITE_LATENCY, TIME_TO_ALL, CONVERGED_SHARE, MESSAGES_PER_WRITE],
     plot: Plot::Bars,
     note: "On every node: the writes that all nodes held at the end. Theory is flooding: the links' latency times \
         the hops to the farthest node.",
@@ -42,11 +43,11 @@ const PROGRAMS: Topic = Topic {
 /// Eventual mode with a session or majority guarantee, beside the two plain modes.
 const GUARANTEES: Topic = Topic {
     title: "What lies between eventual and strong?",
-    selects: |row, all| {
+    includes_row: |row, all| {
         row.totals.conditions.workload.is_none()
             && all.iter().any(|it| it.totals.conditions.guarantee.is_some())
     },
-    columns: |_| &[WRITER, READER, STALE, AVAILABLE],
+    columns: |_| &[WRITE_LATENCY, READ_LATENCY, STALE_READ_SHARE, AVAILABILITY],
     plot: Plot::Bars,
     note: "Each client writes and then, except with --attach, reads its key at another peer. With session the reader \
         first waits for the write, and with majority the writer waits for a majority of the replicas; a read at one \
@@ -56,8 +57,8 @@ const GUARANTEES: Topic = Topic {
 /// Rumor mongering, in which a push may miss some nodes.
 const RUMORS: Topic = Topic {
     title: "How many nodes does a rumor miss?",
-    selects: |row, _| row.summary.writes > 0 && row.totals.conditions.rumor.is_some(),
-    columns: |_| &[MISSED, REPAIRED, MESSAGES, BYTES],
+    includes_row: |row, _| row.summary.writes > 0 && row.totals.conditions.rumor.is_some(),
+    columns: |_| &[RUMOR_MISSED_SHARE, REPAIR_TIME, MESSAGES_PER_WRITE, BYTES_PER_WRITE],
     plot: Plot::Bars,
     note: "A node is missed if the rumor did not bring it the write. Rounds repair that; the time is from issue to \
         all, for such writes. Theory (Demers et al. 1987) assumes many nodes, and rounds that are rare beside the \
@@ -67,19 +68,19 @@ const RUMORS: Topic = Topic {
 /// Gossip along the edges of a graph instead of a full mesh.
 const TOPOLOGIES: Topic = Topic {
     title: "How does the topology affect convergence?",
-    selects: |row, all| {
-        row.summary.writes > 0 && row.names_topology && !(PROGRAMS.selects)(row, all)
+    includes_row: |row, all| {
+        row.summary.writes > 0 && row.shows_topology && !(PROGRAMS.includes_row)(row, all)
     },
-    columns: |_| &[TO_ALL, WORST, MESSAGES, BYTES],
+    columns: |_| &[TIME_TO_ALL, TIME_TO_ALL_MAX, MESSAGES_PER_WRITE, BYTES_PER_WRITE],
     plot: Plot::Bars,
     note: "Pushes and rounds follow the edges. Theory is the links' latency times the hops to the farthest node.",
 };
 
 /// Synchronous rounds, as in the literature on epidemics.
-const CLASSIC: Topic = Topic {
+const CLASSIC_ROUNDS: Topic = Topic {
     title: "How many rounds does a write take?",
-    selects: |row, _| row.summary.writes > 0,
-    columns: |_| &[ROUNDS, TO_ALL, MESSAGES, BYTES],
+    includes_row: |row, _| row.summary.writes > 0,
+    columns: |_| &[ROUNDS, TIME_TO_ALL, MESSAGES_PER_WRITE, BYTES_PER_WRITE],
     plot: Plot::Bars,
     note: "In a classic round every node calls fan-out random peers at once. Rounds are those of the median write. \
         For a fan-out of 1 their theory is log2 n + ln n with push, log2 n + log2 ln n with pull and log3 n + \
@@ -92,51 +93,54 @@ pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
     let conditions = || rows.iter().map(|it| &it.totals.conditions);
     let is_classic = conditions().any(|it| it.classic);
     // The questions `voters` and `recovery` have their own charts for their cluster sizes.
-    let has_sizes = SIZE.values(rows).len() >= SIZES_MIN
+    let sweeps_sizes = CLUSTER_SIZE.values(rows).len() >= SIZES_MIN
         && conditions().all(|it| it.voters_wanted.is_none() && it.joiner.is_none());
     let mut axes = rows.first().map(|it| it.swept.clone()).unwrap_or_default();
-    axes.retain(|axis| List::Number(*axis).values(rows).len() > 1);
-    let mut all = Vec::from_iter(has_sizes.then(|| sweep_topic(Swept::Nodes, is_classic)));
-    all.extend([STORES, PROGRAMS, GUARANTEES, RUMORS, TOPOLOGIES]);
-    all.extend(axes.iter().map(|axis| sweep_topic(*axis, is_classic)));
+    axes.retain(|axis| Parameter::Number(*axis).values(rows).len() > 1);
+    let mut topics = Vec::from_iter(sweeps_sizes.then(|| sweep_topic(Swept::Nodes, is_classic)));
+    topics.extend([STORES, PROGRAMS, GUARANTEES, RUMORS, TOPOLOGIES]);
+    topics.extend(axes.iter().map(|axis| sweep_topic(*axis, is_classic)));
     // A sweep of classic rounds already has the columns of this topic.
-    all.extend((is_classic && !has_sizes && axes.is_empty()).then_some(CLASSIC));
-    all
+    topics.extend((is_classic && !sweeps_sizes && axes.is_empty()).then_some(CLASSIC_ROUNDS));
+    topics
 }
 
 /// Returns the topic with curves along the numeric parameter `axis`. `is_classic` says whether rounds are synchronous.
 fn sweep_topic(axis: Swept, is_classic: bool) -> Topic {
-    let usual = Topic {
+    let generic = Topic {
         title: axis.titles().2,
-        selects: |row, _| row.summary.writes > 0,
-        columns: |_| &[TO_ALL, TAIL, MESSAGES, BYTES],
-        plot: Plot::Curves(axis, &[TO_ALL, MESSAGES, BYTES]),
+        includes_row: |row, _| row.summary.writes > 0,
+        columns: |_| &[TIME_TO_ALL, TIME_TO_ALL_P99, MESSAGES_PER_WRITE, BYTES_PER_WRITE],
+        plot: Plot::Curves(axis, &[TIME_TO_ALL, MESSAGES_PER_WRITE, BYTES_PER_WRITE]),
         note: "Issue to all is the time until the last node has a write. Messages and bytes are those of all nodes, \
             with their idle rounds.",
     };
     match axis {
         Swept::Down => Topic {
-            columns: |_| &[TO_ALL, TAIL, AVAILABLE, MESSAGES],
-            plot: Plot::Curves(axis, &[AVAILABLE, TO_ALL, MESSAGES, BYTES]),
+            columns: |_| &[TIME_TO_ALL, TIME_TO_ALL_P99, AVAILABILITY, MESSAGES_PER_WRITE],
+            plot: Plot::Curves(
+                axis,
+                &[AVAILABILITY, TIME_TO_ALL, MESSAGES_PER_WRITE, BYTES_PER_WRITE],
+            ),
             note: "Random nodes crash as the load begins. Strong mode needs a majority of its voters: at most 5 \
                 nodes unless --voters says more, or the replicas of a shard. Times count the nodes that are up.",
-            ..usual
+            ..generic
         },
         _ if is_classic => Topic {
-            title: usual.title,
-            plot: Plot::Curves(axis, &[ROUNDS, TO_ALL, MESSAGES, BYTES]),
-            ..CLASSIC
+            title: generic.title,
+            plot: Plot::Curves(axis, &[ROUNDS, TIME_TO_ALL, MESSAGES_PER_WRITE, BYTES_PER_WRITE]),
+            ..CLASSIC_ROUNDS
         },
         Swept::Loss => Topic {
             note: "Loss applies to packets. QUIC resends them, and a resent packet is no new message. The \
                 simulator resends them too, after a timeout and without congestion control.",
-            ..usual
+            ..generic
         },
         Swept::Fanout => Topic {
             note: "A writer pushes to every peer if there are at most fan-out of them, and otherwise through \
                 relays, which batch writes.",
-            ..usual
+            ..generic
         },
-        _ => usual,
+        _ => generic,
     }
 }

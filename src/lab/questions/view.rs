@@ -4,7 +4,7 @@
 //! chart. A `View` is a topic with the rows that it shows, which may have several network profiles and cluster sizes.
 
 use crate::lab::summary::criteria::{CONFLICTS, Metric};
-use crate::lab::summary::lists::{DOWN, List, SIZE};
+use crate::lab::summary::lists::{CLUSTER_SIZE, NODES_DOWN, Parameter};
 use crate::lab::summary::row::{Row, split_by};
 use crate::lab::summary::sweep::Swept;
 
@@ -16,7 +16,7 @@ const CONFLICTS_NOTE: &str = "Conflicts are writes that were discarded for a con
 pub(in crate::lab) struct Topic {
     pub(super) title: &'static str,
     /// Whether a row belongs to the topic. The second argument is all rows.
-    pub(super) selects: fn(&Row, &[&Row]) -> bool,
+    pub(super) includes_row: fn(&Row, &[&Row]) -> bool,
     /// Chooses the columns, given the topic's rows.
     pub(super) columns: fn(&[&Row]) -> &'static [Metric],
     pub(in crate::lab) plot: Plot,
@@ -30,11 +30,11 @@ pub(in crate::lab) enum Plot {
     /// A bar for each cell of the table.
     Bars,
     /// The bars, and a chart of the write latency over the course of a run.
-    Waits,
+    BarsWithLatencyTimeline,
     /// A chart for each metric, against a swept numeric parameter.
     Curves(Swept, &'static [Metric]),
     /// A chart of one measured time against the cluster size, with calculated times for comparison.
-    Bounded(Metric, &'static [Metric]),
+    VersusCalculated(Metric, &'static [Metric]),
 }
 
 /// A topic with the rows that it shows.
@@ -49,7 +49,7 @@ pub(in crate::lab) type Curve<'a> = Vec<(f64, &'a Row)>;
 
 impl Topic {
     /// Whether both topics would show the same data: they have the same title, or plot along the same axis.
-    pub(super) fn overlaps(&self, other: &Self) -> bool {
+    pub(super) fn duplicates(&self, other: &Self) -> bool {
         self.title == other.title || self.axis().is_some_and(|it| other.axis() == Some(it))
     }
 
@@ -57,8 +57,8 @@ impl Topic {
     pub(in crate::lab) fn axis(&self) -> Option<Swept> {
         match self.plot {
             Plot::Curves(axis, _) => Some(axis),
-            Plot::Bounded(..) => Some(Swept::Nodes),
-            Plot::Bars | Plot::Waits => None,
+            Plot::VersusCalculated(..) => Some(Swept::Nodes),
+            Plot::Bars | Plot::BarsWithLatencyTimeline => None,
         }
     }
 }
@@ -72,8 +72,8 @@ impl<'a> View<'a> {
     pub(super) fn all(topic: Topic, rows: &[&'a Row]) -> Vec<Self> {
         let shows_sizes = topic.axis() == Some(Swept::Nodes)
             || rows.iter().any(|row| row.totals.conditions.voters_wanted.is_some());
-        let lists = [List::Profile].into_iter().chain((!shows_sizes).then_some(SIZE));
-        let defaults = Vec::from_iter(lists.filter_map(|it| Some((it, it.primary_default(rows)?))));
+        let lists = [Parameter::Profile].into_iter().chain((!shows_sizes).then_some(CLUSTER_SIZE));
+        let defaults = Vec::from_iter(lists.filter_map(|it| Some((it, it.headline_value(rows)?))));
         // The key has one letter per list, `a` for its default value and `b` for any other, so defaults sort first.
         let mut settings = split_by(rows.iter().copied(), |row| {
             let is_usual = defaults.iter().map(|(list, it)| list.value(row).as_deref() == Some(it));
@@ -81,8 +81,9 @@ impl<'a> View<'a> {
         });
         settings.sort_by(|one, other| one.0.cmp(&other.0));
         let view = |(_, all): (_, Vec<&'a Row>)| {
-            let has_value = |row: &Row| topic.axis().is_none_or(|it| row.value(it).is_some());
-            let rows = all.iter().copied().filter(|it| (topic.selects)(it, &all) && has_value(it));
+            let has_value = |row: &Row| topic.axis().is_none_or(|it| row.swept_value(it).is_some());
+            let rows =
+                all.iter().copied().filter(|it| (topic.includes_row)(it, &all) && has_value(it));
             Some(Self { topic, rows: rows.collect() }).filter(|it| !it.rows.is_empty())
         };
         settings.into_iter().filter_map(view).collect()
@@ -90,56 +91,73 @@ impl<'a> View<'a> {
 
     /// Returns the topic's title, followed by the profile, cluster size and failed nodes that all rows share.
     pub(in crate::lab) fn title(&self) -> String {
-        let shared = |list: &List| list.value(self.rows[0]).filter(|_| !self.varies(*list));
-        let mut setting: Vec<_> = [List::Profile, SIZE].iter().filter_map(shared).collect();
-        setting.extend(shared(&DOWN).filter(|_| self.rows[0].totals.conditions.down > 0));
-        if setting.is_empty() {
+        let shared_value = |parameter: &Parameter| {
+            parameter.value(self.rows[0]).filter(|_| !self.varies(*parameter))
+        };
+        let mut qualifiers: Vec<_> =
+            [Parameter::Profile, CLUSTER_SIZE].iter().filter_map(shared_value).collect();
+        qualifiers
+            .extend(shared_value(&NODES_DOWN).filter(|_| self.rows[0].totals.conditions.down > 0));
+        if qualifiers.is_empty() {
             self.topic.title.to_owned()
         } else {
-            format!("{} ({})", self.topic.title, setting.join(", "))
+            format!("{} ({})", self.topic.title, qualifiers.join(", "))
         }
     }
 
     /// Whether the rows of this view differ in `parameter`.
-    fn varies(&self, list: List) -> bool {
-        let first = list.value(self.rows[0]);
-        self.rows.iter().any(|row| list.value(row) != first)
+    fn varies(&self, parameter: Parameter) -> bool {
+        let first = parameter.value(self.rows[0]);
+        self.rows.iter().any(|row| parameter.value(row) != first)
     }
 
     /// Returns the curves along `axis`, each with its label. Rows whose labels differ only in `axis` form one curve.
     pub(in crate::lab) fn curves(&self, axis: Swept) -> Vec<(String, Curve<'a>)> {
-        let points = self.rows.iter().filter_map(|row| Some((row.value(axis)?, *row)));
-        let mut all = split_by(points, |(_, row)| {
-            row.label(Some(axis)) + &row.layout_suffix() + &self.suffix(row, Some(axis))
+        let points = self.rows.iter().filter_map(|row| Some((row.swept_value(axis)?, *row)));
+        let mut curves = split_by(points, |(_, row)| {
+            row.label_without_layout(Some(axis))
+                + &row.layout_suffix()
+                + &self.profile_and_size_suffix(row, Some(axis))
         });
-        all.iter_mut().for_each(|(_, curve)| curve.sort_by(|one, other| one.0.total_cmp(&other.0)));
-        all
+        curves
+            .iter_mut()
+            .for_each(|(_, curve)| curve.sort_by(|one, other| one.0.total_cmp(&other.0)));
+        curves
     }
 
     /// Returns a label suffix with the profile and the cluster size, where they vary. The size is omitted if `axis` or
     /// the number of voters already shows it.
-    fn suffix(&self, row: &Row, axis: Option<Swept>) -> String {
+    fn profile_and_size_suffix(&self, row: &Row, axis: Option<Swept>) -> String {
         let is_size_shown = axis == Some(Swept::Nodes)
             || row.totals.conditions.voters_wanted == Some(row.summary.nodes);
-        let lists = if is_size_shown { &[List::Profile][..] } else { &[List::Profile, SIZE] };
-        let values = lists.iter().filter(|it| self.varies(**it)).filter_map(|it| it.value(row));
+        let parameters = if is_size_shown {
+            &[Parameter::Profile][..]
+        } else {
+            &[Parameter::Profile, CLUSTER_SIZE]
+        };
+        let values =
+            parameters.iter().filter(|it| self.varies(**it)).filter_map(|it| it.value(row));
         values.fold(String::new(), |all, value| format!("{all}, {value}"))
     }
 
     /// Returns a label that distinguishes a row from the others in this view.
-    pub(in crate::lab) fn name(&self, row: &Row) -> String {
-        row.variant() + &self.suffix(row, None) + &row.voters_suffix() + row.incomplete_suffix()
+    pub(in crate::lab) fn row_label(&self, row: &Row) -> String {
+        row.variant_label()
+            + &self.profile_and_size_suffix(row, None)
+            + &row.voters_suffix()
+            + row.incomplete_suffix()
     }
 
     /// Returns the metrics that are shown for each row: the topic's columns, a p99 beside each median that would hide a
     /// long tail, and the conflicts if there were any.
     pub(in crate::lab) fn metrics(&self) -> Vec<Metric> {
         let columns = (self.topic.columns)(&self.rows).iter();
-        let with_tails = columns.flat_map(|it| [Some(*it), it.notable_tail(&self.rows)]);
-        let mut all = Vec::from_iter(with_tails.flatten());
-        all.dedup_by_key(|it| it.title);
-        all.extend(self.has_conflicts().then_some(CONFLICTS));
-        all
+        let with_tails =
+            columns.flat_map(|it| [Some(*it), it.tail_percentile_if_notable(&self.rows)]);
+        let mut metrics = Vec::from_iter(with_tails.flatten());
+        metrics.dedup_by_key(|it| it.title);
+        metrics.extend(self.has_conflicts().then_some(CONFLICTS));
+        metrics
     }
 
     /// Returns the note on how to read the table.

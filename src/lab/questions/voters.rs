@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use super::view::{Plot, Topic};
-use super::{Attach, Question, Study, Subject};
+use super::{Attach, Experiment, Question, Study};
 use crate::lab::format::listed;
-use crate::lab::summary::criteria::{AVAILABLE, MESSAGES, TO_ALL};
-use crate::lab::summary::lists::{DOWN, List, SIZE};
+use crate::lab::summary::criteria::{AVAILABILITY, MESSAGES_PER_WRITE, TIME_TO_ALL};
+use crate::lab::summary::lists::{CLUSTER_SIZE, NODES_DOWN, Parameter};
 use crate::lab::summary::row::Row;
 use crate::lab::summary::sweep::Swept;
 
@@ -15,11 +15,11 @@ use crate::lab::summary::sweep::Swept;
 /// cluster (`--attach`).
 pub(super) const QUESTION: Question = Question {
     name: "voters",
-    defaults: "--voters=3,5,7 --writes=100",
-    attach: Attach::Never { why: "it stops nodes until the rest refuse writes", flags: "" },
-    subject: Subject::Load(Study {
+    default_flags: "--voters=3,5,7 --writes=100",
+    attach: Attach::Never { why: "it stops nodes until the rest refuse writes", replay_flags: "" },
+    experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        lists: &[List::Mode, List::Voters, SIZE, DOWN],
+        compared: &[Parameter::Mode, Parameter::Voters, CLUSTER_SIZE, NODES_DOWN],
         answer,
     }),
 };
@@ -27,13 +27,13 @@ pub(super) const QUESTION: Question = Question {
 /// The report's table and chart, for comparisons with `--voters` in which the number of crashed nodes varies.
 const TOPIC: Topic = Topic {
     title: "How many failures do 2f+1 voters survive?",
-    selects: |row, all| {
+    includes_row: |row, all| {
         row.summary.writes > 0
             && row.swept.contains(&Swept::Down)
             && all.iter().any(|it| it.totals.conditions.voters_wanted.is_some())
     },
-    columns: |_| &[AVAILABLE, TO_ALL, MESSAGES],
-    plot: Plot::Curves(Swept::Down, &[AVAILABLE]),
+    columns: |_| &[AVAILABILITY, TIME_TO_ALL, MESSAGES_PER_WRITE],
+    plot: Plot::Curves(Swept::Down, &[AVAILABILITY]),
     note: "Random voters crash as the load begins. A cluster survives if it still acknowledges writes and brings them \
         to the nodes that are up.",
 };
@@ -63,7 +63,7 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
             .then(|| format!("{} {verb} {}.", counts(&voters, "voter"), counts(&down, "failure")))
     };
     let is_exact = stopped.iter().copied().eq(survived.iter().map(|it| (it.0, it.1 + 1)));
-    let limit = if is_exact {
+    let stop_sentence = if is_exact {
         Some("one more failure stopped the writes.".to_owned())
     } else {
         sentence(&stopped, "stopped at").or(Some("no more were tried.".to_owned()))
@@ -71,7 +71,8 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     survived.retain(|it| is_exact || it.1 > 0);
     let verb = if is_exact { "survived" } else { "survived at least" };
     let rule = "Unless --deadline was too short, that contradicts the rule that 2f+1 voters survive f failures.";
-    let all = [sentence(&survived, verb), limit, (!matches_theory).then(|| rule.to_owned())];
+    let all =
+        [sentence(&survived, verb), stop_sentence, (!matches_theory).then(|| rule.to_owned())];
     Some(all.into_iter().flatten().collect())
 }
 
@@ -79,8 +80,10 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
 /// during a failover, whereas a log without a majority acknowledges none. A run that compares layouts never counts,
 /// because its other shards can go on when one has stopped.
 fn kept_serving(row: &Row) -> bool {
-    row.runs.iter().all(|it| {
-        it.detail.layout.is_none() && it.result.acked > 0 && it.result.converged == it.result.acked
+    row.runs.iter().all(|run| {
+        run.detail.layout.is_none()
+            && run.result.acked > 0
+            && run.result.converged == run.result.acked
     })
 }
 

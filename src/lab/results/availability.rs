@@ -40,23 +40,24 @@ pub(in crate::lab) fn after_failures(
     nodes: usize,
     failures: usize,
 ) -> Option<Availability> {
-    let total = served(shards, &vec![false; nodes]);
+    let total = keys_served(shards, &vec![false; nodes]);
     if total == 0 || failures > nodes {
         return None;
     }
-    let tries_all = choose(nodes, failures) <= SETS_MAX;
+    let tries_all = binomial(nodes, failures) <= SETS_MAX;
     let failed = if tries_all {
         worst_exhaustive(shards, &mut vec![false; nodes], 0, failures).1
     } else {
         worst_greedy(shards, nodes, failures)
     };
-    let worst = served(shards, &failed);
+    let worst = keys_served(shards, &failed);
     // The greedy result is the true worst case if no key is left, if no shard can be stopped, or if each shard has one
     // copy.
     let is_greedy_exact = worst == 0
         || shards.iter().all(|shard| shard.members.len() - shard.needed >= failures)
         || shards.iter().all(|shard| shard.members.len() == 1);
-    let mean: f64 = shards.iter().map(|it| it.keys as f64 * it.survival(nodes, failures)).sum();
+    let mean: f64 =
+        shards.iter().map(|it| it.keys as f64 * it.survival_probability(nodes, failures)).sum();
     let percent = |keys: f64| (1e8 * keys / total as f64).round() / 1e6;
     Some(Availability {
         failures,
@@ -75,14 +76,16 @@ impl Quorum<'_> {
     }
 
     /// The probability that the shard survives when `failures` random nodes fail.
-    fn survival(&self, nodes: usize, failures: usize) -> f64 {
+    fn survival_probability(&self, nodes: usize, failures: usize) -> f64 {
         let size = self.members.len();
-        let sets = |hit| choose(size, hit) * choose(nodes - size, failures - hit);
-        (0..=failures.min(size - self.needed)).map(sets).sum::<f64>() / choose(nodes, failures)
+        let sets = |failed_members| {
+            binomial(size, failed_members) * binomial(nodes - size, failures - failed_members)
+        };
+        (0..=failures.min(size - self.needed)).map(sets).sum::<f64>() / binomial(nodes, failures)
     }
 }
 
-fn served(shards: &[Quorum<'_>], failed: &[bool]) -> usize {
+fn keys_served(shards: &[Quorum<'_>], failed: &[bool]) -> usize {
     shards.iter().filter(|shard| shard.margin(failed) > 0).map(|shard| shard.keys).sum()
 }
 
@@ -95,7 +98,7 @@ fn worst_exhaustive(
     more: usize,
 ) -> (usize, Vec<bool>) {
     if more == 0 {
-        return (served(shards, failed), failed.to_vec());
+        return (keys_served(shards, failed), failed.to_vec());
     }
     let candidates = (from..=failed.len() - more).map(|node| {
         failed[node] = true;
@@ -110,22 +113,25 @@ fn worst_exhaustive(
 /// stop it.
 fn worst_greedy(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<bool> {
     let mut failed = vec![false; nodes];
-    for left in (1..=failures).rev() {
+    for failures_left in (1..=failures).rev() {
         // For each node: the keys of its shards that the remaining failures can still stop.
         let mut keys_at_risk = vec![0; nodes];
-        for shard in shards.iter().filter(|shard| (1..=left).contains(&shard.margin(&failed))) {
+        for shard in
+            shards.iter().filter(|shard| (1..=failures_left).contains(&shard.margin(&failed)))
+        {
             shard.members.iter().for_each(|node| keys_at_risk[*node] += shard.keys);
         }
         // Scores a shard that can still be stopped, and picks its member with the most keys at risk. A shard
         // with one copy scores all keys of that node, which makes the search exact for such layouts.
-        let gain = |shard: &Quorum<'_>| {
-            let margin = Some(shard.margin(&failed)).filter(|it| (1..=left).contains(it))?;
+        let score = |shard: &Quorum<'_>| {
+            let margin =
+                Some(shard.margin(&failed)).filter(|it| (1..=failures_left).contains(it))?;
             let up = shard.members.iter().filter(|node| !failed[**node]);
             let node = *up.max_by_key(|node| keys_at_risk[**node])?;
             let keys = if shard.members.len() == 1 { keys_at_risk[node] } else { shard.keys };
             Some((keys.div_ceil(margin), Reverse(margin), node))
         };
-        let best = shards.iter().filter_map(gain).max().map(|(.., node)| node);
+        let best = shards.iter().filter_map(score).max().map(|(.., node)| node);
         let node = best.or_else(|| failed.iter().position(|has_failed| !has_failed));
         failed[node.expect("no more failures than nodes")] = true;
     }
@@ -133,7 +139,7 @@ fn worst_greedy(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<boo
 }
 
 /// The binomial coefficient.
-fn choose(from: usize, count: usize) -> f64 {
+fn binomial(from: usize, count: usize) -> f64 {
     if count <= from {
         (0..count).fold(1.0, |ways, at| ways * (from - at) as f64 / (at + 1) as f64)
     } else {
@@ -154,7 +160,7 @@ mod tests {
 
     /// Of the 6 pairs of 4 nodes, 3 stop each majority of three, and the pair 1, 2 stops both.
     #[test]
-    fn majorities_match_a_count_by_hand() {
+    fn the_availability_of_majorities_matches_a_count_by_hand() {
         let shards = [
             Quorum { members: &[0, 1, 2], needed: 2, keys: 30 },
             Quorum { members: &[1, 2, 3], needed: 2, keys: 10 },
@@ -174,12 +180,12 @@ mod tests {
             needed: 1,
             keys,
         });
-        assert_eq!(served(&shards, &worst_greedy(&shards, 100, 1)), 40);
+        assert_eq!(keys_served(&shards, &worst_greedy(&shards, 100, 1)), 40);
         assert_eq!(percents(&shards, 100, 50), (50.0, 0.0, true));
     }
 
     #[test]
-    fn a_greedy_worst_case_is_marked() {
+    fn a_greedy_worst_case_is_marked_as_inexact() {
         let shards = [(&[0, 1, 2], 25), (&[3, 4, 5], 75)].map(|(members, keys)| Quorum {
             members,
             needed: 1,

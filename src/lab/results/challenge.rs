@@ -47,9 +47,9 @@ struct ValueHistory {
     /// When the value was first acknowledged or returned by a read. Only such a value can be lost.
     known_at: Option<Duration>,
     /// The start of the latest read that lacked the value.
-    last_absent: Duration,
+    last_absent_at: Duration,
     /// The number of a node whose final read lacks the value.
-    missing_at: Option<usize>,
+    lacking_node: Option<usize>,
 }
 
 /// The result of one program.
@@ -122,21 +122,21 @@ impl History {
         is_final: bool,
     ) {
         self.prompt_reads += usize::from(now - sent <= SLOW_READ);
-        let mut holds = vec![false; self.values.len()];
+        let mut in_reply = vec![false; self.values.len()];
         for value in values {
             match value {
-                Ok(value) if value < holds.len() => holds[value] = true,
+                Ok(value) if value < in_reply.len() => in_reply[value] = true,
                 _ if self.invented.is_some() => {}
                 Ok(value) => self.invented = Some((value.to_string(), node)),
                 Err(text) => self.invented = Some((text, node)),
             }
         }
-        for (value, is_held) in self.values.iter_mut().zip(holds) {
-            if is_held {
+        for (value, is_in_reply) in self.values.iter_mut().zip(in_reply) {
+            if is_in_reply {
                 value.known_at.get_or_insert(now);
             } else {
-                value.last_absent = value.last_absent.max(sent);
-                value.missing_at = value.missing_at.or(is_final.then_some(node));
+                value.last_absent_at = value.last_absent_at.max(sent);
+                value.lacking_node = value.lacking_node.or(is_final.then_some(node));
             }
         }
     }
@@ -144,7 +144,7 @@ impl History {
     /// Returns each lost value, with a node that lacks it.
     fn lost(&self) -> impl Iterator<Item = (usize, usize)> {
         let all = self.values.iter().enumerate();
-        all.filter_map(|(number, it)| Some((number, it.known_at.and(it.missing_at)?)))
+        all.filter_map(|(number, it)| Some((number, it.known_at.and(it.lacking_node)?)))
     }
 
     fn describe_loss(&self) -> Option<String> {
@@ -153,9 +153,11 @@ impl History {
     }
 
     fn figures(&self) -> Figures {
-        let stable = self.values.iter().filter(|it| it.missing_at.is_none());
-        let mut latencies: Vec<_> = stable
-            .filter_map(|it| Some(it.last_absent.saturating_sub(it.known_at?).as_millis() as u64))
+        let not_lost = self.values.iter().filter(|it| it.lacking_node.is_none());
+        let mut latencies: Vec<_> = not_lost
+            .filter_map(
+                |it| Some(it.last_absent_at.saturating_sub(it.known_at?).as_millis() as u64),
+            )
             .collect();
         latencies.sort_unstable();
         let operations = (self.values.len() + self.reads).max(1);
@@ -232,11 +234,14 @@ impl Grade {
         self.lost_with_partitions = run.as_ref().ok().map(|it| it.lost().count());
         let failure = match run {
             Ok(history) => {
-                let mistake = history
+                let malformed_reply = history
                     .malformed_replies
                     .first()
                     .filter(|_| self.verdict == GradeOutcome::Pass);
-                history.describe_loss().or(mistake.cloned()).map(|it| (GradeOutcome::Fail, it))
+                history
+                    .describe_loss()
+                    .or(malformed_reply.cloned())
+                    .map(|it| (GradeOutcome::Fail, it))
             }
             Err(error) => Some((GradeOutcome::Error, error)),
         };

@@ -26,7 +26,7 @@ const EXACT_RANKS: usize = 64;
 pub(in crate::lab) struct Convergence {
     #[serde(flatten)]
     pub(in crate::lab) times: Summary,
-    /// The times of the finished writes at [`ranks`], up to the highest rank that can affect the p99 of all runs
+    /// The times of the finished writes at [`kept_ranks`], up to the highest rank that can affect the p99 of all runs
     /// together.
     slowest: Vec<f64>,
 }
@@ -36,7 +36,7 @@ impl Convergence {
     pub(in crate::lab) fn new(measured: &Measured, runs: usize) -> Self {
         let samples = measured.converge_from_issue.censored_up_to(measured.writes);
         // The slowest 1 % of all runs' writes could all belong to this run.
-        let needed = ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
+        let needed = kept_ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
         let slowest = needed.map_while(|rank| samples.slowest(rank)).map(milliseconds).collect();
         Self { times: samples.summary(), slowest }
     }
@@ -55,17 +55,18 @@ impl ByStamp {
     /// Summarizes one run of a configuration that is run `runs` times. `writes` must have been evaluated by
     /// `Recorder::finish`.
     pub(in crate::lab) fn new(measured: &Measured, writes: &[Trace], runs: usize) -> Self {
-        let since = |start: fn(&Trace) -> Option<Duration>| {
-            let time = |it: &Trace| Some(it.everywhere_by_stamp?.saturating_sub(start(it)?));
+        let times_since = |start: fn(&Trace) -> Option<Duration>| {
+            let time =
+                |write: &Trace| Some(write.everywhere_by_stamp?.saturating_sub(start(write)?));
             let times: Vec<_> = writes.iter().filter_map(time).collect();
             let censored = measured.acked.saturating_sub(times.len());
             Samples::new(times, censored)
         };
-        let converge_from_issue = since(|it| it.issued);
+        let converge_from_issue = times_since(|write| write.issued);
         let legacy =
             Measured { writes: measured.writes, converge_from_issue, ..Measured::default() };
         Self {
-            converge_ms: since(|it| it.issued.and(Some(it.acked?.0))).summary(),
+            converge_ms: times_since(|write| write.issued.and(Some(write.acked?.0))).summary(),
             converge_from_issue_ms: legacy.converge_from_issue.summary(),
             issue_to_all_ms: Convergence::new(&legacy, runs),
         }
@@ -104,24 +105,26 @@ fn pooled_p99(runs: &[&Convergence]) -> Option<f64> {
         runs.iter().map(|it| count(&it.times)).fold(0, usize::saturating_add)
     };
     // The slowest 1 % lie above the p99. Skip that many writes, starting with the censored ones.
-    let mut slower = (sum(|it| it.n) / 100).checked_sub(sum(|it| it.censored))?;
-    let weighted = runs.iter().flat_map(|run| run.slowest.iter().copied().zip(ranks().map(step)));
+    let mut slower_left = (sum(|it| it.n) / 100).checked_sub(sum(|it| it.censored))?;
+    let weighted = runs
+        .iter()
+        .flat_map(|run| run.slowest.iter().copied().zip(kept_ranks().map(writes_represented)));
     let mut times: Vec<_> = weighted.collect();
     times.sort_by(|one, other| other.0.total_cmp(&one.0));
     times.into_iter().find_map(|(time, writes)| {
-        let is_reached = writes > slower;
-        slower = slower.saturating_sub(writes);
+        let is_reached = writes > slower_left;
+        slower_left = slower_left.saturating_sub(writes);
         is_reached.then_some(time)
     })
 }
 
 /// Returns the ranks at which times are kept: each of the first `EXACT_RANKS`, and then ever fewer.
-fn ranks() -> impl Iterator<Item = usize> {
-    std::iter::successors(Some(0), |rank: &usize| rank.checked_add(step(*rank)))
+fn kept_ranks() -> impl Iterator<Item = usize> {
+    std::iter::successors(Some(0), |rank: &usize| rank.checked_add(writes_represented(*rank)))
 }
 
 /// Returns how many writes the time kept at `rank` stands for, which is the distance to the next kept rank.
-fn step(rank: usize) -> usize {
+fn writes_represented(rank: usize) -> usize {
     1 + rank / EXACT_RANKS
 }
 

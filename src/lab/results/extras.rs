@@ -98,35 +98,35 @@ impl Measures {
         point: &Point,
         history: &History,
         observed: &Observed,
-        is_partitioned: bool,
+        is_sharded: bool,
     ) -> Self {
         let (mut measures, graph) = (Self::default(), point.graph());
         // The theoretical values assume that every node holds every key, and that nothing fails.
-        let is_ideal = !is_partitioned && !point.has_disruptions();
+        let fits_theory = !is_sharded && !point.has_disruptions();
         let latency = point.configuration.profile.common_latency();
         measures.latency_ms =
-            latency.filter(|_| is_ideal && point.conditions.store.is_none()).map(milliseconds);
+            latency.filter(|_| fits_theory && point.conditions.store.is_none()).map(milliseconds);
         measures.record_medium_load(point, observed);
         measures.zipf_ranks = point.zipf_ranks;
         measures.record_port_rate(point, history, observed);
         if let Some(k) = point.conditions.rumor {
             measures.record_rumors(history, observed);
             let theory = rounded(100.0 * theory::rumor_residue(k));
-            measures.rumor_theory_percent = (is_ideal && graph.is_none()).then_some(theory);
+            measures.rumor_theory_percent = (fits_theory && graph.is_none()).then_some(theory);
         } else if let Some((graph, latency)) = graph.zip(latency)
-            && is_ideal
+            && fits_theory
             && point.configuration.spreading.eager
             && observed.clock_error.is_none()
         {
             // A push floods the graph, so theory expects one link latency per hop to the farthest node. A run
             // with a clock error is on a running cluster, which the profile does not describe.
-            let mut farthest = BTreeMap::new();
-            let hops =
+            let mut hops_by_writer = BTreeMap::new();
+            let hops_to_farthest =
                 |from: &usize| graph.hops(*from).into_iter().flatten().max().unwrap_or(0) as u32;
-            let times = history
-                .writes
-                .iter()
-                .map(|it| latency * *farthest.entry(it.planned.node).or_insert_with_key(hops));
+            let times = history.writes.iter().map(|write| {
+                latency
+                    * *hops_by_writer.entry(write.planned.node).or_insert_with_key(hops_to_farthest)
+            });
             let times = Samples::new(times.collect(), 0).summary();
             (measures.hops_p50_ms, measures.hops_max_ms) = (times.p50, times.max);
         }
@@ -148,19 +148,20 @@ impl Measures {
     fn record_port_rate(&mut self, point: &Point, history: &History, observed: &Observed) {
         // Profiles give the first primary the number 0, so it swaps numbers with the cluster's node 0. Its name is
         // `n1`.
-        let first = observed.peers.iter().position(|it| it == "n1").unwrap_or(0);
-        let number = |node| {
+        let first_primary = observed.peers.iter().position(|it| it == "n1").unwrap_or(0);
+        let profile_number = |node| {
             if node == 0 {
-                first
-            } else if node == first {
+                first_primary
+            } else if node == first_primary {
                 0
             } else {
                 node
             }
         };
         let ports = &point.configuration.profile.ports;
-        let mut rates =
-            Vec::from_iter(history.writes.iter().map(|it| ports.rate(number(it.planned.node))));
+        let mut rates = Vec::from_iter(
+            history.writes.iter().map(|it| ports.rate(profile_number(it.planned.node))),
+        );
         // An unlimited port (`None`) sorts as the fastest.
         rates.sort_unstable_by_key(|it| it.unwrap_or(std::num::NonZeroU64::MAX));
         let port = rates.get(rates.len() / 2).copied().unwrap_or(ports.rate(0));
@@ -170,9 +171,9 @@ impl Measures {
     }
 
     /// Records the polling resolution. `timing_errors` holds, for each arrival, the most by which it may be timed late.
-    pub(in crate::lab) fn record_resolution(&mut self, gaps: Vec<Duration>) {
-        let gaps = Samples::new(gaps, 0).summary();
-        (self.resolution_p50_ms, self.resolution_p99_ms) = (gaps.p50, gaps.p99);
+    pub(in crate::lab) fn record_resolution(&mut self, timing_errors: Vec<Duration>) {
+        let timing_errors = Samples::new(timing_errors, 0).summary();
+        (self.resolution_p50_ms, self.resolution_p99_ms) = (timing_errors.p50, timing_errors.p99);
     }
 
     /// Records the planned and the actual delay of packets on emulated links.
@@ -207,14 +208,14 @@ impl Measures {
             (all > 0.0).then(|| rounded(100.0 * (1.0 - reached as f64 / all).max(0.0)));
         let missed =
             writes.iter().filter(|(.., stamp)| push_counts[stamp] + 1 < history.visible.len());
-        let repair = |(write, issued, _): &(usize, Duration, _)| {
+        let time_to_all = |(write, issued, _): &(usize, Duration, _)| {
             let last = history
                 .visible
                 .iter()
-                .try_fold(Duration::ZERO, |last, (_, at)| Some(last.max(at[*write]?)));
+                .try_fold(Duration::ZERO, |last, (_, arrivals)| Some(last.max(arrivals[*write]?)));
             Some(milliseconds(last?.saturating_sub(*issued)))
         };
-        self.repair_p50_ms = Spread::of(&missed.map(repair).collect::<Vec<_>>()).median;
+        self.repair_p50_ms = Spread::of(&missed.map(time_to_all).collect::<Vec<_>>()).median;
     }
 
     /// Combines runs of equal size. Shares are averaged and reads are summed. The worst hop time and the voters down

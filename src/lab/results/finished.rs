@@ -162,14 +162,14 @@ impl Run {
         result.verdict = Verdict::of(&measured, point.may_refuse());
         let history = recorder.history(&observed.final_states);
         // Stale reads can be computed from arrival times only if a read returns a full local replica at once.
-        let has_reads =
+        let needs_real_reads =
             point.is_strong() || conditions.reads_back || conditions.external_system().is_some();
         let staleness = if conditions.has_readers() {
             // These reads follow no write, so they have no time since its acknowledgement.
             Staleness { curve: Vec::new(), ..Staleness::of_reads(&observed.reads) }
-        } else if is_unsharded && !has_reads {
-            Staleness::of_replicas(&history)
-        } else if point.shape.is_some() && !has_reads {
+        } else if is_unsharded && !needs_real_reads {
+            Staleness::from_arrival_times(&history)
+        } else if point.shape.is_some() && !needs_real_reads {
             Staleness::of_reads_at_once(&observed.reads)
         } else {
             Staleness::of_reads(&observed.reads)
@@ -207,7 +207,8 @@ impl Run {
             measures: Measures::of_spreading(point, &history, &observed, !is_unsharded),
         };
         let mut run = Self { result, detail, traces: history.writes };
-        run.result.rounds_expected = run.model().map(|model| model.expected(config.seed));
+        run.result.rounds_expected =
+            run.epidemic_model().map(|found| found.expected_rounds(config.seed));
         run
     }
 
@@ -223,21 +224,22 @@ impl Run {
     }
 
     /// Returns the epidemic model, if only rounds carry the writes and the nodes form a full mesh of equal links.
-    pub(in crate::lab) fn model(&self) -> Option<Model> {
+    pub(in crate::lab) fn epidemic_model(&self) -> Option<Model> {
         let Self { result, detail, .. } = self;
         // Reports of earlier formats have a model without latency.
         let latency = detail.measures.latency_ms.or(result.rounds_expected.map(|_| 0.0))?;
-        let (hop, classic) =
+        let (latency_rounds, classic_fanout) =
             (latency / result.interval_ms, detail.conditions.classic.then_some(result.fanout));
         let applies = result.relies_on_rounds() && detail.conditions.topology == Topology::Mesh;
         // The Monte Carlo cost grows with the number of rounds that a message is in flight, and with the fan-out.
-        let is_cheap =
-            (0.0..=10.0).contains(&hop) && classic < Some(100) && result.nodes <= NODES_MAX;
+        let is_cheap = (0.0..=10.0).contains(&latency_rounds)
+            && classic_fanout < Some(100)
+            && result.nodes <= NODES_MAX;
         (applies && is_cheap).then_some(Model {
             strategy: result.strategy,
             nodes: result.nodes,
-            hop,
-            classic,
+            latency_rounds,
+            classic_fanout,
         })
     }
 

@@ -73,14 +73,14 @@ impl Footprint {
         let keys_max = (0..memory.len()).map(keys_at).max().unwrap_or(0);
         let keys: usize = placement.shards.iter().map(|shard| shard.keys).sum();
         let per_write = |messages: u64| rounded(messages as f64 / run.writes.max(1) as f64);
-        let result = |(shard, measured): (&ShardNodes, &Measured)| ShardResult {
+        let shard_result = |(shard, measured): (&ShardNodes, &Measured)| ShardResult {
             shard: shard.id.0,
             replicas: shard.replicas.clone(),
             voters: shard.voters.clone(),
             keys: shard.keys,
             verdict: Verdict::of(measured, may_refuse),
         };
-        let shards = placement.shards.iter().zip(by_shard).map(result);
+        let shards = placement.shards.iter().zip(by_shard).map(shard_result);
         Self {
             shape,
             mean: None,
@@ -127,8 +127,8 @@ impl Footprint {
                 rounds_per_write: of(|it| it.rounds_per_write)?,
             })
         };
-        let availability = (0..).map_while(|at| {
-            let all: Vec<_> = runs.iter().filter_map(|run| run.availability.get(at)).collect();
+        let availability = (0..).map_while(|index| {
+            let all: Vec<_> = runs.iter().filter_map(|run| run.availability.get(index)).collect();
             let worst = all.iter().min_by(|a, b| a.worst_percent.total_cmp(&b.worst_percent))?;
             Some(Availability {
                 mean_percent: all.iter().map(|it| it.mean_percent).sum::<f64>() / all.len() as f64,

@@ -31,13 +31,13 @@ impl Inversions {
         events.sort_unstable();
         let mut count = Self::default();
         for of_key in events.chunk_by(|one, other| one.0 == other.0) {
-            let mut highest = None;
+            let mut highest_acked = None;
             for &(_, _, is_ack, stamp) in of_key {
                 if is_ack {
-                    highest = highest.max(Some(stamp));
-                } else if let Some(highest) = highest {
+                    highest_acked = highest_acked.max(Some(stamp));
+                } else if let Some(highest_acked) = highest_acked {
                     count.overwrites += 1;
-                    count.older_won += u64::from(highest > stamp);
+                    count.older_won += u64::from(highest_acked > stamp);
                 }
             }
         }

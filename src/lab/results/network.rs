@@ -111,15 +111,15 @@ impl Network {
 
     /// Returns the pairs with one end in each group, and their typical path. Returns `None` if no such pair was
     /// measured.
-    pub(in crate::lab) fn between(
+    pub(in crate::lab) fn pairs_between(
         &self,
         one: &[usize],
         other: &[usize],
     ) -> Option<(Vec<&Pair>, Path)> {
-        let has =
+        let contains =
             |group: &[usize], name: &String| group.iter().any(|it| self.members[*it].name == *name);
         let pairs = Vec::from_iter(self.pairs.iter().filter(|Pair { names: [a, b], .. }| {
-            has(one, a) && has(other, b) || has(one, b) && has(other, a)
+            contains(one, a) && contains(other, b) || contains(one, b) && contains(other, a)
         }));
         Path::typical(&Vec::from_iter(pairs.iter().map(|it| it.path))).map(|path| (pairs, path))
     }
@@ -128,7 +128,7 @@ impl Network {
     pub(in crate::lab) fn outlier_pairs(&self) -> Vec<&Pair> {
         let (groups, mut outliers) = (self.groups(), Vec::new());
         for (at, one) in groups.iter().enumerate() {
-            for (pairs, usual) in groups[at..].iter().filter_map(|it| self.between(one, it)) {
+            for (pairs, usual) in groups[at..].iter().filter_map(|it| self.pairs_between(one, it)) {
                 // A few lost packets may be chance.
                 let margin = LOSS_DIFFERENCE.max(300.0 / f64::from(usual.packets));
                 outliers.extend(pairs.into_iter().filter(|pair| {

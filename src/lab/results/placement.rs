@@ -46,7 +46,7 @@ impl Placement {
     /// Like `Self::of`, for the running nodes of a real or simulated cluster.
     pub(in crate::lab) fn read(hosts: &(impl Hosts + ?Sized)) -> Option<Self> {
         let mut placement = match hosts.table(*hosts.running().first()?) {
-            Some(stored) => Self::with(hosts, settled_replicas(hosts, &stored.table)?),
+            Some(stored) => Self::with_replicas(hosts, settled_replicas(hosts, &stored.table)?),
             None => Self::unsharded(hosts),
         };
         for shard in &mut placement.shards {
@@ -58,11 +58,11 @@ impl Placement {
 
     /// One shard on every running node, without voters.
     pub(in crate::lab) fn unsharded(hosts: &(impl Hosts + ?Sized)) -> Self {
-        Self::with(hosts, vec![hosts.running()])
+        Self::with_replicas(hosts, vec![hosts.running()])
     }
 
     /// Builds a placement from the replicas of each shard, without voters or key counts.
-    fn with(hosts: &(impl Hosts + ?Sized), replicas: Vec<Vec<usize>>) -> Self {
+    fn with_replicas(hosts: &(impl Hosts + ?Sized), replicas: Vec<Vec<usize>>) -> Self {
         let shards = (0..).map(ShardId).zip(replicas);
         let shards =
             shards.map(|(id, replicas)| ShardNodes { id, replicas, voters: Vec::new(), keys: 0 });
@@ -87,16 +87,18 @@ impl Placement {
     /// Updates each shard's key count, to that of its fullest replica.
     pub(in crate::lab) fn count_keys(&mut self, hosts: &(impl Hosts + ?Sized)) {
         for shard in &mut self.shards {
-            let keys =
-                |node: &usize| hosts.with_shard(*node, shard.id, |it, _| it.store().keys_live());
+            let keys = |node: &usize| {
+                hosts.with_shard(*node, shard.id, |replica, _| replica.store().keys_live())
+            };
             shard.keys = shard.replicas.iter().filter_map(keys).max().unwrap_or(0);
         }
     }
 
     /// Returns the memory use of each node, as counted by its stores.
     pub(in crate::lab) fn memory_bytes(&self, hosts: &impl Hosts) -> Vec<usize> {
-        let bytes =
-            |node, shard: &ShardNodes| hosts.with_shard(node, shard.id, |it, _| it.memory_bytes());
+        let bytes = |node, shard: &ShardNodes| {
+            hosts.with_shard(node, shard.id, |replica, _| replica.memory_bytes())
+        };
         (0..self.nodes)
             .map(|node| self.shards.iter().filter_map(|it| bytes(node, it)).sum())
             .collect()
@@ -106,7 +108,8 @@ impl Placement {
 impl ShardNodes {
     /// Returns the node that considers itself the primary. There is none in eventual mode.
     pub(in crate::lab) fn primary(&self, hosts: &impl Hosts) -> Option<usize> {
-        let is_primary = |it: &Shard, _| it.strong_status().primary == Some(it.config().node);
+        let is_primary =
+            |replica: &Shard, _| replica.strong_status().primary == Some(replica.config().node);
         self.replicas
             .iter()
             .filter(|_| !self.voters.is_empty())
@@ -125,24 +128,27 @@ impl ShardNodes {
     /// Returns the voters, which are none in eventual mode. Returns `None` until every replica takes requests, and all
     /// voters know a primary and agree on who they are.
     fn settled_voters(&self, hosts: &(impl Hosts + ?Sized)) -> Option<Vec<usize>> {
-        let (mut voters, mut views, mut is_strong) = (Vec::new(), Vec::new(), false);
+        let (mut voters, mut voter_lists, mut is_strong) = (Vec::new(), Vec::new(), false);
         for node in &self.replicas {
-            let (status, unready) = hosts
-                .with_shard(*node, self.id, |it, now| (it.strong_status(), it.unready(now)))?;
-            let owes_vote = unready == Some(Unready::NotVoting);
+            let (status, unready) = hosts.with_shard(*node, self.id, |replica, now| {
+                (replica.strong_status(), replica.unready(now))
+            })?;
+            let is_becoming_voter = unready == Some(Unready::NotVoting);
             // With `Posture::Held`, the replica holds or refuses requests.
-            if owes_vote || status.switching || status.posture == Posture::Held {
+            if is_becoming_voter || status.switching || status.posture == Posture::Held {
                 return None;
             }
             is_strong |= status.mode == Mode::Strong;
             if status.mode == Mode::Strong && status.voter.is_some() {
                 status.primary.filter(|_| status.voters.iter().all(|voter| !voter.joins))?;
                 voters.push(*node);
-                views.push(status.voters.iter().map(|voter| voter.node).collect::<BTreeSet<_>>());
+                voter_lists
+                    .push(status.voters.iter().map(|voter| voter.node).collect::<BTreeSet<_>>());
             }
         }
         let ids: BTreeSet<_> = voters.iter().filter_map(|node| hosts.id(*node)).collect();
-        (is_strong != voters.is_empty() && views.iter().all(|view| *view == ids)).then_some(voters)
+        (is_strong != voters.is_empty() && voter_lists.iter().all(|list| *list == ids))
+            .then_some(voters)
     }
 }
 
@@ -150,19 +156,19 @@ impl ShardNodes {
 /// moving or switching modes, and the control shard has all its voters.
 fn settled_replicas(hosts: &(impl Hosts + ?Sized), table: &Table) -> Option<Vec<Vec<usize>>> {
     let nodes = hosts.running();
-    let follows = |node: &usize| {
+    let follows_table = |node: &usize| {
         hosts.table(*node).is_some_and(|it| it.table.version == table.version)
             && hosts.with_shard(*node, CONTROL, |it, now| it.unready(now)) == Some(None)
     };
-    let loads = || {
-        let holds = |id| table.shards.iter().filter(|it| it.role(id).is_some()).count();
-        nodes.iter().filter_map(|node| hosts.id(*node)).map(holds)
+    let replica_counts = || {
+        let replicas_of = |id| table.shards.iter().filter(|it| it.role(id).is_some()).count();
+        nodes.iter().filter_map(|node| hosts.id(*node)).map(replicas_of)
     };
     // A table is balanced if the nodes' replica counts differ by at most one.
     let is_settled = table.is_at_rest()
         && table.nodes.len() == nodes.len()
-        && nodes.iter().all(follows)
-        && loads().max()? < loads().min()? + 2;
+        && nodes.iter().all(follows_table)
+        && replica_counts().max()? < replica_counts().min()? + 2;
     let numbers = |ids: &mut dyn Iterator<Item = NodeId>| ids.map(|id| hosts.number(id)).collect();
     is_settled.then(|| table.shards.iter().map(|it| numbers(&mut it.serving())).collect())?
 }

@@ -99,7 +99,7 @@ impl Plots {
 
     /// Adds `waits`, if a node fails during the load.
     pub(in crate::lab) fn with_waits(self, history: &History, point: &Point) -> Self {
-        let width = point.config.issuing().as_secs_f64() / SLOTS as f64;
+        let slot_seconds = point.config.issuing().as_secs_f64() / SLOTS as f64;
         let mut slots = BTreeMap::new();
         for write in history.writes.iter().filter(|it| {
             it.issued.is_some() && (point.conditions.faults.is_some() || point.has_manual_failure())
@@ -109,12 +109,12 @@ impl Plots {
                 .zip(write.issued)
                 .map(|((acked, _), issued)| acked.saturating_sub(issued));
             let longest =
-                slots.entry((write.planned.at.as_secs_f64() / width) as u32).or_insert(wait);
+                slots.entry((write.planned.at.as_secs_f64() / slot_seconds) as u32).or_insert(wait);
             *longest = longest.zip(wait).map(|(one, other)| one.max(other));
         }
-        let waits = slots
-            .into_iter()
-            .map(|(slot, wait)| (rounded((f64::from(slot) + 0.5) * width), wait.map(milliseconds)));
+        let waits = slots.into_iter().map(|(slot, wait)| {
+            (rounded((f64::from(slot) + 0.5) * slot_seconds), wait.map(milliseconds))
+        });
         Self { waits: waits.collect(), ..self }
     }
 
@@ -124,28 +124,31 @@ impl Plots {
         self,
         history: &History,
         point: &Point,
-        run: &Observed,
+        observed: &Observed,
     ) -> Self {
-        let name =
-            |node: usize| run.peers.get(node).cloned().unwrap_or_else(|| format!("n{}", node + 1));
+        let name = |node: usize| {
+            observed.peers.get(node).cloned().unwrap_or_else(|| format!("n{}", node + 1))
+        };
         // The acknowledged writes as (time to all nodes, index), the fastest first.
         let mut ranked = Vec::new();
         for (index, write) in history.writes.iter().enumerate() {
             let Some(issued) = write.acked.and(write.issued) else { continue };
-            let arrivals = history.visible.iter().map(|(_, at)| at[index].unwrap_or(Duration::MAX));
+            let arrivals =
+                history.visible.iter().map(|(_, times)| times[index].unwrap_or(Duration::MAX));
             ranked.extend(arrivals.max().map(|last| (last.saturating_sub(issued), index)));
         }
         ranked.sort_unstable();
         let at_rank =
-            |rank: usize| Propagation::new(history, ranked.get(rank)?.1, &run.routes, &name);
+            |rank: usize| Propagation::new(history, ranked.get(rank)?.1, &observed.routes, &name);
         let last = ranked.len().saturating_sub(1);
 
         let last_issue = history.writes.iter().filter_map(|write| write.issued).max();
-        let seconds = run.costs.seconds.max(last_issue.unwrap_or_default().as_secs_f64()).max(1e-3);
+        let seconds =
+            observed.costs.seconds.max(last_issue.unwrap_or_default().as_secs_f64()).max(1e-3);
         let lanes = history
             .visible
             .iter()
-            .map(|(node, at)| Lane::new(name(*node), *node, history, at, seconds));
+            .map(|(node, times)| Lane::new(name(*node), *node, history, times, seconds));
         let mut peers: Vec<Lane> = lanes.collect();
         // Sort by total lag, so that the lanes that are kept include the best and the worst peer.
         if peers.len() > LANES_MAX {
@@ -153,10 +156,10 @@ impl Plots {
         }
         let graph = point.graph().filter(|_| point.configuration.nodes <= GRAPH_NODES_MAX);
         let mut partitions =
-            partitions(&point.configuration.profile, run.final_states.len(), seconds);
+            partition_periods(&point.configuration.profile, observed.final_states.len(), seconds);
         partitions.extend(outages(&point.conditions, seconds));
         Self {
-            timeline: Some(Timeline { seconds, partitions, peers: thinned(peers) }),
+            timeline: Some(Timeline { seconds, partitions, peers: thin_to_lanes(peers) }),
             median_write: at_rank(last / 2),
             worst_write: at_rank(last),
             edges: graph.iter().flat_map(|graph| graph.edges()).collect(),
@@ -174,8 +177,8 @@ impl Lane {
         visible: &[Option<Duration>],
         seconds: f64,
     ) -> Self {
-        let width = seconds / SLOTS as f64;
-        let slot = |at: f64| ((at / width) as usize).min(SLOTS - 1);
+        let slot_seconds = seconds / SLOTS as f64;
+        let slot = |at: f64| ((at / slot_seconds) as usize).min(SLOTS - 1);
         let mut lane = Self { name, lag_ms: vec![0.0; SLOTS], unavailable: BTreeSet::new() };
         for (write, visible) in history.writes.iter().zip(visible) {
             let Some(issued) = write.issued else { continue };
@@ -190,7 +193,7 @@ impl Lane {
             let from = if is_late { acked.as_secs_f64() } else { from };
             let until = visible.map_or(seconds, |at| at.as_secs_f64());
             for at in slot(from)..=slot(until) {
-                let age = until.min((at + 1) as f64 * width) - from;
+                let age = until.min((at + 1) as f64 * slot_seconds) - from;
                 lane.lag_ms[at] = lane.lag_ms[at].max((age * 1e6).round() / 1e3);
             }
         }
@@ -210,13 +213,13 @@ impl Propagation {
         let (issued, writer) = (write.issued?, write.planned.node);
         let since = |at: Duration| milliseconds(at.saturating_sub(issued));
         let mut arrivals: Vec<_> =
-            history.visible.iter().map(|(node, at)| (*node, at[index])).collect();
+            history.visible.iter().map(|(node, times)| (*node, times[index])).collect();
         // The writer is missing if it was down at the end, but its lane must come first.
         if arrivals.iter().all(|(node, _)| *node != writer) {
             arrivals.push((writer, None));
         }
         arrivals.sort_by_key(|(node, at)| (*node != writer, at.unwrap_or(Duration::MAX)));
-        let ((acked, stamp), shown) = (write.acked?, thinned(arrivals));
+        let ((acked, stamp), shown) = (write.acked?, thin_to_lanes(arrivals));
         let hops: BTreeMap<_, _> =
             routes.iter().filter(|it| it.stamp == stamp).map(|it| (it.to, it)).collect();
         let route = |(node, _): &(usize, _)| {
@@ -231,16 +234,16 @@ impl Propagation {
 }
 
 /// At most [`LANES_MAX`] evenly spaced items, including the first and the last.
-fn thinned<T: Clone>(items: Vec<T>) -> Vec<T> {
+fn thin_to_lanes<T: Clone>(items: Vec<T>) -> Vec<T> {
     if items.len() <= LANES_MAX {
         return items;
     }
-    (0..LANES_MAX).map(|at| items[at * (items.len() - 1) / (LANES_MAX - 1)].clone()).collect()
+    (0..LANES_MAX).map(|lane| items[lane * (items.len() - 1) / (LANES_MAX - 1)].clone()).collect()
 }
 
 /// Returns the start and end of each period in which any link was cut, in a run that lasts `seconds`. A repeating
 /// partition of the profile yields at most `SLOTS` periods.
-fn partitions(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64, f64)> {
+fn partition_periods(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64, f64)> {
     let mut cuts = BTreeSet::new();
     if profile.first_cut().is_some() {
         for from in 0..nodes {

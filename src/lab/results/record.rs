@@ -263,8 +263,10 @@ impl Recorder {
         let last_arrivals = |reached_by| {
             let mut last = vec![Some(Duration::ZERO); traces.len()];
             for node in &live {
-                for (last, here) in last.iter_mut().zip(self.arrivals(reached_by, *node, &traces)) {
-                    *last = last.zip(here).map(|(one, other)| one.max(other));
+                for (last, at_node) in
+                    last.iter_mut().zip(self.arrivals(reached_by, *node, &traces))
+                {
+                    *last = last.zip(at_node).map(|(one, other)| one.max(other));
                 }
             }
             last
@@ -274,10 +276,10 @@ impl Recorder {
         let shard_writes = self.writes.iter().filter(|it| is_in_shard(it.lock().planned.key));
         for ((trace, at), by_stamp) in shard_writes.zip(&visible_everywhere).zip(by_stamp) {
             let mut trace = trace.lock();
-            let is_kept = !live.is_empty()
+            let is_held_everywhere = !live.is_empty()
                 && final_states.iter().flatten().all(|final_state| final_state.holds(&trace));
-            trace.everywhere = at.filter(|_| is_kept);
-            trace.everywhere_by_stamp = by_stamp.filter(|_| is_kept);
+            trace.everywhere = at.filter(|_| is_held_everywhere);
+            trace.everywhere_by_stamp = by_stamp.filter(|_| is_held_everywhere);
         }
         let final_states: Vec<&NodeEnd> = final_states.iter().flatten().collect();
         classify_writes(&traces, &visible_everywhere, &final_states)
@@ -327,19 +329,21 @@ impl Recorder {
         traces: &[Trace],
     ) -> Vec<Option<Duration>> {
         if reached_by == ReachedBy::Stamp {
-            return self.first_visible(node, traces);
+            return self.arrivals_by_stamp(node, traces);
         }
         let mut receipts = self.receipts[node].lock();
-        let time = receipts.times();
+        let received_at = receipts.times();
         traces
             .iter()
-            .map(|it| it.acked.and(it.dot).and_then(|(shard, dot)| time(shard, dot)))
+            .map(|trace| {
+                trace.acked.and(trace.dot).and_then(|(shard, dot)| received_at(shard, dot))
+            })
             .collect()
     }
 
     /// When each write became visible at `node`: the earliest sighting of its key with its stamp or
     /// a greater one.
-    fn first_visible(&self, node: usize, traces: &[Trace]) -> Vec<Option<Duration>> {
+    fn arrivals_by_stamp(&self, node: usize, traces: &[Trace]) -> Vec<Option<Duration>> {
         let mut sightings = self.sightings[node].lock().clone();
         sightings
             .sort_unstable_by_key(|sighting| (sighting.key, std::cmp::Reverse(sighting.stamp)));
@@ -359,7 +363,7 @@ impl Recorder {
         for (key, stamp, write) in order {
             earliest = earliest.filter(|(of_key, _)| *of_key == key);
             while let Some(next) =
-                sightings.next_if(|s| s.key < key || s.key == key && s.stamp >= stamp)
+                sightings.next_if(|seen| seen.key < key || seen.key == key && seen.stamp >= stamp)
             {
                 if next.key == key {
                     let at = earliest.map_or(next.at, |(_, at)| at.min(next.at));
@@ -381,11 +385,11 @@ fn classify_writes(
     let (gap, span) = gap_and_span(traces);
     let mut measured =
         Measured { diverged: diverged(final_states), gap, span, ..Measured::default() };
-    let (mut acks, mut from_ack, mut from_issue, mut lags) = (vec![], vec![], vec![], vec![]);
+    let (mut acks, mut from_ack, mut from_issue, mut issue_lags) = (vec![], vec![], vec![], vec![]);
     for (trace, visible) in traces.iter().zip(visible_everywhere) {
         let Some(issued) = trace.issued else { continue };
         measured.writes += 1;
-        lags.push(issued.saturating_sub(trace.planned.at));
+        issue_lags.push(issued.saturating_sub(trace.planned.at));
         let Some((acked, _)) = trace.acked else { continue };
         measured.acked += 1;
         let took = acked.saturating_sub(issued);
@@ -406,7 +410,7 @@ fn classify_writes(
     measured.ack = Samples::new(acks, measured.writes - measured.acked);
     measured.converge = Samples::new(from_ack, censored);
     measured.converge_from_issue = Samples::new(from_issue, censored);
-    measured.issue_lag = Samples::new(lags, 0);
+    measured.issue_lag = Samples::new(issue_lags, 0);
     measured
 }
 
@@ -642,7 +646,7 @@ pub(in crate::lab) mod tests {
     proptest! {
         /// The sorted sweep of `arrivals_by_stamp` agrees with a search of all sightings, for any input.
         #[test]
-        fn the_sweep_agrees_with_the_definition(
+        fn arrivals_by_stamp_agree_with_their_definition(
             writes in prop::collection::vec((0usize..4, 0u64..12), 1..30),
             sightings in prop::collection::vec((0usize..4, 0u64..12, 0u64..100), 0..60),
         ) {
@@ -666,7 +670,7 @@ pub(in crate::lab) mod tests {
                         .min()
                 })
                 .collect();
-            prop_assert_eq!(recorder.first_visible(0, &traces), wanted);
+            prop_assert_eq!(recorder.arrivals_by_stamp(0, &traces), wanted);
         }
 
         /// Every issued write is counted in exactly one class.
@@ -751,8 +755,13 @@ impl Route {
         arrivals: &[Arrival],
         number: impl Fn(NodeId) -> Option<usize>,
     ) -> impl Iterator<Item = Self> {
-        arrivals.iter().filter_map(move |it| {
-            Some(Self { stamp: it.stamp, from: number(it.from)?, to, carrier: it.carrier })
+        arrivals.iter().filter_map(move |arrival| {
+            Some(Self {
+                stamp: arrival.stamp,
+                from: number(arrival.from)?,
+                to,
+                carrier: arrival.carrier,
+            })
         })
     }
 }

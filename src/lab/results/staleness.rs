@@ -54,21 +54,22 @@ impl StaleReads {
 
 impl Staleness {
     /// Computes, for every acknowledged write at every other live peer, whether a local read would miss it.
-    pub(in crate::lab) fn of_replicas(history: &History) -> Self {
+    pub(in crate::lab) fn from_arrival_times(history: &History) -> Self {
         // For each write and peer, the time from the acknowledgement to the arrival.
-        let lags = history.delays(|write| Some(write.acked?.0));
-        let at = |t| StaleReads { reads: lags.len() as u64, stale: lags.above(t) as u64 };
+        let delays = history.delays(|write| Some(write.acked?.0));
+        let stale_after =
+            |t| StaleReads { reads: delays.len() as u64, stale: delays.above(t) as u64 };
         // 12 steps per decade, from 10 µs to 10,000 s.
-        let grid = (0..=108).map(|step| 1e-5 * 10f64.powf(f64::from(step) / 12.0));
+        let log_steps = (0..=108).map(|step| 1e-5 * 10f64.powf(f64::from(step) / 12.0));
         let mut curve = Vec::new();
-        for t in [0.0].into_iter().chain(grid).map(Duration::from_secs_f64) {
-            curve.extend((!lags.is_empty()).then(|| (milliseconds(t), at(t).percent())));
+        for t in [0.0].into_iter().chain(log_steps).map(Duration::from_secs_f64) {
+            curve.extend((!delays.is_empty()).then(|| (milliseconds(t), stale_after(t).percent())));
             // From here on only the writes that never arrive are missing, so the curve stays flat.
-            if lags.above(t) == lags.censored() {
+            if delays.above(t) == delays.censored() {
                 break;
             }
         }
-        Self { total: at(Duration::ZERO), curve }
+        Self { total: stale_after(Duration::ZERO), curve }
     }
 
     /// Like `Self::of_reads`, but the total counts only the reads issued within 1 ms of the acknowledgement, so that it
@@ -88,10 +89,13 @@ impl Staleness {
             let count = decades.entry((read.after.as_micros() / 100).checked_ilog10()).or_default();
             *count = count.plus(StaleReads { reads: 1, stale: read.stale.into() });
         }
-        let start = |decade: Option<u32>| decade.map_or(0.0, |it| 10f64.powf(it.into()) / 10.0);
+        let start_ms = |decade: Option<u32>| decade.map_or(0.0, |it| 10f64.powf(it.into()) / 10.0);
         Self {
             total: decades.values().copied().fold(StaleReads::default(), StaleReads::plus),
-            curve: decades.iter().map(|(at, count)| (start(*at), count.percent())).collect(),
+            curve: decades
+                .iter()
+                .map(|(decade, count)| (start_ms(*decade), count.percent()))
+                .collect(),
         }
     }
 }
@@ -107,7 +111,8 @@ mod tests {
     fn a_replica_is_stale_until_it_applies_the_write() {
         let visible = [Some(0), Some(4), Some(7), Some(25), None].map(|at| vec![at.map(ms)]);
         let visible = visible.into_iter().enumerate().collect();
-        let found = Staleness::of_replicas(&History { writes: vec![trace(0, 0, 5, 1)], visible });
+        let found =
+            Staleness::from_arrival_times(&History { writes: vec![trace(0, 0, 5, 1)], visible });
         assert_eq!(found.total, StaleReads { reads: 4, stale: 3 });
         assert!(found.curve.contains(&(1.0, 75.0)) && found.curve.contains(&(10.0, 50.0)));
         assert_eq!(found.curve.last().unwrap().1, 25.0);

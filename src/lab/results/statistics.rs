@@ -104,12 +104,12 @@ impl Samples {
 
     /// The summary that tables and reports show.
     pub fn summary(&self) -> Summary {
-        let at = |percent| self.percentile(percent).map(milliseconds);
+        let percentile_ms = |percent| self.percentile(percent).map(milliseconds);
         Summary {
-            p50: at(50),
-            p90: at(90),
-            p99: at(99),
-            max: at(100),
+            p50: percentile_ms(50),
+            p90: percentile_ms(90),
+            p99: percentile_ms(99),
+            max: percentile_ms(100),
             n: self.len(),
             censored: self.censored,
         }
@@ -149,14 +149,16 @@ impl Spread {
             observations.iter().flatten().copied().filter(|it| !it.is_nan()).collect();
         reached.sort_unstable_by(f64::total_cmp);
         // "Not reached" is above every number.
-        let sorted: Vec<_> = (0..observations.len()).map(|at| reached.get(at).copied()).collect();
-        let at = |percent| nearest_rank(sorted.len(), percent).and_then(|rank| sorted[rank]);
+        let sorted: Vec<_> =
+            (0..observations.len()).map(|index| reached.get(index).copied()).collect();
+        let percentile =
+            |percent| nearest_rank(sorted.len(), percent).and_then(|rank| sorted[rank]);
         Self {
             median: median_of_sorted(&sorted),
-            min: at(0),
-            max: at(100),
-            quartile_low: at(25),
-            quartile_high: at(75),
+            min: percentile(0),
+            max: percentile(100),
+            quartile_low: percentile(25),
+            quartile_high: percentile(75),
             n: sorted.len(),
         }
     }

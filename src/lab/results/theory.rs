@@ -84,13 +84,13 @@ const NODES_SMALL: usize = 32;
 /// How many writes are simulated in each larger cluster.
 const WRITES_LARGE: usize = 8;
 /// Large clusters vary little, so fewer of them are simulated: about this many nodes in all.
-const SAMPLES: usize = 20_000;
+const SIMULATED_NODES: usize = 20_000;
 
 /// The rounds expected of this protocol's schedule among `nodes` nodes, from `seed`.
 ///
 /// One node needs no round at all.
 pub fn rounds_expected(strategy: Strategy, nodes: usize, seed: u64) -> RoundsExpected {
-    Model { strategy, nodes, hop: 0.0, classic: None }.expected(seed)
+    Model { strategy, nodes, latency_rounds: 0.0, classic_fanout: None }.expected_rounds(seed)
 }
 
 /// A Monte Carlo model of gossip rounds. Times are in round periods.
@@ -99,21 +99,21 @@ pub(in crate::lab) struct Model {
     pub(in crate::lab) strategy: Strategy,
     pub(in crate::lab) nodes: usize,
     /// The latency of a link, as a fraction of the period.
-    pub(in crate::lab) hop: f64,
+    pub(in crate::lab) latency_rounds: f64,
     /// The fan-out, if rounds are synchronous as in the classic model. `None` for Quorumor's schedule.
-    pub(in crate::lab) classic: Option<usize>,
+    pub(in crate::lab) classic_fanout: Option<usize>,
 }
 
 impl Model {
     /// Simulates many writes in many clusters, and returns the percentiles of their time to reach all nodes.
-    pub(in crate::lab) fn expected(self, seed: u64) -> RoundsExpected {
+    pub(in crate::lab) fn expected_rounds(self, seed: u64) -> RoundsExpected {
         let mut rng = fastrand::Rng::with_seed(seed);
         let writes = if self.nodes <= NODES_SMALL { WRITES_SMALL } else { WRITES_LARGE };
         let (mut pooled, mut medians) = (Vec::new(), Vec::new());
-        for _ in 0..self.clusters() {
-            let phases = self.phases(&mut rng);
+        for _ in 0..self.cluster_count() {
+            let timer_phases = self.draw_phases(&mut rng);
             let mut of_run: Vec<f64> =
-                (0..writes).map(|_| latest(&self.arrivals(&phases, &mut rng))).collect();
+                (0..writes).map(|_| latest(&self.arrivals(&timer_phases, &mut rng))).collect();
             medians.push(percentile(&mut of_run, 50));
             pooled.append(&mut of_run);
         }
@@ -128,23 +128,25 @@ impl Model {
 
     /// Returns percentiles 1 to 100 of the time until a given peer other than the writer has a write. There must be at
     /// least 2 nodes.
-    pub(in crate::lab) fn to_peer(self, seed: u64) -> Vec<f64> {
+    pub(in crate::lab) fn arrival_percentiles(self, seed: u64) -> Vec<f64> {
         let (mut rng, mut all) = (fastrand::Rng::with_seed(seed), Vec::new());
-        for _ in 0..(SAMPLES / self.nodes).max(self.clusters()) {
+        for _ in 0..(SIMULATED_NODES / self.nodes).max(self.cluster_count()) {
             all.extend(
-                self.arrivals(&self.phases(&mut rng), &mut rng).into_iter().filter(|at| *at > 0.0),
+                self.arrivals(&self.draw_phases(&mut rng), &mut rng)
+                    .into_iter()
+                    .filter(|at| *at > 0.0),
             );
         }
         (1..=100).map(|percent| percentile(&mut all, percent)).collect()
     }
 
     /// Returns how many clusters to simulate.
-    fn clusters(self) -> usize {
-        (SAMPLES / self.nodes.max(1)).clamp(CLUSTERS / 20, CLUSTERS)
+    fn cluster_count(self) -> usize {
+        (SIMULATED_NODES / self.nodes.max(1)).clamp(CLUSTERS / 20, CLUSTERS)
     }
 
     /// Draws each node's timer phase, as a fraction of the period.
-    fn phases(self, rng: &mut fastrand::Rng) -> Vec<f64> {
+    fn draw_phases(self, rng: &mut fastrand::Rng) -> Vec<f64> {
         (0..self.nodes).map(|_| rng.f64()).collect()
     }
 
@@ -153,13 +155,13 @@ impl Model {
         if self.nodes < 2 {
             return 0.0;
         }
-        let (n, fanout) = (self.nodes as f64, self.classic.unwrap_or(1) as f64);
+        let (n, fanout) = (self.nodes as f64, self.classic_fanout.unwrap_or(1) as f64);
         // The rounds of the final phase, in which the uninformed share is squared each time.
-        let squaring = n.ln().max(1.0).log(fanout + 1.0);
+        let final_rounds = n.ln().max(1.0).log(fanout + 1.0);
         let leading = match self.strategy {
             Strategy::Push => n.log(fanout + 1.0) + n.ln() / fanout,
-            Strategy::Pull => n.log(fanout + 1.0) + squaring,
-            Strategy::PushPull => n.log(2.0 * fanout + 1.0) + squaring,
+            Strategy::Pull => n.log(fanout + 1.0) + final_rounds,
+            Strategy::PushPull => n.log(2.0 * fanout + 1.0) + final_rounds,
         };
         leading.max(1.0)
     }
@@ -168,7 +170,14 @@ impl Model {
     fn send_delays(self) -> (f64, f64) {
         // The initiator sends after the open and the partner's digest. The partner can answer the open with its
         // delta only if the open includes the version vector, which is so in small clusters.
-        (2.0 * self.hop, if self.nodes <= INLINE_RANGES_MAX { self.hop } else { 3.0 * self.hop })
+        (
+            2.0 * self.latency_rounds,
+            if self.nodes <= INLINE_RANGES_MAX {
+                self.latency_rounds
+            } else {
+                3.0 * self.latency_rounds
+            },
+        )
     }
 
     /// Simulates one write, issued at a random instant at a random node. Returns when each node has it, counted from
@@ -178,32 +187,33 @@ impl Model {
         if nodes < 2 {
             return Vec::new();
         }
-        let wait = |phase: f64| (self.classic.map_or(phase, |_| 0.0) - issued).rem_euclid(1.0);
+        let wait =
+            |phase: f64| (self.classic_fanout.map_or(phase, |_| 0.0) - issued).rem_euclid(1.0);
         let mut order: Vec<(f64, usize)> = phases.iter().map(|it| wait(*it)).zip(0..).collect();
         order.sort_unstable_by(|left, right| left.0.total_cmp(&right.0));
         let mut cycles: Vec<PartnerCycle> =
             (0..nodes).map(|_| PartnerCycle::midway(nodes, rng)).collect();
         let mut arrival_times = vec![f64::INFINITY; nodes];
         arrival_times[rng.usize(..nodes)] = 0.0;
-        let (push, pull) = self.send_delays();
+        let (push_delay, pull_delay) = self.send_delays();
         // Rounds that are already in progress when the write is issued can carry it too.
-        let mut round = -push.max(pull).ceil();
+        let mut round = -push_delay.max(pull_delay).ceil();
         while round < latest(&arrival_times) {
             for &(wait, node) in &order {
-                if self.classic.is_some() {
+                if self.classic_fanout.is_some() {
                     // Synchronous rounds choose partners independently, so start a new permutation.
                     cycles[node].left = 0;
                 }
-                for _ in 0..self.classic.unwrap_or(1).clamp(1, nodes - 1) {
+                for _ in 0..self.classic_fanout.unwrap_or(1).clamp(1, nodes - 1) {
                     let partner = cycles[node].next(node, nodes, rng);
-                    let ways = [
-                        (self.strategy.gives(), node, partner, push),
-                        (self.strategy.takes(), partner, node, pull),
+                    let directions = [
+                        (self.strategy.gives(), node, partner, push_delay),
+                        (self.strategy.takes(), partner, node, pull_delay),
                     ];
-                    for (applies, from, to, delay) in ways {
+                    for (applies, from, to, delay) in directions {
                         if applies && arrival_times[from] < round + wait + delay {
                             arrival_times[to] =
-                                arrival_times[to].min(round + wait + (delay + self.hop));
+                                arrival_times[to].min(round + wait + (delay + self.latency_rounds));
                         }
                     }
                 }
@@ -220,16 +230,20 @@ fn latest(times: &[f64]) -> f64 {
 
 /// Simulates one write under `schedule`, with fresh phases, and returns the number of rounds that it takes.
 pub fn play(strategy: Strategy, schedule: Schedule, nodes: usize, rng: &mut fastrand::Rng) -> f64 {
-    let model =
-        Model { strategy, nodes, hop: 0.0, classic: (schedule == Schedule::InStep).then_some(1) };
-    let time = latest(&model.arrivals(&model.phases(rng), rng));
-    model.classic.map_or(time, |_| time.ceil())
+    let model = Model {
+        strategy,
+        nodes,
+        latency_rounds: 0.0,
+        classic_fanout: (schedule == Schedule::InStep).then_some(1),
+    };
+    let time = latest(&model.arrivals(&model.draw_phases(rng), rng));
+    model.classic_fanout.map_or(time, |_| time.ceil())
 }
 
 /// Returns the leading terms of the closed form (see the module documentation). It is 0 for one node, and at least 1
 /// for more.
 pub fn closed_form(strategy: Strategy, nodes: usize) -> f64 {
-    Model { strategy, nodes, hop: 0.0, classic: None }.closed_form()
+    Model { strategy, nodes, latency_rounds: 0.0, classic_fanout: None }.closed_form()
 }
 
 /// Returns the share of uninformed nodes after one more synchronous round, given their share q = `ignorant` before it.
@@ -304,11 +318,15 @@ mod tests {
     /// With two nodes and push, the arrival is uniform over one period.
     #[test]
     fn the_arrival_curve_of_two_nodes_is_linear() {
-        for (rounds, percent) in
-            (Model { strategy: Strategy::Push, nodes: 2, hop: 0.0, classic: None })
-                .to_peer(1)
-                .into_iter()
-                .zip(1..)
+        for (rounds, percent) in (Model {
+            strategy: Strategy::Push,
+            nodes: 2,
+            latency_rounds: 0.0,
+            classic_fanout: None,
+        })
+        .arrival_percentiles(1)
+        .into_iter()
+        .zip(1..)
         {
             assert!((rounds - f64::from(percent) / 100.0).abs() < 0.02, "{percent}: {rounds}");
         }
@@ -413,8 +431,8 @@ mod tests {
         let nodes = 20_000;
         let mut rng = fastrand::Rng::with_seed(5);
         for strategy in [Strategy::Push, Strategy::Pull, Strategy::PushPull] {
-            let model = Model { strategy, nodes, hop: 0.0, classic: Some(1) };
-            let arrivals = model.arrivals(&model.phases(&mut rng), &mut rng);
+            let model = Model { strategy, nodes, latency_rounds: 0.0, classic_fanout: Some(1) };
+            let arrivals = model.arrivals(&model.draw_phases(&mut rng), &mut rng);
             let ignorant = |round: u8| {
                 arrivals.iter().filter(|at| **at > f64::from(round)).count() as f64 / nodes as f64
             };

@@ -193,13 +193,13 @@ impl Baseline {
 
     /// Lets a node that returns after missing writes (a *joiner*) be a voter, if it was one in the baseline.
     fn align_joiner(&self, point: &mut Point, notes: &mut Vec<&'static str>) {
-        let had_voter = |Run { result, detail, .. }: &Run| {
+        let had_voting_joiner = |Run { result, detail, .. }: &Run| {
             (result.consistency, result.nodes) == (Consistency::Strong, point.configuration.nodes)
                 && detail.conditions.joiner == Some(Joiner::Returning)
                 && detail.measures.voters.is_none_or(|it| it > point.voters())
         };
         if point.conditions.joiner == Some(Joiner::Returning)
-            && self.runs.iter().any(had_voter)
+            && self.runs.iter().any(had_voting_joiner)
             && std::mem::take(&mut point.has_late_joiner)
         {
             notes.push("As in the baseline, the returning node votes. Without --baseline it does not, like the new node.");
@@ -224,17 +224,17 @@ impl Baseline {
     /// they are paths to one file, and the returned runs then get the name of `run`.
     fn runs_with(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
         let missed = |run: &RunResult| detail.conditions.joiner.map(|_| run.writes);
-        let earlier = || {
+        let candidates = || {
             self.runs.iter().filter(|old| {
                 old.detail.has_same_settings(detail) && missed(run) == missed(&old.result)
             })
         };
         // An exact name wins: a baseline can hold one file under two spellings.
-        let is_exact = earlier().any(|old| old.result.profile == run.profile);
-        let is_named =
-            |name: &str| name == run.profile || (!is_exact && same_file(name, &run.profile));
+        let has_exact_name = candidates().any(|old| old.result.profile == run.profile);
+        let is_same_profile =
+            |name: &str| name == run.profile || (!has_exact_name && same_file(name, &run.profile));
         let mut same: Vec<_> =
-            earlier().filter(|old| is_named(&old.result.profile)).cloned().collect();
+            candidates().filter(|old| is_same_profile(&old.result.profile)).cloned().collect();
         same.iter_mut().for_each(|old| old.result.profile.clone_from(&run.profile));
         same.retain(|old| old.result.same_configuration(run));
         same
@@ -250,7 +250,7 @@ pub(crate) fn adopt_load(
     baseline: &[Run],
     is_set_by_user: impl Fn(&str) -> bool,
 ) -> Vec<String> {
-    let is_alike = |run: &&Run| {
+    let is_same_kind = |run: &&Run| {
         let conditions = &run.detail.conditions;
         conditions.joiner.is_none() == axes.missed.is_empty()
             && conditions.workload.map_or(axes.mixes.is_empty(), |it| axes.mixes.contains(&it))
@@ -258,7 +258,8 @@ pub(crate) fn adopt_load(
     let mut changed = Vec::new();
     let mut adopt = |flag: &str, own: f64, of: &dyn Fn(&Run) -> Option<f64>| {
         // A report with only the stable fields has 0 for the others.
-        let recorded = || baseline.iter().filter(is_alike).filter_map(of).filter(|it| *it > 0.0);
+        let recorded =
+            || baseline.iter().filter(is_same_kind).filter_map(of).filter(|it| *it > 0.0);
         let other =
             recorded().next().filter(|_| !is_set_by_user(flag) && recorded().all(|it| it != own));
         changed.extend(other.map(|it| format!("--{flag} {it}")));
@@ -268,10 +269,10 @@ pub(crate) fn adopt_load(
     let keys = |run: &Run| {
         let conditions = &run.detail.conditions;
         // With programs, external stores and appends, the experiment itself sets the number of keys.
-        let is_chosen = axes.programs.is_empty()
+        let uses_keys_flag = axes.programs.is_empty()
             && conditions.store.is_none()
             && conditions.workload != Some(Mix::Append);
-        is_chosen.then_some(run.result.keys as f64)
+        uses_keys_flag.then_some(run.result.keys as f64)
     };
     let values = |run: &Run| Some(run.result.value_bytes as f64);
     config.writes = adopt("writes", config.writes as f64, &writes) as usize;

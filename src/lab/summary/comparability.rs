@@ -5,55 +5,61 @@ use crate::lab::format::listed;
 use crate::lab::results::finished::Run;
 
 /// Nodes transfer a repeated large value only once, so a load that repeats one looks faster and cheaper than it is.
-const REPEATED: &str = "all large values were equal and travelled only once, as before 0.9.0, so its times and bytes \
+const REPEATED_VALUES_WARNING: &str = "all large values were equal and travelled only once, as before 0.9.0, so its times and bytes \
     are too low. Measure it again.";
 
 /// Returns a warning if a report from before 0.9.0 repeated one large value. A later report marks such runs with
 /// `equal_values` and stores its own note, so it needs no warning.
 pub(super) fn repeated_values(runs: &[Run]) -> Option<String> {
     let is_affected = |run: &Run| run.has_repeated_values() && !run.detail.equal_values;
-    runs.iter().any(is_affected).then(|| format!("In this report {REPEATED}"))
+    runs.iter().any(is_affected).then(|| format!("In this report {REPEATED_VALUES_WARNING}"))
 }
 
 /// Describes the differences in sentences. A parameter that an old report lacks does not count as one.
 pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
-    let differ = |of: fn(&Run) -> f64| of(one) != of(other) && of(one) > 0.0 && of(other) > 0.0;
-    let one_has = |has: fn(&Run) -> bool| has(one) != has(other);
+    let differs_in = |of: fn(&Run) -> f64| of(one) != of(other) && of(one) > 0.0 && of(other) > 0.0;
+    let only_one_has = |has: fn(&Run) -> bool| has(one) != has(other);
     let (a, b) = (&one.detail, &other.detail);
-    let is_same_profile = a.network_hash.is_some()
+    let is_port_only_unreported = a.network_hash.is_some()
         && a.network_hash == b.network_hash
         && (a.measures.writer_port_unlimited || b.measures.writer_port_unlimited);
-    let all = [
-        (one_has(|it| it.result.simulated), "--simulate"),
-        (differ(|it| it.result.rate), "--rate"),
-        (differ(|it| it.result.keys as f64), "--keys"),
-        (differ(|it| it.result.value_bytes as f64), "--values"),
-        (differ(|it| it.result.interval_ms), "--interval"),
-        (differ(|it| it.result.fanout as f64), "--fanout"),
+    let checks = [
+        (only_one_has(|it| it.result.simulated), "--simulate"),
+        (differs_in(|it| it.result.rate), "--rate"),
+        (differs_in(|it| it.result.keys as f64), "--keys"),
+        (differs_in(|it| it.result.value_bytes as f64), "--values"),
+        (differs_in(|it| it.result.interval_ms), "--interval"),
+        (differs_in(|it| it.result.fanout as f64), "--fanout"),
         (
             a.network_hash.as_ref().zip(b.network_hash.as_ref()).is_some_and(|(a, b)| a != b),
             "the profile's contents",
         ),
-        (one_has(|it| it.detail.measures.medium_percent.is_some()), "whether links share a medium"),
         (
-            one_has(|it| it.detail.measures.port_mbit.is_some()) && !is_same_profile,
+            only_one_has(|it| it.detail.measures.medium_percent.is_some()),
+            "whether links share a medium",
+        ),
+        (
+            only_one_has(|it| it.detail.measures.port_mbit.is_some()) && !is_port_only_unreported,
             "whether a node's links share a port",
         ),
-        (one_has(|it| it.detail.measures.zipf_ranks.is_some()), "the load on the hottest keys"),
-        (differ(|it| it.detail.measures.voters.unwrap_or(0) as f64), "the number of voters"),
         (
-            a.conditions.faults.is_some() && one_has(|it| it.detail.stranded.is_some()),
+            only_one_has(|it| it.detail.measures.zipf_ranks.is_some()),
+            "the load on the hottest keys",
+        ),
+        (differs_in(|it| it.detail.measures.voters.unwrap_or(0) as f64), "the number of voters"),
+        (
+            a.conditions.faults.is_some() && only_one_has(|it| it.detail.stranded.is_some()),
             "whether the failing node has clients",
         ),
     ];
-    let named = listed(all.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()), "and");
+    let named = listed(checks.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()), "and");
     let mismatch = (!named.is_empty())
         .then(|| format!("These are different experiments: they differ in {named}."));
     mismatch
         .into_iter()
         .chain(
             (one.has_repeated_values() || other.has_repeated_values())
-                .then(|| format!("In one report {REPEATED}")),
+                .then(|| format!("In one report {REPEATED_VALUES_WARNING}")),
         )
         .collect()
 }

@@ -21,7 +21,7 @@ pub(in crate::lab) struct Metric {
     pub(in crate::lab) title: &'static str,
     /// `ms`, `%`, `B` for bytes, a noun such as `node` for a count, or empty for a plain number.
     pub(in crate::lab) unit: &'static str,
-    pub(in crate::lab) of: fn(&Row) -> Spread,
+    pub(in crate::lab) spread_of: fn(&Row) -> Spread,
     /// The value that theory predicts for a row, if there is one.
     pub(in crate::lab) theory: fn(&Row) -> Option<f64>,
     /// The matching p99 metric, if this one is a median.
@@ -32,18 +32,18 @@ pub(in crate::lab) struct Metric {
 pub(in crate::lab) const fn metric(
     title: &'static str,
     unit: &'static str,
-    of: fn(&Row) -> Spread,
+    spread_of: fn(&Row) -> Spread,
 ) -> Metric {
-    Metric { title, unit, of, theory: |_| None, tail: None }
+    Metric { title, unit, spread_of, theory: |_| None, tail: None }
 }
 
-pub(in crate::lab) const WRITER: Metric = Metric {
+pub(in crate::lab) const WRITE_LATENCY: Metric = Metric {
     tail: Some(&metric("Writer's p99", "ms", |row| row.summary.ack_ms.p99)),
     ..metric("Writer's wait", "ms", |row| row.summary.ack_ms.p50)
 };
 pub(in crate::lab) const LONGEST_WAIT: Metric =
     metric("Longest wait", "ms", |row| row.summary.ack_ms.max.worst());
-pub(in crate::lab) const READER: Metric = Metric {
+pub(in crate::lab) const READ_LATENCY: Metric = Metric {
     tail: Some(&metric("Reader's p99", "ms", |row| row.spread(|it| it.read_p99_ms))),
     ..metric("Reader's wait", "ms", |row| row.spread(|it| it.read_p50_ms))
 };
@@ -52,8 +52,10 @@ pub(in crate::lab) const READER: Metric = Metric {
 pub(in crate::lab) const ROUNDS: Metric = Metric {
     theory: |row| {
         // The formulas assume that an exchange, of up to four messages, ends within its round.
-        let model = row.runs[0].model().filter(|it| it.classic.is_some() && 4.0 * it.hop < 1.0);
-        model.and(row.runs[0].result.rounds_expected).map(|it| it.closed_form)
+        let classic_model = row.runs[0]
+            .epidemic_model()
+            .filter(|it| it.classic_fanout.is_some() && 4.0 * it.latency_rounds < 1.0);
+        classic_model.and(row.runs[0].result.rounds_expected).map(|it| it.closed_form)
     },
     ..metric("Rounds", "", |row| {
         let runs = row.runs.iter().filter(|it| it.result.relies_on_rounds());
@@ -64,27 +66,27 @@ pub(in crate::lab) const ROUNDS: Metric = Metric {
         )
     })
 };
-pub(in crate::lab) const TO_ALL: Metric = Metric {
-    tail: Some(&TAIL),
+pub(in crate::lab) const TIME_TO_ALL: Metric = Metric {
+    tail: Some(&TIME_TO_ALL_P99),
     theory: |row| row.summary.theory_ms.map(|it| it.p50).or(row.totals.measures.hops_p50_ms),
     ..metric("Time from issue to all", "ms", |row| row.totals.issue_to_all_ms.p50)
 };
-pub(in crate::lab) const TAIL: Metric =
+pub(in crate::lab) const TIME_TO_ALL_P99: Metric =
     metric("p99 from issue to all", "ms", |row| row.totals.issue_to_all_ms.p99);
-pub(in crate::lab) const WORST: Metric = Metric {
+pub(in crate::lab) const TIME_TO_ALL_MAX: Metric = Metric {
     theory: |row| row.totals.measures.hops_max_ms,
     ..metric("Worst write", "ms", |row| row.totals.issue_to_all_ms.max.worst())
 };
-pub(in crate::lab) const STALE: Metric = metric("Stale reads", "%", |row| {
+pub(in crate::lab) const STALE_READ_SHARE: Metric = metric("Stale reads", "%", |row| {
     let runs: Vec<_> = row.runs.iter().map(|run| Some(run.detail.stale_reads?.percent())).collect();
     Spread { median: row.totals.stale_reads.map(|it| it.percent()), ..Spread::of(&runs) }
 });
 /// The share of clients whose write, and read if they make one, took at most a second.
-pub(in crate::lab) const AVAILABLE: Metric = metric("Served in 1 s", "%", |row| {
+pub(in crate::lab) const AVAILABILITY: Metric = metric("Served in 1 s", "%", |row| {
     Spread::pooled(row.runs.iter().map(|run| (run.served_percent(), run.operations())))
 });
 /// The share of writes that all live nodes held at the end.
-pub(in crate::lab) const EVERYWHERE: Metric = metric("On every node", "%", |row| {
+pub(in crate::lab) const CONVERGED_SHARE: Metric = metric("On every node", "%", |row| {
     pooled(&row.runs, |it| {
         Some(100.0 * it.result.converged as f64 / it.result.writes.max(1) as f64)
     })
@@ -107,39 +109,42 @@ pub(in crate::lab) const MEMORY: Metric = metric("Memory, fullest node", "B", |r
     Spread::pooled(bytes.map(|it| (it, 1)))
 });
 /// The most nodes that can fail at once, whichever they are, with every key still served.
-pub(in crate::lab) const SURVIVED: Metric = metric("Failures survived", "node", |row| {
+pub(in crate::lab) const FAILURES_SURVIVED: Metric = metric("Failures survived", "node", |row| {
     Spread::of(&[row.totals.layout.as_ref().and_then(|it| Some(it.failures_survived()? as f64))])
 });
 pub(in crate::lab) const CONFLICTS: Metric = metric("Conflicts", "%", Row::conflicts);
-pub(in crate::lab) const MESSAGES: Metric = metric("Messages per write", "", |row| row.costs()[0]);
-pub(in crate::lab) const OPERATION_MESSAGES: Metric = metric("Messages per operation", "", |row| {
-    Spread::pooled(row.runs.iter().map(|run| (run.detail.measures.messages_per_operation, 1)))
-});
-pub(in crate::lab) const BYTES: Metric = metric("Bytes per write", "B", |row| row.costs()[1]);
+pub(in crate::lab) const MESSAGES_PER_WRITE: Metric =
+    metric("Messages per write", "", |row| row.costs()[0]);
+pub(in crate::lab) const MESSAGES_PER_OPERATION: Metric =
+    metric("Messages per operation", "", |row| {
+        Spread::pooled(row.runs.iter().map(|run| (run.detail.measures.messages_per_operation, 1)))
+    });
+pub(in crate::lab) const BYTES_PER_WRITE: Metric =
+    metric("Bytes per write", "B", |row| row.costs()[1]);
 /// With rumor mongering, the share of nodes that a write's rumor did not reach.
-pub(in crate::lab) const MISSED: Metric = Metric {
+pub(in crate::lab) const RUMOR_MISSED_SHARE: Metric = Metric {
     theory: |row| row.totals.measures.rumor_theory_percent,
     ..metric("Nodes missed", "%", |row| {
         pooled(&row.runs, |it| it.detail.measures.rumor_missed_percent)
     })
 };
 /// The time to all for the writes whose rumor missed a node, so that anti-entropy rounds had to deliver them.
-pub(in crate::lab) const REPAIRED: Metric =
+pub(in crate::lab) const REPAIR_TIME: Metric =
     metric("Time until repaired", "ms", |row| row.spread(|it| it.repair_p50_ms));
 /// For an external store or program, the most by which polling may time an arrival late.
-pub(in crate::lab) const RESOLUTION: Metric =
+pub(in crate::lab) const POLL_RESOLUTION: Metric =
     metric("Resolution", "ms", |row| row.spread(|it| it.resolution_p50_ms));
 /// The time that a new or returning node takes to catch up. `CATCH_UP_BYTES` is the traffic of all nodes meanwhile.
-pub(in crate::lab) const CATCH_UP: Metric =
+pub(in crate::lab) const CATCH_UP_TIME: Metric =
     metric("Time to agree", "ms", |row| row.spread(|it| it.catch_up_ms));
 pub(in crate::lab) const CATCH_UP_BYTES: Metric =
     metric("Traffic", "B", |row| row.spread(|it| it.catch_up_bytes));
 
-pub(in crate::lab) fn median(spread: Spread) -> String {
+pub(in crate::lab) fn format_median(spread: Spread) -> String {
     number(spread.median)
 }
 
-pub(in crate::lab) fn range(spread: Spread) -> String {
+pub(in crate::lab) fn format_range(spread: Spread) -> String {
     format!("{}..{}", number(spread.min), number(spread.max))
 }
 
@@ -150,13 +155,13 @@ impl Metric {
         let has_unserved = !row.totals.complete
             || row.totals.measures.pairs_available_percent.is_some_and(|it| it < 100.0);
         let applies = row.summary.writes > 0 || self.title.starts_with("Reader");
-        (self.of)(row)
+        (self.spread_of)(row)
             .median
             .or((self.unit == "ms" && has_unserved && applies).then_some(f64::INFINITY))
     }
 
     /// Returns the p99 metric, if the median would hide a long tail in any of `rows`.
-    pub(in crate::lab) fn notable_tail(&self, rows: &[&Row]) -> Option<Self> {
+    pub(in crate::lab) fn tail_percentile_if_notable(&self, rows: &[&Row]) -> Option<Self> {
         let tail = *self.tail?;
         let is_notable = |row: &&Row| {
             self.value(row)
@@ -167,7 +172,7 @@ impl Metric {
     }
 
     /// Formats the row's value with its unit.
-    pub(in crate::lab) fn figure(&self, row: &Row) -> String {
+    pub(in crate::lab) fn formatted(&self, row: &Row) -> String {
         match self.value(row) {
             Some(f64::INFINITY) => "not reached".to_owned(),
             None => "-".to_owned(),
@@ -184,6 +189,6 @@ impl Metric {
     /// Formats the row's value, followed by the theoretical value if there is one.
     pub(in crate::lab) fn text(&self, row: &Row) -> String {
         let theory = (self.theory)(row).filter(|it| *it > 0.0);
-        self.figure(row) + &theory.map_or(String::new(), |it| format!(" (theory {})", short(it)))
+        self.formatted(row) + &theory.map_or(String::new(), |it| format!(" (theory {})", short(it)))
     }
 }

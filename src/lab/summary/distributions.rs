@@ -8,24 +8,28 @@ use crate::lab::summary::row::Row;
 
 /// Returns the cumulative distribution of the time from issue to acknowledgement.
 pub(in crate::lab) fn acknowledged(row: &Row) -> Vec<(f64, f64)> {
-    or_percentiles(pooled(row, |it| &it.ack_ms, |_| 1.0), row.summary.ack_ms)
+    or_summary_percentiles(cumulative_curve(row, |it| &it.ack_ms, |_| 1.0), row.summary.ack_ms)
 }
 
 /// Returns the cumulative distribution of the convergence time. Plot data covers only acknowledged writes, so the curve
 /// ends at their share.
 pub(in crate::lab) fn converged(row: &Row) -> Vec<(f64, f64)> {
-    let acked = |run: &Run| run.result.acked as f64 / run.result.writes.max(1) as f64;
-    or_percentiles(pooled(row, |it| &it.issue_to_all_ms, acked), row.totals.issue_to_all_ms)
+    let acked_share = |run: &Run| run.result.acked as f64 / run.result.writes.max(1) as f64;
+    or_summary_percentiles(
+        cumulative_curve(row, |it| &it.issue_to_all_ms, acked_share),
+        row.totals.issue_to_all_ms,
+    )
 }
 
 /// Returns the share of other peers that an acknowledged write has reached, by the time since its issue.
 pub(in crate::lab) fn reached(row: &Row) -> Vec<(f64, f64)> {
-    pooled(row, |it| &it.issue_to_peer_ms, |_| 1.0)
+    cumulative_curve(row, |it| &it.issue_to_peer_ms, |_| 1.0)
 }
 
 /// Returns the probability of a stale read, by the time since the acknowledgement.
 pub(in crate::lab) fn stale(row: &Row) -> Vec<(f64, f64)> {
-    let curves: Vec<_> = plotted(row).map(|it| &it.1.stale).filter(|it| !it.is_empty()).collect();
+    let curves: Vec<_> =
+        plotted_runs(row).map(|it| &it.1.stale).filter(|it| !it.is_empty()).collect();
     let mut times: Vec<f64> = curves.iter().flat_map(|it| it.iter().map(|point| point.0)).collect();
     times.sort_by(f64::total_cmp);
     times.dedup();
@@ -38,29 +42,33 @@ pub(in crate::lab) fn stale(row: &Row) -> Vec<(f64, f64)> {
     times.into_iter().map(mean).collect()
 }
 
-fn plotted(row: &Row) -> impl Iterator<Item = (&Run, &Plots)> {
+fn plotted_runs(row: &Row) -> impl Iterator<Item = (&Run, &Plots)> {
     row.runs.iter().filter_map(|run| Some((run, run.detail.plots.as_ref()?)))
 }
 
 /// Merges the runs' percentiles into one cumulative distribution. `pick` selects a run's percentiles 0 to 100, and
 /// `share` is the fraction of its writes that they cover.
-fn pooled(row: &Row, pick: fn(&Plots) -> &Vec<f64>, share: fn(&Run) -> f64) -> Vec<(f64, f64)> {
-    let runs = plotted(row).count() as f64;
+fn cumulative_curve(
+    row: &Row,
+    pick: fn(&Plots) -> &Vec<f64>,
+    share: fn(&Run) -> f64,
+) -> Vec<(f64, f64)> {
+    let runs = plotted_runs(row).count() as f64;
     // Each percentile from 1 on raises its run's curve by `share` percentage points.
-    let steps = plotted(row)
+    let steps = plotted_runs(row)
         .flat_map(|(run, plots)| pick(plots).iter().skip(1).map(move |time| (*time, share(run))));
     let mut steps: Vec<_> = steps.collect();
     steps.sort_by(|one, other| one.0.total_cmp(&other.0));
     let (start, mut sum) = (steps.first().map(|it| (it.0, 0.0)), 0.0);
-    let add = |(time, step)| {
+    let accumulate = |(time, step)| {
         sum += step;
         (time, sum / runs)
     };
-    start.into_iter().chain(steps).map(add).collect()
+    start.into_iter().chain(steps).map(accumulate).collect()
 }
 
 /// Returns `curve`, or the summary's four percentiles if the curve is empty because there is no plot data.
-fn or_percentiles(curve: Vec<(f64, f64)>, times: Percentiles) -> Vec<(f64, f64)> {
+fn or_summary_percentiles(curve: Vec<(f64, f64)>, times: Percentiles) -> Vec<(f64, f64)> {
     if !curve.is_empty() {
         return curve;
     }

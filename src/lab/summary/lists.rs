@@ -9,7 +9,7 @@ use crate::text::{counted, printable};
 
 /// Something in which the rows of a comparison can differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::lab) enum List {
+pub(in crate::lab) enum Parameter {
     Voters,
     /// The consistency mode, or the name of a user's program or an external store.
     Mode,
@@ -28,52 +28,54 @@ pub(in crate::lab) enum List {
     Number(Swept),
 }
 
-pub(in crate::lab) const SIZE: List = List::Number(Swept::Nodes);
-pub(in crate::lab) const DOWN: List = List::Number(Swept::Down);
+pub(in crate::lab) const CLUSTER_SIZE: Parameter = Parameter::Number(Swept::Nodes);
+pub(in crate::lab) const NODES_DOWN: Parameter = Parameter::Number(Swept::Down);
 
-const LISTS: [List; 17] = [
-    List::Voters,
-    List::Mode,
-    List::Strategy,
-    List::Profile,
-    List::Number(Swept::Nodes),
-    List::Number(Swept::Missed),
-    List::Topology,
-    List::Number(Swept::Fanout),
-    List::Number(Swept::Interval),
-    List::Number(Swept::Loss),
-    List::Number(Swept::Down),
-    List::Number(Swept::Rate),
-    List::Clock,
-    List::Layout,
-    List::Joiner,
-    List::Workload,
-    List::ReadAt,
+const ALL_PARAMETERS: [Parameter; 17] = [
+    Parameter::Voters,
+    Parameter::Mode,
+    Parameter::Strategy,
+    Parameter::Profile,
+    Parameter::Number(Swept::Nodes),
+    Parameter::Number(Swept::Missed),
+    Parameter::Topology,
+    Parameter::Number(Swept::Fanout),
+    Parameter::Number(Swept::Interval),
+    Parameter::Number(Swept::Loss),
+    Parameter::Number(Swept::Down),
+    Parameter::Number(Swept::Rate),
+    Parameter::Clock,
+    Parameter::Layout,
+    Parameter::Joiner,
+    Parameter::Workload,
+    Parameter::ReadAt,
 ];
 
-impl List {
+impl Parameter {
     /// Returns the parameters with more than one value in `rows`. The cluster size is left out if it just follows the
     /// number of voters.
     pub(in crate::lab) fn varied_in(rows: &[&Row]) -> Vec<Self> {
         let all_vote =
             rows.iter().all(|it| it.totals.conditions.voters_wanted == Some(it.summary.nodes));
-        let lists = LISTS.into_iter().filter(|list| !(all_vote && *list == SIZE));
-        lists.filter(|list| list.values(rows).len() > 1).collect()
+        let candidates = ALL_PARAMETERS
+            .into_iter()
+            .filter(|parameter| !(all_vote && *parameter == CLUSTER_SIZE));
+        candidates.filter(|parameter| parameter.values(rows).len() > 1).collect()
     }
 
     /// Returns the row's value as text, or `None` if the row does not depend on this parameter.
     pub(in crate::lab) fn value(self, row: &Row) -> Option<String> {
         let conditions = &row.totals.conditions;
         match self {
-            Self::Mode => Some(row.level()),
+            Self::Mode => Some(row.mode_name()),
             // An external store runs on its own servers and network.
             Self::Profile | Self::Number(Swept::Nodes) if conditions.store.is_some() => None,
             Self::Voters => conditions.voters_wanted.map(|it| counted(it, "voter")),
             Self::Strategy => (!row.is_strong() && conditions.external_system().is_none())
-                .then(|| row.method().to_string()),
+                .then(|| row.gossip_method().to_string()),
             Self::Profile => Some(printable(&row.summary.profile)),
-            Self::Topology => row.names_topology.then(|| conditions.topology.to_string()),
-            Self::Clock => row.names_clock.then(|| row.totals.clock.to_string()),
+            Self::Topology => row.shows_topology.then(|| conditions.topology.to_string()),
+            Self::Clock => row.shows_clock.then(|| row.totals.clock.to_string()),
             Self::Layout => row.shape().map(|it| it.to_string()),
             Self::Workload => conditions.workload.map(|it| it.to_string()),
             Self::ReadAt => conditions.read_at.filter(|_| row.is_strong()).map(|it| it.to_string()),
@@ -86,7 +88,7 @@ impl List {
                 Some(chosen.chain(random.map(|it| format!("{it} "))).collect::<String>() + "down")
             }
             Self::Number(axis) if axis != Swept::Nodes && !row.swept.contains(&axis) => None,
-            Self::Number(axis) => row.value(axis).map(|it| axis.label(it)),
+            Self::Number(axis) => row.swept_value(axis).map(|it| axis.label(it)),
         }
     }
 
@@ -99,17 +101,17 @@ impl List {
     /// By default, `compare` measures two values of some parameters. If `rows` have exactly these two, returns the one
     /// that the report's answer is about. `None` thus means that the parameter has one value, or that the user chose
     /// its values.
-    pub(in crate::lab) fn primary_default(self, rows: &[&Row]) -> Option<&'static str> {
-        let [primary_default, other] = match self {
+    pub(in crate::lab) fn headline_value(self, rows: &[&Row]) -> Option<&'static str> {
+        let [headline_value, other] = match self {
             Self::Mode => ["eventual", "strong"],
             Self::Strategy => ["eager+push-pull", "push-pull"],
             Self::Profile => ["lan", "loopback"],
-            SIZE => ["5 nodes", "3 nodes"],
+            CLUSTER_SIZE => ["5 nodes", "3 nodes"],
             Self::Joiner => ["a returning node", "a new node"],
             _ => return None,
         };
         let values = self.values(rows);
-        (values == [primary_default, other] || values == [other, primary_default])
-            .then_some(primary_default)
+        (values == [headline_value, other] || values == [other, headline_value])
+            .then_some(headline_value)
     }
 }

@@ -11,7 +11,7 @@ use crate::lab::summary::sweep::Swept;
 use crate::text::{counted, printable};
 
 /// Returns a note on the error of times between machines, if a running cluster (`--attach`) was measured.
-pub(in crate::lab) fn clock_error(rows: &[Row]) -> Option<String> {
+pub(in crate::lab) fn clock_error_note(rows: &[Row]) -> Option<String> {
     let bound = rows.iter().filter_map(|row| row.totals.clock_error_ms).reduce(f64::max)?;
     Some(format!(
         "The peers share no clock: times between them have an error bound of {} ms.",
@@ -20,27 +20,27 @@ pub(in crate::lab) fn clock_error(rows: &[Row]) -> Option<String> {
 }
 
 /// Returns the kind of cluster and the size of the sample in few words, as in "Simulated, 3 runs of 200 writes."
-pub(in crate::lab) fn sample(rows: &[Row]) -> Option<String> {
+pub(in crate::lab) fn sample_sentence(rows: &[Row]) -> Option<String> {
     let run = &rows.first()?.runs[0].result;
     let mut sample = counted(rows.iter().map(|row| row.runs.len()).min()?, "run");
     if !rows[0].swept.contains(&Swept::Missed) {
-        sample += &format!(" of {}", load(rows));
+        sample += &format!(" of {}", load_size(rows));
     }
     Some(format!("{}, {sample}.", if run.simulated { "Simulated" } else { "Real nodes" }))
 }
 
 /// Returns one sentence on the cluster, its load and its links.
-pub(in crate::lab) fn set_up(rows: &[&Row]) -> String {
+pub(in crate::lab) fn set_up_sentence(rows: &[&Row]) -> String {
     // Formats a parameter's values among the rows, as "5" or "3 to 5".
-    let span = |of: fn(&Run) -> f64| {
+    let value_range = |of: fn(&Run) -> f64| {
         let [low, high] = [f64::min, f64::max]
             .map(|pick| plain(rows.iter().map(|it| of(&it.runs[0])).fold(f64::NAN, pick)));
         if low == high { low } else { format!("{low} to {high}") }
     };
     let Some(run) = rows.first().map(|it| &it.runs[0]) else { return String::new() };
     let (nodes, rate, keys) = (
-        span(|it| it.result.nodes as f64),
-        span(|it| it.result.rate),
+        value_range(|it| it.result.nodes as f64),
+        value_range(|it| it.result.rate),
         counted(run.result.keys, "key"),
     );
     let (size, conditions) = (bytes(run.result.value_bytes as f64), &run.detail.conditions);
@@ -50,7 +50,7 @@ pub(in crate::lab) fn set_up(rows: &[&Row]) -> String {
         }
         Some(_) => format!("hold {keys} of {size}, and get {rate} requests a second"),
         None if run.result.rate < 1.0 => {
-            format!("get a write of {size} every {} s", span(|it| it.result.rate.recip()))
+            format!("get a write of {size} every {} s", value_range(|it| it.result.rate.recip()))
         }
         None => format!("get {rate} writes of {size} a second, to {keys}"),
     };
@@ -80,19 +80,19 @@ pub(in crate::lab) fn method(rows: &[Row]) -> Option<String> {
         (false, Some(_)) => "Measured on a running cluster",
         (false, None) => "Measured on real nodes in one process, over QUIC on emulated links",
     };
-    let counts = || rows.iter().map(|row| row.runs.len());
-    let runs = match (counts().min()?, counts().max()?) {
+    let run_counts = || rows.iter().map(|row| row.runs.len());
+    let runs = match (run_counts().min()?, run_counts().max()?) {
         (_, 1) => "One run".to_owned(),
         (least, most) if least < most => {
             format!("Medians, with pooled shares and p99 to all, of {least} to {most} runs")
         }
         (_, runs) => format!("Medians, with pooled shares and p99 to all, of {runs} runs"),
     };
-    let (is_outside, is_fixed) =
+    let (is_external_store, is_fixed) =
         (row.totals.conditions.store.is_some(), |axis| !row.swept.contains(&axis));
-    let part = |applies: bool, text: String| if applies { text } else { String::new() };
-    let writes = load(rows);
-    let keys = if is_fixed(Swept::Missed) && !is_outside {
+    let text_if = |applies: bool, text: String| if applies { text } else { String::new() };
+    let writes = load_size(rows);
+    let keys = if is_fixed(Swept::Missed) && !is_external_store {
         counted(rows.iter().map(|it| it.runs[0].result.keys).max()?, "key")
     } else {
         "distinct keys".to_owned()
@@ -100,20 +100,20 @@ pub(in crate::lab) fn method(rows: &[Row]) -> Option<String> {
     Some(format!(
         "{cluster}. {runs} of {}{} to {keys}, with {}-byte values{} and seed {}.{}{}",
         if is_fixed(Swept::Missed) { &writes } else { "the missed writes" },
-        part(is_fixed(Swept::Rate), format!(" at {}/s", run.rate)),
+        text_if(is_fixed(Swept::Rate), format!(" at {}/s", run.rate)),
         run.value_bytes,
-        part(
-            is_fixed(Swept::Interval) && !is_outside,
+        text_if(
+            is_fixed(Swept::Interval) && !is_external_store,
             format!(", rounds every {} ms", run.interval_ms)
         ),
         run.seed,
-        batching(rows),
-        programs(rows).unwrap_or_default(),
+        batching_note(rows),
+        programs_note(rows).unwrap_or_default(),
     ))
 }
 
 /// Returns a note on the flags that determine the figures of rows without eager push, if there are such rows.
-pub(in crate::lab) fn batching(rows: &[Row]) -> &'static str {
+pub(in crate::lab) fn batching_note(rows: &[Row]) -> &'static str {
     if !rows.iter().any(|it| it.runs[0].result.relies_on_rounds()) {
         return "";
     }
@@ -122,15 +122,17 @@ pub(in crate::lab) fn batching(rows: &[Row]) -> &'static str {
 }
 
 /// Returns the size of one run's load, as in "200 writes".
-fn load(rows: &[Row]) -> String {
+fn load_size(rows: &[Row]) -> String {
     let noun = rows[0].totals.conditions.workload.map_or("write", |_| "operation");
     counted(rows[0].runs[0].operations(), noun)
 }
 
 /// Returns a note on how the user's programs (`--program`) were measured, if there are any.
-fn programs(rows: &[Row]) -> Option<String> {
+fn programs_note(rows: &[Row]) -> Option<String> {
     let programs =
-        split_by(rows.iter().filter(|it| it.totals.conditions.program.is_some()), |it| it.level());
+        split_by(rows.iter().filter(|it| it.totals.conditions.program.is_some()), |it| {
+            it.mode_name()
+        });
     let resolution = |(name, rows): &(String, Vec<&Row>)| {
         let worst = |of: fn(&Measures) -> Option<f64>| {
             number(rows.iter().filter_map(|it| of(&it.totals.measures)).reduce(f64::max))

@@ -7,7 +7,9 @@ use crate::lab::format::bytes;
 use crate::lab::results::availability::Availability;
 use crate::lab::results::footprint::Footprint;
 use crate::lab::results::result::{Percentiles, Verdict};
-use crate::lab::summary::criteria::{MESSAGES, OPERATION_MESSAGES, SURVIVED, median};
+use crate::lab::summary::criteria::{
+    FAILURES_SURVIVED, MESSAGES_PER_OPERATION, MESSAGES_PER_WRITE, format_median,
+};
 use crate::lab::summary::row::{Row, split_by};
 use crate::text::counted;
 
@@ -34,51 +36,59 @@ impl<'a> Panel<'a> {
     /// compared.
     pub(in crate::lab) fn all(rows: &'a [Row]) -> Vec<Self> {
         let columns = rows.iter().filter_map(|row| Some((row, row.totals.layout.as_ref()?)));
-        let groups =
-            split_by(columns, |(row, _)| format!("{}: {}", row.setting(), row.label(None)));
+        let groups = split_by(columns, |(row, _)| {
+            format!("{}: {}", row.profile_and_size(), row.label_without_layout(None))
+        });
         groups.into_iter().map(|(title, columns)| Self { title, columns }).collect()
     }
 
-    pub(in crate::lab) fn setting(&self) -> String {
-        self.columns[0].0.setting()
+    pub(in crate::lab) fn profile_and_size(&self) -> String {
+        self.columns[0].0.profile_and_size()
     }
 
     /// Returns the table's lines, one per measure.
     pub(in crate::lab) fn lines(&self) -> Vec<Line> {
-        let times = |it: Percentiles| format!("{} / {}", median(it.p50), median(it.p99));
-        let part = |line| Line { is_part: true, ..line };
+        let times =
+            |it: Percentiles| format!("{} / {}", format_median(it.p50), format_median(it.p99));
+        let sub_item = |line| Line { is_part: true, ..line };
         let has_reads = self.columns[0].0.totals.conditions.counts_reads();
-        let messages = if has_reads { OPERATION_MESSAGES } else { MESSAGES };
+        let messages = if has_reads { MESSAGES_PER_OPERATION } else { MESSAGES_PER_WRITE };
         let mut lines = vec![
-            self.line("Shards × copies", |_, it| {
-                format!("{} × {}", it.shape.shards, it.shape.replicas)
+            self.line("Shards × copies", |_, layout| {
+                format!("{} × {}", layout.shape.shards, layout.shape.replicas)
             }),
-            self.line("Keys on the fullest node (%)", |_, it| percent(it.mean().keys_percent_max)),
-            self.line("Memory, fullest node", |_, it| bytes(it.mean().memory_bytes_max)),
-            self.line("Memory, mean of nodes", |_, it| bytes(it.mean().memory_bytes_mean)),
-            self.line(SURVIVED.title, |row, _| SURVIVED.figure(row)),
-            self.line(messages.title, |row, _| messages.figure(row)),
-            part(
-                self.line("replication", |_, it| format!("{:.2}", it.mean().replication_per_write)),
+            self.line("Keys on the fullest node (%)", |_, layout| {
+                percent(layout.mean().keys_percent_max)
+            }),
+            self.line("Memory, fullest node", |_, layout| bytes(layout.mean().memory_bytes_max)),
+            self.line("Memory, mean of nodes", |_, layout| bytes(layout.mean().memory_bytes_mean)),
+            self.line(FAILURES_SURVIVED.title, |row, _| FAILURES_SURVIVED.formatted(row)),
+            self.line(messages.title, |row, _| messages.formatted(row)),
+            sub_item(self.line("replication", |_, layout| {
+                format!("{:.2}", layout.mean().replication_per_write)
+            })),
+            sub_item(self.line("forwarding", |_, layout| {
+                format!("{:.2}", layout.mean().forwarding_per_write)
+            })),
+            sub_item(
+                self.line("rounds", |_, layout| format!("{:.2}", layout.mean().rounds_per_write)),
             ),
-            part(self.line("forwarding", |_, it| format!("{:.2}", it.mean().forwarding_per_write))),
-            part(self.line("rounds", |_, it| format!("{:.2}", it.mean().rounds_per_write))),
             self.line("Writer waits, p50 / p99 (ms)", |row, _| times(row.summary.ack_ms)),
             self.line("On all copies, p50 / p99 (ms)", |row, _| times(row.totals.issue_to_all_ms)),
-            self.line("Acknowledged within 1 s (%)", |row, _| row.available()),
-            self.line("Stale reads (%)", |row, _| row.stale()),
+            self.line("Acknowledged within 1 s (%)", |row, _| row.served_cell()),
+            self.line("Stale reads (%)", |row, _| row.stale_reads_cell()),
         ];
         // Omit the breakdown of messages if there are reads: it is per write, so it would charge the reads to the
         // writes.
         lines.retain(|line| !(has_reads && line.is_part));
         if self.columns.iter().any(|(row, _)| row.has_conflicts()) {
-            lines.push(self.line("Conflicts (% of writes)", |row, _| row.conflicts_share()));
+            lines.push(self.line("Conflicts (% of writes)", |row, _| row.conflicts_cell()));
         }
-        lines.push(self.line("Verdict", |row, _| row.outcome().to_owned()));
+        lines.push(self.line("Verdict", |row, _| row.verdict_label().to_owned()));
         lines.push(self.line("Keys available, mean / worst (%)", |_, _| String::new()));
         for failures in (1..self.columns[0].0.summary.nodes).take(FAILURES_SHOWN_MAX) {
             let cell = |it: &Availability| format!("{} / {}", percent(it.mean_percent), worst(it));
-            lines.push(part(self.line(&format!("{} down", nodes(failures)), |_, it| {
+            lines.push(sub_item(self.line(&format!("{} down", nodes(failures)), |_, it| {
                 it.availability.get(failures - 1).map_or("-".to_owned(), cell)
             })));
         }
@@ -106,7 +116,7 @@ impl<'a> Panel<'a> {
         label: &str,
         cell: impl Fn(&Row, &Footprint) -> String,
     ) -> Line {
-        let cells = self.columns.iter().map(|(row, it)| cell(row, it)).collect();
+        let cells = self.columns.iter().map(|(row, layout)| cell(row, layout)).collect();
         Line { label: label.to_owned(), cells, is_part: false }
     }
 }

@@ -19,7 +19,7 @@ pub(super) const KIND: &str = "peak";
 /// so only their share shows a busy machine.
 const OTHERS_PERCENT_MAX: f64 = 20.0;
 
-const REPEATED: &str = "Note: before 0.9.0, the load repeated its large values, and some travelled only once, so \
+const REPEATED_VALUES_NOTE: &str = "Note: before 0.9.0, the load repeated its large values, and some travelled only once, so \
     these rates may be too high. Measure them again.";
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -77,7 +77,7 @@ impl Report {
             "Note: {SATURATED}: other processes took up to {others} % of the cores, so rates and projections are \
              unreliable. Repeat on an idle machine."
         ));
-        let repeated = self.has_repeated_values().then(|| REPEATED.to_owned());
+        let repeated = self.has_repeated_values().then(|| REPEATED_VALUES_NOTE.to_owned());
         self.notes.iter().cloned().chain(busy).chain(repeated).collect()
     }
 

@@ -10,13 +10,13 @@ const SINGLE_RUN_MARGIN: f64 = 0.1;
 
 /// Whether every run of `one` had a lower value than every run of `other`, by enough to show in the table.
 pub(in crate::lab) fn beats(metric: Metric, one: &Row, other: &Row) -> bool {
-    let ranges = range(metric, one).zip(range(metric, other));
-    metric.figure(one) != metric.figure(other)
+    let ranges = value_range(metric, one).zip(value_range(metric, other));
+    metric.formatted(one) != metric.formatted(other)
         && ranges.is_some_and(|(one, other)| one[1] < other[0])
 }
 
 /// Returns the winner and the loser, if one row clearly beats the other.
-pub(in crate::lab) fn winner<'a>(
+pub(in crate::lab) fn winner_and_loser<'a>(
     metric: Metric,
     one: &'a Row,
     other: &'a Row,
@@ -25,10 +25,10 @@ pub(in crate::lab) fn winner<'a>(
 }
 
 /// Formats both rows' values, as in "200 against 700 ms".
-pub(in crate::lab) fn against(metric: Metric, one: &Row, other: &Row) -> String {
-    let (one, other) = (metric.figure(one), metric.figure(other));
-    let bare = one.strip_suffix(" ms").filter(|_| other.ends_with(" ms"));
-    format!("{} against {other}", bare.unwrap_or(&one))
+pub(in crate::lab) fn format_against(metric: Metric, one: &Row, other: &Row) -> String {
+    let (one, other) = (metric.formatted(one), metric.formatted(other));
+    let without_unit = one.strip_suffix(" ms").filter(|_| other.ends_with(" ms"));
+    format!("{} against {other}", without_unit.unwrap_or(&one))
 }
 
 /// Returns the value of `one` divided by that of `other`. Returns `None` if either is 0 or not reached, or if either
@@ -39,8 +39,8 @@ pub(in crate::lab) fn ratio(metric: Metric, one: &Row, other: &Row) -> Option<f6
 }
 
 /// Returns the lowest and the highest value of the row's runs. A value that was not reached is infinite.
-fn range(metric: Metric, row: &Row) -> Option<[f64; 2]> {
-    let (value, spread) = (metric.value(row)?, (metric.of)(row));
+fn value_range(metric: Metric, row: &Row) -> Option<[f64; 2]> {
+    let (value, spread) = (metric.value(row)?, (metric.spread_of)(row));
     let margin = if row.runs.len() == 1 && metric.unit == "ms" { SINGLE_RUN_MARGIN } else { 0.0 };
     let [low, high] = [spread.min, spread.max].map(|end| end.unwrap_or(f64::INFINITY));
     Some([low.min(value) * (1.0 - margin), high.max(value) * (1.0 + margin)])

@@ -10,13 +10,14 @@ use std::collections::BTreeSet;
 use crate::lab::plan::point::Conditions;
 use crate::lab::summary::baseline::Change;
 use crate::lab::summary::criteria::{
-    BYTES, CATCH_UP, CATCH_UP_BYTES, Metric, TAIL, TO_ALL, WRITER,
+    BYTES_PER_WRITE, CATCH_UP_BYTES, CATCH_UP_TIME, Metric, TIME_TO_ALL, TIME_TO_ALL_P99,
+    WRITE_LATENCY,
 };
 use crate::lab::summary::row::Row;
 use crate::lab::table;
 
 /// The note for a pair of reports of which only one times arrivals by dot.
-const BY_STAMP: &str = "The ratios use the definition of reports before version 7 on both sides: a \
+const BY_STAMP_NOTE: &str = "The ratios use the definition of reports before version 7 on both sides: a \
     write counts as present wherever its key has a higher stamp. Save a new report to compare the corrected times.";
 
 /// Two rows of one configuration, whose times have the same definition.
@@ -32,9 +33,9 @@ impl Pair {
     /// Pairs two rows. If their definitions of arrival differ, the row that has both kinds of times uses those by
     /// stamp.
     pub(in crate::lab) fn new(now: &Row, before: &Row) -> Self {
-        let differ = now.runs[0].detail.reached_by != before.runs[0].detail.reached_by;
+        let definitions_differ = now.runs[0].detail.reached_by != before.runs[0].detail.reached_by;
         let [now_by_stamp, before_by_stamp] =
-            [now, before].map(|it| differ.then(|| it.by_stamp()).flatten());
+            [now, before].map(|it| definitions_differ.then(|| it.by_stamp()).flatten());
         Self {
             is_by_stamp: now_by_stamp.is_some() || before_by_stamp.is_some(),
             now: now_by_stamp.unwrap_or_else(|| now.clone()),
@@ -45,13 +46,16 @@ impl Pair {
     /// Returns the caveats on this pair's ratios.
     pub(in crate::lab) fn notes(&self) -> impl Iterator<Item = String> {
         let mismatches = super::comparability::differences(&self.now.runs[0], &self.before.runs[0]);
-        mismatches.into_iter().chain(self.is_by_stamp.then(|| BY_STAMP.to_owned()))
+        mismatches.into_iter().chain(self.is_by_stamp.then(|| BY_STAMP_NOTE.to_owned()))
     }
 
     /// Formats the ratio of one metric. An incomplete row would look faster and cheaper, so it has no ratio.
     pub(in crate::lab) fn cell(&self, metric: &Metric) -> String {
         if self.is_complete() {
-            change(Change::between((metric.of)(&self.now), (metric.of)(&self.before)))
+            format_change(Change::between(
+                (metric.spread_of)(&self.now),
+                (metric.spread_of)(&self.before),
+            ))
         } else {
             "-".to_owned()
         }
@@ -73,18 +77,18 @@ pub(crate) struct Ratios {
 impl Ratios {
     pub(crate) fn new(a: &[Row], b: &[Row]) -> Self {
         let columns: &[Metric] = if b.iter().any(|row| row.totals.conditions.joiner.is_some()) {
-            &[CATCH_UP, CATCH_UP_BYTES]
+            &[CATCH_UP_TIME, CATCH_UP_BYTES]
         } else {
-            &[WRITER, TO_ALL, TAIL, BYTES]
+            &[WRITE_LATENCY, TIME_TO_ALL, TIME_TO_ALL_P99, BYTES_PER_WRITE]
         };
         // The numeric parameters that vary in either file.
         let axes: Vec<_> =
             a.first().into_iter().chain(b.first()).flat_map(|row| &row.swept).collect();
         // If each file has exactly one program, treat them as two versions of it, whatever their commands.
-        let programs = |rows: &[Row]| {
+        let program_count = |rows: &[Row]| {
             BTreeSet::from_iter(rows.iter().flat_map(|it| &it.totals.conditions.program)).len()
         };
-        let are_versions = (programs(a), programs(b)) == (1, 1);
+        let are_versions = (program_count(a), program_count(b)) == (1, 1);
         let match_key = |row: &Row, mut conditions: Conditions| {
             conditions.program.iter_mut().filter(|_| are_versions).for_each(String::clear);
             (row.totals.clock, row.shape(), conditions)
@@ -93,7 +97,7 @@ impl Ratios {
             one.summary.name() == other.summary.name()
                 && match_key(one, normalize(&one.totals.conditions))
                     == match_key(other, normalize(&other.totals.conditions))
-                && axes.iter().all(|axis| one.value(**axis) == other.value(**axis))
+                && axes.iter().all(|axis| one.swept_value(**axis) == other.swept_value(**axis))
         };
         let mut notes = BTreeSet::new();
         let line = |row: &Row| {
@@ -102,8 +106,8 @@ impl Ratios {
             let earlier = find(Conditions::clone).or_else(|| find(Conditions::as_of_0_4))?;
             let name = format!(
                 "{}: {}{}",
-                row.setting(),
-                row.variant(),
+                row.profile_and_size(),
+                row.variant_label(),
                 // The suffix is empty for a complete row, so `max` marks the name if either row is incomplete.
                 row.incomplete_suffix().max(earlier.incomplete_suffix())
             );
@@ -141,7 +145,7 @@ impl Ratios {
 }
 
 /// Formats a ratio. A `!` marks a clear difference, where the ranges of enough runs do not overlap.
-pub(in crate::lab) fn change(change: Change) -> String {
-    let sign = if change.clear { "!" } else { "" };
-    change.ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}{sign}"))
+pub(in crate::lab) fn format_change(format_change: Change) -> String {
+    let sign = if format_change.clear { "!" } else { "" };
+    format_change.ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}{sign}"))
 }

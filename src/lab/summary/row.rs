@@ -37,9 +37,9 @@ pub(crate) struct Row {
     /// Never empty.
     pub(in crate::lab) runs: Vec<Run>,
     /// Whether labels include the clock, because it differs between rows or from the default.
-    pub(in crate::lab) names_clock: bool,
+    pub(in crate::lab) shows_clock: bool,
     /// Whether labels include the topology, for the same reasons.
-    pub(in crate::lab) names_topology: bool,
+    pub(in crate::lab) shows_topology: bool,
     /// The numeric parameters that labels include, for the same reasons.
     pub(in crate::lab) swept: Vec<Swept>,
 }
@@ -79,14 +79,22 @@ impl Row {
     /// Groups runs, in the order in which each configuration first occurs.
     pub(crate) fn group(runs: &[Run]) -> Vec<Self> {
         let groups = groups_of(runs.iter().cloned(), Run::is_same_row);
-        let has_clocks = runs.iter().any(|run| run.detail.clock != Clock::default());
-        let has_topologies =
+        let has_other_clock = runs.iter().any(|run| run.detail.clock != Clock::default());
+        let has_other_topology =
             runs.iter().any(|run| run.detail.conditions.topology != Topology::Mesh);
         let swept = Swept::varied_in(runs);
-        groups.into_iter().map(|runs| Self::new(runs, has_clocks, has_topologies, &swept)).collect()
+        groups
+            .into_iter()
+            .map(|runs| Self::new(runs, has_other_clock, has_other_topology, &swept))
+            .collect()
     }
 
-    fn new(runs: Vec<Run>, has_clocks: bool, has_topologies: bool, swept: &[Swept]) -> Self {
+    fn new(
+        runs: Vec<Run>,
+        has_other_clock: bool,
+        has_other_topology: bool,
+        swept: &[Swept],
+    ) -> Self {
         let summary = Summarised::of(&runs.iter().map(|run| &run.result).collect::<Vec<_>>());
         let details = || runs.iter().map(|run| &run.detail);
         let busy_percent = details().filter_map(|it| it.busy_percent).reduce(f64::max);
@@ -129,18 +137,18 @@ impl Row {
             ),
         };
         let gossips = summary.consistency == Consistency::Eventual;
-        let (names_clock, names_topology) = (
-            has_clocks && gossips && totals.conditions.program.is_none(),
-            has_topologies && gossips,
+        let (shows_clock, shows_topology) = (
+            has_other_clock && gossips && totals.conditions.program.is_none(),
+            has_other_topology && gossips,
         );
-        Self { summary, totals, runs, names_clock, names_topology, swept: swept.to_vec() }
+        Self { summary, totals, runs, shows_clock, shows_topology, swept: swept.to_vec() }
     }
 
     /// Returns the row with times by the older definition of arrival, in which a higher stamp for the key counts too.
     /// Returns `None` unless its runs have both kinds of times.
     pub(in crate::lab) fn by_stamp(&self) -> Option<Self> {
         let runs = self.runs.iter().map(Run::by_stamp).collect::<Option<_>>()?;
-        Some(Self::new(runs, self.names_clock, self.names_topology, &self.swept))
+        Some(Self::new(runs, self.shows_clock, self.shows_topology, &self.swept))
     }
 
     pub(in crate::lab) fn is_strong(&self) -> bool {
@@ -148,7 +156,7 @@ impl Row {
     }
 
     /// Returns how writes spread in eventual mode, as `--strategies` names it.
-    pub(in crate::lab) fn method(&self) -> Method {
+    pub(in crate::lab) fn gossip_method(&self) -> Method {
         let spreading = Spreading { eager: self.summary.eager, strategy: self.summary.strategy };
         Method {
             spreading,
@@ -158,14 +166,14 @@ impl Row {
     }
 
     /// The value of `--consistency`, or the name of a store or program.
-    pub(in crate::lab) fn level(&self) -> String {
+    pub(in crate::lab) fn mode_name(&self) -> String {
         let level =
             Level { mode: self.summary.consistency, guarantee: self.totals.conditions.guarantee };
         self.totals.conditions.external_system().map_or(level.to_string(), printable)
     }
 
     /// Returns the row's value of a numeric parameter, or `None` if the row does not depend on it.
-    pub(in crate::lab) fn value(&self, axis: Swept) -> Option<f64> {
+    pub(in crate::lab) fn swept_value(&self, axis: Swept) -> Option<f64> {
         axis.value(&self.runs[0])
     }
 
@@ -189,15 +197,15 @@ impl Row {
     }
 
     /// Whether mode, strategy, clock and layout fully describe the row.
-    pub(in crate::lab) fn is_plain(&self) -> bool {
+    pub(in crate::lab) fn has_default_conditions(&self) -> bool {
         self.swept.is_empty()
             && self.totals.conditions == Conditions::default()
-            && !self.names_topology
+            && !self.shows_topology
     }
 
     /// Returns the network profile and the cluster size, as in "lan, 3 nodes". Rows that are compared have these in
     /// common.
-    pub(in crate::lab) fn setting(&self) -> String {
+    pub(in crate::lab) fn profile_and_size(&self) -> String {
         let Summarised { profile, nodes, .. } = &self.summary;
         format!("{}, {nodes} node{}", printable(profile), if *nodes == 1 { "" } else { "s" })
     }
@@ -208,42 +216,43 @@ impl Row {
     }
 
     /// Returns the label that distinguishes this row from others with the same profile and size.
-    pub(in crate::lab) fn variant(&self) -> String {
-        self.label(None) + &self.layout_suffix()
+    pub(in crate::lab) fn variant_label(&self) -> String {
+        self.label_without_layout(None) + &self.layout_suffix()
     }
 
     /// Returns the variant label without the layout, and without the value of `omitted_axis`, which a chart shows on
     /// its axis.
-    pub(in crate::lab) fn label(&self, without: Option<Swept>) -> String {
+    pub(in crate::lab) fn label_without_layout(&self, omitted_axis: Option<Swept>) -> String {
         let conditions @ Conditions { topology, joiner, .. } = &self.totals.conditions;
         let mut parts = vec![if self.is_strong() || conditions.external_system().is_some() {
-            self.level()
+            self.mode_name()
         } else {
-            format!("{} {}{}", self.level(), self.method(), self.clock_suffix())
+            format!("{} {}{}", self.mode_name(), self.gossip_method(), self.clock_suffix())
         }];
-        parts.extend(self.names_topology.then(|| topology.to_string()));
+        parts.extend(self.shows_topology.then(|| topology.to_string()));
         parts.extend(conditions.workload.map(|it| it.to_string()));
-        let place = conditions.read_at.filter(|_| self.is_strong());
-        parts.extend(place.map(|it| format!("read {}", it.phrase())));
+        let read_location = conditions.read_at.filter(|_| self.is_strong());
+        parts.extend(read_location.map(|it| format!("read {}", it.phrase())));
         parts.extend(joiner.map(|it| it.to_string()));
         parts.extend(conditions.voters_wanted.map(|it| counted(it, "voter")));
         let faults: Vec<_> =
             conditions.chosen_faults().iter().map(|it| format!("{it:#} ")).collect();
         parts.extend((!faults.is_empty()).then(|| faults.concat() + "down"));
         // "0 down" would contradict the scheduled faults that the label has just named.
-        let is_implied =
+        let is_misleading =
             |axis: Swept| axis == Swept::Down && conditions.down == 0 && !faults.is_empty();
-        let axes = self.swept.iter().filter(|axis| Some(**axis) != without && !is_implied(**axis));
-        parts.extend(axes.filter_map(|axis| Some(axis.label(self.value(*axis)?))));
+        let axes =
+            self.swept.iter().filter(|axis| Some(**axis) != omitted_axis && !is_misleading(**axis));
+        parts.extend(axes.filter_map(|axis| Some(axis.label(self.swept_value(*axis)?))));
         parts.join(", ")
     }
 
     /// The whole configuration, for messages.
     pub(in crate::lab) fn name(&self) -> String {
-        if self.is_plain() {
+        if self.has_default_conditions() {
             self.summary.name() + &self.clock_suffix() + &self.layout_suffix()
         } else {
-            format!("{}, {}", self.variant(), self.setting())
+            format!("{}, {}", self.variant_label(), self.profile_and_size())
         }
     }
 
@@ -254,16 +263,16 @@ impl Row {
 
     /// Returns a label suffix with the clock, or nothing if clocks are not compared.
     pub(in crate::lab) fn clock_suffix(&self) -> String {
-        if self.names_clock { format!(", {}", self.totals.clock) } else { String::new() }
+        if self.shows_clock { format!(", {}", self.totals.clock) } else { String::new() }
     }
 
     /// The percentage of stale reads, as a table cell.
-    pub(in crate::lab) fn stale(&self) -> String {
+    pub(in crate::lab) fn stale_reads_cell(&self) -> String {
         self.totals.stale_reads.map_or("-".to_owned(), |it| share(it.percent()))
     }
 
     /// The percentage of writes acknowledged within a second, as a table cell.
-    pub(in crate::lab) fn available(&self) -> String {
+    pub(in crate::lab) fn served_cell(&self) -> String {
         self.totals.served_percent.map_or("-".to_owned(), share)
     }
 
@@ -279,7 +288,7 @@ impl Row {
     }
 
     /// Formats `conflicts` as a table cell.
-    pub(in crate::lab) fn conflicts_share(&self) -> String {
+    pub(in crate::lab) fn conflicts_cell(&self) -> String {
         self.conflicts().median.map_or("-".to_owned(), share)
     }
 
@@ -288,13 +297,13 @@ impl Row {
     }
 
     /// Sums a count over all runs.
-    pub(in crate::lab) fn total(&self, count: fn(&RunResult) -> usize) -> usize {
+    pub(in crate::lab) fn sum_over_runs(&self, count: fn(&RunResult) -> usize) -> usize {
         self.runs.iter().map(|it| count(&it.result)).fold(0, usize::saturating_add)
     }
 
     /// The writes that were never acknowledged.
-    pub(in crate::lab) fn refused(&self) -> usize {
-        self.total(|it| it.writes.saturating_sub(it.acked))
+    pub(in crate::lab) fn unacknowledged_writes(&self) -> usize {
+        self.sum_over_runs(|it| it.writes.saturating_sub(it.acked))
     }
 
     pub(in crate::lab) fn acked_per_second(&self) -> Spread {
@@ -323,14 +332,14 @@ impl Row {
     }
 
     /// Formats how many overwrites lost to an older write, and how many overwrites there were, as a table cell.
-    pub(in crate::lab) fn older_won(&self) -> String {
+    pub(in crate::lab) fn older_won_cell(&self) -> String {
         let cell = |it: Inversions| format!("{}/{}", it.older_won, it.overwrites);
         self.totals.inversions.map_or("-".to_owned(), cell)
     }
 
     /// Returns the verdict to display. It is "incomplete" instead of "ok" if writes were refused, even where that was
     /// correct behaviour.
-    pub(in crate::lab) fn outcome(&self) -> &'static str {
+    pub(in crate::lab) fn verdict_label(&self) -> &'static str {
         match self.summary.verdict {
             Verdict::Ok if !self.totals.complete => "incomplete",
             verdict => verdict.word(),
@@ -363,9 +372,14 @@ pub(in crate::lab) fn split_by<T>(
 /// Lists each caveat once, with the rows that it applies to. All saturation caveats are merged into that of the busiest
 /// row.
 pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
-    let has_settings = rows.iter().any(|row| row.setting() != rows[0].setting());
+    let has_several_settings =
+        rows.iter().any(|row| row.profile_and_size() != rows[0].profile_and_size());
     let name = |row: &Row| {
-        if has_settings { format!("{}, {}", row.variant(), row.setting()) } else { row.variant() }
+        if has_several_settings {
+            format!("{}, {}", row.variant_label(), row.profile_and_size())
+        } else {
+            row.variant_label()
+        }
     };
     let all = rows.iter().flat_map(|row| row.totals.caveats.iter().map(move |it| (it, row)));
     let is_saturation = |caveat: &str| caveat.starts_with(warnings::SATURATED);

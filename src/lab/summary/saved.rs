@@ -102,7 +102,7 @@ impl Saved {
         if runs.is_empty() {
             return Err(ReadError::Empty);
         }
-        notes.extend(crossed.iter().map(|it| failure(&it.condition, &it.configuration)));
+        notes.extend(crossed.iter().map(|it| failure_note(&it.condition, &it.configuration)));
         notes.extend(super::comparability::repeated_values(&runs));
         let command = command.unwrap_or_else(|| "(not recorded)".to_owned());
         let (name, rows) = (String::new(), Row::group(&runs));
@@ -129,6 +129,6 @@ pub(super) fn check_version(json: &str) -> Result<(), serde_json::Error> {
 }
 
 /// Returns the note for a `--fail-if` condition that was met.
-pub(in crate::lab) fn failure(condition: &str, configuration: &str) -> String {
+pub(in crate::lab) fn failure_note(condition: &str, configuration: &str) -> String {
     format!("Failed --fail-if {condition}: {configuration}.")
 }

@@ -49,12 +49,13 @@ impl Swept {
     /// Returns the run's value, or `None` if the run does not depend on this axis.
     pub(in crate::lab) fn value(self, run: &Run) -> Option<f64> {
         let (result, conditions) = (&run.result, &run.detail.conditions);
-        let gossips = result.consistency == Consistency::Eventual && conditions.program.is_none();
-        let fans_out = gossips && conditions.has_fanout(result.eager);
+        let uses_gossip =
+            result.consistency == Consistency::Eventual && conditions.program.is_none();
+        let uses_fanout = uses_gossip && conditions.has_fanout(result.eager);
         match self {
             Self::Missed => conditions.joiner.map(|_| result.writes as f64),
-            Self::Fanout => fans_out.then_some(result.fanout as f64),
-            Self::Interval => gossips.then_some(result.interval_ms),
+            Self::Fanout => uses_fanout.then_some(result.fanout as f64),
+            Self::Interval => uses_gossip.then_some(result.interval_ms),
             Self::Loss => conditions.loss_percent,
             Self::Down => Some(conditions.down as f64),
             Self::Rate => Some(result.rate),

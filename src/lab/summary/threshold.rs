@@ -150,15 +150,15 @@ impl Threshold {
 
     /// Checks the condition for `now`, given the baseline's results for the same configuration.
     pub fn check(&self, now: &Summarised, baseline: Option<&Summarised>) -> Finding {
-        let found = self.metric.of(now);
-        if found.is_none() && !self.metric.is_time() || self.metric.lacks_writes(now) {
+        let value = self.metric.of(now);
+        if value.is_none() && !self.metric.is_time() || self.metric.lacks_writes(now) {
             return Finding::Unknown;
         }
-        let (found, bound) = match self.bound {
-            Bound::Absolute(bound) => (found.unwrap_or(f64::INFINITY), bound),
+        let (value, bound) = match self.bound {
+            Bound::Absolute(bound) => (value.unwrap_or(f64::INFINITY), bound),
             Bound::TimesBaseline(bound) => {
                 let before = baseline.and_then(|before| self.metric.of(before));
-                match (ratio(found, before), found, before) {
+                match (ratio(value, before), value, before) {
                     (Some(ratio), ..) => (ratio, bound),
                     // The baseline reached this percentile, and the current run did not.
                     (None, None, Some(_)) => (f64::INFINITY, bound),
@@ -166,7 +166,7 @@ impl Threshold {
                 }
             }
         };
-        if self.operator.applies(found, bound) { Finding::Crossed } else { Finding::Kept }
+        if self.operator.holds_for(value, bound) { Finding::Crossed } else { Finding::Kept }
     }
 
     /// Returns the rows to check, with their indexes. If there are user programs, Quorumor's rows are only a reference
@@ -180,9 +180,9 @@ impl Threshold {
             || !rows.iter().any(is_program);
         // Rows without writes are skipped. If all rows lack writes they stay, so that the verdict is unknown.
         let lacks_writes = move |row: &Row| self.metric.lacks_writes(&row.summary);
-        let all_lack = rows.iter().all(lacks_writes);
+        let all_lack_writes = rows.iter().all(lacks_writes);
         rows.iter().enumerate().filter(move |(_, row)| {
-            (checks_all || is_program(row)) && lacks_writes(row) == all_lack
+            (checks_all || is_program(row)) && lacks_writes(row) == all_lack_writes
         })
     }
 }
@@ -226,13 +226,13 @@ impl Metric {
 }
 
 impl Operator {
-    fn applies(self, found: f64, bound: f64) -> bool {
+    fn holds_for(self, value: f64, bound: f64) -> bool {
         match self {
-            Operator::Greater => found > bound,
-            Operator::GreaterOrEqual => found >= bound,
-            Operator::Less => found < bound,
-            Operator::LessOrEqual => found <= bound,
-            Operator::Equal => found == bound,
+            Operator::Greater => value > bound,
+            Operator::GreaterOrEqual => value >= bound,
+            Operator::Less => value < bound,
+            Operator::LessOrEqual => value <= bound,
+            Operator::Equal => value == bound,
         }
     }
 }
@@ -250,9 +250,9 @@ impl FromStr for Threshold {
     type Err = ThresholdError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let at =
+        let operator_start =
             text.find(['>', '<', '=']).ok_or_else(|| ThresholdError::Operator(text.to_owned()))?;
-        let (name, rest) = text.split_at(at);
+        let (name, rest) = text.split_at(operator_start);
         let (operator, bound) = OPERATORS
             .iter()
             .find_map(|(sign, operator)| Some((*operator, rest.strip_prefix(sign)?)))
@@ -265,8 +265,8 @@ impl FromStr for Threshold {
 
 /// Reads a number with its unit, and turns times into milliseconds.
 fn parse_bound(metric: Metric, name: &str, text: &str) -> Result<Bound, ThresholdError> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
+    let unit_start = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at(unit_start);
     let number: f64 = number.parse().map_err(|_| ThresholdError::Number(text.to_owned()))?;
     match (unit.trim().to_ascii_lowercase().as_str(), metric.is_time()) {
         ("x", _) => Ok(Bound::TimesBaseline(number)),

@@ -78,7 +78,7 @@ pub(in crate::lab) fn saturation(
                 format!("the program's reads were {} ms apart (p99), unless it blocks", short(it))
             }),
         // Writes that waited for a connection to an external store say nothing about this machine.
-        lag(summary).filter(|_| !lacks_connections(run, summary)),
+        issue_lag_sign(summary).filter(|_| !lacks_connections(run, summary)),
     ];
     let signs = signs.into_iter().flatten().reduce(|all, next| format!("{all}, {next}"))?;
     // Catch-up is measured after the load, so saturation during the load does not affect it.
@@ -96,20 +96,20 @@ pub(in crate::lab) fn of_method(
     summary: &Summarised,
     swept: &[Swept],
 ) -> impl Iterator<Item = String> {
-    let has_few =
+    let has_few_writes =
         (1..SAMPLES_MIN).contains(&summary.writes) && run.detail.conditions.joiner.is_none();
-    let is_by_stamp = run.detail.reached_by == ReachedBy::Stamp
+    let uses_old_arrival_rule = run.detail.reached_by == ReachedBy::Stamp
         && run.detail.conditions.external_system().is_none();
     let all = [
-        (is_by_stamp && summary.conflicts > 0).then(|| {
+        (uses_old_arrival_rule && summary.conflicts > 0).then(|| {
             "a write that lost a conflict counts as present wherever the winner is, as in all reports before \
              version 7, so times and stale reads can be too low"
                 .to_owned()
         }),
-        has_few.then(|| {
+        has_few_writes.then(|| {
             format!("with fewer than {SAMPLES_MIN} writes in a run, {FEW_WRITES}")
         }),
-        lag(summary)
+        issue_lag_sign(summary)
             .filter(|_| lacks_connections(run, summary))
             .map(|lag| format!("{lag}, because all connections waited for replies; lower --rate")),
         capped_fanout(run, swept),
@@ -120,7 +120,7 @@ pub(in crate::lab) fn of_method(
 }
 
 /// Says how much later than planned the writes were issued, if that is too late.
-fn lag(summary: &Summarised) -> Option<String> {
+fn issue_lag_sign(summary: &Summarised) -> Option<String> {
     let lag = summary.issue_lag_p99_ms.filter(|it| *it > ISSUE_LAG_MS_MAX)?;
     Some(format!("writes were issued {} ms late (p99)", short(lag)))
 }
@@ -144,10 +144,10 @@ fn coarse_polling(run: &Run) -> Option<String> {
 /// Returns a caveat if the messages nearly fill the bandwidth that all links share.
 fn full_medium(run: &Run) -> Option<String> {
     let share = run.detail.measures.medium_percent.filter(|it| *it > MEDIUM_PERCENT_MAX)?;
-    let model =
+    let simulator_note =
         if run.result.simulated { ", and the simulator has no congestion control" } else { "" };
     Some(format!(
-        "the messages need {share} % of the shared medium{model}; lower --rate or --values"
+        "the messages need {share} % of the shared medium{simulator_note}; lower --rate or --values"
     ))
 }
 
@@ -185,8 +185,8 @@ fn wrong_delays(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = St
     config.links.iter().filter_map(|links| {
         let name = links.profile.name();
         let median = |delay: fn(&Measures) -> Option<f64>| {
-            let own = runs.iter().filter(|it| it.result.profile == name);
-            let delays = own.map(|it| delay(&it.detail.measures)).filter(Option::is_some);
+            let of_profile = runs.iter().filter(|it| it.result.profile == name);
+            let delays = of_profile.map(|it| delay(&it.detail.measures)).filter(Option::is_some);
             Spread::of(&delays.collect::<Vec<_>>()).median
         };
         let (planned, measured) = (median(|it| it.delay_planned_ms)?, median(|it| it.delay_measured_ms)?);
@@ -205,18 +205,18 @@ fn wrong_delays(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = St
 /// Returns a note for each profile whose first network partition comes after the last write was issued.
 fn missed_partitions(config: &CompareConfig, runs: &[Run]) -> impl Iterator<Item = String> {
     config.links.iter().filter_map(|links| {
-        let cut = links.profile.first_cut()?.as_secs_f64();
-        let own = || runs.iter().filter(|it| it.result.profile == links.profile.name());
-        if own().any(|it| it.operations() as f64 / it.result.rate > cut) {
+        let cut_seconds = links.profile.first_cut()?.as_secs_f64();
+        let of_profile = || runs.iter().filter(|it| it.result.profile == links.profile.name());
+        if of_profile().any(|it| it.operations() as f64 / it.result.rate > cut_seconds) {
             return None;
         }
-        let effect = if own().any(|it| it.result.seconds > cut) {
+        let effect = if of_profile().any(|it| it.result.seconds > cut_seconds) {
             "The partition met only the writes that were still spreading"
         } else {
             "No partition was met"
         };
         Some(format!(
-            "{effect}: {} cuts its links after {cut} s, when all writes had been \
+            "{effect}: {} cuts its links after {cut_seconds} s, when all writes had been \
              issued; more --writes show it.",
             printable(links.profile.name())
         ))

@@ -75,20 +75,22 @@ impl Answer {
         let mut keys = Vec::from_iter(labels.into_iter().zip((0..).map(Pen)));
         let figures = match view.topic.plot {
             Plot::Bars => Vec::new(),
-            Plot::Waits => {
+            Plot::BarsWithLatencyTimeline => {
                 // These are the rows that have a timeline. On a running cluster, the user causes the fault.
                 let with_faults = view.rows.iter().filter(|row| {
                     row.totals.conditions.faults.is_some() || row.runs[0].is_attached()
                 });
-                keys.extend(with_faults.map(|row| (view.name(row), pen(row))));
-                vec![waits(&view.rows, &pen)]
+                keys.extend(with_faults.map(|row| (view.row_label(row), pen(row))));
+                vec![latency_timeline(&view.rows, &pen)]
             }
-            Plot::Curves(axis, metrics) => sweep(axis, &curves, metrics),
-            Plot::Bounded(metric, bounds) => vec![bounded(&curves, metric, bounds, &mut keys)],
+            Plot::Curves(axis, metrics) => sweep_figures(axis, &curves, metrics),
+            Plot::VersusCalculated(metric, bounds) => {
+                vec![versus_calculated(&curves, metric, bounds, &mut keys)]
+            }
         };
         let has_programs = view.rows.iter().any(|it| it.totals.conditions.program.is_some());
         let row = |row: &&Row| BarRow {
-            label: view.name(row),
+            label: view.row_label(row),
             pen: pen(row),
             graph: Drawing::of(row).filter(|_| !has_programs),
             bars: columns.iter().map(|column| column.bar(row)).collect(),
@@ -98,7 +100,7 @@ impl Answer {
         let has_set_up = !text.is_empty()
             && view.rows.iter().all(|it| it.totals.conditions.external_system().is_none());
         let set_up = if has_set_up {
-            crate::lab::summary::method::set_up(&view.rows)
+            crate::lab::summary::method::set_up_sentence(&view.rows)
         } else {
             String::new()
         };
@@ -114,7 +116,7 @@ impl Answer {
 
 impl Column {
     fn new(metric: Metric, rows: &[&Row]) -> Self {
-        let spreads = || rows.iter().map(|row| (metric.of)(row));
+        let spreads = || rows.iter().map(|row| (metric.spread_of)(row));
         let end = spreads().filter_map(|it| it.max.or(it.median)).fold(f64::MIN_POSITIVE, f64::max);
         let least = spreads().filter_map(|it| it.median).filter(|it| *it > 0.0).fold(end, f64::min);
         let is_log = metric.unit != "%" && end / least > LINEAR_RATIO_MAX;
@@ -132,7 +134,7 @@ impl Column {
             let share = self.start.map_or(value / self.end, |it| (value / it).log(self.end / it));
             (1e3 * share).clamp(0.0, 1e3).round() / 10.0
         };
-        let spread = (self.metric.of)(row);
+        let spread = (self.metric.spread_of)(row);
         Bar {
             text: self.metric.text(row),
             median: length(self.metric.value(row)),
@@ -146,7 +148,7 @@ impl Column {
 ///
 /// Dashed lines show the theoretical values, or for the time to all nodes without theory, its p99. Crosses mark rows in
 /// which some operations did not complete.
-fn sweep(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
+fn sweep_figures(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
     let values: Vec<_> = curves.iter().flatten().map(|(value, _)| *value).collect();
     let highest = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
     let x = match axis {
@@ -158,22 +160,29 @@ fn sweep(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
     let size = if metrics.len() == 3 { THIRD } else { HALF };
     let figure = |metric: Metric, y: &'static str, is_log: bool| {
         let (mut chart, mut caption) =
-            (medians(curves, metric), "Vertical lines span the runs.".to_owned());
+            (median_curves(curves, metric), "Vertical lines span the runs.".to_owned());
         let has_theory = rows().any(|row| (metric.theory)(row).is_some());
-        let has_tail = metric.title == criteria::TO_ALL.title && !has_theory;
+        let shows_p99 = metric.title == criteria::TIME_TO_ALL.title && !has_theory;
         for (curve, pen) in curves.iter().zip((0..).map(Pen)) {
             let dashed = |row: &Row| {
-                if has_tail { (criteria::TAIL.of)(row).median } else { (metric.theory)(row) }
+                if shows_p99 {
+                    (criteria::TIME_TO_ALL_P99.spread_of)(row).median
+                } else {
+                    (metric.theory)(row)
+                }
             };
-            chart.add(Mark::Dashed(if has_tail { pen } else { Pen::BLACK }), points(curve, dashed));
+            chart
+                .add(Mark::Dashed(if shows_p99 { pen } else { Pen::BLACK }), points(curve, dashed));
             chart.add(
                 Mark::Crosses,
-                points(curve, |row| (metric.of)(row).median.filter(|_| !row.totals.complete)),
+                points(curve, |row| {
+                    (metric.spread_of)(row).median.filter(|_| !row.totals.complete)
+                }),
             );
         }
         let parts = [
             (has_theory, " Dashed: theory."),
-            (has_tail, " Dashed: p99."),
+            (shows_p99, " Dashed: p99."),
             (rows().any(|row| !row.totals.complete), " × or no point: incomplete."),
         ];
         caption.extend(parts.iter().filter(|it| it.0).map(|it| it.1));
@@ -203,15 +212,15 @@ fn sweep(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
 
 /// Plots a time against the number of peers, with the calculated `bounds` as dashed lines. Adds an entry for each bound
 /// to the legend `keys`.
-fn bounded(
+fn versus_calculated(
     curves: &[Curve<'_>],
     metric: Metric,
     bounds: &[Metric],
     keys: &mut Vec<(String, Pen)>,
 ) -> Figure {
-    let mut chart = medians(curves, metric);
+    let mut chart = median_curves(curves, metric);
     for bound in bounds {
-        let lines = curves.iter().map(|it| points(it, |row| (bound.of)(row).median));
+        let lines = curves.iter().map(|it| points(it, |row| (bound.spread_of)(row).median));
         let (lines, pen) = (Vec::from_iter(lines.filter(|it| !it.is_empty())), Pen(keys.len()));
         keys.extend(lines.first().map(|_| (bound.title.to_owned(), pen)));
         for line in lines {
@@ -230,7 +239,7 @@ fn bounded(
 }
 
 /// Plots the write latency over the course of each row's first run, and shades the periods in which a node is down.
-fn waits(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
+fn latency_timeline(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
     // For each time slot: its time, and its longest write latency, or `None` if a write got no acknowledgement.
     let slots = |row: &&Row| {
         row.runs[0].detail.plots.as_ref().map(|it| it.waits.clone()).unwrap_or_default()
@@ -263,14 +272,14 @@ fn waits(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
 }
 
 /// Plots each curve's medians of a metric, with their ranges over the runs.
-fn medians(curves: &[Curve<'_>], metric: Metric) -> Chart {
+fn median_curves(curves: &[Curve<'_>], metric: Metric) -> Chart {
     let mut chart = Chart::default();
     for (curve, pen) in curves.iter().zip((0..).map(Pen)) {
-        for (value, spread) in curve.iter().map(|(value, row)| (*value, (metric.of)(row))) {
+        for (value, spread) in curve.iter().map(|(value, row)| (*value, (metric.spread_of)(row))) {
             let ends = [spread.min, spread.max].into_iter().flatten();
             chart.add(Mark::Line(pen), ends.map(|end| (value, end)).collect());
         }
-        let medians = points(curve, |row| (metric.of)(row).median);
+        let medians = points(curve, |row| (metric.spread_of)(row).median);
         chart.add(Mark::Line(pen), medians.clone());
         chart.add(Mark::Markers(pen), medians);
     }

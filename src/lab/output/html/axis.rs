@@ -49,7 +49,8 @@ impl Axis {
         };
         // These powers span `SMALLEST` to `LARGEST`.
         let ticks = (-4..=12).flat_map(|power| steps.iter().map(move |it| it * 10f64.powi(power)));
-        let mut ticks: Vec<_> = ticks.filter(|at| (low..high).contains(at)).map(tick).collect();
+        let mut ticks: Vec<_> =
+            ticks.filter(|value| (low..high).contains(value)).map(tick).collect();
         let mut span = low..high;
         if values.iter().any(|value| *value <= 0.0) {
             // Zero has no place on a log scale, so extend the axis by a tenth and draw zero on its edge.
@@ -70,7 +71,7 @@ impl Axis {
     /// Creates an axis with one horizontal lane per name, from the top. Lane `n` lies at `-n`, with `headroom` above
     /// the first.
     pub(super) fn lanes(names: &[&str], headroom: f64) -> Self {
-        let ticks = names.iter().zip(0..).map(|(name, at)| (f64::from(-at), shortened(name)));
+        let ticks = names.iter().zip(0..).map(|(name, lane)| (f64::from(-lane), shortened(name)));
         // The axis ends 0.4 below the last lane.
         let span = 0.6 - names.len().max(1) as f64..headroom;
         Self { title: "Peer", span, ticks: ticks.collect(), is_log: false }
@@ -78,8 +79,8 @@ impl Axis {
 }
 
 /// A tick labelled with its value.
-pub(super) fn tick(at: f64) -> (f64, String) {
-    (at, crate::lab::format::plain(at))
+pub(super) fn tick(value: f64) -> (f64, String) {
+    (value, crate::lab::format::plain(value))
 }
 
 /// Keeps both ends of a long name, since host names often differ only at the end.

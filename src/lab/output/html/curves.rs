@@ -11,55 +11,55 @@ use crate::lab::results::result::Percentiles;
 use crate::lab::summary::distributions;
 use crate::lab::summary::row::split_by;
 
-const SINCE_ISSUE: &str = "Time since issue (ms, log scale)";
-pub(super) const TO_ALL: &str = "Issue to all (ms, log scale)";
+const SINCE_ISSUE_TITLE: &str = "Time since issue (ms, log scale)";
+pub(super) const TO_ALL_TITLE: &str = "Issue to all (ms, log scale)";
 
 /// The distribution of the time to acknowledgement.
-pub(super) fn acknowledged(series: &[&Series<'_>]) -> Option<Figure> {
+pub(super) fn ack_latency(all_series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
-    for one in series {
-        add_curve(&mut chart, one.pen, distributions::acknowledged(one.row));
+    for series in all_series {
+        add_curve(&mut chart, series.pen, distributions::acknowledged(series.row));
     }
     Some(Figure {
         title: "How long the writer waits",
         caption: "Further left is faster. A curve that ends below 100 % has writes that were never acknowledged.".into(),
-        svg: share_over_time(&chart, SINCE_ISSUE, "Writes acknowledged (%)")?,
+        svg: share_over_time(&chart, SINCE_ISSUE_TITLE, "Writes acknowledged (%)")?,
     })
 }
 
 /// The distribution of the time from a write's issue until all nodes have it.
-pub(super) fn converged(series: &[&Series<'_>]) -> Option<Figure> {
+pub(super) fn convergence_time(all_series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
-    for one in series {
-        add_curve(&mut chart, one.pen, distributions::converged(one.row));
+    for series in all_series {
+        add_curve(&mut chart, series.pen, distributions::converged(series.row));
     }
     Some(Figure {
         title: "How long until every node has the write",
         caption: "Refused and unfinished writes keep a curve below 100 %.".into(),
-        svg: share_over_time(&chart, SINCE_ISSUE, "Writes on every node (%)")?,
+        svg: share_over_time(&chart, SINCE_ISSUE_TITLE, "Writes on every node (%)")?,
     })
 }
 
 /// The share of peers reached over time. Where the theory of epidemics applies, its prediction is drawn too, once for
 /// each distinct model.
-pub(super) fn reached(series: &[&Series<'_>]) -> Option<Figure> {
-    let (mut chart, mut models) = (Chart::default(), Vec::new());
-    for one in series {
-        let curve = distributions::reached(one.row);
-        let run = &one.row.runs[0].result;
-        let model = one.row.runs[0].model().filter(|it| {
-            it.nodes > 1 && !curve.is_empty() && !models.contains(&(*it, run.interval_ms))
+pub(super) fn peers_reached(all_series: &[&Series<'_>]) -> Option<Figure> {
+    let (mut chart, mut drawn_models) = (Chart::default(), Vec::new());
+    for series in all_series {
+        let curve = distributions::reached(series.row);
+        let run = &series.row.runs[0].result;
+        let new_model = series.row.runs[0].epidemic_model().filter(|it| {
+            it.nodes > 1 && !curve.is_empty() && !drawn_models.contains(&(*it, run.interval_ms))
         });
-        add_curve(&mut chart, one.pen, curve);
-        if let Some(model) = model {
-            models.push((model, run.interval_ms));
-            let rounds = model.to_peer(run.seed);
+        add_curve(&mut chart, series.pen, curve);
+        if let Some(new_model) = new_model {
+            drawn_models.push((new_model, run.interval_ms));
+            let rounds = new_model.arrival_percentiles(run.seed);
             let points =
                 rounds.iter().zip(1..).map(|(it, at)| (it * run.interval_ms, f64::from(at)));
             chart.add(Mark::Dashed(Pen::BLACK), points.collect());
         }
     }
-    let theory = if models.is_empty() {
+    let theory = if drawn_models.is_empty() {
         "The epidemic model applies only to rounds alone, in an undisturbed mesh."
     } else {
         "Dashed: the epidemic model of rounds alone."
@@ -67,15 +67,15 @@ pub(super) fn reached(series: &[&Series<'_>]) -> Option<Figure> {
     Some(Figure {
         title: "How a write spreads",
         caption: format!("Mean over acknowledged writes. {theory}"),
-        svg: share_over_time(&chart, SINCE_ISSUE, "Other peers reached (%)")?,
+        svg: share_over_time(&chart, SINCE_ISSUE_TITLE, "Other peers reached (%)")?,
     })
 }
 
 /// The probability of a stale read, averaged over runs.
-pub(super) fn stale(series: &[&Series<'_>]) -> Option<Figure> {
+pub(super) fn stale_reads(all_series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
-    for one in series {
-        add_curve(&mut chart, one.pen, distributions::stale(one.row));
+    for series in all_series {
+        add_curve(&mut chart, series.pen, distributions::stale(series.row));
     }
     Some(Figure {
         title: "How likely a read is stale",
@@ -90,10 +90,10 @@ pub(super) fn stale(series: &[&Series<'_>]) -> Option<Figure> {
 }
 
 /// Convergence against cluster size, if there are several sizes.
-pub(super) fn by_size(series: &[&Series<'_>]) -> Option<Figure> {
+pub(super) fn convergence_by_size(all_series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
-    for (_, mut sizes) in split_by(series, |one| one.label.clone()) {
-        sizes.sort_by_key(|one| one.row.summary.nodes);
+    for (_, mut sizes) in split_by(all_series, |series| series.label.clone()) {
+        sizes.sort_by_key(|series| series.row.summary.nodes);
         let points = |pick: fn(Percentiles) -> Option<f64>| -> Vec<_> {
             sizes
                 .iter()
@@ -112,29 +112,29 @@ pub(super) fn by_size(series: &[&Series<'_>]) -> Option<Figure> {
     has_sizes.then(|| Figure {
         title: "Convergence against cluster size",
         caption: "Solid: median. Dashed: 99th percentile.".into(),
-        svg: chart.svg(HALF, x, Axis::log(TO_ALL, &times)),
+        svg: chart.svg(HALF, x, Axis::log(TO_ALL_TITLE, &times)),
     })
 }
 
 /// Convergence against traffic, if there is something to compare.
-pub(super) fn by_cost(series: &[&Series<'_>]) -> Option<Figure> {
+pub(super) fn convergence_by_traffic(all_series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
-    for one in series.iter().filter(|one| one.row.totals.complete) {
-        let (bytes, time) = (one.row.costs()[1].median, one.row.totals.issue_to_all_ms);
+    for series in all_series.iter().filter(|series| series.row.totals.complete) {
+        let (bytes, time) = (series.row.costs()[1].median, series.row.totals.issue_to_all_ms);
         let (median, tail) = (bytes.zip(time.p50.median), bytes.zip(time.p99.median));
-        chart.add(Mark::Line(one.pen), median.into_iter().chain(tail).collect());
-        chart.add(Mark::Markers(one.pen), median.into_iter().collect());
+        chart.add(Mark::Line(series.pen), median.into_iter().chain(tail).collect());
+        chart.add(Mark::Markers(series.pen), median.into_iter().collect());
     }
     let (bytes, times) = chart.values();
     let x = Axis::linear(
         "Traffic of all nodes (bytes per write)",
         1.1 * bytes.into_iter().reduce(f64::max)?,
     );
-    (series.len() > 1).then(|| Figure {
+    (all_series.len() > 1).then(|| Figure {
         title: "Convergence against traffic",
         caption: "Complete rows; lower left is better. Each line runs from the median up to p99."
             .into(),
-        svg: chart.svg(HALF, x, Axis::log(TO_ALL, &times)),
+        svg: chart.svg(HALF, x, Axis::log(TO_ALL_TITLE, &times)),
     })
 }
 

@@ -17,7 +17,7 @@ impl Drawing {
     /// compare topologies, the row has too many nodes, or its edges were not recorded.
     pub(super) fn of(row: &Row) -> Option<Self> {
         let (count, topology) = (row.summary.nodes, row.totals.conditions.topology);
-        if !row.names_topology || count > GRAPH_NODES_MAX {
+        if !row.shows_topology || count > GRAPH_NODES_MAX {
             return None;
         }
         let edges: Vec<_> = match topology {
@@ -63,9 +63,9 @@ fn position(topology: Topology, node: usize, count: usize) -> (f64, f64) {
             let branches = topology.branches().unwrap_or(2);
             let depth = |node: usize| (node * (branches - 1) + 1).ilog(branches);
             let level_width = branches.pow(depth(node));
-            let first = (level_width - 1) / (branches - 1);
+            let first_of_level = (level_width - 1) / (branches - 1);
             (
-                middle(node - first, level_width),
+                middle(node - first_of_level, level_width),
                 middle(depth(node) as usize, depth(count - 1) as usize + 1),
             )
         }

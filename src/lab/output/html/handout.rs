@@ -44,13 +44,13 @@ struct Section {
 /// Renders the page of `compare lecture`, from the report of each finished question.
 pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved]) -> String {
     let sections = reports.iter().filter_map(|report| match report {
-        Saved::Load(comparison) => Section::of_load(comparison),
+        Saved::Load(comparison) => Section::of_fixed_rate(comparison),
         Saved::Peak(report) => Some(Section::of_peak(report)),
     });
     let page = Page {
         title: "Replication, measured",
         machine: lecture.network.as_ref().map_or_else(
-            || machine(&lecture.version, lecture.cores),
+            || describe_machine(&lecture.version, lecture.cores),
             |_| format!("Quorumor {} on a running cluster", lecture.version),
         ),
         notes: &lecture.notes,
@@ -77,13 +77,13 @@ pub(crate) fn peak(report: &Report) -> String {
     page.to_string()
 }
 
-fn machine(version: &str, cores: usize) -> String {
+fn describe_machine(version: &str, cores: usize) -> String {
     format!("Quorumor {version} on a machine with {}", counted(cores, "core"))
 }
 
 impl Section {
     /// Builds the section of a comparison at a fixed request rate. Returns `None` if the comparison has no rows.
-    fn of_load(comparison: &Comparison) -> Option<Self> {
+    fn of_fixed_rate(comparison: &Comparison) -> Option<Self> {
         let Findings { text, views } =
             Findings::of(&comparison.rows, comparison.question.as_deref());
         let view = views.first()?;
@@ -92,7 +92,7 @@ impl Section {
             Pen(view.rows.iter().take_while(|it| !std::ptr::eq(**it, row)).count())
         };
         let mut notes = [comparison.notes.clone(), all_caveats(&comparison.rows)].concat();
-        notes.extend(method::clock_error(&comparison.rows));
+        notes.extend(method::clock_error_note(&comparison.rows));
         // The caveat that a p99 rests on too few writes matters only if the chart shows a p99.
         let has_p99 = view.metrics().iter().any(|it| it.title.contains("p99"));
         notes.retain(|it| has_p99 || !it.contains(FEW_WRITES));

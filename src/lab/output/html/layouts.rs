@@ -43,29 +43,36 @@ pub(super) fn settings<'a>(tag: &str, rows: &'a [Row], series: &[Series<'_>]) ->
     let pen = |row: &Row| {
         series.iter().find(|one| std::ptr::eq(one.row, row)).map_or(Pen::BLACK, |one| one.pen)
     };
-    let mode = |panel: Panel<'a>| {
-        let keys: Vec<_> =
-            panel.columns.iter().map(|(row, it)| (it.shape.to_string(), pen(row))).collect();
-        let figure = availability(&panel, &keys);
-        ModePanel { name: panel.columns[0].0.label(None), panel, keys, figure }
+    let mode_panel = |panel: Panel<'a>| {
+        let keys: Vec<_> = panel
+            .columns
+            .iter()
+            .map(|(row, footprint)| (footprint.shape.to_string(), pen(row)))
+            .collect();
+        let figure = availability_figure(&panel, &keys);
+        ModePanel { name: panel.columns[0].0.label_without_layout(None), panel, keys, figure }
     };
-    let setting = |(name, panels): (String, Vec<Panel<'a>>)| Setting {
+    let to_setting = |(name, panels): (String, Vec<Panel<'a>>)| Setting {
         title: format!("{tag}{name}"),
-        maps: panels[0].columns.iter().filter_map(|(row, _)| map(row, pen(row))).collect(),
-        modes: panels.into_iter().map(&mode).collect(),
+        maps: panels[0]
+            .columns
+            .iter()
+            .filter_map(|(row, _)| placement_map(row, pen(row)))
+            .collect(),
+        modes: panels.into_iter().map(&mode_panel).collect(),
     };
-    split_by(Panel::all(rows), Panel::setting).into_iter().map(setting).collect()
+    split_by(Panel::all(rows), Panel::profile_and_size).into_iter().map(to_setting).collect()
 }
 
 /// Returns the placement of the row's first run.
-fn map(row: &Row, pen: Pen) -> Option<Map> {
-    let first = row.runs[0].detail.layout.as_ref()?;
-    let replicas = first.placement.iter();
+fn placement_map(row: &Row, pen: Pen) -> Option<Map> {
+    let footprint = row.runs[0].detail.layout.as_ref()?;
+    let replicas = footprint.placement.iter();
     let replicas = replicas.flat_map(|it| it.replicas.iter().map(|node| (it.shard, *node)));
     Some(Map {
-        name: first.shape.to_string(),
+        name: footprint.shape.to_string(),
         pen,
-        shards: first.shape.shards,
+        shards: footprint.shape.shards,
         nodes: row.summary.nodes,
         replicas: replicas.collect(),
     })
@@ -73,7 +80,7 @@ fn map(row: &Row, pen: Pen) -> Option<Map> {
 
 /// Plots the share of keys that each layout still serves against the number of failed nodes. Returns `None` if no key
 /// was written.
-fn availability(panel: &Panel<'_>, keys: &[(String, Pen)]) -> Option<Figure> {
+fn availability_figure(panel: &Panel<'_>, keys: &[(String, Pen)]) -> Option<Figure> {
     let mut chart = Chart::default();
     for ((_, footprint), (_, pen)) in panel.columns.iter().zip(keys) {
         let curve = |share: fn(&Availability) -> f64| {

@@ -25,7 +25,7 @@ use crate::lab::output::report::definitions;
 use crate::lab::questions::choice::Findings;
 use crate::lab::results::footprint::PLOTTED_RUNS_MAX;
 use crate::lab::results::plots::Plots;
-use crate::lab::summary::criteria::{median, range};
+use crate::lab::summary::criteria::{format_median, format_range};
 use crate::lab::summary::method;
 use crate::lab::summary::ratios::Ratios;
 use crate::lab::summary::row::{Row, all_caveats, split_by};
@@ -51,10 +51,10 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
     let (mut series, mut labels) = (Vec::new(), Vec::new());
     for source in &sources {
         for row in &source.comparison.rows {
-            let label = format!("{}{}", source.tag, row.variant());
-            let known = labels.iter().position(|known| *known == label);
-            let pen = Pen(known.unwrap_or(labels.len()));
-            labels.extend(known.is_none().then(|| label.clone()));
+            let label = format!("{}{}", source.tag, row.variant_label());
+            let known_index = labels.iter().position(|known_index| *known_index == label);
+            let pen = Pen(known_index.unwrap_or(labels.len()));
+            labels.extend(known_index.is_none().then(|| label.clone()));
             series.push(Series { row, label, pen });
         }
     }
@@ -62,7 +62,7 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
     let layouts =
         sources.iter().flat_map(|it| layouts::settings(it.tag, &it.comparison.rows, &series));
     let mut definitions = definitions(comparisons.iter().flat_map(|it| &it.rows));
-    definitions.retain(|(term, _)| !NOT_SHOWN.contains(term));
+    definitions.retain(|(term, _)| !WIDE_TABLE_TERMS.contains(term));
     let pen = |row: &Row| {
         series.iter().find(|one| std::ptr::eq(one.row, row)).map_or(Pen::BLACK, |one| one.pen)
     };
@@ -72,13 +72,13 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
         // Only the first view gets the answer in prose, because `take` leaves the text empty.
         views
             .into_iter()
-            .map(move |it| Answer::new(source.tag, &it, &std::mem::take(&mut text), pen))
+            .map(move |view| Answer::new(source.tag, &view, &std::mem::take(&mut text), pen))
     });
     let page = Page {
         answers: answers.collect(),
         layouts: layouts.collect(),
         sources,
-        settings: split_by(&series, |one| one.row.setting()),
+        settings: split_by(&series, |one| one.row.profile_and_size()),
         ratios: match comparisons {
             [before, now] => Some(Ratios::new(&before.rows, &now.rows)),
             _ => None,
@@ -90,11 +90,11 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
     use_page(&page)
 }
 
-const NO_PLOTS: &str = "This file has no plot data, so its distributions show only p50, p90, p99 and \
+const NO_PLOTS_NOTE: &str = "This file has no plot data, so its distributions show only p50, p90, p99 and \
     the maximum. Repeat the command for all charts.";
 
 /// The terms that only the terminal's wide table uses. The page omits their definitions.
-const NOT_SHOWN: [&str; 3] = ["to all", "acked/s", "available, gap"];
+const WIDE_TABLE_TERMS: [&str; 3] = ["to all", "acked/s", "available, gap"];
 
 /// The data of the template `report.html`.
 #[derive(Template)]
@@ -150,9 +150,9 @@ impl<'a> Source<'a> {
     fn new(comparison: &'a Comparison, tag: &'static str) -> Self {
         let rows = &comparison.rows;
         let mut notes = [comparison.notes.clone(), all_caveats(rows)].concat();
-        notes.extend(method::clock_error(rows));
+        notes.extend(method::clock_error_note(rows));
         if rows.iter().all(|row| row.runs[0].detail.plots.is_none()) {
-            notes.push(NO_PLOTS.to_owned());
+            notes.push(NO_PLOTS_NOTE.to_owned());
         }
         Self { comparison, tag, method: method::method(rows).unwrap_or_default(), notes }
     }
@@ -167,20 +167,23 @@ impl Series<'_> {
     fn cells(&self) -> [(&'static str, String); 11] {
         let (row, summary) = (self.row, &self.row.summary);
         let to_all = row.totals.issue_to_all_ms;
-        let spread =
-            if summary.runs == 1 { "-".to_owned() } else { range(to_all.p50).replace("..", "–") };
+        let p50_range = if summary.runs == 1 {
+            "-".to_owned()
+        } else {
+            format_range(to_all.p50).replace("..", "–")
+        };
         [
-            ("Ack p50, ms", median(summary.ack_ms.p50)),
-            ("Ack p99, ms", median(summary.ack_ms.p99)),
-            ("To all p50, ms", median(to_all.p50)),
-            ("p50 range", spread),
-            ("To all p99, ms", median(to_all.p99)),
-            ("Stale reads, %", row.stale()),
-            ("Acked in 1 s, %", row.available()),
-            ("Older won", row.older_won()),
-            ("Messages", median(row.costs()[0])),
-            ("Bytes", median(row.costs()[1])),
-            ("Verdict", row.outcome().to_owned()),
+            ("Ack p50, ms", format_median(summary.ack_ms.p50)),
+            ("Ack p99, ms", format_median(summary.ack_ms.p99)),
+            ("To all p50, ms", format_median(to_all.p50)),
+            ("p50 range", p50_range),
+            ("To all p99, ms", format_median(to_all.p99)),
+            ("Stale reads, %", row.stale_reads_cell()),
+            ("Acked in 1 s, %", row.served_cell()),
+            ("Older won", row.older_won_cell()),
+            ("Messages", format_median(row.costs()[0])),
+            ("Bytes", format_median(row.costs()[1])),
+            ("Verdict", row.verdict_label().to_owned()),
         ]
     }
 }
@@ -191,16 +194,16 @@ impl<'a> Section<'a> {
         let largest: Vec<_> =
             all.iter().copied().filter(|one| one.row.summary.nodes == nodes).collect();
         let figures = [
-            curves::acknowledged(&largest),
-            curves::converged(&largest),
-            curves::reached(&largest),
-            curves::stale(&largest),
-            curves::by_cost(&largest),
-            curves::by_size(all),
+            curves::ack_latency(&largest),
+            curves::convergence_time(&largest),
+            curves::peers_reached(&largest),
+            curves::stale_reads(&largest),
+            curves::convergence_by_traffic(&largest),
+            curves::convergence_by_size(all),
         ];
         let per_peer = largest.iter().map(|one| (*one, lanes::figures(one)));
         Self {
-            title: largest.first().map_or(profile.to_owned(), |one| one.row.setting()),
+            title: largest.first().map_or(profile.to_owned(), |one| one.row.profile_and_size()),
             legend: split_by(all, |one| one.label.clone()).iter().map(|(_, it)| *it[0]).collect(),
             figures: figures.into_iter().flatten().collect(),
             per_peer: per_peer.filter(|(_, figures)| nodes > 1 && !figures.is_empty()).collect(),

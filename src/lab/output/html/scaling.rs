@@ -21,13 +21,13 @@ impl Answer {
     pub(super) fn of_peak(report: &Report) -> Self {
         let rows = report.rows();
         let (question, text) = throughput::choose_and_answer(report, &rows);
-        let (axis, position) = question.axis;
+        let (x_title, x_value) = question.axis;
         let series = split_by(&rows, |Row { setup, .. }| {
-            let size = match axis {
+            let other_size = match x_title {
                 "Nodes" => counted(setup.threads, "thread"),
                 _ => counted(setup.nodes, "node"),
             };
-            format!("{}, {}, {size}", setup.layout, setup.consistency)
+            format!("{}, {}, {other_size}", setup.layout, setup.consistency)
         });
         let workloads = split_by(&rows, |it| it.setup.workload.to_string());
         let size = if workloads.len() == 3 { THIRD } else { HALF };
@@ -37,7 +37,7 @@ impl Answer {
                 let points = |rate: fn(&Row) -> Option<f64>| {
                     let rows = rows.iter().filter(|it| it.setup.workload == workload);
                     Vec::from_iter(
-                        rows.filter_map(|it| Some((position(&it.setup) as f64, rate(it)? / 1e3))),
+                        rows.filter_map(|it| Some((x_value(&it.setup) as f64, rate(it)? / 1e3))),
                     )
                 };
                 let (measured, projected) =
@@ -49,7 +49,7 @@ impl Answer {
             }
             let (positions, rates) = chart.values();
             let max_of = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
-            let x = Axis::linear(axis, max_of(&positions)).ticked_at(positions);
+            let x = Axis::linear(x_title, max_of(&positions)).ticked_at(positions);
             let projected =
                 if report.has_projection() { " Dashed and hollow: projected." } else { "" };
             Figure {

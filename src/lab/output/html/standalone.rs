@@ -59,11 +59,12 @@ pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, Strin
         mode.figure.iter().for_each(|it| add(&mode.panel.title, &mode.keys, Body::Figure(it)));
     }
     for section in &page.sections {
-        let keys: Vec<_> = section.legend.iter().map(|one| (one.label.clone(), one.pen)).collect();
+        let keys: Vec<_> =
+            section.legend.iter().map(|series| (series.label.clone(), series.pen)).collect();
         section.figures.iter().for_each(|it| add(&section.title, &keys, Body::Figure(it)));
-        for (one, figures) in &section.per_peer {
+        for (series, figures) in &section.per_peer {
             figures.iter().for_each(|it| {
-                add(&section.title, &[(one.label.clone(), one.pen)], Body::Figure(it))
+                add(&section.title, &[(series.label.clone(), series.pen)], Body::Figure(it))
             });
         }
     }
@@ -90,6 +91,8 @@ impl Figure {
     /// Returns the chart's SVG without the width and height that precede `viewBox`, so that it fills the element around
     /// it.
     fn scalable(&self) -> String {
-        self.svg.find("viewBox").map_or(self.svg.clone(), |at| format!("<svg {}", &self.svg[at..]))
+        self.svg
+            .find("viewBox")
+            .map_or(self.svg.clone(), |start| format!("<svg {}", &self.svg[start..]))
     }
 }
