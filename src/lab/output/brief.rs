@@ -52,7 +52,8 @@ pub(crate) fn lecture(lecture: &Lecture, reports: &[Saved], columns: usize) -> S
     }
     if !lecture.replays.is_empty() {
         text += "To replay the other questions on this network:\n  quorumor link test --save ours.toml\n";
-        text.extend(lecture.replays.iter().map(|it| format!("  {}\n", printable(&it.1))));
+        let commands = lecture.replays.iter().map(|(_title, command)| printable(command));
+        text.extend(commands.map(|command| format!("  {command}\n")));
     }
     text + &all_notes(&[], &lecture.notes, columns)
 }
@@ -116,7 +117,9 @@ fn tables(rows: &[Row], views: &[View<'_>], columns: usize) -> String {
 fn view_table(view: &View<'_>, columns: usize) -> String {
     let metrics = view.metrics();
     let titles: Vec<_> = metrics.iter().map(|it| it.title).collect();
-    let line = |row: &&Row| (view.row_label(row), metrics.iter().map(|it| it.text(row)).collect());
+    let line = |row: &&Row| {
+        (view.row_label(row), metrics.iter().map(|metric| metric.table_cell(row)).collect())
+    };
     let lines: Vec<_> = view.rows.iter().map(line).collect();
     wrapped(&view.title(), "", columns) + &table::compact(&titles, &lines, columns) + "\n"
 }
@@ -126,15 +129,21 @@ fn modes_table(rows: &[Row], columns: usize) -> String {
     let name = |row: &Row| row.variant_label() + &row.voters_suffix();
     let name_width = rows.iter().map(|row| name(row).chars().count()).max().unwrap_or(0);
     // For each column after the times: whether it is shown, and its width.
-    let optional = [
+    let optional_columns = [
+        // Stale reads
         (true, 6),
+        // Writes acknowledged within 1 s
         (rows.iter().any(|row| row.totals.served_percent < Some(100.0)), 6),
+        // Conflicts
         (rows.iter().any(Row::has_conflicts), 9),
+        // Messages per write
         (true, 6),
+        // Overwrites that lost to an older write, which matter only if clocks are compared
         (rows.iter().any(|row| row.shows_clock), 11),
     ];
     let line = |name: &str, times: &str, optional_cells: [&str; 5]| {
-        let shown = optional.into_iter().zip(optional_cells).filter(|it| it.0.0);
+        let all_cells = optional_columns.into_iter().zip(optional_cells);
+        let shown = all_cells.filter(|((is_shown, _), _)| *is_shown);
         let cells =
             shown.fold(times.to_owned(), |all, ((_, width), cell)| format!("{all} {cell:>width$}"));
         table::line(name, name_width, &cells, columns)
@@ -157,7 +166,7 @@ fn modes_table(rows: &[Row], columns: usize) -> String {
                 with_percent_sign(row.stale_reads_cell()),
                 with_percent_sign(row.served_cell()),
                 with_percent_sign(row.conflicts_cell()),
-                format_median(row.costs()[0]),
+                format_median(row.messages_per_write()),
                 row.older_won_cell(),
             ];
             text +=

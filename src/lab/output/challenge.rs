@@ -58,10 +58,11 @@ impl GradeSheet {
         write_wrapped(&mut text, "", &self.describe_challenge(), "");
         let mut names = vec!["program", "verdict", "msgs/op", "median ms", "max ms", "lost"];
         let mut rows: Vec<_> = self.grades.iter().map(table_row).collect();
-        rows.extend(self.challenge.limits.map(|it| {
-            let limits = [it.messages_per_operation, it.median_ms, it.max_ms];
-            let names = ["(limits)".to_owned(), String::new()].into_iter();
-            names.chain(limits.map(|it| format!("< {it}"))).chain(["0".to_owned()]).collect()
+        rows.extend(self.challenge.limits.map(|limits| {
+            let bounds = [limits.messages_per_operation, limits.median_ms, limits.max_ms];
+            let labels = ["(limits)".to_owned(), String::new()].into_iter();
+            let lost_allowed = "0".to_owned();
+            labels.chain(bounds.map(|bound| format!("< {bound}"))).chain([lost_allowed]).collect()
         }));
         if self.challenge.second_run().is_some() {
             // The second run has partitions. The appended 0 is the cell in the line of limits.
@@ -126,14 +127,12 @@ impl GradeSheet {
 }
 
 fn table_row(grade: &Grade) -> Vec<String> {
-    let figures = grade.figures.map_or(["-"; 4].map(str::to_owned), |figures| {
+    let figure_cells = grade.figures.map_or(["-"; 4].map(str::to_owned), |figures| {
         let cost = format!("{:.1}", figures.messages_per_operation);
         [cost, or_dash(figures.median_ms), or_dash(figures.max_ms), figures.lost.to_string()]
     });
-    [printable(&grade.program), json_cell(&json!(grade.verdict))]
-        .into_iter()
-        .chain(figures)
-        .collect()
+    let labels = [printable(&grade.program), json_cell(&json!(grade.verdict))];
+    labels.into_iter().chain(figure_cells).collect()
 }
 
 fn or_dash(number: Option<impl ToString>) -> String {

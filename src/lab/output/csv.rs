@@ -45,9 +45,9 @@ fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(Strin
     let objects = [serde_json::json!(detail.conditions), serde_json::json!(detail.measures)];
     let fields = objects.iter().filter_map(Value::as_object).flatten();
     cells.extend(fields.map(|(name, value)| (name.clone(), json_cell(value))));
-    // Both sorts are stable and `None` sorts first, so they move the listed columns to the end.
+    // This sort and the next are stable, and `None` sorts first, so they move the listed columns to the end.
     cells.sort_by_key(|(name, _)| {
-        FORMAT_4_AND_5_COLUMNS.iter().position(|it| it.contains(&name.as_str()))
+        FORMAT_4_AND_5_COLUMNS.iter().position(|of_format| of_format.contains(&name.as_str()))
     });
     let times = detail.issue_to_all_ms.as_ref().map(|it| it.times).unwrap_or_default();
     let times = PERCENTILE_NAMES.iter().zip([times.p50, times.p90, times.p99, times.max]);

@@ -48,7 +48,9 @@ impl Export {
         let traces = std::mem::take(&mut run.traces);
         let Some(Self { writes, rows, .. }) = export else { return Ok(()) };
         let row = rows.iter().position(|first| first.is_same_row(run)).unwrap_or(rows.len());
-        rows.extend((row == rows.len()).then(|| run.clone()));
+        if row == rows.len() {
+            rows.push(run.clone());
+        }
         for trace in traces {
             let Some(issued) = trace.issued else { continue };
             let since_issue = |at: Option<Duration>| Some(at?.saturating_sub(issued));
@@ -56,7 +58,7 @@ impl Export {
                 [row, run.result.run, trace.planned.index, trace.planned.node, trace.planned.key];
             let times = [
                 Some(issued),
-                since_issue(trace.acked.map(|it| it.0)),
+                since_issue(trace.acked.map(|(acked_at, _stamp)| acked_at)),
                 since_issue(trace.everywhere),
                 trace.read,
             ];

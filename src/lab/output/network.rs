@@ -8,6 +8,19 @@ use crate::text::{counted, printable};
 /// The maximum number of pairs or names that are listed. Beyond it, the text gives their count.
 const LISTED_MAX: usize = 8;
 
+/// The rate is the weakest part only if the fastest member's exceeds the slowest member's by this factor.
+const SLOW_RATE_FACTOR: f64 = 2.0;
+
+/// With a shared medium, the slowest member must also be slower than the medium by this factor. Otherwise the medium
+/// explains its rate.
+const BELOW_MEDIUM_FACTOR: f64 = 3.0;
+
+/// The members whose rate is within this factor of the lowest are named as the slow ones.
+const NEAR_SLOWEST_FACTOR: f64 = 1.5;
+
+/// One MB in kilobits. Divided by a rate in Mbit/s, it gives the transfer time in ms.
+const KILOBITS_PER_MB: f64 = 8e3;
+
 impl Network {
     pub(super) const COLUMNS: [&str; 4] =
         ["Round trip (ms)", "Loss (%)", "Sends (Mbit/s)", "Receives (Mbit/s)"];
@@ -76,27 +89,30 @@ impl Network {
         let range = |metric: fn(&Member) -> f64| {
             [f64::min, f64::max].map(|pick| self.members.iter().map(metric).fold(f64::NAN, pick))
         };
-        let rate = |it: &Member| {
-            it.sends_mbit.unwrap_or(f64::NAN).min(it.receives_mbit.unwrap_or(f64::NAN))
+        // A rate that was not measured is NaN, which `min` and `max` ignore.
+        let rate = |member: &Member| {
+            member.sends_mbit.unwrap_or(f64::NAN).min(member.receives_mbit.unwrap_or(f64::NAN))
         };
-        let ([_, loss], [rate_min, rate_max], [round_trip_min, round_trip_max]) =
-            (range(|it| it.loss_percent), range(rate), range(|it| it.round_trip_ms));
-        let bad_link = self.outlier_pairs().into_iter().find(|it| {
-            it.path.loss_percent >= LOSS_DIFFERENCE
-                || is_longer(it.path.round_trip_ms, round_trip_max)
+        let [_, loss] = range(|it| it.loss_percent);
+        let [rate_min, rate_max] = range(rate);
+        let [round_trip_min, round_trip_max] = range(|it| it.round_trip_ms);
+        let bad_link = self.outlier_pairs().into_iter().find(|pair| {
+            pair.path.loss_percent >= LOSS_DIFFERENCE
+                || is_longer(pair.path.round_trip_ms, round_trip_max)
         });
+        let has_slow_member = rate_max > SLOW_RATE_FACTOR * rate_min
+            && self.medium_mbit.is_none_or(|medium| rate_min < medium / BELOW_MEDIUM_FACTOR);
         let part = if loss >= LOSS_DIFFERENCE {
             format!(
                 "the loss at {}: up to {loss:.0} % of the packets",
                 self.names_where(|it| it.loss_percent > loss / 2.0)
             )
-        } else if rate_max > 2.0 * rate_min && self.medium_mbit.is_none_or(|it| rate_min < it / 3.0)
-        {
+        } else if has_slow_member {
             format!(
                 "the rate of {}: down to {} Mbit/s, so 1 MB takes {} ms",
-                self.names_where(|it| rate(it) < 1.5 * rate_min),
+                self.names_where(|it| rate(it) < NEAR_SLOWEST_FACTOR * rate_min),
                 short(rate_min),
-                short(8e3 / rate_min)
+                short(KILOBITS_PER_MB / rate_min)
             )
         } else if let Some(medium) = self.medium_mbit {
             format!("the shared medium of {} Mbit/s", short(medium))

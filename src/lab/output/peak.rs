@@ -35,8 +35,8 @@ const CSV_COLUMNS: &str = "consistency workload layout.name layout.shards layout
 impl Report {
     /// The table, which fits 80 columns, with text that is wrapped at `columns`.
     pub(crate) fn text(&self, columns: usize) -> String {
-        let line = |[layout, nodes, threads, measured, projected, p50, max, replicas]: [&str;
-                        8]| {
+        let line = |cells: [&str; 8]| {
+            let [layout, nodes, threads, measured, projected, p50, max, replicas] = cells;
             let rates =
                 format!("{layout:11} {nodes:>5} {threads:>7} {measured:>15} {projected:>10}");
             format!("  {rates} {p50:>7} {max:>7} {replicas:>9}").trim_end().to_owned() + "\n"
@@ -60,7 +60,7 @@ impl Report {
         csv.write_record(CSV_COLUMNS.split(' '))?;
         for run in &self.runs {
             let run = serde_json::to_value(run)?;
-            let field = |path: &str| match path.split('.').fold(&run, |it, name| &it[name]) {
+            let field = |path: &str| match path.split('.').fold(&run, |parent, key| &parent[key]) {
                 Value::Null => String::new(),
                 Value::String(text) => text.clone(),
                 other => other.to_string(),

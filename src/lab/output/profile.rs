@@ -15,8 +15,22 @@ use crate::text::printable;
 /// The maximum number of outlier pairs that get their own link table. It keeps a profile within its limit on tables.
 const OUTLIER_PAIRS_MAX: usize = 300;
 
-/// A member's rate is written only if it differs from the typical one by this factor.
-const RATE_FACTOR: f64 = 1.1;
+/// A member's uplink rate is written only if it differs from the typical one by this factor.
+const UPLINK_DIFFERENCE_FACTOR: f64 = 1.1;
+
+/// A member's downlink counts as limited only if another member sends this many times as fast as it receives. Otherwise
+/// the sender may have been the bottleneck.
+const FASTER_SENDER_FACTOR: f64 = 1.5;
+
+/// The rates that count as limited by the shared medium, as fractions of the medium's. A transfer between two wireless
+/// members crosses the air twice, so it reaches only about half.
+const MEDIUM_LIMITED_FRACTIONS: std::ops::Range<f64> = 0.4..1.3;
+
+/// Converts a round trip in ms to a one-way delay in µs.
+const ONE_WAY_MICROS_PER_ROUND_TRIP_MS: f64 = 500.0;
+
+/// The lowest rate that is written, so that no rate is rounded to zero.
+const RATE_MBIT_MIN: f64 = 0.01;
 
 impl Network {
     /// The caveat that accompanies every replay of a measured network.
@@ -27,14 +41,17 @@ impl Network {
     /// group.
     pub(crate) fn profile(&self) -> String {
         let groups = self.groups();
-        let typical = (0..groups.len()).rev().max_by_key(|it| groups[*it].len()).unwrap_or(0);
+        // Searching in reverse makes the first of several equally large groups win.
+        let typical = (0..groups.len()).rev().max_by_key(|index| groups[*index].len()).unwrap_or(0);
         let mut lines = self.header_lines();
-        let typical_uplink = self.rate_unless_medium_limited(median(
-            groups[typical].iter().filter_map(|it| self.members[*it].sends_mbit),
-        ));
+        let typical_rates =
+            groups[typical].iter().filter_map(|node| self.members[*node].sends_mbit);
+        let typical_uplink = self.rate_unless_medium_limited(median(typical_rates));
         lines.push(format!("port = {}", toml_rate(typical_uplink)));
         if self.medium_mbit.is_some() {
-            let wireless = (0..groups.len()).filter(|it| self.members[groups[*it][0]].wireless);
+            // The members of a group are all wireless or all wired, so its first member decides.
+            let wireless =
+                (0..groups.len()).filter(|index| self.members[groups[*index][0]].wireless);
             lines.push(format!(
                 "medium = {} # inferred from transfers that ran at once",
                 toml_rate(self.medium_mbit)
@@ -99,65 +116,72 @@ impl Network {
     /// Writes `[ports]` for the members whose uplink rate differs from the typical one, and `[downlinks]` for those
     /// whose receive rate is limited.
     fn write_rates(&self, typical_uplink: Option<f64>, lines: &mut Vec<String>) {
-        let entry = |it: &Member, mbit| {
-            format!(
-                "{} = {}",
-                toml_member_name(&it.name),
-                toml_rate(self.rate_unless_medium_limited(mbit))
-            )
+        let entry = |member: &Member, mbit| {
+            let rate = toml_rate(self.rate_unless_medium_limited(mbit));
+            format!("{} = {rate}", toml_member_name(&member.name))
         };
-        let differs =
-            |it: &&Member| match self.rate_unless_medium_limited(it.sends_mbit).zip(typical_uplink)
-            {
-                Some((one, other)) => one.max(other) > RATE_FACTOR * one.min(other),
-                None => {
-                    it.sends_mbit.is_some()
-                        && self.rate_unless_medium_limited(it.sends_mbit) != typical_uplink
+        let has_other_uplink = |member: &&Member| {
+            let uplink = self.rate_unless_medium_limited(member.sends_mbit);
+            match uplink.zip(typical_uplink) {
+                Some((own, typical)) => {
+                    own.max(typical) > UPLINK_DIFFERENCE_FACTOR * own.min(typical)
                 }
-            };
-        lines.push("\n[ports]".to_owned());
-        lines.extend(self.members.iter().filter(differs).map(|it| entry(it, it.sends_mbit)));
-        lines.push("\n[downlinks] # where the receiver was the limit".to_owned());
-        let is_limited = |member: &&Member| {
-            let mut others = self.members.iter().filter(|it| it.name != member.name);
-            self.rate_unless_medium_limited(member.receives_mbit)
-                .is_some_and(|rate| others.any(|it| it.sends_mbit > Some(1.5 * rate)))
+                // At least one rate is unlimited. A member that was not measured keeps the default.
+                None => member.sends_mbit.is_some() && uplink != typical_uplink,
+            }
         };
-        lines.extend(self.members.iter().filter(is_limited).map(|it| entry(it, it.receives_mbit)));
+        lines.push("\n[ports]".to_owned());
+        lines.extend(
+            self.members.iter().filter(has_other_uplink).map(|it| entry(it, it.sends_mbit)),
+        );
+        lines.push("\n[downlinks] # where the receiver was the limit".to_owned());
+        let has_limited_downlink = |member: &&Member| {
+            let mut others = self.members.iter().filter(|other| other.name != member.name);
+            self.rate_unless_medium_limited(member.receives_mbit).is_some_and(|downlink| {
+                others.any(|other| other.sends_mbit > Some(FASTER_SENDER_FACTOR * downlink))
+            })
+        };
+        let limited = self.members.iter().filter(has_limited_downlink);
+        lines.extend(limited.map(|it| entry(it, it.receives_mbit)));
     }
 
     /// Writes `[default]` from the typical group, and a `[[link]]` for each other pair of groups and each outlier.
     fn write_links(&self, groups: &[Vec<usize>], typical: usize, lines: &mut Vec<String>) {
         let all = Vec::from_iter(0..self.members.len());
-        let default_path = self
+        // If the typical group has no measured pair, the median over all pairs is the default.
+        let default_pairs = self
             .pairs_between(&groups[typical], &groups[typical])
             .or_else(|| self.pairs_between(&all, &all));
-        lines.extend(default_path.map(|it| {
-            format!(
-                "\n[default] # inferred: both directions of a link are equal\n{}",
-                toml_link_fields(it.1)
-            )
+        lines.extend(default_pairs.map(|(_, path)| {
+            let fields = toml_link_fields(path);
+            format!("\n[default] # inferred: both directions of a link are equal\n{fields}")
         }));
-        let link = |from, to, it| {
-            format!("\n[[link]]\nfrom = {from}\nto = {to}\n{}", toml_link_fields(it))
+        let link = |from: String, to: String, path: Path| {
+            format!("\n[[link]]\nfrom = {from}\nto = {to}\n{}", toml_link_fields(path))
         };
-        for (one, other) in
-            (0..groups.len()).flat_map(|one| (one..groups.len()).map(move |it| (one, it)))
-        {
-            let found = self
-                .pairs_between(&groups[one], &groups[other])
-                .filter(|_| (one, other) != (typical, typical));
-            lines.extend(found.map(|it| link(toml_group_name(one), toml_group_name(other), it.1)));
+        for (from, from_nodes) in groups.iter().enumerate() {
+            for (to, to_nodes) in groups.iter().enumerate().skip(from) {
+                let is_default = (from, to) == (typical, typical);
+                let found = self.pairs_between(from_nodes, to_nodes).filter(|_| !is_default);
+                lines.extend(
+                    found.map(|(_, path)| link(toml_group_name(from), toml_group_name(to), path)),
+                );
+            }
         }
-        lines.extend(self.outlier_pairs().iter().take(OUTLIER_PAIRS_MAX).map(|it| {
-            link(toml_member_name(&it.names[0]), toml_member_name(&it.names[1]), it.path)
-        }));
+        for pair in self.outlier_pairs().into_iter().take(OUTLIER_PAIRS_MAX) {
+            let [from, to] = &pair.names;
+            lines.push(link(toml_member_name(from), toml_member_name(to), pair.path));
+        }
     }
 
     /// Returns `None`, which a profile writes as unlimited, for a rate near the shared medium's. The medium was then
     /// the bottleneck, and the member's own rate is unknown.
     fn rate_unless_medium_limited(&self, rate: Option<f64>) -> Option<f64> {
-        rate.filter(|it| self.medium_mbit.is_none_or(|all| !(0.4..1.3).contains(&(it / all))))
+        let is_medium_limited = |rate: f64| {
+            self.medium_mbit
+                .is_some_and(|medium| MEDIUM_LIMITED_FRACTIONS.contains(&(rate / medium)))
+        };
+        rate.filter(|rate| !is_medium_limited(*rate))
     }
 }
 
@@ -178,13 +202,15 @@ fn toml_member_name(name: &str) -> String {
 }
 
 fn toml_rate(mbit: Option<f64>) -> String {
-    mbit.map_or("\"unlimited\"".to_owned(), |it| format!("\"{} Mbit/s\"", short(it.max(0.01))))
+    mbit.map_or("\"unlimited\"".to_owned(), |mbit| {
+        format!("\"{} Mbit/s\"", short(mbit.max(RATE_MBIT_MIN)))
+    })
 }
 
 /// Formats a link's one-way latency, jitter and loss. The jitter is the median delay minus the shortest.
 fn toml_link_fields(Path { round_trip_ms, shortest_ms, loss_percent, .. }: Path) -> String {
-    let [latency, jitter] =
-        [round_trip_ms, round_trip_ms - shortest_ms].map(|it| (500.0 * it) as u64);
+    let [latency, jitter] = [round_trip_ms, round_trip_ms - shortest_ms]
+        .map(|ms| (ONE_WAY_MICROS_PER_ROUND_TRIP_MS * ms) as u64);
     format!("latency = \"{latency}us\"\njitter = \"{jitter}us\"\nloss = \"{loss_percent:.1}%\"")
 }
 

@@ -249,8 +249,10 @@ impl Report {
         notes.extend(std::collections::BTreeSet::from_iter(
             pairs.iter().flatten().flat_map(Pair::notes),
         ));
-        let to_match =
-            |it: &Pair| Match { now: it.now.summary.clone(), before: it.before.summary.clone() };
+        let to_match = |pair: &Pair| Match {
+            now: pair.now.summary.clone(),
+            before: pair.before.summary.clone(),
+        };
         let matches: Option<Vec<_>> =
             baseline.map(|_| pairs.iter().map(|it| it.as_ref().map(to_match)).collect());
         let is_contrast = |row: &Row| has_contrast && !row.is_strong() && !row.summary.eager;
@@ -404,7 +406,7 @@ impl Report {
             let line = |row: &&Row| {
                 [view.row_label(row)]
                     .into_iter()
-                    .chain(metrics.iter().map(|it| it.text(row)))
+                    .chain(metrics.iter().map(|metric| metric.table_cell(row)))
                     .collect()
             };
             let lines: Vec<_> = view.rows.iter().map(line).collect();
@@ -435,8 +437,9 @@ impl Report {
             ("catch-up time", CATCH_UP_TIME),
             ("catch-up bytes", CATCH_UP_BYTES),
         ];
+        // The catch-up columns apply only if a node joins or returns.
         let extra_metrics = &extra_metrics[..if has_joiners { 3 } else { 1 }];
-        names.extend(extra_metrics.iter().map(|it| it.0));
+        names.extend(extra_metrics.iter().map(|(title, _)| *title));
         for ((matched, now), pair) in matches.iter().zip(&self.rows).zip(&self.pairs) {
             let summary = &now.summary;
             let mut cells = vec![
@@ -531,17 +534,14 @@ impl Report {
             config.deadline.as_secs_f64(),
             method::batching_note(&self.rows),
         );
-        let method = method::method(&self.rows).filter(|_| {
-            !self
-                .rows
-                .iter()
-                .all(|row| row.has_default_conditions() && row.runs.len() == config.runs)
-        });
-        *text += &wrapped(
-            &method.map_or(method_from_config, |it| format!("Times in ms. {it}")),
-            "",
-            columns,
-        );
+        // The configuration describes the rows only if they have no further parameters, and all runs were made.
+        let config_describes_rows = self
+            .rows
+            .iter()
+            .all(|row| row.has_default_conditions() && row.runs.len() == config.runs);
+        let method_from_rows = method::description(&self.rows).filter(|_| !config_describes_rows);
+        let method = method_from_rows.map_or(method_from_config, |it| format!("Times in ms. {it}"));
+        *text += &wrapped(&method, "", columns);
         for (term, meaning) in definitions(&self.rows).iter().filter(|_| has_definitions) {
             *text += &wrapped(&format!("  {term}: {meaning}."), "    ", columns);
         }
@@ -592,9 +592,11 @@ impl<'a> ResultsTable<'a> {
         let base_columns = names.len();
         // Newer columns go last, because scripts select columns by position.
         names.extend(self.detail_names());
-        let mut lists = vec![("workload", Parameter::Workload), ("read at", Parameter::ReadAt)];
-        lists.retain(|it| self.rows.iter().any(|row| it.1.value(row).is_some()));
-        names.extend(lists.iter().map(|it| it.0));
+        let mut parameters =
+            vec![("workload", Parameter::Workload), ("read at", Parameter::ReadAt)];
+        parameters
+            .retain(|(_, parameter)| self.rows.iter().any(|row| parameter.value(row).is_some()));
+        names.extend(parameters.iter().map(|(title, _)| *title));
         let mut lines = Vec::new();
         for row in self.rows {
             let mut cells = self.base_cells(row);
@@ -603,10 +605,12 @@ impl<'a> ResultsTable<'a> {
                 cells.resize(base_columns, "-".to_owned());
                 cells.extend(self.detail_cells(row));
             }
-            cells.extend(lists.iter().map(|(_, list)| list.value(row).unwrap_or("-".to_owned())));
+            let cell = |parameter: Parameter| parameter.value(row).unwrap_or("-".to_owned());
+            cells.extend(parameters.iter().map(|(_, parameter)| cell(*parameter)));
             lines.push(cells);
         }
-        table::fitted(&names, &lines, if self.has_modes { 5 } else { 4 }, columns)
+        let leading_text_columns = if self.has_modes { 5 } else { 4 };
+        table::fitted(&names, &lines, leading_text_columns, columns)
     }
 
     fn base_names(&self) -> Vec<&'static str> {
@@ -639,7 +643,7 @@ impl<'a> ResultsTable<'a> {
             row.served_cell(),
             format_median(summary.gap_ms.worst()),
         ]);
-        cells.extend(row.costs().map(format_median));
+        cells.extend([row.messages_per_write(), row.bytes_per_write()].map(format_median));
         cells.push(summary.conflicts.to_string());
         if self.has_several_runs {
             cells.extend([to_all.p50, to_all.p99].map(format_range));
@@ -659,7 +663,7 @@ impl<'a> ResultsTable<'a> {
         }
         names.extend(self.rows.iter().find_map(Row::shape).map(|_| "layout"));
         names.extend(self.has_topologies.then_some("topology"));
-        names.extend(self.swept.iter().map(|axis| axis.titles().0));
+        names.extend(self.swept.iter().map(|axis| axis.titles().table_column));
         names.extend(self.swept.contains(&Swept::Missed).then_some("joiner"));
         names.extend(self.has_faults.then_some("faults"));
         names.extend(self.has_voters.then_some("voters down"));

@@ -16,12 +16,17 @@ const PAUSE_FACTOR: f64 = 10.0;
 
 /// Returns the remarks. `question` is the name of the experiment that the user asked for, such as `modes`.
 pub(super) fn remarks(rows: &[&Row], question: Option<&str>) -> impl Iterator<Item = String> {
-    let missing = match (question, first_row_per_mode(rows)) {
-        (Some("modes" | "reads"), [_, None]) => Some("strong"),
-        (Some("modes"), [None, _]) => Some("eventual"),
+    let missing_mode = match (question, first_row_per_mode(rows)) {
+        (Some("modes" | "reads"), [_eventual, None]) => Some("strong"),
+        (Some("modes"), [None, _strong]) => Some("eventual"),
         _ => None,
     };
-    let mode_hint = missing.map(|it| format!("to measure {it} mode too, add --consistency eventual,strong, which switches the cluster and back."));
+    let mode_hint = missing_mode.map(|mode| {
+        format!(
+            "to measure {mode} mode too, add --consistency eventual,strong, which switches the cluster and back."
+        )
+    });
+    // The answer to `failover` already describes the pause.
     describe_pause(rows).filter(|_| question != Some("failover")).into_iter().chain(mode_hint)
 }
 
@@ -44,10 +49,9 @@ fn describe_pause(rows: &[&Row]) -> Option<String> {
         format!("during the run, {names} dropped out")
     };
     let longest = |metric: Metric| {
-        let (time, row) = rows
-            .iter()
-            .filter_map(|it| Some((metric.value(it)?, it)))
-            .max_by(|a, b| a.0.total_cmp(&b.0))?;
+        let times = rows.iter().filter_map(|row| Some((metric.value(row)?, row)));
+        let (time, row) = times.max_by(|(one, _), (other, _)| one.total_cmp(other))?;
+        // The time of a write that never finished is infinite.
         Some(if time.is_finite() {
             format!("up to {}", metric.formatted(row))
         } else {

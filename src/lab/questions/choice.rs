@@ -54,10 +54,11 @@ impl<'a> Findings<'a> {
         let mut user_varied = Parameter::varied_in(&all);
         user_varied.retain(|parameter| parameter.headline_value(&all).is_none());
         let studies = SPECIFIC.into_iter().chain(GENERAL).filter_map(Question::study);
-        let mut fitting = studies.filter(|it| {
-            user_varied.iter().all(|parameter| it.compares(*parameter, &all))
+        // A study fits if it compares all that the user varied, and covers every row.
+        let mut fitting = studies.filter(|study| {
+            user_varied.iter().all(|parameter| study.compares(*parameter, &all))
                 && all.iter().all(|row| {
-                    is_quorumor_without_guarantee(row) && (it.topic.includes_row)(row, &all)
+                    is_quorumor_without_guarantee(row) && (study.topic.includes_row)(row, &all)
                 })
         });
         let try_answer = |study: &Study| Some((study.topic, study.answer_text(&all)?));
@@ -76,7 +77,7 @@ impl<'a> Findings<'a> {
             unanswerable.map(|it| format!("these rows cannot answer `{}`.", it.name)),
         );
         let answered = answered.or_else(|| fitting.find_map(try_answer));
-        let views = views(answered.as_ref().map(|it| it.0), &all);
+        let views = collect_views(answered.as_ref().map(|(topic, _)| *topic), &all);
         sentences.push(match answered {
             Some((_, answer)) => answer,
             None => ratio_text(&user_varied, &all),
@@ -92,9 +93,9 @@ impl Study {
     /// Whether this study's answer compares the values of `parameter`. For modes and strategies, it can compare only
     /// the two default values.
     fn compares(&self, parameter: Parameter, rows: &[&Row]) -> bool {
+        let needs_default_pair = matches!(parameter, Parameter::Mode | Parameter::Strategy);
         self.compared.contains(&parameter)
-            && (![Parameter::Mode, Parameter::Strategy].contains(&parameter)
-                || parameter.headline_value(rows).is_some())
+            && (!needs_default_pair || parameter.headline_value(rows).is_some())
     }
 
     /// Returns the study's answer, prefixed by the values of the fixed parameters. Returns `None` if the rows cannot
@@ -104,25 +105,25 @@ impl Study {
         selected.retain(|row| {
             is_quorumor_without_guarantee(row) && (self.topic.includes_row)(row, all)
         });
-        let (scope, rows) =
-            fix_other_parameters(selected.clone(), |parameter| self.compares(parameter, &selected));
-        rows.first()?;
+        let is_compared = |parameter: Parameter| self.compares(parameter, &selected);
+        let (scope, rows) = fix_other_parameters(selected.clone(), is_compared);
+        if rows.is_empty() {
+            return None;
+        }
         let mut sentences = vec![paragraph(&scope, (self.answer)(&rows)?)];
-        // The main answer holds a user-supplied list at its last value, so add a sentence for its first value.
-        for parameter in Parameter::varied_in(&selected)
-            .into_iter()
-            .filter(|it| !self.compares(*it, &selected) && it.headline_value(&selected).is_none())
-        {
-            let (_, mut rows) = fix_other_parameters(selected.clone(), |it| {
-                it == parameter || self.compares(it, &selected)
-            });
+        // The main answer fixes a user-varied parameter at its last value, so add a sentence for its first value.
+        for parameter in Parameter::varied_in(&selected) {
+            if is_compared(parameter) || parameter.headline_value(&selected).is_some() {
+                continue;
+            }
+            let (_, mut rows) =
+                fix_other_parameters(selected.clone(), |it| it == parameter || is_compared(it));
             let [first, _, ..] = &parameter.values(&rows)[..] else { continue };
             rows.retain(|row| parameter.value(row).is_none_or(|it| it == *first));
-            let scope =
-                format!("{} {first}", if parameter == Parameter::Profile { "on" } else { "with" });
-            sentences.extend(
-                (self.answer)(&rows).map(|it| paragraph(&scope, it.into_iter().take(1).collect())),
-            );
+            let preposition = if parameter == Parameter::Profile { "on" } else { "with" };
+            let Some(mut answer) = (self.answer)(&rows) else { continue };
+            answer.truncate(1);
+            sentences.push(paragraph(&format!("{preposition} {first}"), answer));
         }
         Some(sentences.join(" "))
     }
@@ -139,10 +140,10 @@ fn ratio_text(user_varied: &[Parameter], all: &[&Row]) -> String {
         [] | [_] => ratio(user_varied.first().copied().unwrap_or(Parameter::Mode), usize::MAX),
         [_, _] => {
             let both = user_varied.iter().map(|parameter| ratio(*parameter, 1));
-            let short = both.filter(|it| (1..=WORDS_MAX).contains(&it.split_whitespace().count()));
-            short
-                .reduce(|one, other| format!("{one} {other}"))
-                .unwrap_or(NO_RANKING_ANSWER.to_owned())
+            let short =
+                both.filter(|text| (1..=WORDS_MAX).contains(&text.split_whitespace().count()));
+            let joined = short.reduce(|one, other| format!("{one} {other}"));
+            joined.unwrap_or(NO_RANKING_ANSWER.to_owned())
         }
         _ => NO_RANKING_ANSWER.to_owned(),
     }
@@ -183,8 +184,8 @@ fn fix_other_parameters(
 
 /// Returns the views of the `answered` topic, followed by those of every other specific topic that has rows. If there
 /// are none, returns those of the first general topic that has rows.
-fn views<'a>(answered: Option<Topic>, rows: &[&'a Row]) -> Vec<View<'a>> {
-    let topic = |it: &Question| it.study().map(|it| it.topic);
+fn collect_views<'a>(answered: Option<Topic>, rows: &[&'a Row]) -> Vec<View<'a>> {
+    let topic = |question: &Question| question.study().map(|study| study.topic);
     let specific = SPECIFIC.into_iter().filter_map(topic).chain(topics::all(rows));
     let mut all = Vec::<View<'_>>::new();
     for topic in answered.into_iter().chain(specific) {

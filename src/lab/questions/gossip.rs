@@ -52,12 +52,10 @@ fn answer(rows: &[&Row], axis: Swept) -> Option<Vec<String>> {
     let mut sentences = Vec::new();
     for (is_eager, subject) in [(true, "pushes reached all nodes in"), (false, "rounds alone took")]
     {
-        let mut points = Vec::from_iter(
-            rows.iter()
-                .filter(|it| it.summary.eager == is_eager)
-                .filter_map(|it| Some((it.swept_value(axis)?, *it))),
-        );
-        points.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let of_strategy = rows.iter().copied().filter(|row| row.summary.eager == is_eager);
+        let mut points =
+            Vec::from_iter(of_strategy.filter_map(|row| Some((row.swept_value(axis)?, row))));
+        points.sort_by(|(one, _), (other, _)| one.total_cmp(other));
         let Some((last, rest)) = points.split_last() else { continue };
         let first_and_last = || rest.first().into_iter().chain([last]);
         let times = first_and_last().map(|(value, row)| {
@@ -69,13 +67,10 @@ fn answer(rows: &[&Row], axis: Swept) -> Option<Vec<String>> {
             )
         });
         sentences.push(format!("{subject} {}.", listed(times, "and")));
-        let theory = Option::<Vec<_>>::from_iter(
-            first_and_last().map(|it| (TIME_TO_ALL.theory)(it.1).map(short)),
-        )
-        .filter(|_| !is_eager);
-        sentences.extend(
-            theory.map(|it| format!("for rounds, theory expects {} ms.", listed(it, "and"))),
-        );
+        let expected = first_and_last().map(|(_, row)| (TIME_TO_ALL.theory)(row).map(short));
+        if !is_eager && let Some(expected) = expected.collect::<Option<Vec<_>>>() {
+            sentences.push(format!("for rounds, theory expects {} ms.", listed(expected, "and")));
+        }
     }
     Some(sentences)
 }

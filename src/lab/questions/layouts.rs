@@ -42,8 +42,10 @@ const TOPIC: Topic = Topic {
 /// failures that each layout survives.
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let modes = split_by(rows.iter().copied(), |row| row.mode_name());
-    let memory =
-        list_by_layout(&modes[0].1, |row| Some(MEMORY.formatted(row) + row.incomplete_suffix()))?;
+    let (_, first_mode_rows) = &modes[0];
+    let memory = list_by_layout(first_mode_rows, |row| {
+        Some(MEMORY.formatted(row) + row.incomplete_suffix())
+    })?;
     let survived = modes.iter().filter_map(|(mode, rows)| {
         let counts = list_by_layout(rows, |row| {
             FAILURES_SURVIVED.value(row).map(|failures| match failures as usize {

@@ -27,10 +27,11 @@ fn describe_failures(rows: &[&Row]) -> Option<String> {
         (sum(|it| it.unfinished), "write", "did not reach every node"),
         (sum(|it| it.diverged), "node", "diverged"),
     ];
-    let parts = counts.into_iter().filter(|it| it.0 > 0);
+    let parts = counts.into_iter().filter(|(count, ..)| *count > 0);
     let text =
         listed(parts.map(|(count, noun, predicate)| counted(count, noun) + " " + predicate), "and");
     let incomplete = Vec::from_iter(rows.iter().copied().filter(|it| !it.totals.complete));
+    // If both default modes were measured and only one of them failed, name it.
     let scope = match &Parameter::Mode.values(&incomplete)[..] {
         [mode] if Parameter::Mode.headline_value(rows).is_some() => format!(" in {mode} mode"),
         _ => String::new(),
@@ -40,8 +41,9 @@ fn describe_failures(rows: &[&Row]) -> Option<String> {
 
 /// Reports the lowest share of clients that were served within a second, unless it is 100 %.
 fn describe_worst_availability(rows: &[&Row]) -> Option<String> {
-    let served = rows.iter().filter_map(|row| Some((AVAILABILITY.value(row)?, row)));
-    let (_, row) = served.filter(|it| it.0 < 100.0).min_by(|a, b| a.0.total_cmp(&b.0))?;
+    let shares = rows.iter().filter_map(|row| Some((AVAILABILITY.value(row)?, row)));
+    let below_full = shares.filter(|(percent, _)| *percent < 100.0);
+    let (_, row) = below_full.min_by(|(one, _), (other, _)| one.total_cmp(other))?;
     Some(format!(
         "At worst, {} were served within 1 s ({}).",
         AVAILABILITY.formatted(row),
@@ -53,7 +55,7 @@ fn describe_worst_availability(rows: &[&Row]) -> Option<String> {
 fn describe_conflicts(rows: &[&Row]) -> Option<String> {
     let affected = || rows.iter().filter(|row| row.has_conflicts());
     let shares = affected().filter_map(|row| Some((CONFLICTS.value(row)?, row)));
-    let (_, row) = shares.max_by(|a, b| a.0.total_cmp(&b.0))?;
+    let (_, row) = shares.max_by(|(one, _), (other, _)| one.total_cmp(other))?;
     let bound = if affected().count() > 1 { "up to " } else { "" };
     let scope = if row.runs[0].result.relies_on_rounds() {
         "with rounds alone".to_owned()

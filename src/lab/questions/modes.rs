@@ -95,10 +95,10 @@ fn compare_modes(eventual: &Row, strong: &Row) -> String {
         return format!("eventual mode was not clearly faster than strong ({figures}){tradeoff}.");
     };
     let factor = ratio(TIME_TO_ALL, slow, fast).map(|it| times(it) + " ").unwrap_or_default();
-    let messages =
+    let message_factor =
         ratio(MESSAGES_PER_WRITE, fast, slow).filter(|_| beats(MESSAGES_PER_WRITE, slow, fast));
-    let tradeoff = stale_reads_clause(fast, slow)
-        .or(messages.map(|it| format!(", but took {} the messages", times(it))));
+    let messages_clause = message_factor.map(|it| format!(", but took {} the messages", times(it)));
+    let tradeoff = stale_reads_clause(fast, slow).or(messages_clause);
     format!(
         "{} mode reached all nodes {factor}sooner than {} ({}){}.",
         fast.mode_name(),

@@ -30,7 +30,11 @@ const TOPIC: Topic = Topic {
 
 /// How many nodes acknowledged most of their writes during the cut.
 const WRITABLE_NODES: Metric = metric("Writing in the cut", "node", |row| {
-    Spread::of(&Vec::from_iter(row.runs.iter().map(|it| Some(it.detail.cut_writers?[0] as f64))))
+    let per_run = row.runs.iter().map(|run| {
+        let [writable, _targeted] = run.detail.cut_writers?;
+        Some(writable as f64)
+    });
+    Spread::of(&Vec::from_iter(per_run))
 });
 
 /// Returns the sentences of the report's answer: for each mode, the nodes that could write, and the acknowledged writes

@@ -77,6 +77,7 @@ pub(super) const ATTACHED: Study = Study {
     },
 };
 
+/// The time to send the value once, which is the lower limit for any protocol.
 const ONE_COPY_TIME: Metric =
     metric("Limit (calculated)", "ms", |row| transmit_time(row, receivers(row).min(1)));
 /// The time that the writer would need to send the value to each receiver itself.
@@ -91,11 +92,14 @@ fn receivers(row: &Row) -> usize {
 /// Returns the time in ms to send this many copies of the value through the writer's port.
 fn transmit_time(row: &Row, copies: usize) -> Spread {
     let bits = 8.0 * row.runs[0].result.value_bytes as f64 * copies as f64;
-    // On a shared medium, the ports are not the limit.
-    let ports = row.runs.iter().map(|it| it.detail.measures).map(|it| {
-        it.port_mbit.filter(|_| it.medium_percent.is_none() && !it.writer_port_unlimited)
+    let times = row.runs.iter().map(|run| {
+        let measures = &run.detail.measures;
+        // On a shared medium, the ports are not the limit.
+        let is_port_limited = measures.medium_percent.is_none() && !measures.writer_port_unlimited;
+        let port_mbit = measures.port_mbit.filter(|_| is_port_limited)?;
+        Some(bits / port_mbit / 1e3)
     });
-    Spread::of(&Vec::from_iter(ports.map(|rate| Some(bits / rate? / 1e3))))
+    Spread::of(&Vec::from_iter(times))
 }
 
 /// Returns the sentences of the report's answer: the times of the smallest and the largest cluster that completed its

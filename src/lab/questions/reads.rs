@@ -61,9 +61,9 @@ fn answer(all: &[&Row]) -> Option<Vec<String>> {
     });
     let subject = if compares_read_locations { "in strong mode, a read" } else { "a read" };
     let mut sentences = vec![format!("{subject} waited {}.", listed(latency_phrases, "and"))];
-    let stale_phrases = rows.iter().filter(|row| STALE_READ_SHARE.value(row) > Some(0.0));
+    let stale_rows = rows.iter().filter(|row| STALE_READ_SHARE.value(row) > Some(0.0));
     let stale_phrases = Vec::from_iter(
-        stale_phrases
+        stale_rows
             .map(|row| format!("{} ({})", location_or_mode(row), STALE_READ_SHARE.formatted(row))),
     );
     if !stale_phrases.is_empty() {

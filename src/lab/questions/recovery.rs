@@ -47,13 +47,12 @@ const TOPIC: Topic = Topic {
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     let rows_of =
         |joiner| rows.iter().filter(move |it| it.totals.conditions.joiner == Some(joiner));
+    // Pair each returning node with the new node that missed as many writes.
     let mut pairs = Vec::from_iter(rows_of(Joiner::Returning).filter_map(|returning| {
-        Some((
-            *returning,
-            *rows_of(Joiner::New).find(|it| it.summary.writes == returning.summary.writes)?,
-        ))
+        let new = rows_of(Joiner::New).find(|it| it.summary.writes == returning.summary.writes)?;
+        Some((*returning, *new))
     }));
-    pairs.sort_by_key(|it| it.0.summary.writes);
+    pairs.sort_by_key(|(returning, _)| returning.summary.writes);
     let (&(returning, new), rest) = pairs.split_first()?;
     let mut sentences = vec![describe_pair(returning, new)];
     sentences.extend(rest.last().map(|(returning, new)| describe_pair(returning, new)));

@@ -33,7 +33,8 @@ pub(super) const QUESTION: Question = Question {
 /// for a workload with writes. Returns `None` with fewer than two sizes, or if no two rows are comparable.
 fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
     let sizes = || rows.iter().map(|it| it.setup.nodes);
-    let (fewest, most) = sizes().min().zip(sizes().max()).filter(|it| it.0 < it.1)?;
+    let (fewest, most) = sizes().min().zip(sizes().max()).filter(|(min, max)| min < max)?;
+    // Use the projected rates only if all rows have them, so that no ratio mixes the two kinds.
     let is_projected = rows.iter().all(|it| it.projected.median.is_some());
     let rate = |workload, scheme, nodes| {
         let mut same_workload = rows.iter().filter(|it| it.setup.workload == workload);
@@ -49,16 +50,23 @@ fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
                 rate(workload, if fewest == 1 { Scheme::Replicated } else { *scheme }, fewest)?;
             Some(format!("{} with {name}", speedup_phrase(rate(workload, *scheme, most)?, base)?))
         }));
-        speedups.first()?;
+        if speedups.is_empty() {
+            return None;
+        }
         let verb = if is_projected { "would be" } else { "were" };
         let (load, all_speedups) = (workload.phrase(), listed(speedups, "and"));
         Some(format!("{load}, {most} nodes in place of {fewest} {verb} {all_speedups}."))
     };
-    let both = [(Scheme::Partitioned, "single-copy shards"), (Scheme::Replicated, "replicas")];
-    let mut sentences = Vec::from_iter(describe_workload(Mix::YcsbC, &both[1..]));
-    sentences
-        .extend([Mix::YcsbA, Mix::YcsbB].into_iter().find_map(|it| describe_workload(it, &both)));
-    sentences.first()?;
+    let shards = (Scheme::Partitioned, "single-copy shards");
+    let replicas = (Scheme::Replicated, "replicas");
+    // YCSB C only reads, and any replica can serve a read, so its sentence is about replicas alone.
+    let mut sentences = Vec::from_iter(describe_workload(Mix::YcsbC, &[replicas]));
+    // YCSB A has 50 % writes, and B has 5 %. The first that was measured gets a sentence.
+    let mut with_writes = [Mix::YcsbA, Mix::YcsbB].into_iter();
+    sentences.extend(with_writes.find_map(|it| describe_workload(it, &[shards, replicas])));
+    if sentences.is_empty() {
+        return None;
+    }
     let cores = counted(cores, "core");
     sentences.push(if is_projected {
         format!("that is projected for a machine per node, since here all shared {cores}.")

@@ -32,7 +32,7 @@ pub(super) const QUESTION: Question = Question {
 /// Returns `None` with fewer than two thread counts, or if a workload lacks its row for the fewest.
 fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
     let threads = || rows.iter().map(|it| it.setup.threads);
-    let (fewest, most) = threads().min().zip(threads().max()).filter(|it| it.0 < it.1)?;
+    let (fewest, most) = threads().min().zip(threads().max()).filter(|(min, max)| min < max)?;
     let list_speedups = |rate: fn(&Row) -> Spread| {
         let per_workload = rows.iter().filter(|it| it.setup.threads == most).map(|row| {
             let workload = row.setup.workload;

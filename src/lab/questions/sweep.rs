@@ -17,9 +17,9 @@ use crate::text::counted;
 
 /// Returns the answer's sentences. An incomplete row could look fast, so it is mentioned but not ranked.
 pub(super) fn answer(parameter: Parameter, rows: &[&Row]) -> Vec<String> {
-    let mut incomplete =
-        rows.iter().filter(|it| !it.totals.complete).filter_map(|it| value_phrase(parameter, it));
-    let incomplete = incomplete.next().map(|first| match incomplete.count() {
+    let incomplete_rows = rows.iter().filter(|row| !row.totals.complete);
+    let mut phrases = incomplete_rows.filter_map(|row| value_phrase(parameter, row));
+    let incomplete = phrases.next().map(|first| match phrases.count() {
         0 => format!("the cluster did not finish its work {first}."),
         more => format!(
             "the cluster did not finish its work {first}, nor in {}.",
@@ -45,7 +45,7 @@ fn compare_extremes(parameter: Parameter, all: &[&Row]) -> Option<String> {
     let mut rows = Vec::from_iter(
         complete.filter_map(|row| Some((metric.value(row)?, value_phrase(parameter, row)?, *row))),
     );
-    rows.sort_by(|one, other| one.0.total_cmp(&other.0));
+    rows.sort_by(|(one, ..), (other, ..)| one.total_cmp(other));
     let ((_, low_phrase, low), (_, high_phrase, high)) = (rows.first()?, rows.last()?);
     let low_text = format!("{} {low_phrase}", metric.formatted(low));
     let both = format!("{low_text} and {} {high_phrase}", metric.formatted(high));

@@ -19,7 +19,7 @@ fn merged(parts: &[&Value]) -> Value {
 }
 
 /// Makes 3 runs of each row. One has the given times and rates, one lies 1 to 4 % below them, and one 1 to 4 % above.
-fn runs(seed: u64, base: &Value, rows: &[Value]) -> Vec<Value> {
+fn noisy_runs(seed: u64, base: &Value, rows: &[Value]) -> Vec<Value> {
     let (mut rng, mut all) = (fastrand::Rng::with_seed(seed), Vec::new());
     for row in rows {
         let mut factors = [0.99 - 0.03 * rng.f64(), 1.0, 1.01 + 0.03 * rng.f64()];
@@ -54,7 +54,7 @@ fn check_named(name: Option<&str>, rows: &[Value], expected: &str) {
     let undisturbed = json!({"ms": 10, "available_percent": 100, "conflicts": 0});
     let base = merged(&[&json!(sample_run(0, 1)), &undisturbed]);
     for seed in 0..10 {
-        let runs: Vec<Run> = serde_json::from_value(runs(seed, &base, rows).into()).unwrap();
+        let runs: Vec<Run> = serde_json::from_value(noisy_runs(seed, &base, rows).into()).unwrap();
         assert_short_and_equal(&Findings::of(&Row::group(&runs), name).text, expected);
     }
 }
@@ -393,7 +393,7 @@ fn check_peak(rows: &[Value], expected: &str) -> String {
     let mut report = peak::Report::new(String::new(), None);
     report.cores = 2;
     for seed in 0..10 {
-        report.runs = serde_json::from_value(runs(seed, &base, rows).into()).unwrap();
+        report.runs = serde_json::from_value(noisy_runs(seed, &base, rows).into()).unwrap();
         assert_short_and_equal(&throughput::choose_and_answer(&report, &report.rows()).1, expected);
     }
     let text = report.text(80);
@@ -460,7 +460,7 @@ fn added_nodes_get_no_credit_for_a_change_of_layout() {
 #[test]
 fn a_peak_warns_of_a_busy_machine_and_ranks_nothing_that_diverged() {
     let mut rows = [("ycsb-a", 400), ("ycsb-c", 1_000)]
-        .map(|it| peak_row(it.0, "replicated", [1, 1, it.1, 0]));
+        .map(|(workload, rate)| peak_row(workload, "replicated", [1, 1, rate, 0]));
     let ratio = "On 2 shared cores, compared with ycsb-a, ycsb-c was 2.5 times as fast (1,000 against 400 requests per second).";
     for (others, warns) in [(5, false), (45, true)] {
         rows[0]["others_percent"] = others.into();
@@ -475,7 +475,8 @@ fn a_peak_warns_of_a_busy_machine_and_ranks_nothing_that_diverged() {
 fn partition_reports_the_writable_nodes_and_the_discarded_writes() {
     for (lost, loss_text) in [(0, "lost none"), (1, "discarded 3")] {
         let rows = [strong(json!({"cut_writers": [2, 3], "lost": lost}))];
-        let runs = runs(0, &merged(&[&json!(sample_run(0, 1)), &json!({"conflicts": 0})]), &rows);
+        let base = merged(&[&json!(sample_run(0, 1)), &json!({"conflicts": 0})]);
+        let runs = noisy_runs(0, &base, &rows);
         let runs: Vec<Run> = serde_json::from_value(runs.into()).unwrap();
         let text = Findings::of(&Row::group(&runs), Some("partition")).text;
         assert!(
@@ -490,7 +491,7 @@ fn an_attached_answer_reports_pauses_dropouts_and_catch_up() {
     let answer = |name, row: Value| {
         // A run counts as attached if it has a clock error. The extra field `longest_ms` sets its slowest write.
         let base = json!({"clock_error_ms": 0.1, "ms": 10, "ack_ms": {"max": 7}});
-        let mut runs = runs(0, &merged(&[&json!(sample_run(0, 1)), &base]), &[row]);
+        let mut runs = noisy_runs(0, &merged(&[&json!(sample_run(0, 1)), &base]), &[row]);
         runs.truncate(1);
         runs[0]["converge_from_issue_ms"]["max"] =
             runs[0]["longest_ms"].as_f64().unwrap_or(20.0).into();

@@ -40,7 +40,12 @@ pub(in crate::lab) fn choose_and_answer(
     let try_answer = |study: &'static PeakStudy, is_named: bool| {
         let scope = (study.scope)(&rows.first()?.setup);
         let in_scope = Vec::from_iter(rows.iter().filter(|it| (study.scope)(&it.setup) == scope));
-        let scope = if in_scope.len() < rows.len() { is_named.then_some(&*scope)? } else { "" };
+        // A question that the user named is answered for the first scope. Any other must cover all rows.
+        let omits_rows = in_scope.len() < rows.len();
+        if omits_rows && !is_named {
+            return None;
+        }
+        let scope = if omits_rows { scope.as_str() } else { "" };
         Some((study, paragraph(scope, (study.answer)(&in_scope, report.cores)?)))
     };
     let study_of = |question: &'static Question| match &question.experiment {
@@ -49,9 +54,11 @@ pub(in crate::lab) fn choose_and_answer(
     };
     let named = report.question.as_deref().and_then(Question::named).and_then(study_of);
     let mut fitting = LECTURE.into_iter().filter_map(study_of).chain([&FALLBACK]);
+    let answer_if_named = |study| try_answer(study, true);
+    let answer_if_fitting = |study| try_answer(study, false);
     let (study, answer) = named
-        .and_then(|it| try_answer(it, true))
-        .or_else(|| fitting.find_map(|it| try_answer(it, false)))
+        .and_then(answer_if_named)
+        .or_else(|| fitting.find_map(answer_if_fitting))
         .unwrap_or((&FALLBACK, "Several lists vary, so nothing is ranked.".to_owned()));
     let problem = match (&report.error, rows.iter().find(|it| !it.has_converged)) {
         (Some(error), _) => format!("the comparison is incomplete: {}", printable(error)),
@@ -61,9 +68,13 @@ pub(in crate::lab) fn choose_and_answer(
     (study, format!("None, because {problem}."))
 }
 
-/// How `own` compares with `base`. A difference counts if the runs' ranges do not overlap; a single run is ±10 %.
+/// A single run is taken as ±10 %, so two single runs must differ by this factor.
+const SINGLE_RUN_MARGIN: f64 = 1.1 / 0.9;
+
+/// Says how the throughput `own` compares with `base`, as in "2.0 times as fast". A difference counts only if the
+/// ranges of the runs do not overlap.
 pub(super) fn speedup_phrase(own: Spread, base: Spread) -> Option<String> {
-    let margin = if own.n.min(base.n) > 1 { 1.0 } else { 1.1 / 0.9 };
+    let margin = if own.n.min(base.n) > 1 { 1.0 } else { SINGLE_RUN_MARGIN };
     let overlap = own.min? <= margin * base.max? && base.min? <= margin * own.max?;
     Some(match ratio(own.median, base.median)? {
         _ if overlap => "not clearly faster".to_owned(),

@@ -108,7 +108,7 @@ pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
 /// Returns the topic with curves along the numeric parameter `axis`. `is_classic` says whether rounds are synchronous.
 fn sweep_topic(axis: Swept, is_classic: bool) -> Topic {
     let generic = Topic {
-        title: axis.titles().2,
+        title: axis.titles().question,
         includes_row: |row, _| row.summary.writes > 0,
         columns: |_| &[TIME_TO_ALL, TIME_TO_ALL_P99, MESSAGES_PER_WRITE, BYTES_PER_WRITE],
         plot: Plot::Curves(axis, &[TIME_TO_ALL, MESSAGES_PER_WRITE, BYTES_PER_WRITE]),

@@ -72,21 +72,31 @@ impl<'a> View<'a> {
     pub(super) fn all(topic: Topic, rows: &[&'a Row]) -> Vec<Self> {
         let shows_sizes = topic.axis() == Some(Swept::Nodes)
             || rows.iter().any(|row| row.totals.conditions.voters_wanted.is_some());
-        let lists = [Parameter::Profile].into_iter().chain((!shows_sizes).then_some(CLUSTER_SIZE));
-        let defaults = Vec::from_iter(lists.filter_map(|it| Some((it, it.headline_value(rows)?))));
-        // The key has one letter per list, `a` for its default value and `b` for any other, so defaults sort first.
-        let mut settings = split_by(rows.iter().copied(), |row| {
-            let is_usual = defaults.iter().map(|(list, it)| list.value(row).as_deref() == Some(it));
-            is_usual.map(|it| if it { 'a' } else { 'b' }).collect()
-        });
-        settings.sort_by(|one, other| one.0.cmp(&other.0));
-        let view = |(_, all): (_, Vec<&'a Row>)| {
-            let has_value = |row: &Row| topic.axis().is_none_or(|it| row.swept_value(it).is_some());
-            let rows =
-                all.iter().copied().filter(|it| (topic.includes_row)(it, &all) && has_value(it));
-            Some(Self { topic, rows: rows.collect() }).filter(|it| !it.rows.is_empty())
+        // A topic that compares sizes or voters needs all sizes in one view.
+        let parameters =
+            [Parameter::Profile].into_iter().chain((!shows_sizes).then_some(CLUSTER_SIZE));
+        let headlines = Vec::from_iter(
+            parameters.filter_map(|parameter| Some((parameter, parameter.headline_value(rows)?))),
+        );
+        // The key has one letter per parameter: `a` if the row has the headline value, or else `b`.
+        let sort_key = |row: &&'a Row| -> String {
+            let letters = headlines.iter().map(|(parameter, headline)| {
+                if parameter.value(row).as_deref() == Some(*headline) { 'a' } else { 'b' }
+            });
+            letters.collect()
         };
-        settings.into_iter().filter_map(view).collect()
+        let mut groups = split_by(rows.iter().copied(), sort_key);
+        groups.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let to_view = |(_, group): (String, Vec<&'a Row>)| {
+            let is_on_axis =
+                |row: &Row| topic.axis().is_none_or(|axis| row.swept_value(axis).is_some());
+            let included = group
+                .iter()
+                .copied()
+                .filter(|row| (topic.includes_row)(row, &group) && is_on_axis(row));
+            Some(Self { topic, rows: included.collect() }).filter(|view| !view.rows.is_empty())
+        };
+        groups.into_iter().filter_map(to_view).collect()
     }
 
     /// Returns the topic's title, followed by the profile, cluster size and failed nodes that all rows share.
@@ -119,9 +129,9 @@ impl<'a> View<'a> {
                 + &row.layout_suffix()
                 + &self.profile_and_size_suffix(row, Some(axis))
         });
-        curves
-            .iter_mut()
-            .for_each(|(_, curve)| curve.sort_by(|one, other| one.0.total_cmp(&other.0)));
+        for (_, curve) in &mut curves {
+            curve.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+        }
         curves
     }
 

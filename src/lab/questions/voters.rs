@@ -43,6 +43,7 @@ const TOPIC: Topic = Topic {
 fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     // For each number of voters and of failures: whether the cluster survived in all such rows.
     let mut survival = BTreeMap::<usize, BTreeMap<usize, bool>>::new();
+    // Count only the crashes at the start of the load, and skip rows with faults scheduled during it.
     for row @ Row { totals, .. } in
         rows.iter().copied().filter(|it| it.totals.conditions.faults.is_none())
     {
@@ -50,25 +51,35 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
         *survival.entry(voters).or_default().entry(totals.conditions.down).or_insert(true) &=
             totals.complete || kept_serving(row);
     }
-    survival.first_key_value()?;
+    if survival.is_empty() {
+        return None;
+    }
+    // Both lists hold (voters, failures): the most failures before the first stop, and those of that stop.
     let (mut survived, mut stopped, mut matches_theory) = (Vec::new(), Vec::new(), true);
-    for (&voters, tried) in &survival {
-        survived.extend(tried.iter().take_while(|it| *it.1).last().map(|it| (voters, *it.0)));
-        stopped.extend(tried.iter().find(|it| !it.1).map(|it| (voters, *it.0)));
-        matches_theory &= tried.iter().all(|(down, is_up)| *is_up == (*down < voters.div_ceil(2)));
+    for (&voters, by_failures) in &survival {
+        let last_survived = by_failures.iter().take_while(|(_, is_up)| **is_up).last();
+        survived.extend(last_survived.map(|(down, _)| (voters, *down)));
+        let first_stop = by_failures.iter().find(|(_, is_up)| !**is_up);
+        stopped.extend(first_stop.map(|(down, _)| (voters, *down)));
+        matches_theory &=
+            by_failures.iter().all(|(down, is_up)| *is_up == (*down < voters.div_ceil(2)));
     }
     let sentence = |pairs: &[(usize, usize)], verb| {
         let (voters, down): (Vec<_>, Vec<_>) = pairs.iter().copied().unzip();
-        (!pairs.is_empty())
-            .then(|| format!("{} {verb} {}.", counts(&voters, "voter"), counts(&down, "failure")))
+        (!pairs.is_empty()).then(|| {
+            format!("{} {verb} {}.", list_counts(&voters, "voter"), list_counts(&down, "failure"))
+        })
     };
-    let is_exact = stopped.iter().copied().eq(survived.iter().map(|it| (it.0, it.1 + 1)));
+    // The limits are known exactly if each number of voters stopped at one failure more than it survived.
+    let is_exact =
+        stopped.iter().copied().eq(survived.iter().map(|&(voters, down)| (voters, down + 1)));
     let stop_sentence = if is_exact {
         Some("one more failure stopped the writes.".to_owned())
     } else {
         sentence(&stopped, "stopped at").or(Some("no more were tried.".to_owned()))
     };
-    survived.retain(|it| is_exact || it.1 > 0);
+    // "Survived at least 0 failures" would say nothing.
+    survived.retain(|(_, down)| is_exact || *down > 0);
     let verb = if is_exact { "survived" } else { "survived at least" };
     let rule = "Unless --deadline was too short, that contradicts the rule that 2f+1 voters survive f failures.";
     let all =
@@ -88,7 +99,7 @@ fn kept_serving(row: &Row) -> bool {
 }
 
 /// Lists numbers with their noun, as in "3, 5 and 7 voters".
-fn counts(counts: &[usize], noun: &str) -> String {
+fn list_counts(counts: &[usize], noun: &str) -> String {
     let plural = if counts == [1] { "" } else { "s" };
     format!("{} {noun}{plural}", listed(counts.iter().map(usize::to_string), "and"))
 }

@@ -46,7 +46,8 @@ pub(in crate::lab) fn after_failures(
     }
     let tries_all = binomial(nodes, failures) <= SETS_MAX;
     let failed = if tries_all {
-        worst_exhaustive(shards, &mut vec![false; nodes], 0, failures).1
+        let (_, worst_set) = worst_exhaustive(shards, &mut vec![false; nodes], 0, failures);
+        worst_set
     } else {
         worst_greedy(shards, nodes, failures)
     };
@@ -56,8 +57,10 @@ pub(in crate::lab) fn after_failures(
     let is_greedy_exact = worst == 0
         || shards.iter().all(|shard| shard.members.len() - shard.needed >= failures)
         || shards.iter().all(|shard| shard.members.len() == 1);
-    let mean: f64 =
-        shards.iter().map(|it| it.keys as f64 * it.survival_probability(nodes, failures)).sum();
+    let expected_keys =
+        |shard: &Quorum<'_>| shard.keys as f64 * shard.survival_probability(nodes, failures);
+    let mean: f64 = shards.iter().map(expected_keys).sum();
+    // Round to six decimal places, so that floating-point error does not show.
     let percent = |keys: f64| (1e8 * keys / total as f64).round() / 1e6;
     Some(Availability {
         failures,
@@ -141,7 +144,7 @@ fn worst_greedy(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<boo
 /// The binomial coefficient.
 fn binomial(from: usize, count: usize) -> f64 {
     if count <= from {
-        (0..count).fold(1.0, |ways, at| ways * (from - at) as f64 / (at + 1) as f64)
+        (0..count).fold(1.0, |ways, chosen| ways * (from - chosen) as f64 / (chosen + 1) as f64)
     } else {
         0.0
     }

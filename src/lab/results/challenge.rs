@@ -142,13 +142,14 @@ impl History {
     }
 
     /// Returns each lost value, with a node that lacks it.
-    fn lost(&self) -> impl Iterator<Item = (usize, usize)> {
+    fn lost_values(&self) -> impl Iterator<Item = (usize, usize)> {
         let all = self.values.iter().enumerate();
-        all.filter_map(|(number, it)| Some((number, it.known_at.and(it.lacking_node)?)))
+        all.filter_map(|(number, value)| Some((number, value.known_at.and(value.lacking_node)?)))
     }
 
     fn describe_loss(&self) -> Option<String> {
-        let ((value, node), lost) = (self.lost().next()?, counted(self.lost().count(), "value"));
+        let (value, node) = self.lost_values().next()?;
+        let lost = counted(self.lost_values().count(), "value");
         Some(format!("{lost} did not reach every node; for example, n{node} lacks {value}"))
     }
 
@@ -165,7 +166,7 @@ impl History {
             messages_per_operation: rounded(self.messages as f64 / operations as f64),
             median_ms: latencies.get(latencies.len() / 2).copied(),
             max_ms: latencies.last().copied(),
-            lost: self.lost().count(),
+            lost: self.lost_values().count(),
             broadcasts: self.values.len(),
             acknowledged: self.values.iter().filter(|it| it.is_acknowledged).count(),
             reads: self.reads,
@@ -231,7 +232,7 @@ impl Grade {
     /// Adds the result of the run with partitions. Only lost values count there, and malformed replies if the program
     /// had passed so far.
     pub(in crate::lab) fn add_partitions(&mut self, run: Result<History, String>) {
-        self.lost_with_partitions = run.as_ref().ok().map(|it| it.lost().count());
+        self.lost_with_partitions = run.as_ref().ok().map(|it| it.lost_values().count());
         let failure = match run {
             Ok(history) => {
                 let malformed_reply = history

@@ -66,7 +66,8 @@ impl ByStamp {
         let legacy =
             Measured { writes: measured.writes, converge_from_issue, ..Measured::default() };
         Self {
-            converge_ms: times_since(|write| write.issued.and(Some(write.acked?.0))).summary(),
+            converge_ms: times_since(|write| write.issued.and(write.acked).map(|(at, _)| at))
+                .summary(),
             converge_from_issue_ms: legacy.converge_from_issue.summary(),
             issue_to_all_ms: Convergence::new(&legacy, runs),
         }
@@ -77,14 +78,20 @@ impl ByStamp {
 /// store these, so if it has refused writes, they are derived from its plot data.
 pub(in crate::lab) fn of_run(run: &Run) -> Summary {
     let (writes, acked) = (run.result.writes, run.result.acked);
-    let at = |percent: usize| {
+    // Plot data has percentiles 0 to 100 of the acknowledged writes only, so scale the percentage up.
+    let from_plot = |percent: usize| {
         let plotted = &run.detail.plots.as_ref().filter(|_| acked > 0)?.issue_to_all_ms;
         plotted.get(percent.saturating_mul(writes).div_ceil(acked)).copied()
     };
     match &run.detail.issue_to_all_ms {
         Some(convergence) => convergence.times,
         None if acked >= writes => run.result.converge_from_issue_ms,
-        None => Summary { p50: at(50), p90: at(90), p99: at(99), ..Summary::default() },
+        None => Summary {
+            p50: from_plot(50),
+            p90: from_plot(90),
+            p99: from_plot(99),
+            ..Summary::default()
+        },
     }
 }
 
@@ -110,7 +117,7 @@ fn pooled_p99(runs: &[&Convergence]) -> Option<f64> {
         .iter()
         .flat_map(|run| run.slowest.iter().copied().zip(kept_ranks().map(writes_represented)));
     let mut times: Vec<_> = weighted.collect();
-    times.sort_by(|one, other| other.0.total_cmp(&one.0));
+    times.sort_by(|(one, _), (other, _)| other.total_cmp(one));
     times.into_iter().find_map(|(time, writes)| {
         let is_reached = writes > slower_left;
         slower_left = slower_left.saturating_sub(writes);

@@ -81,11 +81,13 @@ pub(in crate::lab) struct Measures {
 /// no write was issued during a cut.
 pub(super) fn cut_writers(point: &Point, history: &History) -> Option<[usize; 2]> {
     let cut = point.configuration.profile.cuts().min_by_key(|it| it.start)?;
-    let (during, mut balances) = (cut.start..cut.start + cut.length, BTreeMap::<_, i64>::new());
+    let during = cut.start..cut.start + cut.length;
+    // For each node: its writes that were acknowledged during the cut, minus those that were not.
+    let mut balances = BTreeMap::<_, i64>::new();
     for write in history.writes.iter().filter(|it| it.issued.is_some_and(|at| during.contains(&at)))
     {
-        *balances.entry(write.planned.node).or_default() +=
-            if write.acked.is_some_and(|it| it.0 < during.end) { 1 } else { -1 };
+        let is_acked_in_cut = write.acked.is_some_and(|(acked_at, _)| acked_at < during.end);
+        *balances.entry(write.planned.node).or_default() += if is_acked_in_cut { 1 } else { -1 };
     }
     (!balances.is_empty())
         .then(|| [balances.values().filter(|it| **it > 0).count(), balances.len()])
@@ -188,24 +190,22 @@ impl Measures {
 
     /// Records the share of nodes that the rumors missed, and how long anti-entropy rounds took to repair such writes.
     fn record_rumors(&mut self, history: &History, observed: &Observed) {
-        let acked = history
-            .writes
-            .iter()
-            .enumerate()
-            .filter_map(|(at, it)| Some((at, it.issued?, it.acked?.1)));
+        let acked = history.writes.iter().enumerate().filter_map(|(index, write)| {
+            let (issued, (_, stamp)) = (write.issued?, write.acked?);
+            Some((index, issued, stamp))
+        });
         let writes: Vec<_> = acked.take(RUMORS_MAX).collect();
         let mut push_counts: BTreeMap<_, usize> =
             writes.iter().map(|(.., stamp)| (*stamp, 0)).collect();
         for route in observed.routes.iter().filter(|route| route.carrier == Carrier::Push) {
             push_counts.entry(route.stamp).and_modify(|count| *count += 1);
         }
-        // The writer knows its own write.
-        let (reached, all) = (
-            writes.len() + push_counts.values().sum::<usize>(),
-            writes.len() as f64 * observed.copies,
-        );
-        self.rumor_missed_percent =
-            (all > 0.0).then(|| rounded(100.0 * (1.0 - reached as f64 / all).max(0.0)));
+        // Each write counts as having reached its writer, and every node to which a push brought it.
+        let reached = writes.len() + push_counts.values().sum::<usize>();
+        let all_copies = writes.len() as f64 * observed.copies;
+        self.rumor_missed_percent = (all_copies > 0.0)
+            .then(|| rounded(100.0 * (1.0 - reached as f64 / all_copies).max(0.0)));
+        // `history.visible` has an entry for each live node, with its arrival time for each write.
         let missed =
             writes.iter().filter(|(.., stamp)| push_counts[stamp] + 1 < history.visible.len());
         let time_to_all = |(write, issued, _): &(usize, Duration, _)| {

@@ -25,6 +25,11 @@ use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::profile::topology::Topology;
 use crate::sim::experiment::NODES_MAX;
 
+/// The Monte Carlo cost of the epidemic model grows with the number of rounds that a message is in flight, and with the
+/// fan-out. Beyond these limits a run gets no model.
+const MODEL_LATENCY_ROUNDS_MAX: f64 = 10.0;
+const MODEL_FANOUT_LIMIT: usize = 100;
+
 /// The runs of a comparison. Deserializes from the JSON report of any version.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Measurements {
@@ -208,7 +213,7 @@ impl Run {
         };
         let mut run = Self { result, detail, traces: history.writes };
         run.result.rounds_expected =
-            run.epidemic_model().map(|found| found.expected_rounds(config.seed));
+            run.epidemic_model().map(|model| model.expected_rounds(config.seed));
         run
     }
 
@@ -228,12 +233,11 @@ impl Run {
         let Self { result, detail, .. } = self;
         // Reports of earlier formats have a model without latency.
         let latency = detail.measures.latency_ms.or(result.rounds_expected.map(|_| 0.0))?;
-        let (latency_rounds, classic_fanout) =
-            (latency / result.interval_ms, detail.conditions.classic.then_some(result.fanout));
+        let latency_rounds = latency / result.interval_ms;
+        let classic_fanout = detail.conditions.classic.then_some(result.fanout);
         let applies = result.relies_on_rounds() && detail.conditions.topology == Topology::Mesh;
-        // The Monte Carlo cost grows with the number of rounds that a message is in flight, and with the fan-out.
-        let is_cheap = (0.0..=10.0).contains(&latency_rounds)
-            && classic_fanout < Some(100)
+        let is_cheap = (0.0..=MODEL_LATENCY_ROUNDS_MAX).contains(&latency_rounds)
+            && classic_fanout.is_none_or(|fanout| fanout < MODEL_FANOUT_LIMIT)
             && result.nodes <= NODES_MAX;
         (applies && is_cheap).then_some(Model {
             strategy: result.strategy,
@@ -262,10 +266,10 @@ impl Run {
     /// Whether the run's values were all equal, and so large that nodes transfer a repeated one only once. Its times
     /// and bytes are then too low. Before 0.9.0, attached runs and those with a joining node wrote equal values.
     pub(in crate::lab) fn has_repeated_values(&self) -> bool {
-        let (detail, is_old) = (&self.detail, self.detail.network.is_none());
-        self.result.value_bytes >= crate::protocol::transfer::VALUE_BYTES_MIN
-            && (detail.equal_values
-                || is_old && (self.is_attached() || detail.conditions.joiner.is_some()))
+        let (detail, is_before_0_9) = (&self.detail, self.detail.network.is_none());
+        let were_equal = detail.equal_values
+            || is_before_0_9 && (self.is_attached() || detail.conditions.joiner.is_some());
+        self.result.value_bytes >= crate::protocol::transfer::VALUE_BYTES_MIN && were_equal
     }
 
     /// Whether both runs repeat the same configuration, and so belong in one row of a report. The number of writes

@@ -114,9 +114,9 @@ impl Footprint {
 
     /// Combines the runs of one configuration, with their mean and worst availability.
     pub(in crate::lab) fn combine(runs: &[&Self]) -> Option<Self> {
-        let costs = |combine: fn(Vec<f64>) -> Option<f64>| {
+        let aggregated = |aggregate: fn(Vec<f64>) -> Option<f64>| {
             let of = |number: fn(&Costs) -> f64| {
-                combine(runs.iter().map(|it| number(&it.costs)).collect())
+                aggregate(runs.iter().map(|it| number(&it.costs)).collect())
             };
             Some(Costs {
                 memory_bytes_max: of(|it| it.memory_bytes_max)?,
@@ -138,8 +138,8 @@ impl Footprint {
         });
         Some(Self {
             shape: runs.first()?.shape,
-            costs: costs(|all| Spread::of_numbers(all).median)?,
-            mean: costs(|all| Some(rounded(all.iter().sum::<f64>() / all.len() as f64))),
+            costs: aggregated(|all| Spread::of_numbers(all).median)?,
+            mean: aggregated(|all| Some(rounded(all.iter().sum::<f64>() / all.len() as f64))),
             availability: availability.collect(),
             placement: Vec::new(),
         })

@@ -30,7 +30,7 @@ impl Inversions {
         }
         events.sort_unstable();
         let mut count = Self::default();
-        for of_key in events.chunk_by(|one, other| one.0 == other.0) {
+        for of_key in events.chunk_by(|(one_key, ..), (other_key, ..)| one_key == other_key) {
             let mut highest_acked = None;
             for &(_, _, is_ack, stamp) in of_key {
                 if is_ack {

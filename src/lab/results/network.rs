@@ -12,6 +12,9 @@ const DIFFERENCE_FACTOR: f64 = 1.25;
 /// Two loss rates differ if the higher exceeds twice the lower by more than this many percentage points.
 pub(in crate::lab) const LOSS_DIFFERENCE: f64 = 3.0;
 
+/// A pair's loss rate must also differ from its groups' by more than this many packets, because fewer may be chance.
+const CHANCE_PACKETS: f64 = 3.0;
+
 /// The measured network of a running cluster.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Network {
@@ -69,11 +72,13 @@ pub(in crate::lab) fn is_longer(one_ms: f64, other_ms: f64) -> bool {
     one_ms > other_ms * DIFFERENCE_FACTOR + DIFFERENCE_MS
 }
 
-/// Whether two (round trip in ms, loss in percent) pairs differ significantly.
-fn differ([one, other]: [(f64, f64); 2], loss_difference: f64) -> bool {
-    is_longer(one.0, other.0)
-        || is_longer(other.0, one.0)
-        || (one.1 - other.1).abs() > loss_difference + one.1.min(other.1)
+/// Whether two links differ significantly. Each is a round trip in ms and a loss in percent. The higher loss must
+/// exceed twice the lower by more than `loss_difference`.
+fn differ(links: [(f64, f64); 2], loss_difference: f64) -> bool {
+    let [(one_ms, one_loss), (other_ms, other_loss)] = links;
+    is_longer(one_ms, other_ms)
+        || is_longer(other_ms, one_ms)
+        || (one_loss - other_loss).abs() > loss_difference + one_loss.min(other_loss)
 }
 
 impl Path {
@@ -101,7 +106,7 @@ impl Network {
                         LOSS_DIFFERENCE,
                     )
             };
-            match groups.iter_mut().find(|it| is_similar(&self.members[it[0]])) {
+            match groups.iter_mut().find(|group| is_similar(&self.members[group[0]])) {
                 Some(group) => group.push(number),
                 None => groups.push(vec![number]),
             }
@@ -127,12 +132,17 @@ impl Network {
     /// Returns the pairs that differ from the typical path between their groups, the slowest first.
     pub(in crate::lab) fn outlier_pairs(&self) -> Vec<&Pair> {
         let (groups, mut outliers) = (self.groups(), Vec::new());
-        for (at, one) in groups.iter().enumerate() {
-            for (pairs, usual) in groups[at..].iter().filter_map(|it| self.pairs_between(one, it)) {
-                // A few lost packets may be chance.
-                let margin = LOSS_DIFFERENCE.max(300.0 / f64::from(usual.packets));
+        for (index, one) in groups.iter().enumerate() {
+            let other_groups = groups[index..].iter();
+            for (pairs, typical) in other_groups.filter_map(|other| self.pairs_between(one, other))
+            {
+                let chance_percent = 100.0 * CHANCE_PACKETS / f64::from(typical.packets);
+                let margin = LOSS_DIFFERENCE.max(chance_percent);
                 outliers.extend(pairs.into_iter().filter(|pair| {
-                    differ([pair.path, usual].map(|it| (it.round_trip_ms, it.loss_percent)), margin)
+                    differ(
+                        [pair.path, typical].map(|it| (it.round_trip_ms, it.loss_percent)),
+                        margin,
+                    )
                 }));
             }
         }

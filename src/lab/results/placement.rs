@@ -140,15 +140,19 @@ impl ShardNodes {
             }
             is_strong |= status.mode == Mode::Strong;
             if status.mode == Mode::Strong && status.voter.is_some() {
-                status.primary.filter(|_| status.voters.iter().all(|voter| !voter.joins))?;
+                let has_joining_voter = status.voters.iter().any(|voter| voter.joins);
+                if status.primary.is_none() || has_joining_voter {
+                    return None;
+                }
                 voters.push(*node);
                 voter_lists
                     .push(status.voters.iter().map(|voter| voter.node).collect::<BTreeSet<_>>());
             }
         }
         let ids: BTreeSet<_> = voters.iter().filter_map(|node| hosts.id(*node)).collect();
-        (is_strong != voters.is_empty() && voter_lists.iter().all(|list| *list == ids))
-            .then_some(voters)
+        let has_voters_only_if_strong = is_strong != voters.is_empty();
+        let all_agree = voter_lists.iter().all(|list| *list == ids);
+        (has_voters_only_if_strong && all_agree).then_some(voters)
     }
 }
 

@@ -100,16 +100,17 @@ impl Plots {
     /// Adds `waits`, if a node fails during the load.
     pub(in crate::lab) fn with_waits(self, history: &History, point: &Point) -> Self {
         let slot_seconds = point.config.issuing().as_secs_f64() / SLOTS as f64;
+        let has_failure = point.conditions.faults.is_some() || point.has_manual_failure();
+        if !has_failure {
+            return self;
+        }
         let mut slots = BTreeMap::new();
-        for write in history.writes.iter().filter(|it| {
-            it.issued.is_some() && (point.conditions.faults.is_some() || point.has_manual_failure())
-        }) {
-            let wait = write
-                .acked
-                .zip(write.issued)
-                .map(|((acked, _), issued)| acked.saturating_sub(issued));
-            let longest =
-                slots.entry((write.planned.at.as_secs_f64() / slot_seconds) as u32).or_insert(wait);
+        for write in &history.writes {
+            let Some(issued) = write.issued else { continue };
+            let wait = write.acked.map(|(acked, _)| acked.saturating_sub(issued));
+            let slot = (write.planned.at.as_secs_f64() / slot_seconds) as u32;
+            let longest = slots.entry(slot).or_insert(wait);
+            // One unacknowledged write makes the whole slot `None`.
             *longest = longest.zip(wait).map(|(one, other)| one.max(other));
         }
         let waits = slots.into_iter().map(|(slot, wait)| {
@@ -138,8 +139,10 @@ impl Plots {
             ranked.extend(arrivals.max().map(|last| (last.saturating_sub(issued), index)));
         }
         ranked.sort_unstable();
-        let at_rank =
-            |rank: usize| Propagation::new(history, ranked.get(rank)?.1, &observed.routes, &name);
+        let at_rank = |rank: usize| {
+            let &(_, index) = ranked.get(rank)?;
+            Propagation::new(history, index, &observed.routes, &name)
+        };
         let last = ranked.len().saturating_sub(1);
 
         let last_issue = history.writes.iter().filter_map(|write| write.issued).max();
@@ -192,9 +195,11 @@ impl Lane {
             let Some((acked, _)) = write.acked else { continue };
             let from = if is_late { acked.as_secs_f64() } else { from };
             let until = visible.map_or(seconds, |at| at.as_secs_f64());
-            for at in slot(from)..=slot(until) {
-                let age = until.min((at + 1) as f64 * slot_seconds) - from;
-                lane.lag_ms[at] = lane.lag_ms[at].max((age * 1e6).round() / 1e3);
+            for index in slot(from)..=slot(until) {
+                let slot_end = (index + 1) as f64 * slot_seconds;
+                let age = until.min(slot_end) - from;
+                let age_ms = (age * 1e6).round() / 1e3;
+                lane.lag_ms[index] = lane.lag_ms[index].max(age_ms);
             }
         }
         lane
@@ -220,13 +225,16 @@ impl Propagation {
         }
         arrivals.sort_by_key(|(node, at)| (*node != writer, at.unwrap_or(Duration::MAX)));
         let ((acked, stamp), shown) = (write.acked?, thin_to_lanes(arrivals));
+        // For each node, the hop by which the write first came to it.
         let hops: BTreeMap<_, _> =
             routes.iter().filter(|it| it.stamp == stamp).map(|it| (it.to, it)).collect();
         let route = |(node, _): &(usize, _)| {
+            // Follow the hops back to the first sender that has a lane. `take` ends any cycle.
             let back =
                 std::iter::successors(hops.get(node), |hop| hops.get(&hop.from)).take(hops.len());
-            let mut lanes = back.filter_map(|hop| shown.iter().position(|it| it.0 == hop.from));
-            Some((lanes.next()?, hops.get(node)?.carrier))
+            let mut sender_lanes =
+                back.filter_map(|hop| shown.iter().position(|(peer, _)| *peer == hop.from));
+            Some((sender_lanes.next()?, hops.get(node)?.carrier))
         };
         let arrivals = shown.iter().map(|(node, at)| (name(*node), at.map(since))).collect();
         Some(Self { ack_ms: since(acked), arrivals, routes: shown.iter().map(route).collect() })

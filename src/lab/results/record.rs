@@ -254,7 +254,7 @@ impl Recorder {
         final_states: &[Option<NodeEnd>],
         is_in_shard: impl Fn(usize) -> bool,
     ) -> Measured {
-        assert_eq!(final_states.len(), self.sightings.len(), "every node has an end");
+        assert_eq!(final_states.len(), self.sightings.len(), "each node needs a final state");
         let traces = self.writes.iter().map(|trace| *trace.lock());
         let traces: Vec<Trace> = traces.filter(|trace| is_in_shard(trace.planned.key)).collect();
         let live: Vec<usize> =
@@ -350,7 +350,10 @@ impl Recorder {
         let mut order: Vec<(usize, Stamp, usize)> = traces
             .iter()
             .enumerate()
-            .filter_map(|(write, trace)| Some((trace.planned.key, trace.acked?.1, write)))
+            .filter_map(|(write, trace)| {
+                let (_, stamp) = trace.acked?;
+                Some((trace.planned.key, stamp, write))
+            })
             .collect();
         order.sort_unstable_by_key(|(key, stamp, _)| (*key, std::cmp::Reverse(*stamp)));
 
@@ -384,7 +387,7 @@ fn classify_writes(
 ) -> Measured {
     let (gap, span) = gap_and_span(traces);
     let mut measured =
-        Measured { diverged: diverged(final_states), gap, span, ..Measured::default() };
+        Measured { diverged: diverged_nodes(final_states), gap, span, ..Measured::default() };
     let (mut acks, mut from_ack, mut from_issue, mut issue_lags) = (vec![], vec![], vec![], vec![]);
     for (trace, visible) in traces.iter().zip(visible_everywhere) {
         let Some(issued) = trace.issued else { continue };
@@ -426,7 +429,7 @@ fn gap_and_span(traces: &[Trace]) -> (Duration, Duration) {
 }
 
 /// How many nodes differ from the most common state among the nodes that hold the same writes.
-fn diverged(final_states: &[&NodeEnd]) -> usize {
+fn diverged_nodes(final_states: &[&NodeEnd]) -> usize {
     let minority_size = |final_states: Vec<&&NodeEnd>| {
         let states = groups_of(&final_states, |one, other| one.fingerprint == other.fingerprint);
         final_states.len() - states.iter().map(Vec::len).max().unwrap_or(0)
@@ -640,7 +643,7 @@ pub(in crate::lab) mod tests {
             fingerprint: numbered(fingerprint),
         };
         let final_states = [node(1, 10), node(1, 11), node(1, 10), node(2, 20), node(3, 30)];
-        assert_eq!(diverged(&final_states.iter().collect::<Vec<_>>()), 1);
+        assert_eq!(diverged_nodes(&final_states.iter().collect::<Vec<_>>()), 1);
     }
 
     proptest! {

@@ -501,15 +501,16 @@ pub(crate) mod tests {
             let measured = Measured { writes: 10, acked, lost, diverged, unfinished, ..measured };
             Verdict::of(&measured, may_refuse)
         };
-        let measured = |lost, diverged, unfinished, acked| {
+        let verdict = |lost, diverged, unfinished, acked| {
             verdict_of(false, lost, diverged, unfinished, acked)
         };
-        assert_eq!(verdict_of(true, 0, 0, 0, 9), Verdict::Ok);
-        assert_eq!(verdict_of(true, 0, 0, 1, 9), Verdict::Unfinished);
-        assert_eq!(measured(0, 0, 0, 10), Verdict::Ok);
-        assert_eq!(measured(0, 0, 0, 9), Verdict::Unacknowledged);
-        assert_eq!(measured(0, 0, 1, 9), Verdict::Unfinished);
-        assert_eq!(measured(0, 1, 1, 9), Verdict::Diverged);
-        assert_eq!(measured(1, 1, 1, 9), Verdict::Lost);
+        let may_refuse = true;
+        assert_eq!(verdict_of(may_refuse, 0, 0, 0, 9), Verdict::Ok);
+        assert_eq!(verdict_of(may_refuse, 0, 0, 1, 9), Verdict::Unfinished);
+        assert_eq!(verdict(0, 0, 0, 10), Verdict::Ok);
+        assert_eq!(verdict(0, 0, 0, 9), Verdict::Unacknowledged);
+        assert_eq!(verdict(0, 0, 1, 9), Verdict::Unfinished);
+        assert_eq!(verdict(0, 1, 1, 9), Verdict::Diverged);
+        assert_eq!(verdict(1, 1, 1, 9), Verdict::Lost);
     }
 }

@@ -42,10 +42,11 @@ impl LoadMeter {
     /// Returns the load of the busiest thread that has existed since the start, or `None` if the system reports none.
     pub(in crate::lab) fn read(&self) -> Option<Load> {
         let now = runnable_nanos();
-        let spent = |(thread, before): (_, &[u64; 2])| {
+        // A thread's time running or waiting for a core since the start, and the waiting part of it.
+        let spent = |(thread, [ran_before, waited_before]): (_, &[u64; 2])| {
             let [ran, waited] = now.get(thread)?;
-            let waited = waited.checked_sub(before[1])?;
-            Some((ran.checked_sub(before[0])? + waited, waited))
+            let waited = waited.checked_sub(*waited_before)?;
+            Some((ran.checked_sub(*ran_before)? + waited, waited))
         };
         let (busy, waited) = self.runnable.iter().filter_map(spent).max()?;
         let percent =

@@ -168,11 +168,13 @@ impl Spread {
     pub(in crate::lab) fn pooled(runs: impl Iterator<Item = (Option<f64>, usize)>) -> Self {
         let runs: Vec<_> =
             runs.filter_map(|(value, writes)| Some((value?, writes as f64))).collect();
-        let (sum, writes) =
-            runs.iter().fold((0.0, 0.0), |all, it| (all.0 + it.0 * it.1, all.1 + it.1));
+        let (weighted_sum, all_writes) =
+            runs.iter().fold((0.0, 0.0), |(sum, all_writes), &(value, writes)| {
+                (sum + value * writes, all_writes + writes)
+            });
         Self {
-            median: Some(sum / writes).filter(|it| it.is_finite()),
-            ..Self::of_numbers(runs.iter().map(|it| it.0))
+            median: Some(weighted_sum / all_writes).filter(|it: &f64| it.is_finite()),
+            ..Self::of_numbers(runs.iter().map(|(value, _)| *value))
         }
     }
 

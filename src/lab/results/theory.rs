@@ -187,10 +187,11 @@ impl Model {
         if nodes < 2 {
             return Vec::new();
         }
+        // The time from the issue to a node's next round. Synchronous rounds all have phase 0.
         let wait =
             |phase: f64| (self.classic_fanout.map_or(phase, |_| 0.0) - issued).rem_euclid(1.0);
         let mut order: Vec<(f64, usize)> = phases.iter().map(|it| wait(*it)).zip(0..).collect();
-        order.sort_unstable_by(|left, right| left.0.total_cmp(&right.0));
+        order.sort_unstable_by(|(one, _), (other, _)| one.total_cmp(other));
         let mut cycles: Vec<PartnerCycle> =
             (0..nodes).map(|_| PartnerCycle::midway(nodes, rng)).collect();
         let mut arrival_times = vec![f64::INFINITY; nodes];
@@ -211,9 +212,10 @@ impl Model {
                         (self.strategy.takes(), partner, node, pull_delay),
                     ];
                     for (applies, from, to, delay) in directions {
-                        if applies && arrival_times[from] < round + wait + delay {
-                            arrival_times[to] =
-                                arrival_times[to].min(round + wait + (delay + self.latency_rounds));
+                        let sent_at = round + wait + delay;
+                        if applies && arrival_times[from] < sent_at {
+                            let arrives_at = round + wait + (delay + self.latency_rounds);
+                            arrival_times[to] = arrival_times[to].min(arrives_at);
                         }
                     }
                 }

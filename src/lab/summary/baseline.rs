@@ -143,11 +143,13 @@ impl Baseline {
     /// gets the seed that it had in the baseline.
     fn align_seed(&self, point: &mut Point, run: usize, notes: &mut Vec<&'static str>) {
         let config = &mut point.config;
-        let seed = |run| self.runs.iter().find(|it| it.result.run == run).map(|it| it.result.seed);
-        if seed(0) == Some(config.seed)
-            && let Some(earlier) = seed(run).filter(|it| *it != config.run_seed(run))
+        let baseline_seed =
+            |run| self.runs.iter().find(|it| it.result.run == run).map(|it| it.result.seed);
+        if baseline_seed(0) == Some(config.seed)
+            && let Some(earlier) = baseline_seed(run).filter(|it| *it != config.run_seed(run))
         {
-            config.seed = config.seed.wrapping_add(earlier.wrapping_sub(config.run_seed(run)));
+            let shift = earlier.wrapping_sub(config.run_seed(run));
+            config.seed = config.seed.wrapping_add(shift);
             notes.push(
                 "The runs use the baseline's seeds. Pass the same --baseline to repeat them.",
             );
@@ -223,10 +225,12 @@ impl Baseline {
     /// Returns the baseline's runs whose parameters equal those of `run` and `detail`. Two profile names are equal if
     /// they are paths to one file, and the returned runs then get the name of `run`.
     fn runs_with(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
-        let missed = |run: &RunResult| detail.conditions.joiner.map(|_| run.writes);
+        // If a node catches up, the number of writes that it missed is a parameter too.
+        let missed_writes = |run: &RunResult| detail.conditions.joiner.map(|_| run.writes);
         let candidates = || {
             self.runs.iter().filter(|old| {
-                old.detail.has_same_settings(detail) && missed(run) == missed(&old.result)
+                old.detail.has_same_settings(detail)
+                    && missed_writes(run) == missed_writes(&old.result)
             })
         };
         // An exact name wins: a baseline can hold one file under two spellings.
@@ -256,15 +260,18 @@ pub(crate) fn adopt_load(
             && conditions.workload.map_or(axes.mixes.is_empty(), |it| axes.mixes.contains(&it))
     };
     let mut changed = Vec::new();
-    let mut adopt = |flag: &str, own: f64, of: &dyn Fn(&Run) -> Option<f64>| {
+    // Returns the value to use for one flag.
+    let mut adopt = |flag: &str, current: f64, value_of: &dyn Fn(&Run) -> Option<f64>| {
         // A report with only the stable fields has 0 for the others.
         let recorded =
-            || baseline.iter().filter(is_same_kind).filter_map(of).filter(|it| *it > 0.0);
-        let other =
-            recorded().next().filter(|_| !is_set_by_user(flag) && recorded().all(|it| it != own));
-        changed.extend(other.map(|it| format!("--{flag} {it}")));
-        other.unwrap_or(own)
+            || baseline.iter().filter(is_same_kind).filter_map(value_of).filter(|it| *it > 0.0);
+        let adopted = recorded()
+            .next()
+            .filter(|_| !is_set_by_user(flag) && recorded().all(|it| it != current));
+        changed.extend(adopted.map(|it| format!("--{flag} {it}")));
+        adopted.unwrap_or(current)
     };
+    // With `--missed`, that flag sets the number of writes.
     let writes = |run: &Run| axes.missed.is_empty().then(|| run.operations() as f64);
     let keys = |run: &Run| {
         let conditions = &run.detail.conditions;

@@ -17,9 +17,12 @@ pub(super) fn repeated_values(runs: &[Run]) -> Option<String> {
 
 /// Describes the differences in sentences. A parameter that an old report lacks does not count as one.
 pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
+    // A parameter that a report lacks is 0.
     let differs_in = |of: fn(&Run) -> f64| of(one) != of(other) && of(one) > 0.0 && of(other) > 0.0;
     let only_one_has = |has: fn(&Run) -> bool| has(one) != has(other);
     let (a, b) = (&one.detail, &other.detail);
+    // A *port* is the bandwidth that a node's links share. Release 0.9.0 reported no port rate if the writer's
+    // port was unlimited, and later ones do. With the same profile, that is no difference in set-up.
     let is_port_only_unreported = a.network_hash.is_some()
         && a.network_hash == b.network_hash
         && (a.measures.writer_port_unlimited || b.measures.writer_port_unlimited);
@@ -52,14 +55,14 @@ pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
             "whether the failing node has clients",
         ),
     ];
-    let named = listed(checks.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()), "and");
-    let mismatch = (!named.is_empty())
-        .then(|| format!("These are different experiments: they differ in {named}."));
-    mismatch
-        .into_iter()
-        .chain(
-            (one.has_repeated_values() || other.has_repeated_values())
-                .then(|| format!("In one report {REPEATED_VALUES_WARNING}")),
-        )
-        .collect()
+    let differing = checks.into_iter().filter(|(differs, _)| *differs);
+    let names = listed(differing.map(|(_, name)| name.to_owned()), "and");
+    let mut sentences = Vec::new();
+    if !names.is_empty() {
+        sentences.push(format!("These are different experiments: they differ in {names}."));
+    }
+    if one.has_repeated_values() || other.has_repeated_values() {
+        sentences.push(format!("In one report {REPEATED_VALUES_WARNING}"));
+    }
+    sentences
 }

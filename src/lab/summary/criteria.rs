@@ -52,18 +52,17 @@ pub(in crate::lab) const READ_LATENCY: Metric = Metric {
 pub(in crate::lab) const ROUNDS: Metric = Metric {
     theory: |row| {
         // The formulas assume that an exchange, of up to four messages, ends within its round.
+        let ends_in_round = |latency_rounds: f64| 4.0 * latency_rounds < 1.0;
         let classic_model = row.runs[0]
             .epidemic_model()
-            .filter(|it| it.classic_fanout.is_some() && 4.0 * it.latency_rounds < 1.0);
+            .filter(|model| model.classic_fanout.is_some() && ends_in_round(model.latency_rounds));
         classic_model.and(row.runs[0].result.rounds_expected).map(|it| it.closed_form)
     },
     ..metric("Rounds", "", |row| {
-        let runs = row.runs.iter().filter(|it| it.result.relies_on_rounds());
-        Spread::of(
-            &runs
-                .map(|it| Some((convergence::of_run(it).p50? / it.result.interval_ms).ceil()))
-                .collect::<Vec<_>>(),
-        )
+        let runs = row.runs.iter().filter(|run| run.result.relies_on_rounds());
+        let rounds =
+            runs.map(|run| Some((convergence::of_run(run).p50? / run.result.interval_ms).ceil()));
+        Spread::of(&rounds.collect::<Vec<_>>())
     })
 };
 pub(in crate::lab) const TIME_TO_ALL: Metric = Metric {
@@ -114,13 +113,13 @@ pub(in crate::lab) const FAILURES_SURVIVED: Metric = metric("Failures survived",
 });
 pub(in crate::lab) const CONFLICTS: Metric = metric("Conflicts", "%", Row::conflicts);
 pub(in crate::lab) const MESSAGES_PER_WRITE: Metric =
-    metric("Messages per write", "", |row| row.costs()[0]);
+    metric("Messages per write", "", Row::messages_per_write);
 pub(in crate::lab) const MESSAGES_PER_OPERATION: Metric =
     metric("Messages per operation", "", |row| {
         Spread::pooled(row.runs.iter().map(|run| (run.detail.measures.messages_per_operation, 1)))
     });
 pub(in crate::lab) const BYTES_PER_WRITE: Metric =
-    metric("Bytes per write", "B", |row| row.costs()[1]);
+    metric("Bytes per write", "B", Row::bytes_per_write);
 /// With rumor mongering, the share of nodes that a write's rumor did not reach.
 pub(in crate::lab) const RUMOR_MISSED_SHARE: Metric = Metric {
     theory: |row| row.totals.measures.rumor_theory_percent,
@@ -154,10 +153,10 @@ impl Metric {
     pub(in crate::lab) fn value(&self, row: &Row) -> Option<f64> {
         let has_unserved = !row.totals.complete
             || row.totals.measures.pairs_available_percent.is_some_and(|it| it < 100.0);
-        let applies = row.summary.writes > 0 || self.title.starts_with("Reader");
-        (self.spread_of)(row)
-            .median
-            .or((self.unit == "ms" && has_unserved && applies).then_some(f64::INFINITY))
+        // A load without writes measures only the readers' times.
+        let is_measured = row.summary.writes > 0 || self.title.starts_with("Reader");
+        let is_unreached = self.unit == "ms" && has_unserved && is_measured;
+        (self.spread_of)(row).median.or(is_unreached.then_some(f64::INFINITY))
     }
 
     /// Returns the p99 metric, if the median would hide a long tail in any of `rows`.
@@ -187,7 +186,7 @@ impl Metric {
     }
 
     /// Formats the row's value, followed by the theoretical value if there is one.
-    pub(in crate::lab) fn text(&self, row: &Row) -> String {
+    pub(in crate::lab) fn table_cell(&self, row: &Row) -> String {
         let theory = (self.theory)(row).filter(|it| *it > 0.0);
         self.formatted(row) + &theory.map_or(String::new(), |it| format!(" (theory {})", short(it)))
     }

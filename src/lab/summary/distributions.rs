@@ -28,15 +28,19 @@ pub(in crate::lab) fn reached(row: &Row) -> Vec<(f64, f64)> {
 
 /// Returns the probability of a stale read, by the time since the acknowledgement.
 pub(in crate::lab) fn stale(row: &Row) -> Vec<(f64, f64)> {
-    let curves: Vec<_> =
-        plotted_runs(row).map(|it| &it.1.stale).filter(|it| !it.is_empty()).collect();
-    let mut times: Vec<f64> = curves.iter().flat_map(|it| it.iter().map(|point| point.0)).collect();
+    let all_curves = plotted_runs(row).map(|(_, plots)| &plots.stale);
+    let curves: Vec<_> = all_curves.filter(|curve| !curve.is_empty()).collect();
+    let mut times: Vec<f64> =
+        curves.iter().flat_map(|curve| curve.iter().map(|(time, _)| *time)).collect();
     times.sort_by(f64::total_cmp);
     times.dedup();
     let mean = |t: f64| {
-        let shares = curves
-            .iter()
-            .map(|it| it[it.partition_point(|point| point.0 <= t).saturating_sub(1)].1);
+        // Each run contributes its last point up to `t`, or its first point if all are later.
+        let shares = curves.iter().map(|curve| {
+            let index = curve.partition_point(|(time, _)| *time <= t).saturating_sub(1);
+            let (_, percent) = curve[index];
+            percent
+        });
         (t, shares.sum::<f64>() / curves.len() as f64)
     };
     times.into_iter().map(mean).collect()
@@ -58,8 +62,10 @@ fn cumulative_curve(
     let steps = plotted_runs(row)
         .flat_map(|(run, plots)| pick(plots).iter().skip(1).map(move |time| (*time, share(run))));
     let mut steps: Vec<_> = steps.collect();
-    steps.sort_by(|one, other| one.0.total_cmp(&other.0));
-    let (start, mut sum) = (steps.first().map(|it| (it.0, 0.0)), 0.0);
+    steps.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+    // The curve starts at 0 %, at the time of its first step.
+    let start = steps.first().map(|(time, _)| (*time, 0.0));
+    let mut sum = 0.0;
     let accumulate = |(time, step)| {
         sum += step;
         (time, sum / runs)

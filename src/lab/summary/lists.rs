@@ -95,14 +95,14 @@ impl Parameter {
     /// Returns the distinct values among `rows`, in the order in which they first occur.
     pub(in crate::lab) fn values(self, rows: &[&Row]) -> Vec<String> {
         let values = rows.iter().filter_map(|row| self.value(row));
-        split_by(values, String::clone).into_iter().map(|it| it.0).collect()
+        split_by(values, String::clone).into_iter().map(|(value, _)| value).collect()
     }
 
     /// By default, `compare` measures two values of some parameters. If `rows` have exactly these two, returns the one
     /// that the report's answer is about. `None` thus means that the parameter has one value, or that the user chose
     /// its values.
     pub(in crate::lab) fn headline_value(self, rows: &[&Row]) -> Option<&'static str> {
-        let [headline_value, other] = match self {
+        let [headline, other] = match self {
             Self::Mode => ["eventual", "strong"],
             Self::Strategy => ["eager+push-pull", "push-pull"],
             Self::Profile => ["lan", "loopback"],
@@ -111,7 +111,6 @@ impl Parameter {
             _ => return None,
         };
         let values = self.values(rows);
-        (values == [headline_value, other] || values == [other, headline_value])
-            .then_some(headline_value)
+        (values == [headline, other] || values == [other, headline]).then_some(headline)
     }
 }

@@ -58,20 +58,20 @@ pub(in crate::lab) fn set_up_sentence(rows: &[&Row]) -> String {
         split_by(rows.iter().filter_map(|it| it.runs[0].detail.network.as_deref()), |it| {
             printable(it.trim_end_matches('.'))
         });
-    let links = Vec::from_iter(networks.into_iter().map(|it| it.0)).join("; ");
-    match (
-        run.is_attached(),
-        if run.result.simulated { "simulated nodes" } else { "nodes on emulated links" },
-    ) {
-        (true, _) => format!("Set-up: {nodes} running peers on their own network {load}."),
-        (_, kind) if links.is_empty() => format!("Set-up: {nodes} {kind} {load}."),
-        (_, kind) => format!("Set-up: {nodes} {kind} {load} ({links})."),
+    let links = Vec::from_iter(networks.into_iter().map(|(description, _)| description)).join("; ");
+    let kind = if run.result.simulated { "simulated nodes" } else { "nodes on emulated links" };
+    if run.is_attached() {
+        format!("Set-up: {nodes} running peers on their own network {load}.")
+    } else if links.is_empty() {
+        format!("Set-up: {nodes} {kind} {load}.")
+    } else {
+        format!("Set-up: {nodes} {kind} {load} ({links}).")
     }
 }
 
 /// Returns the full description: the kind of cluster, how the runs were combined, and the load. Parameters that vary
 /// between rows are left out.
-pub(in crate::lab) fn method(rows: &[Row]) -> Option<String> {
+pub(in crate::lab) fn description(rows: &[Row]) -> Option<String> {
     let row = rows.first()?;
     let run = &row.runs[0].result;
     let cluster = match (run.simulated, row.totals.clock_error_ms) {
@@ -88,8 +88,8 @@ pub(in crate::lab) fn method(rows: &[Row]) -> Option<String> {
         }
         (_, runs) => format!("Medians, with pooled shares and p99 to all, of {runs} runs"),
     };
-    let (is_external_store, is_fixed) =
-        (row.totals.conditions.store.is_some(), |axis| !row.swept.contains(&axis));
+    let is_external_store = row.totals.conditions.store.is_some();
+    let is_fixed = |axis| !row.swept.contains(&axis);
     let text_if = |applies: bool, text: String| if applies { text } else { String::new() };
     let writes = load_size(rows);
     let keys = if is_fixed(Swept::Missed) && !is_external_store {

@@ -43,7 +43,8 @@ impl<'a> Panel<'a> {
     }
 
     pub(in crate::lab) fn profile_and_size(&self) -> String {
-        self.columns[0].0.profile_and_size()
+        let (first_row, _) = self.columns[0];
+        first_row.profile_and_size()
     }
 
     /// Returns the table's lines, one per measure.
@@ -51,7 +52,8 @@ impl<'a> Panel<'a> {
         let times =
             |it: Percentiles| format!("{} / {}", format_median(it.p50), format_median(it.p99));
         let sub_item = |line| Line { is_part: true, ..line };
-        let has_reads = self.columns[0].0.totals.conditions.counts_reads();
+        let (first_row, _) = self.columns[0];
+        let has_reads = first_row.totals.conditions.counts_reads();
         let messages = if has_reads { MESSAGES_PER_OPERATION } else { MESSAGES_PER_WRITE };
         let mut lines = vec![
             self.line("Shards × copies", |_, layout| {
@@ -86,10 +88,12 @@ impl<'a> Panel<'a> {
         }
         lines.push(self.line("Verdict", |row, _| row.verdict_label().to_owned()));
         lines.push(self.line("Keys available, mean / worst (%)", |_, _| String::new()));
-        for failures in (1..self.columns[0].0.summary.nodes).take(FAILURES_SHOWN_MAX) {
-            let cell = |it: &Availability| format!("{} / {}", percent(it.mean_percent), worst(it));
-            lines.push(sub_item(self.line(&format!("{} down", nodes(failures)), |_, it| {
-                it.availability.get(failures - 1).map_or("-".to_owned(), cell)
+        let cell =
+            |it: &Availability| format!("{} / {}", percent(it.mean_percent), worst_percent(it));
+        for failures in (1..first_row.summary.nodes).take(FAILURES_SHOWN_MAX) {
+            let label = format!("{} down", counted(failures, "node"));
+            lines.push(sub_item(self.line(&label, |_, layout| {
+                layout.availability.get(failures - 1).map_or("-".to_owned(), cell)
             })));
         }
         lines
@@ -121,11 +125,8 @@ impl<'a> Panel<'a> {
     }
 }
 
-fn nodes(count: usize) -> String {
-    counted(count, "node")
-}
-
-fn worst(availability: &Availability) -> String {
+/// Formats the worst-case share of keys served. A greedy search gives only an upper bound, which is marked.
+fn worst_percent(availability: &Availability) -> String {
     let bound = if availability.worst_is_exact { "" } else { "≤" };
     format!("{bound}{}", percent(availability.worst_percent))
 }

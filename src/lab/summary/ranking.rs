@@ -12,7 +12,7 @@ const SINGLE_RUN_MARGIN: f64 = 0.1;
 pub(in crate::lab) fn beats(metric: Metric, one: &Row, other: &Row) -> bool {
     let ranges = value_range(metric, one).zip(value_range(metric, other));
     metric.formatted(one) != metric.formatted(other)
-        && ranges.is_some_and(|(one, other)| one[1] < other[0])
+        && ranges.is_some_and(|([_, one_high], [other_low, _])| one_high < other_low)
 }
 
 /// Returns the winner and the loser, if one row clearly beats the other.

@@ -90,7 +90,9 @@ impl Ratios {
         };
         let are_versions = (program_count(a), program_count(b)) == (1, 1);
         let match_key = |row: &Row, mut conditions: Conditions| {
-            conditions.program.iter_mut().filter(|_| are_versions).for_each(String::clear);
+            if are_versions && let Some(command) = &mut conditions.program {
+                command.clear();
+            }
             (row.totals.clock, row.shape(), conditions)
         };
         let is_match = |one: &Row, other: &Row, normalize: fn(&Conditions) -> Conditions| {
@@ -145,7 +147,7 @@ impl Ratios {
 }
 
 /// Formats a ratio. A `!` marks a clear difference, where the ranges of enough runs do not overlap.
-pub(in crate::lab) fn format_change(format_change: Change) -> String {
-    let sign = if format_change.clear { "!" } else { "" };
-    format_change.ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}{sign}"))
+pub(in crate::lab) fn format_change(change: Change) -> String {
+    let sign = if change.clear { "!" } else { "" };
+    change.ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}{sign}"))
 }

@@ -102,9 +102,11 @@ impl Row {
         let measures = Measures::combine(&details().map(|it| it.measures).collect::<Vec<_>>());
         let saturation = warnings::saturation(&runs[0], &summary, busy_percent, &measures);
         let shortfall = warnings::shortfall(&runs);
-        let unanswered = measures.reads_unanswered.filter(|it| *it > 0).zip(measures.reads);
-        let unanswered =
-            unanswered.map(|(count, all)| format!("{count} of {all} reads were not answered"));
+        let unanswered_reads = measures.reads_unanswered.filter(|it| *it > 0).zip(measures.reads);
+        let unanswered = unanswered_reads
+            .map(|(count, all)| format!("{count} of {all} reads were not answered"));
+        // Runs tend to repeat their findings, so show those of the first run that has any.
+        let findings = details().map(|it| it.findings.clone()).find(|it| !it.is_empty());
         let totals = Totals {
             issue_to_all_ms: convergence::of_runs(&runs),
             interval_ms: first.interval_ms,
@@ -121,12 +123,7 @@ impl Row {
             caveats: shortfall
                 .into_iter()
                 .chain(unanswered)
-                .chain(
-                    details()
-                        .map(|it| it.findings.clone())
-                        .find(|it| !it.is_empty())
-                        .unwrap_or_default(),
-                )
+                .chain(findings.unwrap_or_default())
                 .chain(saturation)
                 .chain(warnings::of_method(&runs[0], &summary, swept))
                 .collect(),
@@ -136,11 +133,10 @@ impl Row {
                 &details().filter_map(|it| it.layout.as_ref()).collect::<Vec<_>>(),
             ),
         };
-        let gossips = summary.consistency == Consistency::Eventual;
-        let (shows_clock, shows_topology) = (
-            has_other_clock && gossips && totals.conditions.program.is_none(),
-            has_other_topology && gossips,
-        );
+        // The clock and the topology affect only eventual mode, and a user's program has no such clock.
+        let is_eventual = summary.consistency == Consistency::Eventual;
+        let shows_clock = has_other_clock && is_eventual && totals.conditions.program.is_none();
+        let shows_topology = has_other_topology && is_eventual;
         Self { summary, totals, runs, shows_clock, shows_topology, swept: swept.to_vec() }
     }
 
@@ -182,17 +178,21 @@ impl Row {
         Spread::of(&self.runs.iter().map(|run| number(&run.detail.measures)).collect::<Vec<_>>())
     }
 
-    /// Returns the messages and bytes per write. Both are empty for an external store, where they cannot be counted,
-    /// and if no write succeeded.
-    pub(in crate::lab) fn costs(&self) -> [Spread; 2] {
-        let costs = [
-            pooled(&self.runs, |it| Some(it.result.messages_per_write)),
-            pooled(&self.runs, |it| Some(it.result.bytes_per_write)),
-        ];
+    pub(in crate::lab) fn messages_per_write(&self) -> Spread {
+        self.pooled_cost(|run| Some(run.result.messages_per_write))
+    }
+
+    pub(in crate::lab) fn bytes_per_write(&self) -> Spread {
+        self.pooled_cost(|run| Some(run.result.bytes_per_write))
+    }
+
+    /// Pools a cost per write. The result is empty for an external store, where traffic cannot be counted, and if no
+    /// write succeeded.
+    fn pooled_cost(&self, cost: fn(&Run) -> Option<f64>) -> Spread {
         if self.totals.conditions.store.is_some() || self.summary.samples == 0 {
-            Default::default()
+            Spread::default()
         } else {
-            costs
+            pooled(&self.runs, cost)
         }
     }
 
@@ -317,17 +317,19 @@ impl Row {
         };
         let down = || self.runs.iter().filter_map(|it| it.detail.measures.voters_down);
         let conditions = &self.totals.conditions;
-        match (down().min().unwrap_or(0), down().max().unwrap_or(0)) {
-            (least, _)
-                if conditions.voters_wanted.is_some()
-                    && least == conditions.down
-                    && conditions.faults.is_none() =>
-            {
-                String::new()
-            }
-            _ if conditions.down == 0 && conditions.faults.is_none() => format!(": {voters}"),
-            (least, most) if least < most => format!(": {least} to {most} of {voters} down"),
-            (_, most) => format!(": {most} of {voters} down"),
+        let (least, most) = (down().min().unwrap_or(0), down().max().unwrap_or(0));
+        let has_faults = conditions.faults.is_some();
+        // With `--voters`, the variant label has both numbers, unless some of the failed nodes were not voters.
+        let is_in_label =
+            conditions.voters_wanted.is_some() && least == conditions.down && !has_faults;
+        if is_in_label {
+            String::new()
+        } else if conditions.down == 0 && !has_faults {
+            format!(": {voters}")
+        } else if least < most {
+            format!(": {least} to {most} of {voters} down")
+        } else {
+            format!(": {most} of {voters} down")
         }
     }
 
@@ -381,13 +383,16 @@ pub(in crate::lab) fn all_caveats(rows: &[Row]) -> Vec<String> {
             row.variant_label()
         }
     };
-    let all = rows.iter().flat_map(|row| row.totals.caveats.iter().map(move |it| (it, row)));
+    let all =
+        rows.iter().flat_map(|row| row.totals.caveats.iter().map(move |caveat| (caveat, row)));
     let is_saturation = |caveat: &str| caveat.starts_with(warnings::SATURATED);
-    let saturated: Vec<_> = all.clone().filter(|it| is_saturation(it.0)).collect();
-    let busiest = saturated.iter().max_by_key(|it| it.1.totals.busy_percent.map(|it| it as u64));
+    let saturated: Vec<_> = all.clone().filter(|(caveat, _)| is_saturation(caveat)).collect();
+    let busiest =
+        saturated.iter().max_by_key(|(_, row)| row.totals.busy_percent.map(|it| it as u64));
+    // Saturation caveats differ in their figures. Giving them all the busiest row's text makes them one group.
     let merged = |caveat: &String| match busiest {
-        Some((worst, _)) if is_saturation(caveat) && saturated.len() > 1 => {
-            worst.replacen(": ", ": in the busiest row, ", 1)
+        Some((busiest_caveat, _)) if is_saturation(caveat) && saturated.len() > 1 => {
+            busiest_caveat.replacen(": ", ": in the busiest row, ", 1)
         }
         _ => caveat.clone(),
     };

@@ -22,28 +22,37 @@ pub(in crate::lab) enum Swept {
     Nodes,
 }
 
+/// The names of a swept parameter in a report.
+pub(in crate::lab) struct Titles {
+    /// Its column in the wide table.
+    pub(in crate::lab) table_column: &'static str,
+    pub(in crate::lab) chart_axis: &'static str,
+    /// The question that a chart along it answers.
+    pub(in crate::lab) question: &'static str,
+}
+
 impl Swept {
     /// Returns the parameters that a row's label must name: those that differ between `runs`, or are not at their
     /// default.
     pub(in crate::lab) fn varied_in(runs: &[Run]) -> Vec<Self> {
-        let is_named = |axis: &Self| {
-            let first = runs.iter().find_map(|run| axis.value(run));
-            // Classic rounds have a default fan-out of their own.
-            let varies = |is_classic| {
-                let alike = runs.iter().filter(|run| run.detail.conditions.classic == is_classic);
-                let mut values = alike.filter_map(|run| axis.value(run));
+        let needs_label = |axis: &Self| {
+            // Classic (synchronous) rounds have another default fan-out, so compare only runs of the same kind.
+            let varies_among = |is_classic| {
+                let same_kind =
+                    runs.iter().filter(|run| run.detail.conditions.classic == is_classic);
+                let mut values = same_kind.filter_map(|run| axis.value(run));
                 values.next().is_some_and(|first| values.any(|it| it != first))
             };
-            varies(true)
-                || varies(false)
-                || match axis {
-                    Self::Missed | Self::Loss => first.is_some(),
-                    Self::Down => first > Some(0.0),
-                    _ => false,
-                }
+            let first_value = runs.iter().find_map(|run| axis.value(run));
+            let is_not_default = match axis {
+                Self::Missed | Self::Loss => first_value.is_some(),
+                Self::Down => first_value > Some(0.0),
+                _ => false,
+            };
+            [true, false].into_iter().any(varies_among) || is_not_default
         };
         let all = [Self::Missed, Self::Fanout, Self::Interval, Self::Loss, Self::Down, Self::Rate];
-        all.into_iter().filter(is_named).collect()
+        all.into_iter().filter(needs_label).collect()
     }
 
     /// Returns the run's value, or `None` if the run does not depend on this axis.
@@ -77,9 +86,8 @@ impl Swept {
         }
     }
 
-    /// The column of the wide table, the title of a chart's axis, and the question that the chart answers.
-    pub(in crate::lab) fn titles(self) -> (&'static str, &'static str, &'static str) {
-        match self {
+    pub(in crate::lab) fn titles(self) -> Titles {
+        let (table_column, chart_axis, question) = match self {
             Self::Missed => {
                 ("missed", "Writes missed (log scale)", "How long does a node take to catch up?")
             }
@@ -97,6 +105,7 @@ impl Swept {
             Self::Nodes => {
                 ("nodes", "Nodes (log scale)", "How does convergence grow with the cluster?")
             }
-        }
+        };
+        Titles { table_column, chart_axis, question }
     }
 }

@@ -151,7 +151,9 @@ impl Threshold {
     /// Checks the condition for `now`, given the baseline's results for the same configuration.
     pub fn check(&self, now: &Summarised, baseline: Option<&Summarised>) -> Finding {
         let value = self.metric.of(now);
-        if value.is_none() && !self.metric.is_time() || self.metric.lacks_writes(now) {
+        // A missing time was not reached and counts as infinite, but any other missing value is unknown.
+        let is_unmeasured = value.is_none() && !self.metric.is_time();
+        if is_unmeasured || self.metric.lacks_writes(now) {
             return Finding::Unknown;
         }
         let (value, bound) = match self.bound {
@@ -182,7 +184,8 @@ impl Threshold {
         let lacks_writes = move |row: &Row| self.metric.lacks_writes(&row.summary);
         let all_lack_writes = rows.iter().all(lacks_writes);
         rows.iter().enumerate().filter(move |(_, row)| {
-            (checks_all || is_program(row)) && lacks_writes(row) == all_lack_writes
+            let is_skipped = lacks_writes(row) && !all_lack_writes;
+            (checks_all || is_program(row)) && !is_skipped
         })
     }
 }
@@ -368,7 +371,8 @@ mod tests {
         let reads = RunResult { writes: 0, nodes: 5, ..sample_run(0, 1) };
         let rows = Row::group(&[reads.clone().into(), sample_run(0, 1).into()]);
         let limit: Threshold = "p99>1ms".parse().unwrap();
-        assert_eq!(limit.rows_to_check(&rows).map(|it| it.0).collect::<Vec<_>>(), [1]);
+        let indexes: Vec<_> = limit.rows_to_check(&rows).map(|(index, _)| index).collect();
+        assert_eq!(indexes, [1]);
         assert_eq!(
             (limit.rows_to_check(&rows[..1]).count(), check("p99>1ms", reads)),
             (1, Finding::Unknown)

@@ -28,8 +28,15 @@ const WRONG_DELAY: &str = "The emulated delay is off";
 /// already fills its queue.
 const MEDIUM_PERCENT_MAX: f64 = 60.0;
 
-/// A program that answers this late has a long queue of messages.
+/// The highest acceptable p99 of the time between two polls of a user's program. A program that answers later has a
+/// long queue of messages.
 const RESOLUTION_MS_MAX: f64 = 250.0;
+
+/// Polling is too coarse if the median convergence time is shorter than this many times between polls.
+const POLLS_PER_CONVERGENCE_MIN: f64 = 4.0;
+
+/// A burst is assumed to have this many times as many writes in flight as the average.
+const BURST_FACTOR: f64 = 3.0;
 
 /// Describes the unacknowledged, unfinished and lost writes of a row, if there are any.
 pub(in crate::lab) fn shortfall(runs: &[Run]) -> Option<String> {
@@ -47,7 +54,7 @@ pub(in crate::lab) fn shortfall(runs: &[Run]) -> Option<String> {
     let writes = sum(|it| it.writes);
     let parts = counts
         .iter()
-        .filter(|it| it.0 > 0)
+        .filter(|(count, _)| *count > 0)
         .map(|(count, what)| format!("{count} of {writes} writes {what}"));
     let verdict = runs.iter().map(|it| it.result.verdict).max().filter(|it| *it != Verdict::Ok);
     parts
@@ -82,11 +89,8 @@ pub(in crate::lab) fn saturation(
     ];
     let signs = signs.into_iter().flatten().reduce(|all, next| format!("{all}, {next}"))?;
     // Catch-up is measured after the load, so saturation during the load does not affect it.
-    run.detail
-        .conditions
-        .joiner
-        .is_none()
-        .then(|| format!("{SATURATED}: {signs}; the times are too high"))
+    let measures_catch_up = run.detail.conditions.joiner.is_some();
+    (!measures_catch_up).then(|| format!("{SATURATED}: {signs}; the times are too high"))
 }
 
 /// Returns the caveats that follow from how a row was measured. `run` is its first run, and `swept` lists the numeric
@@ -129,14 +133,14 @@ fn issue_lag_sign(summary: &Summarised) -> Option<String> {
 /// `WRITERS_MIN` connections.
 fn lacks_connections(run: &Run, summary: &Summarised) -> bool {
     let in_flight = summary.ack_ms.p99.max.map(|ms| run.result.rate * ms / 1e3);
-    run.detail.conditions.store.is_some() && in_flight > Some(WRITERS_MIN as f64 / 3.0)
+    run.detail.conditions.store.is_some() && in_flight > Some(WRITERS_MIN as f64 / BURST_FACTOR)
 }
 
 /// Returns a caveat if a user's program was polled so rarely that this inflates its convergence time.
 fn coarse_polling(run: &Run) -> Option<String> {
     let resolution =
         run.detail.conditions.program.as_ref().and(run.detail.measures.resolution_p50_ms)?;
-    (4.0 * resolution > run.result.converge_from_issue_ms.p50?).then(|| {
+    (POLLS_PER_CONVERGENCE_MIN * resolution > run.result.converge_from_issue_ms.p50?).then(|| {
         "much of its time to all may be the wait for the next read; use slower links, as with --profiles glomers".to_owned()
     })
 }
@@ -154,9 +158,13 @@ fn full_medium(run: &Run) -> Option<String> {
 /// Returns a caveat if the nodes used a lower fan-out than the one that the user chose.
 fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
     let fanout = run.result.fanout;
-    Swept::Fanout.value(run).filter(|_| {
-        fanout != FANOUT_DEFAULT || run.detail.conditions.classic || swept.contains(&Swept::Fanout)
-    })?;
+    let depends_on_fanout = Swept::Fanout.value(run).is_some();
+    let is_chosen =
+        fanout != FANOUT_DEFAULT || run.detail.conditions.classic || swept.contains(&Swept::Fanout);
+    if !(depends_on_fanout && is_chosen) {
+        return None;
+    }
+    // Hubs are the peers that relay a push when the writer cannot reach all peers directly.
     let (peers, hubs) = (replicas(run).saturating_sub(1), Peers::hubs(replicas(run), fanout));
     if fanout > peers {
         return Some(format!("the fan-out acts as {peers}, the number of peers"));

@@ -56,6 +56,8 @@ const LINEAR_RATIO_MAX: f64 = 20.0;
 
 /// A log scale starts below the smallest value, by this fraction of the values' range in decades. That keeps the
 /// shortest bar visible.
+const LOG_SCALE_MARGIN: f64 = 0.2;
+
 /// A metric with the scale of its bars.
 pub(super) struct Column {
     pub(super) metric: Metric,
@@ -89,14 +91,16 @@ impl Answer {
             }
         };
         let has_programs = view.rows.iter().any(|it| it.totals.conditions.program.is_some());
-        let row = |row: &&Row| BarRow {
+        let bar_row = |row: &&Row| BarRow {
             label: view.row_label(row),
             pen: pen(row),
             graph: Drawing::of(row).filter(|_| !has_programs),
             bars: columns.iter().map(|column| column.bar(row)).collect(),
         };
-        let bars = view.rows.iter().filter(|_| curves.is_empty()).map(row).collect();
-        let (title, text) = (format!("{tag}{}", view.title()), text.replace(" %", "\u{a0}%"));
+        let bars = view.rows.iter().filter(|_| curves.is_empty()).map(bar_row).collect();
+        let title = format!("{tag}{}", view.title());
+        // A no-break space keeps each percent sign on the line of its number.
+        let text = text.replace(" %", "\u{a0}%");
         let has_set_up = !text.is_empty()
             && view.rows.iter().all(|it| it.totals.conditions.external_system().is_none());
         let set_up = if has_set_up {
@@ -118,9 +122,11 @@ impl Column {
     fn new(metric: Metric, rows: &[&Row]) -> Self {
         let spreads = || rows.iter().map(|row| (metric.spread_of)(row));
         let end = spreads().filter_map(|it| it.max.or(it.median)).fold(f64::MIN_POSITIVE, f64::max);
-        let least = spreads().filter_map(|it| it.median).filter(|it| *it > 0.0).fold(end, f64::min);
-        let is_log = metric.unit != "%" && end / least > LINEAR_RATIO_MAX;
-        Self { metric, start: is_log.then(|| least / (end / least).powf(0.2)), end }
+        let smallest =
+            spreads().filter_map(|it| it.median).filter(|it| *it > 0.0).fold(end, f64::min);
+        let is_log = metric.unit != "%" && end / smallest > LINEAR_RATIO_MAX;
+        let start = is_log.then(|| smallest / (end / smallest).powf(LOG_SCALE_MARGIN));
+        Self { metric, start, end }
     }
 
     /// Returns the suffix of the column's title that marks a log scale.
@@ -131,12 +137,14 @@ impl Column {
     fn bar(&self, row: &Row) -> Bar {
         let length = |value: Option<f64>| {
             let value = value.unwrap_or(0.0);
-            let share = self.start.map_or(value / self.end, |it| (value / it).log(self.end / it));
+            let share =
+                self.start.map_or(value / self.end, |start| (value / start).log(self.end / start));
+            // A percentage with one decimal place.
             (1e3 * share).clamp(0.0, 1e3).round() / 10.0
         };
         let spread = (self.metric.spread_of)(row);
         Bar {
-            text: self.metric.text(row),
+            text: self.metric.table_cell(row),
             median: length(self.metric.value(row)),
             low: length(spread.min),
             high: length(spread.max.or(spread.min)),
@@ -152,13 +160,13 @@ fn sweep_figures(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<F
     let values: Vec<_> = curves.iter().flatten().map(|(value, _)| *value).collect();
     let highest = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
     let x = match axis {
-        Swept::Loss | Swept::Down => Axis::linear(axis.titles().1, highest(&values)),
-        _ => Axis::log(axis.titles().1, &values),
+        Swept::Loss | Swept::Down => Axis::linear(axis.titles().chart_axis, highest(&values)),
+        _ => Axis::log(axis.titles().chart_axis, &values),
     };
     let x = x.ticked_at(values);
     let rows = || curves.iter().flatten().map(|(_, row)| *row);
     let size = if metrics.len() == 3 { THIRD } else { HALF };
-    let figure = |metric: Metric, y: &'static str, is_log: bool| {
+    let figure = |metric: Metric, y_title: &'static str, is_log: bool| {
         let (mut chart, mut caption) =
             (median_curves(curves, metric), "Vertical lines span the runs.".to_owned());
         let has_theory = rows().any(|row| (metric.theory)(row).is_some());
@@ -185,27 +193,28 @@ fn sweep_figures(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<F
             (shows_p99, " Dashed: p99."),
             (rows().any(|row| !row.totals.complete), " × or no point: incomplete."),
         ];
-        caption.extend(parts.iter().filter(|it| it.0).map(|it| it.1));
-        let values = chart.values().1;
-        let y = if is_log { Axis::log(y, &values) } else { Axis::linear(y, highest(&values)) };
+        caption.extend(parts.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text));
+        let (_, y_values) = chart.values();
+        let y = if is_log {
+            Axis::log(y_title, &y_values)
+        } else {
+            Axis::linear(y_title, highest(&y_values))
+        };
         Figure { title: metric.title, caption, svg: chart.svg(size, x.clone(), y) }
     };
     let measured = metrics.iter().filter(|it| rows().any(|row| it.value(row).is_some()));
     let uses_log_scale = matches!(axis, Swept::Nodes | Swept::Missed);
-    let figures = measured.map(|&metric| match metric.unit {
-        "ms" => figure(metric, "ms (log scale)", true),
-        "%" => figure(metric, "%", false),
-        "B" => figure(
-            metric,
-            if uses_log_scale { "Bytes (log scale)" } else { "Bytes" },
-            uses_log_scale,
-        ),
-        _ if metric.title == criteria::ROUNDS.title => figure(metric, "Rounds", false),
-        _ => figure(
-            metric,
-            if uses_log_scale { "Messages (log scale)" } else { "Messages" },
-            uses_log_scale,
-        ),
+    let figures = measured.map(|&metric| {
+        let (y_title, is_log) = match metric.unit {
+            "ms" => ("ms (log scale)", true),
+            "%" => ("%", false),
+            "B" if uses_log_scale => ("Bytes (log scale)", true),
+            "B" => ("Bytes", false),
+            _ if metric.title == criteria::ROUNDS.title => ("Rounds", false),
+            _ if uses_log_scale => ("Messages (log scale)", true),
+            _ => ("Messages", false),
+        };
+        figure(metric, y_title, is_log)
     });
     figures.collect()
 }
@@ -256,14 +265,10 @@ fn latency_timeline(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
     }
     for row in rows {
         let slots = slots(row);
-        chart.add(
-            Mark::Markers(pen(row)),
-            slots.iter().filter_map(|(at, wait)| Some((*at, (*wait)?))).collect(),
-        );
-        chart.add(
-            Mark::Crosses,
-            slots.iter().filter(|it| it.1.is_none()).map(|it| (it.0, y.span.end)).collect(),
-        );
+        let acknowledged = slots.iter().filter_map(|(time, wait)| Some((*time, (*wait)?)));
+        chart.add(Mark::Markers(pen(row)), acknowledged.collect());
+        let unacknowledged = slots.iter().filter(|(_, wait)| wait.is_none());
+        chart.add(Mark::Crosses, unacknowledged.map(|(time, _)| (*time, y.span.end)).collect());
     }
     let grey = if shaded.is_empty() { "" } else { " Grey: a node is down." };
     let caption =

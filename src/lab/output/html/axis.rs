@@ -13,6 +13,12 @@ const LARGEST: f64 = 1e12;
 /// The longest lane label, in characters.
 const NAME_CHARS_MAX: usize = 11;
 
+/// A log axis extends beyond its smallest and largest values by this factor.
+const LOG_MARGIN: f64 = 1.6;
+
+/// The smallest distance between two labelled ticks, in percent of the axis.
+const TICK_DISTANCE_PERCENT_MIN: i32 = 12;
+
 /// A scale with its ticks. Values outside it are drawn on its edge.
 #[derive(Debug, Clone)]
 pub(super) struct Axis {
@@ -31,8 +37,9 @@ impl Axis {
         let decade = 10f64.powf((max / 5.0).log10().floor());
         let step = [1.0, 2.0, 5.0].into_iter().find(|step| step * decade * 5.0 >= max);
         let step = step.unwrap_or(10.0) * decade;
+        // The margins keep markers at 0 and at `max` inside the chart.
         let span = -0.03 * max..1.04 * max;
-        let ticks = (0..=5).map(|at| f64::from(at) * step).filter(|at| span.contains(at));
+        let ticks = (0..=5).map(|index| f64::from(index) * step).filter(|it| span.contains(it));
         Self { title, ticks: ticks.map(tick).collect(), span, is_log: false }
     }
 
@@ -40,8 +47,9 @@ impl Axis {
     pub(super) fn log(title: &'static str, values: &[f64]) -> Self {
         let positive =
             || values.iter().filter(|it| **it > 0.0).map(|it| it.clamp(SMALLEST, LARGEST));
-        let low = positive().reduce(f64::min).unwrap_or(1.0) / 1.6;
-        let high = positive().reduce(f64::max).unwrap_or(1.0) * 1.6;
+        let low = positive().reduce(f64::min).unwrap_or(1.0) / LOG_MARGIN;
+        let high = positive().reduce(f64::max).unwrap_or(1.0) * LOG_MARGIN;
+        // The wider the range, the fewer ticks each decade gets.
         let steps: &[f64] = match high / low {
             ..200.0 => &[1.0, 2.0, 5.0],
             200.0..5_000.0 => &[1.0, 3.0],
@@ -63,7 +71,8 @@ impl Axis {
     /// Puts the ticks at `values`, skipping those whose labels would overlap.
     pub(super) fn ticked_at(mut self, mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
-        values.dedup_by(|next, kept| self.map(next, (0, 100)) < self.map(kept, (0, 100)) + 12);
+        let percent = |value: &f64| self.map(value, (0, 100));
+        values.dedup_by(|next, kept| percent(next) < percent(kept) + TICK_DISTANCE_PERCENT_MIN);
         self.ticks = values.into_iter().map(tick).collect();
         self
     }
@@ -106,8 +115,9 @@ impl Ranged for Axis {
     }
 
     fn key_points<Hint: KeyPointHint>(&self, hint: Hint) -> Vec<f64> {
+        // Plotters asks once for major and once for minor ("light") grid lines. There are no minor ones.
         let is_major = !hint.weight().allow_light_points();
-        self.ticks.iter().filter(|_| is_major).map(|tick| tick.0).collect()
+        self.ticks.iter().filter(|_| is_major).map(|(position, _)| *position).collect()
     }
 
     fn range(&self) -> Range<f64> {
@@ -117,10 +127,7 @@ impl Ranged for Axis {
 
 impl ValueFormatter<f64> for Axis {
     fn format_ext(&self, value: &f64) -> String {
-        self.ticks
-            .iter()
-            .find(|tick| tick.0 == *value)
-            .map(|tick| tick.1.clone())
-            .unwrap_or_default()
+        let found = self.ticks.iter().find(|(position, _)| position == value);
+        found.map(|(_, label)| label.clone()).unwrap_or_default()
     }
 }

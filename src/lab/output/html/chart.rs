@@ -114,18 +114,20 @@ impl Chart {
 
     fn draw(&self, backend: SVGBackend<'_>, x: Axis, y: Axis) -> Result<(), Box<dyn Error>> {
         let root = backend.into_drawing_area();
-        let titles = (x.title, y.title);
-        let label_chars = y.ticks.iter().map(|tick| tick.1.chars().count()).max().unwrap_or(0);
+        let (x_title, y_title) = (x.title, y.title);
+        let label_chars = y.ticks.iter().map(|(_, label)| label.chars().count()).max().unwrap_or(0);
+        // Room for the title of the y axis, and for its longest label.
+        let y_label_pixels = 70 + 21 * label_chars as u32;
         let mut chart = ChartBuilder::on(&root)
             .margin(18u32)
             .margin_right(40u32)
             .x_label_area_size(100u32)
-            .y_label_area_size(70 + 21 * label_chars as u32)
+            .y_label_area_size(y_label_pixels)
             .build_cartesian_2d(x, y)?;
         chart
             .configure_mesh()
-            .x_desc(titles.0)
-            .y_desc(titles.1)
+            .x_desc(x_title)
+            .y_desc(y_title)
             .label_style(("sans-serif", FONT_SIZE * 5 / 4))
             .set_all_tick_mark_size(9u32)
             .axis_style(BLACK.stroke_width(2))
@@ -151,14 +153,14 @@ impl Chart {
                 Mark::Markers(pen) => {
                     for (x, y) in pixels {
                         let corners: Vec<_> =
-                            pen.shape().iter().map(|it| (x + it.0, y + it.1)).collect();
+                            pen.shape().iter().map(|(dx, dy)| (x + dx, y + dy)).collect();
                         root.draw(&Polygon::new(corners, pen.colour().filled()))?;
                     }
                 }
                 Mark::Outlines(pen) => {
                     for (x, y) in pixels {
                         let closed = pen.shape().iter().chain(pen.shape().first());
-                        let corners = Vec::from_iter(closed.map(|it| (x + it.0, y + it.1)));
+                        let corners = Vec::from_iter(closed.map(|(dx, dy)| (x + dx, y + dy)));
                         root.draw(&Polygon::new(corners.clone(), WHITE.filled()))?;
                         root.draw(&PathElement::new(corners, pen.colour().stroke_width(4)))?;
                     }

@@ -47,15 +47,19 @@ pub(super) fn peers_reached(all_series: &[&Series<'_>]) -> Option<Figure> {
     for series in all_series {
         let curve = distributions::reached(series.row);
         let run = &series.row.runs[0].result;
-        let new_model = series.row.runs[0].epidemic_model().filter(|it| {
-            it.nodes > 1 && !curve.is_empty() && !drawn_models.contains(&(*it, run.interval_ms))
+        let new_model = series.row.runs[0].epidemic_model().filter(|model| {
+            model.nodes > 1
+                && !curve.is_empty()
+                && !drawn_models.contains(&(*model, run.interval_ms))
         });
         add_curve(&mut chart, series.pen, curve);
-        if let Some(new_model) = new_model {
-            drawn_models.push((new_model, run.interval_ms));
-            let rounds = new_model.arrival_percentiles(run.seed);
-            let points =
-                rounds.iter().zip(1..).map(|(it, at)| (it * run.interval_ms, f64::from(at)));
+        if let Some(model) = new_model {
+            drawn_models.push((model, run.interval_ms));
+            let percentiles = model.arrival_percentiles(run.seed);
+            let points = percentiles
+                .iter()
+                .zip(1..)
+                .map(|(rounds, percent)| (rounds * run.interval_ms, f64::from(percent)));
             chart.add(Mark::Dashed(Pen::BLACK), points.collect());
         }
     }
@@ -97,8 +101,8 @@ pub(super) fn convergence_by_size(all_series: &[&Series<'_>]) -> Option<Figure> 
         let points = |pick: fn(Percentiles) -> Option<f64>| -> Vec<_> {
             sizes
                 .iter()
-                .filter_map(|it| {
-                    Some((it.row.summary.nodes as f64, pick(it.row.totals.issue_to_all_ms)?))
+                .filter_map(|Series { row, .. }| {
+                    Some((row.summary.nodes as f64, pick(row.totals.issue_to_all_ms)?))
                 })
                 .collect()
         };
@@ -120,7 +124,8 @@ pub(super) fn convergence_by_size(all_series: &[&Series<'_>]) -> Option<Figure> 
 pub(super) fn convergence_by_traffic(all_series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
     for series in all_series.iter().filter(|series| series.row.totals.complete) {
-        let (bytes, time) = (series.row.costs()[1].median, series.row.totals.issue_to_all_ms);
+        let (bytes, time) =
+            (series.row.bytes_per_write().median, series.row.totals.issue_to_all_ms);
         let (median, tail) = (bytes.zip(time.p50.median), bytes.zip(time.p99.median));
         chart.add(Mark::Line(series.pen), median.into_iter().chain(tail).collect());
         chart.add(Mark::Markers(series.pen), median.into_iter().collect());
@@ -147,8 +152,9 @@ fn share_over_time(chart: &Chart, x: &'static str, y: &'static str) -> Option<St
 /// Adds a line with a few markers, staggered so that equal curves both stay visible.
 fn add_curve(chart: &mut Chart, pen: Pen, points: Vec<(f64, f64)>) {
     let step = (points.len() / 4).max(1);
-    let markers =
-        points.iter().copied().skip(step * (1 + pen.0 * 2 % 7) / 8).step_by(step).collect();
+    // Each of the 7 colours starts its markers at another eighth of a step.
+    let offset = step * (1 + pen.0 * 2 % 7) / 8;
+    let markers = points.iter().copied().skip(offset).step_by(step).collect();
     chart.add(Mark::Line(pen), points);
     chart.add(Mark::Markers(pen), markers);
 }

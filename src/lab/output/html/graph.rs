@@ -34,9 +34,9 @@ impl Drawing {
         let nodes: Vec<_> = (0..count).map(|node| position(topology, node, count)).collect();
         let nodes: Vec<_> =
             nodes.iter().map(|(x, y)| ((x * 100.0) as i32, (y * 60.0) as i32)).collect();
-        let line = |(one, other): &(usize, usize)| {
-            let (one, other) = (nodes.get(*one)?, nodes.get(*other)?);
-            Some([one.0, one.1, other.0, other.1])
+        let line = |(from, to): &(usize, usize)| {
+            let (&(x1, y1), &(x2, y2)) = (nodes.get(*from)?, nodes.get(*to)?);
+            Some([x1, y1, x2, y2])
         };
         Some(Self { edges: edges.iter().filter_map(line).collect(), nodes })
     }
@@ -44,9 +44,11 @@ impl Drawing {
 
 /// Returns a node's position in the unit square.
 fn position(topology: Topology, node: usize, count: usize) -> (f64, f64) {
-    let middle = |at: usize, of: usize| (at as f64 + 0.5) / of as f64;
-    let on_circle = |at: usize, of: usize| {
-        let (sin, cos) = (TAU * at as f64 / of as f64).sin_cos();
+    // The centre of one of `parts` equal parts of the unit interval.
+    let middle = |index: usize, parts: usize| (index as f64 + 0.5) / parts as f64;
+    let on_circle = |index: usize, parts: usize| {
+        let (sin, cos) = (TAU * index as f64 / parts as f64).sin_cos();
+        // Scaled to the box of 100 by 60, both radii are 27.
         (0.5 + 0.27 * sin, 0.5 - 0.45 * cos)
     };
     let width = grid_width(count);

@@ -67,7 +67,7 @@ pub(crate) fn peak(report: &Report) -> String {
     let rows = report.rows();
     let page = Page {
         title: "Peak throughput",
-        machine: machine(&report.version, report.cores),
+        machine: describe_machine(&report.version, report.cores),
         notes: &[],
         network: None,
         replays: &[],
@@ -99,7 +99,7 @@ impl Section {
         Some(Self {
             answer: Answer::new("", view, &text, pen).with_one_chart(),
             notes,
-            method: method::method(&comparison.rows)?,
+            method: method::description(&comparison.rows)?,
             command: comparison.command.clone(),
         })
     }

@@ -23,6 +23,13 @@ pub(super) fn figures(series: &Series<'_>) -> Vec<Figure> {
 }
 
 /// The height of the highest lag, as a fraction of the distance between lanes.
+const LAG_HEIGHT_MAX: f64 = 0.85;
+
+/// Crosses that are fewer time slots apart would merge into a bar, so only the first of them is drawn.
+const CROSS_DISTANCE_MIN: usize = 3;
+
+/// Draws each peer's lag as an area above its lane. Partitions and outages are shaded, and crosses mark where the peer
+/// did not acknowledge a write within a second.
 fn timeline(timeline: &Timeline, pen: Pen) -> Figure {
     let names: Vec<_> = timeline.peers.iter().map(|lane| lane.name.as_str()).collect();
     let y = Axis::lanes(&names, 1.0);
@@ -34,11 +41,12 @@ fn timeline(timeline: &Timeline, pen: Pen) -> Figure {
         let time = |slot: usize| timeline.seconds * slot as f64 / lane.lag_ms.len() as f64;
         let mut outline = vec![(timeline.seconds, base), (0.0, base)];
         for (slot, lag) in lane.lag_ms.iter().enumerate() {
-            outline.extend([slot, slot + 1].map(|edge| (time(edge), base + 0.85 * lag / peak)));
+            let top = base + LAG_HEIGHT_MAX * lag / peak;
+            outline.extend([slot, slot + 1].map(|edge| (time(edge), top)));
         }
         chart.add(Mark::Area(pen), outline);
         let mut slots: Vec<_> = lane.unavailable.iter().copied().collect();
-        slots.dedup_by(|next, kept| *next - *kept < 3);
+        slots.dedup_by(|next, kept| *next - *kept < CROSS_DISTANCE_MIN);
         chart.add(Mark::Crosses, slots.into_iter().map(|slot| (time(slot), base)).collect());
     }
     Figure {
@@ -62,11 +70,14 @@ fn space_time(title: &'static str, write: &Propagation, pen: Pen) -> Figure {
     }
     for (number, ((_, at), &(lane, _))) in write.arrivals.iter().zip(&y.ticks).enumerate() {
         if let Some(at) = *at {
+            // Without a recorded route, draw a push from the writer, which has lane 0.
             let (sender, carrier) =
                 write.routes.get(number).copied().flatten().unwrap_or((0, Carrier::Push));
-            let had_at = write.arrivals.get(sender).filter(|_| sender > 0).and_then(|it| it.1);
+            let reached_sender_at =
+                write.arrivals.get(sender).filter(|_| sender > 0).and_then(|(_, time)| *time);
+            let start = (reached_sender_at.unwrap_or(0.0), -(sender as f64));
             let mark = if carrier == Carrier::Round { Mark::Dashed(pen) } else { Mark::Line(pen) };
-            chart.add(mark, vec![(had_at.unwrap_or(0.0), -(sender as f64)), (at, lane)]);
+            chart.add(mark, vec![start, (at, lane)]);
             chart.add(Mark::Markers(pen), vec![(at, lane)]);
         } else {
             chart.add(Mark::Crosses, vec![(x.span.end, lane)]);

@@ -50,7 +50,8 @@ pub(super) fn settings<'a>(tag: &str, rows: &'a [Row], series: &[Series<'_>]) ->
             .map(|(row, footprint)| (footprint.shape.to_string(), pen(row)))
             .collect();
         let figure = availability_figure(&panel, &keys);
-        ModePanel { name: panel.columns[0].0.label_without_layout(None), panel, keys, figure }
+        let (first_row, _) = panel.columns[0];
+        ModePanel { name: first_row.label_without_layout(None), panel, keys, figure }
     };
     let to_setting = |(name, panels): (String, Vec<Panel<'a>>)| Setting {
         title: format!("{tag}{name}"),
@@ -91,14 +92,15 @@ fn availability_figure(panel: &Panel<'_>, keys: &[(String, Pen)]) -> Option<Figu
         chart.add(Mark::Line(*pen), curve(|it| it.mean_percent));
         chart.add(Mark::Markers(*pen), curve(|it| it.mean_percent));
     }
-    let failures_max =
-        chart.values().0.into_iter().reduce(f64::max).filter(|failures_max| *failures_max > 0.0)?;
+    let (failures, _) = chart.values();
+    let failures_max = failures.into_iter().reduce(f64::max).filter(|it| *it > 0.0)?;
     let mut x = Axis::linear("Nodes that fail at once", failures_max);
     // Failures are whole numbers, so a short axis gets one tick for each.
     if failures_max <= 10.0 {
         x.ticks = (0..=failures_max as u32).map(f64::from).map(tick).collect();
     }
-    let rule = if panel.columns[0].0.is_strong() {
+    let (first_row, _) = panel.columns[0];
+    let rule = if first_row.is_strong() {
         "A shard needs a majority of its voters."
     } else {
         "A shard needs one live replica."

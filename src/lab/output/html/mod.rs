@@ -52,7 +52,7 @@ fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> 
     for source in &sources {
         for row in &source.comparison.rows {
             let label = format!("{}{}", source.tag, row.variant_label());
-            let known_index = labels.iter().position(|known_index| *known_index == label);
+            let known_index = labels.iter().position(|known| *known == label);
             let pen = Pen(known_index.unwrap_or(labels.len()));
             labels.extend(known_index.is_none().then(|| label.clone()));
             series.push(Series { row, label, pen });
@@ -154,7 +154,7 @@ impl<'a> Source<'a> {
         if rows.iter().all(|row| row.runs[0].detail.plots.is_none()) {
             notes.push(NO_PLOTS_NOTE.to_owned());
         }
-        Self { comparison, tag, method: method::method(rows).unwrap_or_default(), notes }
+        Self { comparison, tag, method: method::description(rows).unwrap_or_default(), notes }
     }
 }
 
@@ -181,8 +181,8 @@ impl Series<'_> {
             ("Stale reads, %", row.stale_reads_cell()),
             ("Acked in 1 s, %", row.served_cell()),
             ("Older won", row.older_won_cell()),
-            ("Messages", format_median(row.costs()[0])),
-            ("Bytes", format_median(row.costs()[1])),
+            ("Messages", format_median(row.messages_per_write())),
+            ("Bytes", format_median(row.bytes_per_write())),
             ("Verdict", row.verdict_label().to_owned()),
         ]
     }
@@ -202,9 +202,10 @@ impl<'a> Section<'a> {
             curves::convergence_by_size(all),
         ];
         let per_peer = largest.iter().map(|one| (*one, lanes::figures(one)));
+        let by_label = split_by(all, |one| one.label.clone());
         Self {
             title: largest.first().map_or(profile.to_owned(), |one| one.row.profile_and_size()),
-            legend: split_by(all, |one| one.label.clone()).iter().map(|(_, it)| *it[0]).collect(),
+            legend: by_label.iter().map(|(_, same_label)| *same_label[0]).collect(),
             figures: figures.into_iter().flatten().collect(),
             per_peer: per_peer.filter(|(_, figures)| nodes > 1 && !figures.is_empty()).collect(),
         }

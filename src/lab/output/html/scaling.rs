@@ -22,6 +22,7 @@ impl Answer {
         let rows = report.rows();
         let (question, text) = throughput::choose_and_answer(report, &rows);
         let (x_title, x_value) = question.axis;
+        // A series is the rows that differ only in their workload and their value on the x axis.
         let series = split_by(&rows, |Row { setup, .. }| {
             let other_size = match x_title {
                 "Nodes" => counted(setup.threads, "thread"),
@@ -35,9 +36,11 @@ impl Answer {
             let (workload, mut chart) = (workload_rows[0].setup.workload, Chart::default());
             for ((_, rows), pen) in series.iter().zip((0..).map(Pen)) {
                 let points = |rate: fn(&Row) -> Option<f64>| {
-                    let rows = rows.iter().filter(|it| it.setup.workload == workload);
+                    let of_workload = rows.iter().filter(|row| row.setup.workload == workload);
+                    // Rates are plotted in thousands.
                     Vec::from_iter(
-                        rows.filter_map(|it| Some((x_value(&it.setup) as f64, rate(it)? / 1e3))),
+                        of_workload
+                            .filter_map(|row| Some((x_value(&row.setup) as f64, rate(row)? / 1e3))),
                     )
                 };
                 let (measured, projected) =
@@ -61,7 +64,7 @@ impl Answer {
                 svg: chart.svg(size, x, Axis::linear("Thousand ops/s", max_of(&rates))),
             }
         });
-        let keys = series.iter().map(|it| it.0.clone()).zip((0..).map(Pen)).collect();
+        let keys = series.iter().map(|(label, _)| label.clone()).zip((0..).map(Pen)).collect();
         let (title, note) = (question.title.to_owned(), NOTE.to_owned());
         let set_up = format!(
             "Set-up: in-memory nodes on one machine with {}, whose clients send as fast as they get replies.",
