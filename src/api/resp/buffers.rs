@@ -18,7 +18,7 @@ use crate::lock::Mutex;
 /// executes in well under a millisecond.
 pub const BUFFER_BYTES: usize = 32 * 1024;
 
-/// How many buffers the pool keeps: one for each connection that a tick of the event loop serves, 2 MiB in total.
+/// How many buffers the pool keeps: one for each connection that an iteration of the event loop serves, 2 MiB in total.
 const BUFFERS_KEPT_MAX: usize = 64;
 
 /// How far the buffers of all connections together may grow beyond the standard size: 1 GiB, which Redis allows a
@@ -39,7 +39,7 @@ impl Buffers {
         Self::default()
     }
 
-    /// Creates a pool for another event loop that shares this pool's growth limit.
+    /// Creates a pool for another event loop. Growth in both pools counts against one `GROWTH_BYTES_MAX`.
     pub(super) fn sibling(&self) -> Self {
         Self { free: Mutex::default(), grown_bytes: Arc::clone(&self.grown_bytes) }
     }
@@ -80,7 +80,6 @@ impl Buffers {
 mod tests {
     use super::*;
 
-    /// The pool reuses a bounded number of buffers, and drops those of the wrong size.
     #[test]
     fn buffers_are_reused() {
         let buffers = Buffers::new();

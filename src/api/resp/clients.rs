@@ -1,8 +1,8 @@
 //! The registry of connected clients, used by `CLIENT LIST`, `CLIENT KILL` and graceful shutdown.
 //!
-//! Each connection shares a [`ClientHandle`] with the registry. The handle is updated once per batch, not per
-//! command. Another thread can close a connection through its handle. That shuts the socket down, which the event
-//! loop's poll reports like any other socket event.
+//! Each connection shares a [`ClientHandle`] with the registry. The connection updates its handle once per batch of
+//! commands, not per command. Another thread can close a connection through its handle. That shuts the socket down,
+//! which the event loop's poll reports like any other socket event.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -38,12 +38,15 @@ pub struct ClientHandle {
     local: SocketAddr,
     connected: Instant,
     stream: TcpStream,
+    /// Set by `close`.
     closing: AtomicBool,
+    /// Set once the connection has ended and the registry has removed it.
     is_unregistered: AtomicBool,
     /// Notified when `closing` or `is_unregistered` is set.
     close_signal: Signal,
     /// Whether the client has closed its side.
     hung_up: AtomicBool,
+    /// The index of the selected database.
     database: AtomicU8,
     /// Whether the client is blocked, as in `WAIT` or `BLPOP`.
     blocked: AtomicBool,
@@ -59,10 +62,12 @@ pub struct ClientHandle {
     info: Mutex<ClientInfo>,
 }
 
-/// A `CLIENT UNBLOCK` request sent to a waiting command. If it is dropped unconfirmed, the caller gets the reply 0.
+/// A `CLIENT UNBLOCK` request, which one client (the caller) sends to the waiting command of another.
 #[derive(Debug)]
 pub(super) struct Unblock {
+    /// Whether the wait ends with an `UNBLOCKED` error rather than like a timeout.
     pub(super) with_error: bool,
+    /// A message on this channel makes the caller's reply 1. Dropping it without a message makes the reply 0.
     pub(super) confirmation: Sender<()>,
 }
 
@@ -152,12 +157,13 @@ impl ClientHandle {
         self.database.store(database.index() as u8, Ordering::Relaxed);
     }
 
+    /// Records that the client has closed its side of the connection.
     pub(super) fn hang_up(&self) {
         self.hung_up.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the client has disconnected, so that nothing more should be popped for it. This also checks the socket,
-    /// because a busy event loop may not have noticed yet.
+    /// Whether the client has disconnected, so that its blocking command must not pop an element. This also checks the
+    /// socket, because a busy event loop may not have noticed the disconnect yet.
     pub(super) fn is_disconnected(&self) -> bool {
         self.is_closing()
             || self.hung_up.load(Ordering::Relaxed)
@@ -174,6 +180,8 @@ impl ClientHandle {
         self.queued.store(queued.map_or(0, |queued| queued + 1), Ordering::Relaxed);
     }
 
+    /// Routes `CLIENT UNBLOCK` requests to `sender`. If the connection is already closing, drops `sender` instead,
+    /// which interrupts the wait at once.
     pub(super) fn begin_wait(&self, sender: Sender<Unblock>) {
         let mut unblock_sender = self.unblock_sender.lock();
         *unblock_sender = (!self.is_closing()).then_some(sender);
@@ -215,6 +223,7 @@ impl ClientHandle {
         if self.closing.swap(true, Ordering::AcqRel) {
             return;
         }
+        // Dropping the sender interrupts a waiting command.
         self.unblock_sender.lock().take();
         self.close_signal.notify(usize::MAX);
         // An error means that the client has already disconnected.
@@ -403,12 +412,14 @@ impl Clients {
         killed.includes_caller
     }
 
-    /// Closes the connections that match the arguments of `CLIENT KILL`, except the caller's.
+    /// Closes the connections that match the arguments of `CLIENT KILL`, except the caller's, which must get its reply
+    /// first.
     pub(super) fn close_matching(
         &self,
         arguments: Arguments<'_>,
         caller: &ClientHandle,
     ) -> KillOutcome {
+        // The old form, `CLIENT KILL ip:port`, replies with `OK` or an error instead of a count.
         let is_address = arguments.len() == 1;
         let filter = if is_address {
             Ok(KillFilter { address: Some(arguments.at(0)), ..KillFilter::default() })
@@ -424,6 +435,7 @@ impl Clients {
         let count = others.len();
         others.retain(|handle| handle.id != caller.id);
         others.iter().for_each(|handle| handle.close());
+        // `Answer::Misread` is an error reply with the given text.
         let answer = match filter {
             Err(error) => Answer::Misread(error.into()),
             Ok(_) if !is_address => Answer::Integer(count as i64),
@@ -437,6 +449,7 @@ impl Clients {
 /// The result of `CLIENT KILL`.
 pub(super) struct KillOutcome {
     pub(super) answer: Answer,
+    /// The connections that were closed.
     pub(super) others: Vec<Arc<ClientHandle>>,
     /// Whether the calling client matched too.
     pub(super) includes_caller: bool,
@@ -517,12 +530,15 @@ pub fn valid_name(name: &[u8]) -> Option<&str> {
     fits.then(|| std::str::from_utf8(name).ok()).flatten()
 }
 
-/// The listener addresses at which this node has told a Sentinel client that it is the master. The flag says whether
-/// that has happened since `failover` last disconnected the clients at that address.
+/// The listener's addresses at which this node has told a Sentinel client that it is the master. When the node stops
+/// being the master, `failover` disconnects the clients at these addresses, so that they look for the new one.
+///
+/// An address maps to `true` if a client has been referred there since the last such disconnect.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Referrals(pub(super) Arc<Mutex<BTreeMap<SocketAddr, bool>>>);
 
 impl Referrals {
+    /// Records that a Sentinel client was sent to the listener's address `local`.
     pub(super) fn add(&self, local: SocketAddr) {
         self.0.lock().insert(local, true);
     }

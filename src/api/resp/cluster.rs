@@ -1,8 +1,8 @@
 //! `CLUSTER`: the placement of a partitioned cluster, in the replies that Redis Cluster clients parse.
 //!
-//! Redis gives each node one role; here a node is master of some ranges and replica of others. `SLOTS` and `SHARDS` can
-//! express that. `NODES` cannot, so it lists every node as a master. An outdated slot map costs a client only one extra
-//! hop, because every node serves every key.
+//! Redis gives each node one role, whereas a node here is master of some slot ranges and replica of others. `SLOTS` and
+//! `SHARDS` can express that. `NODES` cannot, so it lists every node as a master. An outdated slot map costs a client
+//! only one extra hop, because every node serves every key.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -114,6 +114,7 @@ fn info(topology: &Topology) -> String {
     )
 }
 
+/// Returns the text of `CLUSTER NODES`: a line per node, with the slot ranges of which it is the master.
 fn nodes(topology: &Topology) -> String {
     let mut text = String::new();
     for endpoint in topology.nodes.values() {
@@ -134,9 +135,11 @@ fn nodes(topology: &Topology) -> String {
     text
 }
 
+/// Answers `CLUSTER SLOTS`: for each shard, its slot range, its master and its other reachable replicas.
 fn reply_slots(topology: &Topology, replies: &mut Replies) {
     replies.array(topology.shards.len());
     for shard in &topology.shards {
+        // The first reachable replica, if there is one, is the master.
         let endpoints: Vec<_> =
             [topology.master(shard)].into_iter().chain(shard.reachable().skip(1)).collect();
         replies.array(2 + endpoints.len());
@@ -147,11 +150,13 @@ fn reply_slots(topology: &Topology, replies: &mut Replies) {
             replies.bulk(host);
             replies.integer(port.into());
             replies.bulk(redis_id(endpoint.node));
+            // No additional metadata, such as a host name.
             replies.map(0);
         }
     }
 }
 
+/// Answers `CLUSTER SHARDS`: for each shard, its slot range and all its replicas, with the master first.
 fn reply_shards(topology: &Topology, replies: &mut Replies) {
     replies.array(topology.shards.len());
     for shard in &topology.shards {

@@ -1,10 +1,11 @@
 //! Command properties that the listener needs, and the errors for commands that it does not serve.
 //!
 //! The command table and [`find`] are in `protocol::command::parse`. The same table answers `COMMAND` (in `describe`),
-//! so a command's description always matches the checks made on execution.
+//! so a command's description always matches the checks made on execution. A `Command` is a row of that table, and its
+//! `Verb` selects the code that executes it. A `Refusal` says why a request matches no row.
 //!
 //! The error texts are Redis 7's (`server.c`: `commandCheckExistence`, `commandCheckArity`), except for two cases that
-//! Redis lacks: a Redis command that is not supported yet, and a command that needs an order between peers
+//! Redis lacks: a Redis command that is not supported yet, and a command that needs the total order of strong mode
 //! (`NEEDSSTRONG`), whose error gives the reason and the remedy.
 
 use std::borrow::Cow;
@@ -52,6 +53,7 @@ impl Command {
                 | Verb::ClientKill
                 | Verb::ClientUnblock
                 | Verb::ConfigSet
+                // The `Own` verbs are Quorumor's own commands, such as `QUORUMOR.STAMP`.
                 | Verb::OwnStamp
                 | Verb::OwnTrace
                 | Verb::OwnWhy
@@ -65,6 +67,7 @@ impl Command {
         let affects_whole_database = ["flushall", "flushdb", "swapdb"].contains(&self.name);
         let is_dangerous = affects_whole_database || ["info", "keys", "role"].contains(&self.name);
         let is_sort = matches!(self.name, "sort" | "sort_ro");
+        // A container is a command with subcommands, such as `CLIENT`. `group_name` overrides `group`.
         let group = match self.group {
             _ if !self.subcommands.is_empty() && self.container() != "command" => None,
             _ if self.group_name == Some("stream") => Some("@stream"),
@@ -127,6 +130,7 @@ impl Refusal {
                     text.extend_from_slice(b"' ");
                 }
             }
+            // `Surplus` is a subcommand with too many arguments.
             Self::UnknownSubcommand | Self::Surplus => {
                 text.extend_from_slice(match self {
                     Self::Surplus => b"ERR unknown subcommand or wrong number of arguments for '",
@@ -202,6 +206,7 @@ const CACHED_NAME_BYTES_MAX: usize = 15;
 /// in a row.
 #[derive(Debug, Default)]
 pub(super) struct CommandLookupCache {
+    /// The command's name, in the first `length` bytes.
     name: [u8; CACHED_NAME_BYTES_MAX],
     length: u8,
     command: Option<&'static Command>,
@@ -219,6 +224,7 @@ impl CommandLookupCache {
             return Ok(command);
         }
         let command = find(arguments)?;
+        // A subcommand is not cached, because the first argument alone does not identify it.
         if command.subcommands.is_empty()
             && !command.name.contains('|')
             && let Some(cached_name) = self.name.get_mut(..name.len())

@@ -1,14 +1,15 @@
 //! The queue through which other threads pass results to an event loop and wake it.
 //!
-//! A reply may wait for a journal sync, for a deferred outcome from the shard, or for peers. The thread that finishes
-//! such work pushes a [`Completion`] and carries on. It wakes the event loop only if the loop is parked, and only once
-//! for everything queued until the loop drains the queue. A sync that releases 100 clients therefore costs one system
-//! call, or none if the loop is busy.
+//! A reply may wait for a journal sync, for an outcome that the shard delivers later, or for peers. The thread that
+//! finishes such work pushes a [`Completion`] and carries on. It wakes the event loop only if the loop is *parked*
+//! (asleep in its poll), and only once for everything queued until the loop drains the queue. A sync that releases 100
+//! clients therefore costs one system call, or none if the loop is busy.
 //!
-//! While a sync is in flight, the event loop may wait for the sync alone and ignore its sockets.
+//! While a sync is in flight, the event loop may wait for the sync alone and ignore its sockets (`await_sync`).
 //!
-//! Invariant: no wake-up is lost between the loop's last check of the queue and its parking. Each side writes its own
-//! flag before it reads the other's, in one total order (`SeqCst`).
+//! Invariant: no wake-up is lost between the loop's last check of the queue and its parking. The loop sets `is_parked`
+//! before it checks for work, and a producer adds its work before it checks `is_parked`. All flags use one total order
+//! (`SeqCst`), so at least one of the two sees the other.
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,6 +36,7 @@ use crate::system::ClientFile;
 /// are not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ConnectionKey {
+    /// The index of the event loop.
     pub(super) thread: usize,
     pub(super) index: usize,
     pub(super) id: u64,
@@ -45,13 +47,14 @@ pub(super) struct ConnectionKey {
 pub(super) enum Completion {
     /// The shard has answered a request.
     Answer(Token, Outcome),
-    /// The outbox has pub/sub messages that must be sent before the next answer.
+    /// The listener's `Outbox` has pub/sub messages. They must be sent before the `Answer` that follows in the queue.
     Publish,
     /// A `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE` has finished.
     WaitFinished(ConnectionKey, WaitResult),
     /// A blocking command has ended.
     Unblocked(ConnectionKey, Outcome),
-    /// Blocked clients have been served, so these connections may retry their held commands.
+    /// Clients that were blocked on a key have been served, so these connections may retry the commands that had to
+    /// wait for them.
     Resumed(Vec<ConnectionKey>),
     /// A shard lock that connections were waiting for has been released.
     Unlocked,
@@ -65,7 +68,8 @@ pub(super) enum Completion {
     PublishedTo(Vec<ConnectionKey>, Vec<Published>),
     /// Changed keys, with the keyspace notification setting at the time of the change.
     Changed(Arc<Changes>, NotifyFlags),
-    /// Connections were closed through their handles. On Windows their sockets do not report that.
+    /// Connections were closed through their `ClientHandle`s. On Windows the poll does not report that, so the loop
+    /// must look for them.
     Killed,
     /// The listener is closing.
     Close {
@@ -75,7 +79,7 @@ pub(super) enum Completion {
 }
 
 impl Completion {
-    /// Returns the size of the subscriber or monitor messages in this completion.
+    /// Returns the size of the messages that this completion broadcasts to subscribers or monitors; 0 if it has none.
     fn bytes(&self) -> usize {
         match self {
             Self::Published(messages) => messages.iter().map(Published::bytes).sum(),
@@ -87,7 +91,7 @@ impl Completion {
 }
 
 /// How many bytes of subscriber messages may be queued for an event loop: the same as one subscriber's output limit.
-/// Further messages are dropped, because pub/sub does not guarantee delivery.
+/// `push_lossy` drops further messages, because pub/sub does not guarantee delivery.
 const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// An answer up to this length can be encoded and sent in less time than it takes to wake a thread.
@@ -145,7 +149,8 @@ impl Completions {
         self.publish(completion);
     }
 
-    /// Adds messages that must not be dropped. The caller bounds them.
+    /// Queues a completion, and counts its messages for subscribers without ever dropping them. The caller must bound
+    /// their volume.
     pub(super) fn publish(&self, completion: Completion) {
         self.message_bytes.fetch_add(completion.bytes(), Ordering::Relaxed);
         self.push(completion);
@@ -156,7 +161,7 @@ impl Completions {
         self.message_bytes.load(Ordering::Relaxed) > MESSAGE_BYTES_MAX / 2
     }
 
-    /// Takes only the messages for subscribers and monitors.
+    /// Takes the messages for subscribers and monitors, and leaves all other completions queued.
     pub(super) fn take_messages(&self) -> Vec<Completion> {
         if self.message_bytes.load(Ordering::Relaxed) == 0 {
             return Vec::new();
@@ -181,7 +186,8 @@ impl Completions {
         self.synced.load(Ordering::SeqCst) || changed.wait_timeout(timeout).is_some()
     }
 
-    /// Takes the queue's content if it is exactly one short answer.
+    /// Takes the queue's content if it is exactly one short answer. The caller then sends that reply itself, instead of
+    /// waking the event loop.
     pub(super) fn take_single_short_answer(&self) -> Option<(Token, Outcome)> {
         let mut queue = self.queue.lock();
         let [Completion::Answer(_, Outcome { answer: Ok(answer), effects: None, .. })] = &queue[..]
@@ -234,13 +240,14 @@ impl Completions {
     }
 }
 
+/// A batch that cannot get a shard's lock leaves this waker, which is called when the lock is free.
 impl Wake for Completions {
     fn wake(self: Arc<Self>) {
         self.push(Completion::Unlocked);
     }
 }
 
-/// The result of `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE`.
+/// The result of a wait for replication: `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Found {
     /// For `WAIT`, the number of peers that hold the writes. For `QUORUMOR.WAITFOR`, 1 if this node holds the write,
@@ -252,11 +259,11 @@ pub enum Found {
     Unblocked,
 }
 
-/// A [`WaitFinished`] plus arrival times, which cannot be added to that released type.
+/// A `Found` plus arrival times, which cannot be added to that type without breaking the public API.
 #[derive(Debug)]
 pub(super) struct WaitResult {
     pub(super) found: Found,
-    /// When the write arrived at each of [`WaitFinished::Holders`].
+    /// For each member in `Found::Holders`, when the write arrived there, if that is known.
     pub(super) arrivals: Vec<Option<Instant>>,
 }
 

@@ -19,7 +19,7 @@ use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::protocol::model::database::DATABASES;
 use crate::server::requests::policy::ConditionalWrites;
 
-/// This setting and the following six can be changed at run time.
+// The settings that can be changed at run time, besides the encoding thresholds of `thresholds`.
 const CLIENTS_MAX: &str = "maxclients";
 const MEMORY_MAX: &str = "maxmemory";
 const EVICTION: &str = "maxmemory-policy";
@@ -28,7 +28,7 @@ const NOTIFY: &str = "notify-keyspace-events";
 const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
 const SLOWLOG_LENGTH: &str = "slowlog-max-len";
 
-/// Settings that `CONFIG GET` hides if a password is set.
+/// Settings that `CONFIG GET` hides if a password is set, and otherwise reports as empty.
 const SECRET_SETTINGS: [&str; 2] = ["masterauth", "requirepass"];
 
 /// The output buffer limits that `connection` enforces, in Redis' format.
@@ -95,11 +95,12 @@ enum ConfigChange<'a> {
     SlowlogThreshold(i64),
     SlowlogLength(usize),
     Threshold(Threshold, i64),
-    /// An immutable setting is set to its current value, which tools do to make sure of that value.
+    /// An immutable setting is set to its current value. This is accepted, because tools do it to make sure of that
+    /// value.
     Unchanged,
 }
 
-/// Answers `CONFIG SET setting value [setting value ...]`. All are set or none is.
+/// Answers `CONFIG SET setting value [setting value ...]`. It validates all changes first, so it applies all or none.
 pub(super) fn set(shared: &Shared, pairs: Arguments<'_>, replies: &mut Replies) {
     if !pairs.len().is_multiple_of(2) {
         return replies.error("ERR syntax error");
@@ -164,6 +165,7 @@ impl<'a> ConfigChange<'a> {
                 let length = parse_bounded(value, 0, i64::MAX)?;
                 Ok(Self::SlowlogLength(usize::try_from(length).unwrap_or(usize::MAX)))
             }
+            // Validate the letters by applying them to a scratch value.
             NOTIFY if NotifyFlags::default().set(value) => Ok(Self::Notify(value)),
             NOTIFY => Err("Invalid event class character. Use 'Ag$lshzxeKEtd'.".into()),
             _ if current.as_bytes() == value => Ok(Self::Unchanged),
@@ -181,6 +183,7 @@ impl<'a> ConfigChange<'a> {
             }
             Self::Notify(letters) => {
                 shared.notify.set(letters);
+                // Have the node report key changes only while notifications are on.
                 shared.node().hear_changes(&shared.listener, shared.notify.is_on());
             }
             Self::SlowlogThreshold(micros) => shared.slowlog.set_threshold_micros(micros),

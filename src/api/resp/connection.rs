@@ -1,10 +1,14 @@
 //! The state machine of one Redis connection: its input, its pending replies and its next step.
 //!
-//! A connection never blocks. In each *tick*, the event loop reads from the connections that are readable and able to
-//! reply, and executes their requests in one batch. [`Connection::advance`] then sends the replies that are ready and
-//! returns the event loop's next action.
+//! A connection never blocks. In each *tick* (iteration), the event loop reads from the connections that are readable
+//! and able to reply, and executes their requests in one batch. [`Connection::advance`] then sends the replies that are
+//! ready and returns the event loop's next action.
 //!
-//! A request is *held* if it cannot execute yet. It stays in the input buffer and is retried later.
+//! - A request is *held* if it cannot execute yet. It stays in the input buffer and is retried later.
+//! - A reply is *deferred* if the shard delivers its outcome later. `Outgoing` keeps its place with a *barrier*, past
+//!   which nothing is sent. Replies that wait for a journal sync are behind a barrier too.
+//! - A *replication wait* is `WAIT`, `QUORUMOR.WAITFOR` or `QUORUMOR.TRACE`. Like a blocking command (`BLPOP`), it runs
+//!   in a spawned task while the connection executes nothing else.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::Shutdown;
@@ -52,8 +56,8 @@ enum ConnectionState {
     Read,
     /// Execute the requests that are already buffered.
     Execute,
-    /// Retry the buffered requests after a pause: the node is catching up, the shard is locked, or blocked clients come
-    /// first.
+    /// Retry the buffered requests after a pause: the node is catching up, the shard is locked, a script is being
+    /// fetched, clients blocked on a key must be served first, or the client is throttled as a publisher.
     Held,
     /// Start waiting for a write to replicate, as for `WAIT`.
     StartWait(Wait),
@@ -76,7 +80,7 @@ pub(super) enum NextAction {
     Idle,
     /// Add the connection to the ready queue, because it has input to read or execute.
     Serve,
-    /// Call [`Connection::resume`] after a pause.
+    /// A request is held, so call [`Connection::resume`] after a pause.
     Hold,
     /// The socket's send buffer is full, so enforce the write timeout. The flag says whether any bytes were just sent.
     WriteBlocked(bool),
@@ -108,17 +112,18 @@ pub(super) struct Connection {
     pub(super) deadline: Option<Instant>,
     /// The time of this connection's earliest entry in the timer heap.
     pub(super) timer_at: Option<Instant>,
-    /// Where this tick's replies begin, if they used the shard and may have to wait for the batch to be durable.
+    /// Where this tick's replies begin, if its requests may have written. These replies may have to wait for a sync.
     replies_start: Option<OutputCursor>,
     /// The task that runs a replication wait or a blocking command.
     wait_task: Option<JoinHandle<()>>,
-    /// Whether the blocking command is a flush. A flush always finishes, so the commands after it run even if the
-    /// client half-closes.
+    /// Whether the blocking command is an asynchronous `FLUSHDB` or `FLUSHALL`. Unlike a pop, it always finishes, so
+    /// the commands after it run even if the client half-closes.
     is_flushing: bool,
     /// Since when the output buffer has exceeded the soft limit.
     over_soft_limit_since: Option<Instant>,
-    /// Whether the client has published since replies were last released.
+    /// Whether the client has published a message since `advance` last ran.
     has_published: bool,
+    /// Counts this connection against the process's limit on open files, until it is dropped.
     _file: ClientFile,
     stopwatch: Stopwatch,
     tls: Option<Box<TlsSession>>,
@@ -160,7 +165,7 @@ impl Connection {
         self.session.key
     }
 
-    /// Returns and clears the flag that the next command is waiting for a shard's lock.
+    /// Returns whether the next command is waiting for a shard's lock, and clears that flag.
     pub(super) fn take_waits_for_lock(&mut self) -> bool {
         std::mem::take(&mut self.session.waits_for_lock)
     }
@@ -238,7 +243,8 @@ impl Connection {
             }
             Ok(count) => {
                 self.requests.filled(count);
-                // The edge-triggered poll reports new data, but does not report an earlier hang-up again.
+                // The edge-triggered poll reports new data, but neither data that is left in the socket nor an earlier
+                // hang-up. So stay readable in both cases.
                 let is_full = count == capacity || crate::system::READS_UNTIL_BLOCKED;
                 let has_more = self.tls.as_ref().map_or(is_full, |tls| !tls.is_drained());
                 self.readable = has_more || self.hung_up;
@@ -253,7 +259,8 @@ impl Connection {
         }
     }
 
-    /// Reads and discards input. `remaining` is how many more bytes to accept before closing.
+    /// Reads and discards input, so that the last reply is not lost (see `LINGER_BYTES_MAX`). `remaining` is how many
+    /// more bytes to accept before closing.
     fn linger(&mut self, remaining: usize, inputs: &Buffers) -> io::Result<()> {
         let mut buffer = inputs.take();
         buffer.resize(BUFFER_BYTES, 0);
@@ -270,7 +277,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Takes the writes that the pending [`Wait`] refers to.
+    /// Takes the shard or the writes that the pending replication wait refers to.
     pub(super) fn take_wait_target(&mut self) -> WaitTarget {
         std::mem::take(&mut self.session.wait_target)
     }
@@ -278,6 +285,7 @@ impl Connection {
     /// Fills in a deferred reply with the shard's outcome.
     pub(super) fn on_outcome(&mut self, shared: &Shared, token: Token, outcome: Outcome) {
         self.session.writes.record(&outcome);
+        // Add the node's diagnosis to the error, if the request was refused.
         let bytes = self.outgoing.answer(token, shared.node().redis().explain(outcome));
         self.session.reply_window.record(bytes.len());
         self.session.recorder.answered(shared, &self.handle, token, bytes);
@@ -299,7 +307,8 @@ impl Connection {
         self.outgoing.add_deferred_barriers(on_deferred);
         let has_published = std::mem::take(&mut self.session.has_published);
         self.has_published |= has_published;
-        // Throttle the client, or its messages would pile up at a busy event loop.
+        // Throttle a client that produces messages for subscribers or monitors while an event loop is behind with
+        // delivering them. Otherwise the messages would pile up there.
         let is_throttled =
             (has_published || shared.monitors.is_active()) && shared.threads.is_behind();
 
@@ -322,8 +331,8 @@ impl Connection {
         has_published
     }
 
-    /// Holds back this tick's replies until the journal is durable up to `position`, if they used the shard. Call it
-    /// after the batch has ended. Returns whether replies are held back.
+    /// Holds back this tick's replies until the journal is durable up to `position`, if its requests may have written.
+    /// Call it after the batch has ended. Returns whether replies are held back.
     pub(super) fn hold_until_durable(&mut self, position: Option<Position>) -> bool {
         match (self.replies_start.take(), position) {
             (Some(replies_start), Some(position)) => {
@@ -376,6 +385,7 @@ impl Connection {
         }
     }
 
+    /// Takes the blocking command that the session has prepared, and records whether it is a flush.
     pub(super) fn take_blocking(&mut self) -> Option<Box<BlockingCommand>> {
         self.session.blocking.take().inspect(|blocking| self.is_flushing = blocking.is_flush())
     }
@@ -430,6 +440,8 @@ impl Connection {
             Ok(Sent::Part { progress }) => return NextAction::WriteBlocked(progress),
             Err(error) => return self.fail(&error),
         }
+        // The socket took everything, so cancel the write timeout. In these three states the deadline has another
+        // purpose.
         if !matches!(
             self.state,
             ConnectionState::Linger(_) | ConnectionState::Waiting | ConnectionState::Held
@@ -470,7 +482,8 @@ impl Connection {
         }
     }
 
-    /// Classifies the input that has been received but not executed, for the retry guard.
+    /// Classifies the input that has been received but not executed. `RetryGuard` needs to know whether the client's
+    /// pipeline has ended, is still running, or may block.
     fn unexecuted(&self) -> PipelineRemainder {
         match self.state {
             ConnectionState::Close | ConnectionState::Linger(_) | ConnectionState::InputEnded => {
@@ -490,8 +503,8 @@ impl Connection {
         }
     }
 
-    /// Whether requests have arrived that are not executed yet. `readable` alone may be out of date, and would
-    /// join the client's next pipeline to this one.
+    /// Whether requests have arrived that are not executed yet. It peeks at the socket, because `readable` may still be
+    /// set when the socket is empty. Trusting the flag would treat the client's next pipeline as part of this one.
     fn has_input(&self) -> bool {
         self.requests.outstanding() > 0
             || self.readable
@@ -499,7 +512,7 @@ impl Connection {
                     || self.handle.stream().peek(&mut [0]).is_ok_and(|count| count > 0))
     }
 
-    /// Sends the released replies, and flushes the TLS buffer.
+    /// Sends the replies that no barrier holds back, and flushes the TLS buffer.
     fn send(&mut self) -> io::Result<Sent> {
         let socket = self.handle.stream();
         let Some(tls) = &mut self.tls else { return self.outgoing.send(socket) };

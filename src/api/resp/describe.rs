@@ -1,8 +1,8 @@
 //! `COMMAND`, `ACL CAT` and the `HELP` subcommands, all generated from the command table.
 //!
 //! The replies have the shapes of Redis 7 (`server.c`: `commandCommand` and related functions), because client
-//! libraries and `redis-cli` parse them. Only supported commands appear. Redis' `COMMAND DOCS` returns a tree of
-//! arguments; this module returns only its top level, which is what people read.
+//! libraries and `redis-cli` parse them. Only supported (*served*) commands appear. Redis' `COMMAND DOCS` returns a
+//! tree of arguments; this module returns only its top level, which is what people read.
 
 use std::collections::BTreeSet;
 
@@ -137,6 +137,7 @@ pub fn reply_categories(wanted: Arguments<'_>, replies: &mut Replies) {
     }
 }
 
+/// Writes the names of the commands and subcommands that `wanted` selects.
 fn reply_names(wanted: impl Fn(&Command) -> bool, replies: &mut Replies) {
     let all = SERVED.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));
     let names: Vec<&str> = all.filter(|&command| wanted(command)).map(|it| it.name).collect();
@@ -165,6 +166,7 @@ fn reply_info(command: &Command, replies: &mut Replies) {
 /// Writes the key positions as Redis 7 key specifications.
 fn reply_key_specs(command: &Command, replies: &mut Replies) {
     let (first, last, step) = command.keys;
+    // Movable keys are described as a count in the first argument, followed by that many keys.
     let movable = command.flags.has(Flags::MOVABLE_KEYS);
     if first == 0 && !movable {
         return replies.array(0);
@@ -204,6 +206,7 @@ fn reply_key_specs(command: &Command, replies: &mut Replies) {
     replies.bulk("spec");
     replies.map(3);
     replies.bulk("lastkey");
+    // A negative `lastkey` counts from the end of the arguments. Any other counts from the first key.
     replies.integer(i64::from(if last < 0 { last } else { last - first }));
     replies.bulk("keystep");
     replies.integer(i64::from(step));
@@ -236,6 +239,7 @@ fn reply_docs_of<'a>(commands: impl Iterator<Item = &'a Command> + Clone, replie
     }
 }
 
+/// Writes one argument of a usage string for `COMMAND DOCS`. An argument in square brackets is optional.
 fn reply_argument(argument: &str, replies: &mut Replies) {
     let inner = argument.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     replies.map(if inner.is_some() { 3 } else { 2 });

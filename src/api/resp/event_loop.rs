@@ -1,18 +1,21 @@
 //! The event loop that each listener thread runs to serve its connections.
 //!
 //! Each iteration, or *tick*, handles the socket events, reads from the ready connections, executes their requests in
-//! one batch, and sends the replies. The requests of many clients thus lock the shard once. Their pushes travel as one
-//! message, their records are appended together, and one sync covers them all. No async task, timer or channel is
-//! created per request.
+//! one batch, and sends the replies. The requests of many clients thus lock the shard once. Their writes are pushed to
+//! the peers in one message and appended to the journal together, and one sync covers them all. No async task, timer or
+//! channel is created per request.
 //!
 //! Sockets are read before the shard is locked and written after it is unlocked, so no system call is made under the
 //! lock. A tick serves a bounded number of connections and reads once from each, so a client that never stops sending
 //! cannot starve the others. A batch releases the lock briefly after many commands or a long time.
 //!
-//! The loop blocks only in the poll, or briefly on a sync that many clients are waiting for. Writes that arrive during
-//! that sync would need the next one anyway, and so form a larger batch. A connection whose replies are pending is left
-//! alone until a [`Completion`] arrives for it. Connections that wait for the journal are queued by journal position,
-//! and deferred replies are looked up by token.
+//! The loop blocks only in the poll (it is then *parked*), or briefly on a journal sync that many clients are waiting
+//! for. Writes that arrive during that sync would need the next sync anyway, so leaving them unread only makes the next
+//! batch larger.
+//!
+//! A connection whose replies are pending is left alone until a [`Completion`] arrives for it. Connections that wait
+//! for the journal are queued by journal position. A *deferred* reply, whose outcome the shard delivers later, is
+//! looked up by its token.
 //!
 //! The poll is `mio`'s and edge-triggered, so a socket costs no system calls other than reads and writes. Each edge is
 //! reported only once, so a connection must remember that it may have more to read.
@@ -78,10 +81,12 @@ const SERVED_MAX: usize = 64;
 const LISTENER: Source = Source(usize::MAX - 1);
 pub(super) const COMPLETIONS: Source = Source(usize::MAX - 2);
 
-/// The state of one listener thread. While it is parked, the thread leaves this state in a [shared cell](shared_loop::SharedEventLoop).
+/// The state of one listener thread. While it is parked, the thread leaves this state in its `SharedEventLoop`, so that
+/// another thread can send a reply without waking it.
 pub(super) struct EventLoop {
     shared: Arc<Shared>,
     registry: Registry,
+    /// The listening socket. Only the loop that accepts connections has it.
     listener: Option<TcpListener>,
     /// Whether the listening socket may have connections to accept.
     accept_pending: bool,
@@ -89,6 +94,7 @@ pub(super) struct EventLoop {
     accept_retry_at: Option<Instant>,
     /// Whether accepting is currently failing and the error has been logged.
     accepting_fails: bool,
+    /// The connections by index, which is also their poll token.
     connections: Vec<Option<Box<Connection>>>,
     /// The unused indexes of `connections`.
     free: Vec<usize>,
@@ -100,8 +106,9 @@ pub(super) struct EventLoop {
     sync_waiters: VecDeque<(Position, ConnectionKey)>,
     /// The connections whose next command waits for a shard's lock.
     lock_waiters: BTreeSet<usize>,
-    /// The connections that have been given pub/sub or monitor messages and have not sent them yet.
+    /// The connections that have pub/sub or monitor messages to send.
     has_unsent_messages: BTreeSet<usize>,
+    /// Lets a batch wake this loop when a shard's lock is free, instead of blocking on the lock.
     thread: EventThread,
     /// Whether most connections of the last tick are waiting for a sync.
     mostly_writes: bool,
@@ -111,11 +118,13 @@ pub(super) struct EventLoop {
     timers: BinaryHeap<Reverse<(Instant, usize, u64)>>,
     /// A stack of free reply buffers, with the most recently used on top.
     outputs: Vec<Vec<u8>>,
+    /// A reused buffer for draining the completion queue.
     drained_completions: Vec<Completion>,
     /// The deadline of a graceful shutdown, once it has begun.
     close_deadline: Option<Instant>,
     /// Keeps the subscription to journal syncs alive.
     _journaled: Arc<Journaled>,
+    /// The task that redirects Sentinel clients. Only the accepting loop runs it.
     failover: Option<JoinHandle<()>>,
 }
 
@@ -356,6 +365,7 @@ impl EventLoop {
                         self.drop_connection(index)
                     }
                 }
+                // The deadline has moved since this timer was set, so set another timer.
                 Some(deadline) => self.set_deadline(index, deadline),
                 None => {}
             }
@@ -401,7 +411,8 @@ impl EventLoop {
         }
     }
 
-    /// Reads from the `served` connections. Returns whether each has requests to execute, and those that failed.
+    /// Reads from the `served` connections. Returns a flag for each, which says whether it has requests to execute, and
+    /// the indexes of the connections that failed.
     fn read_requests(&mut self, served: &[usize]) -> ([bool; SERVED_MAX], Vec<usize>) {
         let mut failed = Vec::new();
         let mut executes = [false; SERVED_MAX];
@@ -446,6 +457,7 @@ impl EventLoop {
             batch.unlock_if_slow();
         }
         let position = batch.finish();
+        // Let other event loops run their commands on keys that have blocked clients.
         shared.waiting.end_batch(shared.loop_index);
         if has_published {
             shared.send_published();
@@ -481,6 +493,7 @@ impl EventLoop {
             NextAction::Idle => {}
             NextAction::Serve => self.queue(index),
             NextAction::WriteBlocked(progress) => {
+                // Restart the write timeout whenever the client has read something.
                 if progress || connection.deadline.is_none() {
                     self.set_deadline(index, Instant::now() + WRITE_TIMEOUT);
                 }
@@ -512,6 +525,7 @@ impl EventLoop {
         connection.set_wait_task(task::spawn(async move {
             let wait_until =
                 |deadline| Box::pin(writes.wait(node.requests(), wait.until, deadline));
+            // Completes when the wait is interrupted. Without an error, the reply is the wait's result so far.
             let unblocked = async {
                 if interruptions.next().await {
                     Found::Unblocked.into()
@@ -566,7 +580,8 @@ impl EventLoop {
         }
     }
 
-    /// Closes a connection. It stays registered until its requests in flight have ended, which `CLIENT KILL` waits for.
+    /// Closes a connection. If it has requests in flight, it stays registered until they have ended, because `CLIENT
+    /// KILL` must not reply while they can still take effect.
     fn drop_connection(&mut self, index: usize) {
         match connection_at(&mut self.connections, index) {
             Some(connection) if connection.has_requests_in_flight() => connection.handle.close(),
@@ -574,6 +589,7 @@ impl EventLoop {
         }
     }
 
+    /// Frees a connection and its index at once, and unregisters its client.
     fn remove_connection(&mut self, index: usize) {
         let Some(mut connection) = self.connections.get_mut(index).and_then(Option::take) else {
             return;
@@ -634,6 +650,7 @@ fn connection_at(
     connections.get_mut(index)?.as_deref_mut()
 }
 
+/// Returns the connection, unless it has ended and its index is unused or belongs to another client.
 fn find(
     connections: &mut [Option<Box<Connection>>],
     key: ConnectionKey,

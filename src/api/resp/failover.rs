@@ -29,8 +29,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// must not announce itself as the new master in between.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
 
+/// How well a node can serve clients, from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Health {
+    /// The node is down or unreachable.
     Gone,
     Unready,
     Ready,
@@ -43,18 +45,22 @@ struct FailoverState {
     peers: BTreeMap<NodeId, Peer>,
 }
 
+/// A peer that clients may be using as their master.
 struct Peer {
     address: SocketAddr,
+    /// The best health that the peer has had since its last announced failure.
     health: Health,
+    /// Since when the peer has been less healthy than both `health` and the master.
     worse_since: Option<Instant>,
 }
 
-/// Watches the cluster for the listener's Sentinel clients until it is cancelled.
+/// Checks the cluster periodically, and redirects the listener's Sentinel clients. Runs until it is cancelled.
 pub(super) async fn watch(shared: Arc<Shared>) {
     let mut states = BTreeMap::<SocketAddr, FailoverState>::new();
     loop {
         tick(CHECK_INTERVAL).await;
         let node = shared.node();
+        // Refresh the peers' addresses, and the flag that sends Redis Cluster clients away from a cut-off node.
         node.redis().learn_listeners().await;
         node.redis().check_shards().await;
         let subscribers_by_address = subscribers_by_address(&shared);
@@ -102,6 +108,7 @@ fn subscribers_by_address(shared: &Shared) -> BTreeMap<SocketAddr, Vec<Connectio
     all
 }
 
+/// Builds the messages that announce a move from `old` to `new`: one for each name that the cluster answers to.
 fn messages(shared: &Shared, old: SocketAddr, new: SocketAddr) -> impl Iterator<Item = Published> {
     let addresses = format!("{} {} {} {}", host_of(old), old.port(), host_of(new), new.port());
     sentinel::master_names(shared.node()).into_iter().map(move |name| Published {
@@ -110,8 +117,8 @@ fn messages(shared: &Shared, old: SocketAddr, new: SocketAddr) -> impl Iterator<
     })
 }
 
-/// Closes the connections at `local`, except `subscribers`, if Sentinel clients were sent there. Sentinel clients
-/// cannot be distinguished from the others.
+/// Closes the connections at `local`, except `subscribers`, if Sentinel clients were sent there since the last call.
+/// Ordinary clients are closed too, because they cannot be told apart from Sentinel clients.
 fn disconnect(shared: &Shared, local: SocketAddr, subscribers: &[ConnectionKey]) {
     if !shared.clients().referrals.0.lock().get_mut(&local).is_some_and(std::mem::take) {
         return;
@@ -129,7 +136,7 @@ fn disconnect(shared: &Shared, local: SocketAddr, subscribers: &[ConnectionKey])
     }
 }
 
-/// Whether a condition that holds now has held for [`DOWN_AFTER`].
+/// Whether a condition that holds now has held for [`DOWN_AFTER`]. Sets `since` if the condition has only just begun.
 fn has_lasted(since: &mut Option<Instant>, now: Instant) -> bool {
     now.duration_since(*since.get_or_insert(now)) >= DOWN_AFTER
 }
@@ -148,7 +155,8 @@ impl FailoverState {
         Self { stable_master: (this, None), peers: recent.into_iter().map(peer).collect() }
     }
 
-    /// Returns the peers whose health has dropped below the master's for long enough. Each drop is reported once.
+    /// Returns the addresses of the peers whose health has dropped, and stayed below the master's for `DOWN_AFTER`.
+    /// Their clients should move to the master. Each drop is returned once.
     fn failed_peers(
         &mut self,
         now: Instant,
@@ -191,7 +199,8 @@ impl FailoverState {
         Some(std::mem::replace(&mut self.stable_master, (new, None)).0.address)
     }
 
-    /// Whether this node has stopped reporting itself as the master.
+    /// Whether this node does not report itself as the master. If clients were last told that it is the master, the
+    /// change must also have lasted for `DOWN_AFTER`.
     fn is_demoted(&self, now: Instant, view: &SentinelView) -> bool {
         let (stable_master, mut since) = self.stable_master;
         view.master().is_none_or(|it| it.node != view.this.node)

@@ -1,4 +1,8 @@
 //! Fast paths for local reads, which copy from the store straight into the reply buffer without building an `Answer`.
+//!
+//! `Batch::read` first runs its closure without the shard's lock. It runs the closure again if a key changed meanwhile,
+//! or if the read exceeded `limit`, the bound on work without the lock. Each closure therefore begins by discarding
+//! what an earlier run wrote. `Busy` means that the lock was needed but taken, so the command is retried later.
 
 use super::parse::Arguments;
 use super::reply::Replies;
@@ -27,6 +31,7 @@ pub(super) fn get<'a>(
             reader.text_within(limit, key, now, |text| match text {
                 Text::Is(value) => replies.bulk(value),
                 Text::Nothing => replies.null(),
+                // The key holds another type.
                 Text::Another => replies.error(Refused::WrongKind.to_string()),
             });
         },
@@ -62,8 +67,8 @@ pub(super) fn mget<'a>(
 }
 
 /// `KEYS pattern`. It releases the shard's lock between pages, so the result is not a snapshot: like `SCAN`, it returns
-/// every key that exists throughout. Use it only if the listener has a single event loop, whose other clients have to
-/// wait anyway.
+/// every key that exists throughout. Use it only if the listener has a single event loop. Its other clients then have
+/// to wait anyway, so none of them writes between the pages.
 pub(super) fn keys(
     batch: &mut Batch<'_>,
     database: Database,

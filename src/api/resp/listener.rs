@@ -1,8 +1,8 @@
 //! Opens and closes a Redis listener.
 //!
 //! The listener's threads do everything else; see `event_loop`. They are threads rather than async tasks so that each
-//! can have its own poll. The executor's poll costs several system calls per request, and passes every request through
-//! a queue.
+//! can have its own poll. The async executor's poll would cost several system calls per request, and pass every request
+//! through a queue.
 
 use std::io;
 use std::net::SocketAddr;
@@ -84,6 +84,7 @@ impl RespListener {
             .map_err(|source| OpenError::Listen { address, source })
     }
 
+    /// Spawns the event loops: `serving_count` that serve clients and, if those are several, one that only accepts.
     fn start(
         node: &Node,
         socket: TcpListener,
@@ -110,7 +111,9 @@ impl RespListener {
         node.redis().scripts.open();
         node.redis().add_listener(Arc::<Shared>::downgrade(&this.shared));
         for ((shared, shared_loop), poll) in loops.into_iter().zip(polls) {
+            // Only the first loop gets the socket.
             let event_loop = EventLoop::new(shared, poll.registry().try_clone()?, socket.take())?;
+            // When the last thread drops these, the extra files are released and `ended` closes.
             let guards = (Arc::clone(&files), exit_guard.clone());
             thread::Builder::new().name("redis-door".to_owned()).spawn(move || {
                 let _guards = guards;
@@ -168,6 +171,7 @@ fn loop_states(
         let queue = Arc::clone(&thread.completions);
         let shared_loop = Arc::new(SharedEventLoop::new(Arc::clone(&thread.completions)));
         let messages = Arc::clone(&outbox);
+        // Called on the thread that delivers an outcome. Afterwards that thread wakes `shared_loop`.
         let on_outcome = move |token, mut outcome| {
             if messages.add_outcome(token, &mut outcome) {
                 queue.push_without_wake(Completion::Publish);
@@ -205,7 +209,8 @@ fn loop_states(
     loops.collect()
 }
 
-/// Forwards pub/sub messages and key changes to the event loops, unless they certainly have no subscriber.
+/// Subscribes to the node's pub/sub messages and key changes, and forwards them to the event loops unless they
+/// certainly have no subscriber. Dropping the result unsubscribes.
 fn listen(
     node: &Node,
     threads: &Arc<Threads>,

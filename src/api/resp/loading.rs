@@ -1,8 +1,9 @@
 //! Holds requests that arrive while the node catches up, and refuses them with `-LOADING` if that takes too long.
 //! Writes that add data are also held while the disk is far behind.
 //!
-//! A held request stays in the connection's input buffer and is retried, so it keeps its order and takes no further
-//! memory. This module works out what a command needs, and `ReplicaState::admit` decides.
+//! A *held* request stays in the connection's input buffer and is retried, so it keeps its order and takes no further
+//! memory. This module works out whether a command needs the current value of a key (its `Need`), and
+//! `ReplicaState::admit` decides whether the replica can serve that.
 
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,7 @@ pub(super) enum Gate {
 #[derive(Debug, Default)]
 pub(super) struct LoadingGate {
     held_since: Option<Instant>,
+    /// The decision on the last request.
     last: Gate,
 }
 
@@ -67,6 +69,7 @@ impl LoadingGate {
             _ => Need::Value,
         };
         self.last = match state.admit(need) {
+            // A node that has just started waits a few seconds for a peer to confirm the mode.
             ServiceState::Wait(Wait::UnknownMode) if need == Need::Value => Gate::Hold,
             ServiceState::Wait(Wait::CatchUp) => self.hold_or_refuse(),
             // For any other reason to wait, the shard itself holds or refuses the request.
@@ -80,6 +83,7 @@ impl LoadingGate {
         self.last == Gate::Hold
     }
 
+    /// Holds requests during the first `HOLD_MAX` of a catch-up, and refuses them afterwards.
     fn hold_or_refuse(&mut self) -> Gate {
         if self.held_since.get_or_insert_with(Instant::now).elapsed() < HOLD_MAX {
             Gate::Hold
@@ -89,7 +93,8 @@ impl LoadingGate {
     }
 }
 
-/// Whether a command may add data. A script or a transaction may hold any command.
+/// Whether a command may add data. Redis flags such commands `DENYOOM`. A script or a transaction may contain any of
+/// them.
 #[inline]
 fn may_grow(command: &Command) -> bool {
     let is_script = || command.may_write() && !command.flags.has(Flags::WRITE);

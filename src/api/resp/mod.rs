@@ -1,7 +1,8 @@
 //! The Redis protocol (RESP2 and RESP3), so that any Redis client can use a node.
 //!
 //! A [`listener`] runs event loops, which serve their connections in *ticks*: read from all, execute everything in one
-//! batch, write to all.
+//! batch, write to all. A request that cannot execute yet is *held*: it stays in the input buffer and is retried. A
+//! reply whose outcome arrives after the tick, for example from the log or another node, is *deferred*.
 //!
 //! These are the parts, lowest first. Each imports only parts before it, which `tests/tidy/parts.rs` enforces.
 //!
@@ -43,7 +44,8 @@
 //!   reply on output.
 //! - Replies come in the order of the requests, and a read in a pipeline sees the writes before it.
 //! - Error texts match Redis' wherever Redis has the same case, because clients parse them.
-//! - A command whose meaning needs an order between peers is refused, unless `--conditional-writes local` is set.
+//! - In eventual mode, a command that needs a total order of writes (`SETNX`, `LPOP`) is refused, unless
+//!   `--conditional-writes local` is set.
 //!
 //! Not supported: users other than `default`.
 

@@ -1,7 +1,7 @@
 //! `MONITOR`: streams the commands of this listener's clients.
 //!
-//! Lines accumulate during a tick of the event loop, which then delivers them like pub/sub messages, under the same
-//! output limits. Without a monitor, the cost per command is one relaxed atomic load.
+//! Lines accumulate during an iteration of the event loop, which then delivers them like pub/sub messages, under the
+//! same output limits. Without a monitor, the cost per command is one relaxed atomic load.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -79,6 +79,8 @@ pub(super) fn quote(command: &Command, arguments: Arguments<'_>) -> Option<Strin
         for byte in argument.iter().copied() {
             match byte {
                 _ if text.len() > COMMAND_BYTES_MAX => break,
+                // Redis escapes these three bytes differently from `escape_ascii`: bell, backspace and the single
+                // quote.
                 0x07 => text.push_str("\\a"),
                 0x08 => text.push_str("\\b"),
                 b'\'' => text.push('\''),

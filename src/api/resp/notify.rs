@@ -12,11 +12,13 @@ use crate::protocol::change::Change;
 use crate::protocol::message::Published;
 use crate::protocol::model::database::Database;
 
-/// The letters of the classes, in the order in which Redis shows them; `A` stands for all of them.
+/// The letters of the event classes, in the order in which Redis shows them. A letter's index is its bit in the flags.
 const CLASSES: &str = "g$lshzxetd";
 
+/// The flags of all classes, which the letter `A` stands for.
 const ALL: u16 = (1 << CLASSES.len()) - 1;
 
+/// The flags for `K` and `E`. They lie above the bits of the classes.
 const KEYSPACE: u16 = 1 << 12;
 const KEYEVENT: u16 = 1 << 13;
 

@@ -1,8 +1,9 @@
-//! Puts the messages that a listener's clients publish into one order, for its subscribers and for the peers.
+//! Puts the pub/sub messages that a listener's clients publish into one order, for its subscribers and for the peers.
 //!
-//! A message is queued when its command executes, or when the shard delivers the outcome of its script or transaction.
-//! Both happen in the shard's order, before another event loop can see the effect. The message is sent before its
-//! publisher gets the reply.
+//! Several event loops publish concurrently, so all of them queue their messages here. A message is queued when its
+//! command executes. If a script or transaction publishes it and the shard delivers the outcome later (the outcome is
+//! *deferred*), the message is queued at that delivery. Both happen in the order in which the shard executes, before
+//! another event loop can see the command's effect. The message is sent before its publisher gets the reply.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,23 +19,26 @@ use crate::protocol::message::Published;
 use crate::protocol::operation::Answer;
 use crate::protocol::wire::outcome::{Outcome, Token};
 
+/// The published messages of one listener that have not been sent yet.
 #[derive(Default)]
 pub(super) struct Outbox {
     messages: Mutex<Vec<Published>>,
     /// Held while messages are being sent, to keep them in order.
     sending: Mutex<()>,
-    /// The messages of transactions that have no outcome yet. `has_deferred` says without locking whether there are
-    /// any.
+    /// The messages of transactions that have no outcome yet, by the transaction's token.
     deferred: Mutex<BTreeMap<Token, Vec<Published>>>,
+    /// Whether `deferred` has entries. It can be read without the lock.
     has_deferred: AtomicBool,
 }
 
 impl Outbox {
+    /// Moves `messages` to the end of the queue.
     pub(super) fn add(&self, messages: &mut Vec<Published>) {
         self.messages.lock().append(messages);
     }
 
-    /// Stores a transaction's messages until its outcome arrives. Call it before the batch ends.
+    /// Stores a transaction's messages until its outcome arrives. Call it before the batch ends, because the outcome
+    /// may be delivered from then on.
     pub(super) fn defer(&self, token: Token, messages: Vec<Published>) {
         if !messages.is_empty() {
             let mut deferred = self.deferred.lock();
@@ -48,6 +52,7 @@ impl Outbox {
         let mut messages = Vec::new();
         if self.has_deferred.load(Ordering::Acquire) {
             let mut deferred = self.deferred.lock();
+            // Only a transaction that has executed answers with an array. An aborted one publishes nothing.
             let is_executed = matches!(outcome.answer, Ok(Answer::Array(_)));
             messages = deferred.remove(&token).filter(|_| is_executed).unwrap_or_default();
             self.has_deferred.store(!deferred.is_empty(), Ordering::Release);
@@ -73,6 +78,7 @@ impl Outbox {
 /// Takes the messages that scripts have published out of an outcome.
 pub(super) fn published_by(outcome: &mut Outcome) -> Vec<Published> {
     let published = outcome.effects.take().into_iter().flat_map(|effects| effects.published);
+    // Treat each message like a client's `PUBLISH`, so that it gets the same checks. An invalid one is dropped.
     let message = |(channel, message, is_sharded): (ByteBuf, ByteBuf, bool)| {
         let name: &[u8] = if is_sharded { b"spublish" } else { b"publish" };
         let call = OwnedArguments::from_iter([name, &channel[..], &message[..]]);

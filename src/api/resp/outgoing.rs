@@ -1,8 +1,8 @@
 //! A connection's output buffer, which keeps replies in request order while some of them wait.
 //!
 //! Replies are encoded as requests execute. Two things hold them back: a write that must be durable before it is
-//! acknowledged, and a *deferred* reply, whose outcome the shard delivers later. Each puts a barrier ([`ReplyBarrier`]) among
-//! the replies. The bytes before the first barrier are *released* for sending, and the rest wait. Replies therefore
+//! acknowledged, and a *deferred* reply, whose outcome the shard delivers later. Each puts a [`ReplyBarrier`] among the
+//! replies. The bytes before the first barrier are *released* for sending, and the rest are *held*. Replies therefore
 //! keep their order whichever is ready first, and execution continues in the meantime.
 
 use std::collections::VecDeque;
@@ -54,7 +54,8 @@ pub(super) struct Outgoing {
 }
 
 impl Outgoing {
-    /// Returns the buffer to write replies into. Call [`Outgoing::add_deferred_barriers`] afterwards.
+    /// Returns the buffer to write replies into, and takes one from the pool `buffers` if necessary. Call
+    /// [`Outgoing::add_deferred_barriers`] afterwards.
     pub(super) fn replies(&mut self, buffers: &mut Vec<Vec<u8>>) -> &mut Replies {
         self.held.borrow_buffer(|| buffers.pop().unwrap_or_default());
         &mut self.held
@@ -76,9 +77,12 @@ impl Outgoing {
         }
     }
 
-    /// Passes the released replies through the [`RetryGuard`]. `unexecuted` describes the connection's input.
+    /// Passes the released replies through the [`RetryGuard`], which keeps a client from resending a pipeline that has
+    /// written. `has_effect` says whether a command wrote or published since the last call, and `input_remainder`
+    /// describes the requests that are not executed yet.
     #[inline]
     pub(super) fn guard_retries(&mut self, has_effect: bool, unexecuted: PipelineRemainder) {
+        // While a reply waits at a barrier, the pipeline has not ended, whatever the input holds.
         let rest = if self.barriers.is_empty() { unexecuted } else { PipelineRemainder::Running };
         self.retry.filter(&mut self.released, has_effect, rest);
     }
@@ -90,7 +94,7 @@ impl Outgoing {
         self.barriers.insert(cursor.barrier.min(self.barriers.len()), barrier);
     }
 
-    /// Fills in a deferred reply with its outcome, and returns the encoded reply.
+    /// Fills in a deferred reply with its outcome. Returns the encoded reply, or nothing if no reply awaits this token.
     pub(super) fn answer(&mut self, token: Token, outcome: Outcome) -> &[u8] {
         let awaits_token = |barrier: &&mut ReplyBarrier| match &barrier.state {
             BarrierState::Answer(deferred) => deferred.token == token,
@@ -126,6 +130,7 @@ impl Outgoing {
                 self.release_up_to(offset);
                 self.compact_held();
             }
+            // Nothing waits and nothing is unsent, so release the whole buffer without copying it.
             None if self.released.is_empty() && self.moved == 0 => {
                 self.held.swap_buffer(&mut self.released);
             }
@@ -137,6 +142,7 @@ impl Outgoing {
         }
     }
 
+    /// Copies the held bytes before offset `end` to `released`.
     fn release_up_to(&mut self, to: usize) {
         self.released
             .extend_from_slice(self.held.as_bytes().get(self.moved..to).unwrap_or_default());
@@ -181,6 +187,7 @@ impl Outgoing {
     /// Drops the sent prefix once it is large. Otherwise the buffer of a client that is always slightly behind, as a
     /// subscriber may be, would grow without bound.
     fn compact_sent(&mut self) {
+        // Wait until at least half is sent, so that moving the rest costs no more than the bytes dropped.
         if self.sent >= COMPACTION_BYTES && 2 * self.sent >= self.released.len() {
             self.released.drain(..self.sent);
             self.sent = 0;
@@ -222,7 +229,7 @@ impl Outgoing {
         })
     }
 
-    /// Returns empty buffers to the pool.
+    /// Returns the empty buffers to the pool `buffers`, as long as it has fewer than `kept_max`.
     pub(super) fn recycle_buffers(&mut self, buffers: &mut Vec<Vec<u8>>, kept_max: usize) {
         let mut give_back = |buffer: Vec<u8>| {
             let is_reusable = (1..=BUFFER_BYTES_MAX).contains(&buffer.capacity());
@@ -265,6 +272,7 @@ pub(super) enum Sent {
 mod tests {
     use super::*;
 
+    /// Returns the replies that are sent when the journal is durable up to `durable`.
     fn sent(outgoing: &mut Outgoing, durable: u64) -> String {
         let mut bytes = Vec::new();
         outgoing.release(Position(durable));

@@ -43,7 +43,7 @@ pub const LINE_BYTES_MAX: usize = 64 * 1024;
 /// Most arguments in one request, as in Redis before 7.
 pub const ARGUMENTS_MAX: i64 = 1_048_576;
 
-/// Most arguments in one request of a client that has not authenticated, as in Redis.
+/// Most arguments in one request of a *stranger*, a client that has not authenticated, as in Redis.
 pub const ARGUMENTS_STRANGER_MAX: i64 = 10;
 
 /// Longest argument, equal to the longest value. It is below Redis' 512 MiB because a value is sent to every peer.
@@ -65,8 +65,7 @@ const SPACE_BYTES_MIN: usize = 4 * 1024;
 /// 10,000 slow clients do not hold 32 KiB each.
 const PARTIAL_BYTES_MAX: usize = BUFFER_BYTES / 4;
 
-/// The capacity that an idle connection may keep in its reused vectors: 512 bytes of ranges and 512 bytes of unquoted
-/// text.
+/// The capacity that an idle connection may keep in `Requests::spans` and `Requests::scratch`: 512 bytes each.
 const SPANS_KEPT_MAX: usize = 64;
 const SCRATCH_KEPT_BYTES_MAX: usize = 512;
 
@@ -111,7 +110,7 @@ pub enum ProtocolError {
     /// The arguments together are longer than a request may be.
     #[error("Protocol error: request is too big")]
     RequestTooBig,
-    /// The long requests of all clients together take too much memory now. Not this client's fault.
+    /// The input buffers of all clients together have reached their memory limit. This is not this client's fault.
     #[error("too many long requests at a time, try again later")]
     Crowded,
 }
@@ -154,7 +153,9 @@ pub struct Requests {
     complete: bool,
     /// Whether the spans point into `scratch` rather than into `buffer`.
     inline: bool,
+    /// The byte ranges of the request's arguments, as far as they are decoded.
     spans: Vec<Span>,
+    /// The unquoted arguments of an inline request.
     scratch: Vec<u8>,
     bulk_bytes_max: usize,
     request_bytes_max: usize,
@@ -268,11 +269,14 @@ impl Requests {
             for index in 0..count {
                 let (length, body) = short_number_line(input, next + 1)?;
                 preview.last = input.get(body..body + length as usize)?;
+                // The first argument after the name is usually a key. The next or the last one may be a field or member
+                // of it.
                 match index {
                     1 => preview.key = preview.last,
                     2 => preview.next = preview.last,
                     _ => {}
                 }
+                // Skip the argument and its CRLF.
                 next = body + length as usize + 2;
             }
             offset = next;
@@ -289,9 +293,10 @@ impl Requests {
         }
     }
 
-    /// Releases memory while the connection waits for more input.
+    /// Lets the decoder rest: releases its memory while the connection waits for more input.
     ///
-    /// An idle connection without a partial request holds no buffer at all.
+    /// A short partial request moves to a buffer of its own size. An idle connection without one holds no buffer at
+    /// all.
     pub fn rest(&mut self, pool: &Buffers) {
         self.drop_consumed();
         let outstanding = self.end - self.start;
@@ -327,6 +332,7 @@ impl Requests {
         self.start = 0;
     }
 
+    /// Discards the request that `next` returned last.
     #[inline]
     fn drop_consumed(&mut self) {
         if self.complete {
@@ -360,6 +366,7 @@ impl Requests {
                 }
                 Some(_) => match self.inline_request()? {
                     Some(true) => return Ok(true),
+                    // Skip a blank line.
                     Some(false) => self.start = self.offset,
                     None => return Ok(false),
                 },
@@ -480,6 +487,7 @@ fn short_number_line(input: &[u8], offset: usize) -> Option<(u32, usize)> {
     }
 }
 
+/// The general case of `parse_short_number_line`. `rest` is the input from `offset` on.
 fn longer_number_line(rest: &[u8], offset: usize) -> Option<(u32, usize)> {
     let mut number = 0_u32;
     for (index, &byte) in rest.iter().take(10).enumerate() {
@@ -496,6 +504,7 @@ fn longer_number_line(rest: &[u8], offset: usize) -> Option<(u32, usize)> {
 }
 
 /// Returns the content of the line at `offset`, without its type byte and CRLF, and the offset of the next line.
+/// Returns `None` if the line is incomplete, and the error `too_big` if it exceeds `LINE_BYTES_MAX`.
 ///
 /// A `\r` without `\n` yields empty content, which every caller rejects as an invalid number.
 fn full_line(

@@ -4,7 +4,8 @@
 //! with the number of local subscribers, as in Redis Cluster. Delivery is at most once. A slow subscriber is
 //! disconnected at the same limits as in Redis (see `connection`).
 //!
-//! Shard channels are a separate namespace. Their messages travel like all others, under a reserved prefix.
+//! Shard channels (`SSUBSCRIBE`, `SPUBLISH`) are a separate namespace. Their messages travel like all others, with a
+//! reserved prefix before the channel's name.
 //!
 //! The event loops change the table, and queries from peers read it. Its size is limited by the total bytes of its
 //! names.
@@ -89,6 +90,7 @@ impl Topic {
     }
 }
 
+/// A channel's name or a pattern.
 type Name = Box<[u8]>;
 /// The subscribers of each channel or pattern, by client id.
 type Topics = BTreeMap<Name, BTreeMap<u64, ConnectionKey>>;
@@ -123,6 +125,7 @@ impl ClientSubscriptions {
         }
     }
 
+    /// Copies the counts to the client's handle, for `CLIENT LIST`.
     fn report_counts(&self, handle: &ClientHandle) {
         handle.set_subscription_counts([
             self.channels.len(),
@@ -141,6 +144,7 @@ struct Table {
     channels: Topics,
     patterns: Topics,
     shard_channels: Topics,
+    /// The estimated memory of all subscriptions, at most `TABLE_BYTES_MAX`.
     bytes: usize,
 }
 
@@ -155,6 +159,7 @@ impl Table {
 
     /// Adds a subscription. Returns `false` if the table is full.
     fn add(&mut self, topic: Topic, name: &Name, key: ConnectionKey) -> bool {
+        // The name is stored twice: here and in the client's own set.
         let bytes = SUBSCRIPTION_BYTES + 2 * name.len();
         if self.bytes + bytes > TABLE_BYTES_MAX {
             return false;
@@ -179,7 +184,7 @@ impl Table {
 
 impl Subscriptions {
     /// Returns `false` if a channel certainly has no subscriber. It neither blocks nor matches patterns, so any thread
-    /// may call it.
+    /// may call it: if the table is locked or has any pattern, the answer is `true`.
     pub(super) fn may_have_subscribers(&self, channel: &[u8]) -> bool {
         self.0.try_lock().is_none_or(|table| match channel.strip_prefix(SHARD_PREFIX) {
             Some(channel) => table.shard_channels.contains_key(channel),
@@ -311,6 +316,7 @@ impl Subscriptions {
                 tally.add_counts(channels.iter().map(count));
             }
             SubscriptionQuery::Patterns => {
+                // Only the number of distinct patterns in the cluster matters, so report a short hash of each.
                 let hash = |name: &Name| ByteBuf::from(XxHash3_64::oneshot(name).to_le_bytes());
                 tally.names.extend(table.patterns.keys().map(hash));
             }
@@ -358,6 +364,7 @@ mod tests {
             let entry = (topic == Topic::Channel, name.clone(), key.id);
             if model.contains(&entry) {
                 table.remove(topic, &name, key);
+                // A second removal must change nothing.
                 table.remove(topic, &name, key);
                 model.remove(&entry);
             } else {

@@ -36,6 +36,7 @@ pub(super) fn answer(
             sharded,
             channels: rest.iter().map(ByteBuf::from).collect(),
         },
+        // The remaining subcommands, `CHANNELS` and `SHARDCHANNELS`, take at most one pattern.
         _ if rest.len() > 1 => return Refusal::Surplus.write(arguments, replies),
         _ if rest.at(0).len() > PATTERN_BYTES_MAX => return replies.error(PATTERN_TOO_LONG),
         _ => SubscriptionQuery::Channels { sharded, pattern: rest.get(0).map(ByteBuf::from) },
@@ -51,6 +52,7 @@ pub(super) fn answer(
     });
 }
 
+/// Builds the reply from the subscriptions that were collected for `query`. `Answer::Misread` is an error reply.
 fn reply(query: SubscriptionQuery, tally: Tally) -> Answer {
     let bulk = |name: ByteBuf| Answer::Bulk(name.into_vec());
     match query {

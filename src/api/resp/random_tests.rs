@@ -23,6 +23,8 @@ struct SequentialStore {
 }
 
 impl SequentialStore {
+    /// Parses and applies one request at the wall time `now`, in milliseconds, and checks that it gets a complete
+    /// reply.
     fn execute(&mut self, request: &[u8], now: u64) {
         let request = first_request(request);
         let arguments = request.arguments();
@@ -46,6 +48,7 @@ impl SequentialStore {
         assert!(replies.into_buffer().ends_with(b"\r\n"));
     }
 
+    /// Executes a task after a round trip through the log's encoding, checks the cells that it writes, and merges them.
     fn apply(&mut self, task: &Task<'_>, now: u64, replies: &mut Replies) {
         let bytes = task.encode(false);
         let task = Task::decode(&bytes).unwrap();
@@ -65,7 +68,7 @@ impl SequentialStore {
             self.store.merge(stamp, seq, cell);
             self.store.clear_displaced();
         }
-        // Tombstones may be collected at any time, and no visible result may depend on them.
+        // Tombstones may be collected at any time, so collect them now and then: the checks must pass either way.
         if self.lamport.is_multiple_of(3) {
             self.store.collect_everything();
         }

@@ -1,9 +1,10 @@
 //! Reports one connection's commands to the statistics, the slow log and the monitors.
 //!
-//! Timing costs one clock read per command, because a command is taken to begin when the previous command of the same
-//! event loop tick ends. If its reply is deferred to the log or another node, it lasts until that reply arrives. A
-//! blocking command is counted when it begins, without its wait. Queued commands are reported when `EXEC` is accepted,
-//! and their time is attributed to `EXEC`.
+//! Timing costs one clock read per command, because a command is taken to begin when the connection's previous command
+//! in the same *tick* (iteration of the event loop) ends. A command whose reply is *deferred*, because it comes later
+//! from the log or another node, lasts until that reply arrives. A blocking command is counted when it begins, without
+//! its wait. The commands of a transaction are reported when `EXEC` is accepted, and their time is attributed to
+//! `EXEC`.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -56,7 +57,8 @@ impl Recorder {
         Self { began: Instant::now(), pending: VecDeque::new(), queued: Vec::new() }
     }
 
-    /// Starts the clock. A connection's tick begins only when all replies of its previous tick are known.
+    /// Starts the clock for a tick. A connection executes again only after all its deferred replies have arrived, so no
+    /// pending command is lost here.
     pub(super) fn begin_tick(&mut self) {
         self.pending.clear();
         self.began = Instant::now();
@@ -67,7 +69,8 @@ impl Recorder {
         self.began
     }
 
-    /// Reports a request whose reply was written at the [position](Replies::position) `start`.
+    /// Reports a request. Its reply begins at `reply_offset`, or is the deferred reply at `deferred_index` if that
+    /// exists. This pair is the `Replies::position` from before the request.
     #[inline]
     pub(super) fn record(
         &mut self,
@@ -119,7 +122,7 @@ impl Recorder {
         }
     }
 
-    /// Reports a command whose reply has arrived.
+    /// Reports a command whose deferred reply has arrived.
     pub(super) fn answered(
         &mut self,
         shared: &Shared,
@@ -139,7 +142,8 @@ impl Recorder {
         }
     }
 
-    /// Reports or discards the queued commands, if `verb` ends their transaction.
+    /// Handles a command that was executed while others are queued. An accepted `EXEC` reports the queued commands, and
+    /// any other end of the transaction discards them.
     fn end_transaction(
         &mut self,
         shared: &Shared,

@@ -15,7 +15,8 @@ pub(super) fn redacted<'a>(
         move |index: usize, keyword: &[u8]| arguments.at(index).eq_ignore_ascii_case(keyword);
     let is_secret = move |index: usize| match verb {
         Verb::Auth => index > 0,
-        // Only what is known to be harmless is shown, so a misplaced password stays hidden too.
+        // `HELLO [protover [AUTH username password] [SETNAME name]]`. Show only what is known to be harmless, so that a
+        // misplaced password stays hidden too.
         Verb::Hello => {
             let is_credential =
                 (1..=2).any(|back| index > back && argument_is(index - back, b"auth"));
@@ -26,6 +27,7 @@ pub(super) fn redacted<'a>(
                 || argument_is(index - 1, b"setname");
             is_credential || !is_harmless
         }
+        // Hide the values of settings such as `requirepass` and `masterauth`.
         Verb::ConfigSet if index > 2 => {
             let name = arguments.at(index - 1).to_ascii_lowercase();
             name.ends_with(b"pass") || name.ends_with(b"auth")

@@ -5,8 +5,9 @@
 //! to check the version.
 //!
 //! An aggregate is written as a header followed by its elements: `map(2)` must be followed by two keys and two values.
-//! Only each command's tests check that. The replies of a whole batch accumulate here and are sent in one write. A
-//! *deferred* reply, whose outcome the shard delivers later, reserves its position with [`Replies::later`].
+//! Nothing enforces that count, except each command's tests. The replies of a whole batch accumulate here and are sent
+//! in one write. A *deferred* reply, whose outcome the shard delivers later, reserves its position with
+//! [`Replies::later`].
 //!
 //! Source: the RESP3 specification (antirez, 2018) and Redis 7's `networking.c` (`addReply…`).
 
@@ -76,7 +77,7 @@ impl Replies {
         self.reserve(token, |outcome, replies| write(outcome.into(), replies));
     }
 
-    /// Reserves the position of the reply to a task whose outcome is deferred.
+    /// Like `later`, for a `write` that takes the task's `Outcome` instead of the public `Reply`.
     pub(super) fn reserve(
         &mut self,
         token: Token,
@@ -300,9 +301,9 @@ impl Replies {
 
     /// Writes a double as the shortest text that parses back to the same value; in RESP2, as a bulk string.
     ///
-    /// Exponents appear in the same cases and form as in Redis 7.0 (C's `%.17g`). There are fewer digits than in that
-    /// version (0.1, not 0.10000000000000001), as in Redis 7.2 and later. Negative zero keeps its sign here; Redis
-    /// reports a score of zero without a sign, except in large sorted sets.
+    /// Exponents appear in the same cases and form as in Redis 7.0 (C's `%.17g`). The digits are those of Redis 7.2 and
+    /// later (0.1, not 0.10000000000000001). Negative zero keeps its sign here, whereas Redis reports a score of zero
+    /// without a sign, except in large sorted sets.
     pub fn double(&mut self, number: f64) {
         let text = score(number);
         match self.protocol {
@@ -367,6 +368,7 @@ impl Replies {
         self.header(kind, i64::try_from(length).unwrap_or(i64::MAX));
     }
 
+    /// Writes a line with a type byte and a number, such as `*3` or `:-1`.
     #[inline]
     fn header(&mut self, kind: u8, number: i64) {
         let mut digits = itoa::Buffer::new();
@@ -418,6 +420,7 @@ impl Answer {
                 }
             }
             Self::Refused(refused) => replies.error(refused.to_string()),
+            // Any other error, with the text for the client.
             Self::Misread(text) => replies.error(text),
         }
     }
@@ -436,7 +439,6 @@ mod tests {
         })
     }
 
-    /// Types that both versions have are encoded identically.
     #[test]
     fn common_replies() {
         let same = |write: fn(&mut Replies), expected: &str| {
@@ -453,7 +455,6 @@ mod tests {
         same(|it| it.array(3), "*3\r\n");
     }
 
-    /// RESP3 types fall back to the RESP2 encoding that Redis uses.
     #[test]
     fn replies_by_version() {
         let each = |write: fn(&mut Replies), expected: [&str; 2]| {

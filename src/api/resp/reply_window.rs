@@ -1,9 +1,9 @@
 //! Limits how many deferred replies a client may have in flight. A reply is *deferred* if its outcome arrives later,
 //! for example from the log or from another node.
 
-/// The approximate memory budget for one client's deferred replies, estimated from the size of its recent replies. A
-/// client that suddenly reads much larger values can exceed it: it may have as many replies in flight as fitted before,
-/// or 16 if it is new.
+/// The approximate memory budget for one client's deferred replies. Their size is estimated from the client's recent
+/// replies, so a client that suddenly reads much larger values can exceed the budget: it may have as many replies in
+/// flight as fitted before, or `INITIAL_LIMIT` if it is new.
 const DEFERRED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The approximate memory overhead of a deferred reply, beyond its own bytes.
@@ -18,7 +18,6 @@ pub(super) struct ReplyWindow {
 }
 
 impl Default for ReplyWindow {
-    /// A new client may have 16 replies in flight.
     fn default() -> Self {
         Self { longest: DEFERRED_BYTES_MAX / 16 }
     }

@@ -14,7 +14,9 @@ const WITHHELD_BYTES_MAX: usize = 4 << 20;
 /// The part of a pipeline that has no replies yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PipelineRemainder {
+    /// The pipeline has ended.
     Nothing,
+    /// The remainder is executing, or is about to be retried.
     Running,
     /// The remainder may block indefinitely, and write afterwards.
     Blocked,
@@ -23,7 +25,9 @@ pub(super) enum PipelineRemainder {
 /// The state of one connection's current pipeline.
 #[derive(Debug, Default)]
 pub(super) struct RetryGuard {
+    /// Whether any reply of this pipeline has been passed on for sending.
     has_replied: bool,
+    /// Whether the pipeline may have written or published.
     has_effect: bool,
     withheld: Vec<u8>,
 }
@@ -50,6 +54,7 @@ impl RetryGuard {
         }
     }
 
+    /// Moves `replies` behind the withheld ones, and moves all of them back once the error code can be decided.
     #[cold]
     fn withhold(&mut self, replies: &mut Vec<u8>, remainder: PipelineRemainder) {
         self.withheld.append(replies);
@@ -61,6 +66,7 @@ impl RetryGuard {
         }
         *replies = std::mem::take(&mut self.withheld);
         if self.has_effect || remainder != PipelineRemainder::Nothing {
+            // The pipeline has had an effect or may still have one, so turn `-TRYAGAIN …` into `-ERR TRYAGAIN …`.
             replies.splice(1..1, *b"ERR ");
         }
     }

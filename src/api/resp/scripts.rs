@@ -1,7 +1,7 @@
-//! The `SCRIPT` commands, and finding the script of a call.
+//! Answers the `SCRIPT` commands, and finds or compiles the script that an `EVAL` or `EVALSHA` runs.
 //!
-//! A request that names a script which this node lacks is held while the node asks its peers. Like a request that
-//! waits for a loading node, it stays in the input buffer, so a pipeline keeps its order.
+//! A request that names a script which this node lacks is *held* while the node asks its peers: it stays in the
+//! connection's input buffer and is retried, so a pipeline keeps its order.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -21,8 +21,8 @@ use crate::task;
 /// The most scripts that one `SCRIPT EXISTS` asks the peers for: under 1 MB of digests.
 const LOOKUP_SHAS_MAX: usize = 16 << 10;
 
-/// How long a connection caches that no peer had a script. A `SCRIPT LOAD` at a peer still reaches this node in the
-/// meantime.
+/// How long a connection remembers that no peer had a script, and does not ask again. A `SCRIPT LOAD` at a peer still
+/// reaches this node in the meantime.
 const MISS_TIME: Duration = Duration::from_secs(1);
 
 const NOSCRIPT: CommandError = CommandError::Text("NOSCRIPT No matching script. Please use EVAL.");
@@ -32,7 +32,7 @@ const NOSCRIPT: CommandError = CommandError::Text("NOSCRIPT No matching script. 
 pub(super) struct ScriptLookup {
     /// The requested digests, sorted.
     shas: Vec<Sha>,
-    /// When the lookup ended. The cell is empty while the lookup runs.
+    /// When the lookup ended. `None` before the first lookup; the `OnceLock` is empty while a lookup runs.
     ended: Option<Arc<OnceLock<Instant>>>,
     is_holding: bool,
 }
@@ -60,8 +60,8 @@ impl ScriptLookup {
         self.is_holding
     }
 
-    /// Starts a lookup of the `missing` scripts, unless a recent one covers them. Returns whether the request must
-    /// wait.
+    /// Starts a lookup of the `missing` scripts, unless a running or recent one covers them. Returns whether the
+    /// request must wait. `was_holding` says that this request was held before, so that the last lookup is its own.
     fn waits_for(
         &mut self,
         scripts: &Arc<Scripts>,
@@ -71,8 +71,11 @@ impl ScriptLookup {
         let is_already_requested =
             was_holding || missing.iter().all(|it| self.shas.binary_search(it).is_ok());
         match self.ended.as_ref().filter(|_| is_already_requested).map(|ended| ended.get()) {
+            // The lookup is still running.
             Some(None) => return true,
+            // The lookup did not find the scripts, so execute the request without them.
             Some(Some(ended)) if was_holding || ended.elapsed() < MISS_TIME => return false,
+            // There is no peer to ask.
             _ if !scripts.are_shared() => return false,
             _ => {}
         }
@@ -99,6 +102,7 @@ pub(super) fn script_of(
     if by_sha && name.len() != Sha::LENGTH {
         return Err(NOSCRIPT);
     }
+    // Report an invalid `numkeys` before a missing or invalid script.
     Invocation::key_count(call.arguments)?;
     if by_sha {
         return find(scripts, name).ok_or(NOSCRIPT).map(Some);
@@ -108,7 +112,8 @@ pub(super) fn script_of(
     Ok(Some(script))
 }
 
-/// Answers a subcommand of `SCRIPT`. In a transaction, the reply does not wait for the peers.
+/// Answers a subcommand of `SCRIPT`. The reply to `LOAD` or `FLUSH` waits until the change has been announced to the
+/// peers, except in a transaction.
 pub(super) fn answer(
     shared: &Shared,
     Call { command, arguments }: Call<'_, '_>,
@@ -160,6 +165,7 @@ fn execute_subcommand(
             return Some((scripts.flush(), Answer::Ok));
         }
         "flush" => replies.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
+        // `SCRIPT KILL`.
         _ => replies.error("NOTBUSY No scripts in execution right now."),
     }
     None
@@ -169,6 +175,7 @@ fn find(scripts: &Scripts, sha: &[u8]) -> Option<Arc<Script>> {
     scripts.get(&Sha::parse(sha)?)
 }
 
+/// Compiles `source`, unless the cache has the script.
 fn compile(scripts: &Scripts, source: &[u8]) -> Result<Arc<Script>, CommandError> {
     let cached = find(scripts, sha1_hex(source).as_bytes());
     cached.map_or_else(|| Script::compile(source).map(Arc::new), Ok)

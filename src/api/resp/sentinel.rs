@@ -2,7 +2,8 @@
 //!
 //! Every node accepts every command, so there is nothing to elect. A ready node reports itself as the master, and its
 //! peers as replicas and sentinels. A node that is not ready reports a ready peer as the master, or itself if there is
-//! none. If it is also cut off, it reports no master, and the client tries the next address in its list.
+//! none. If there is none and the node is also *cut off* (the members that it cannot reach may be a majority), it
+//! reports no master, and the client tries the next address in its list.
 
 use std::net::SocketAddr;
 
@@ -25,6 +26,7 @@ const NO_QUORUM: &[u8] =
 
 /// The addresses and readiness of the Redis listeners, as this node reports them to a client.
 pub(super) struct SentinelView {
+    /// This node's own listener.
     pub(super) this: PeerListener,
     /// The peers that have responded.
     pub(super) peers: Vec<PeerListener>,
@@ -32,8 +34,8 @@ pub(super) struct SentinelView {
 }
 
 impl SentinelView {
-    /// Builds the view for a client that has connected to `local`. A ready node queries its peers only if
-    /// `needs_peers`, because a peer that has just died would delay the reply.
+    /// Builds the view for a client that has connected to the address `local`. A ready node queries its peers only if
+    /// `needs_peers` is set, because a peer that has just died would delay the reply.
     pub(super) async fn collect(node: &Node, local: SocketAddr, needs_peers: bool) -> Self {
         let is_ready = node.redis().is_ready_for_clients().await;
         let this =
@@ -46,6 +48,7 @@ impl SentinelView {
         Self { this, peers, is_cut_off: !is_ready && node.redis().is_cut_off().await }
     }
 
+    /// Returns the listener to report as the master, by the rule in the module's header.
     pub(super) fn master(&self) -> Option<PeerListener> {
         let ready = [&self.this].into_iter().chain(&self.peers).find(|it| it.is_ready);
         ready.copied().or((!self.is_cut_off).then_some(self.this))
@@ -84,12 +87,14 @@ pub(super) fn answer(
         let view = SentinelView::collect(&node, local, needs_peers).await;
         let asks_for_master = !needs_peers && subcommand != "ckquorum";
         if asks_for_master && view.master() == Some(view.this) {
+            // Remember to disconnect the clients at this address if this node stops being the master.
             referrals.add(local);
         }
         reply(&node, subcommand, &names, &view)
     });
 }
 
+/// Builds the reply to a subcommand. `names` are the master names that the client has asked for.
 fn reply(node: &Node, subcommand: &str, names: &[String], view: &SentinelView) -> Answer {
     let (this, peers, is_down) = (view.this, &view.peers, view.master().is_none());
     let master = view.master().unwrap_or(this);
@@ -133,7 +138,9 @@ fn reply(node: &Node, subcommand: &str, names: &[String], view: &SentinelView) -
             "OK {} usable Sentinels. Quorum and failover authorization can be reached",
             node.redis().link_count() + 1
         )),
+        // `Misread` is an error reply.
         "ckquorum" => Answer::Misread(NO_QUORUM.to_vec()),
+        // `REPLICAS` or `SLAVES`.
         _ => {
             let replicas = peers.iter().chain([&this]).filter(|it| it.node != master.node);
             Answer::Array(replicas.map(describe_replica).collect())

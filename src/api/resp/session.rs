@@ -6,13 +6,16 @@
 //! clients of the tick share. The batch is limited in commands and time, and each client's share of it by the size of
 //! its replies.
 //!
+//! A request that cannot execute yet is *held*: it goes back into the input buffer and is retried. A command whose
+//! outcome arrives after the tick has a *deferred* reply, and its task is *in flight* until then.
+//!
 //! A request is validated in the same order as in Redis 7 (`server.c`: `processCommand`): the command exists, its arity
 //! is right, the client has authenticated, and the command is supported.
 //!
 //! The submodules execute the commands that need the session's state:
 //!
 //! - `operate` parses (`protocol::command::parse`), submits and answers commands on keys. `protocol::order` keeps a
-//!   pipeline's order while outcomes are pending.
+//!   pipeline's order while tasks are in flight.
 //! - `transaction` combines the commands between `MULTI` and `EXEC` into one task.
 //! - `blocking` prepares the commands that wait for a write.
 //! - `extensions` has the `QUORUMOR.*` commands, which Redis lacks.
@@ -79,7 +82,8 @@ const NO_PASSWORD: &str = "ERR AUTH <password> called without any password confi
 pub enum Pause {
     /// Everything that arrived has been executed.
     Drained,
-    /// The reply buffer is full, or the next request cannot execute yet. Send the replies, then run again.
+    /// The reply buffer is full, the next request cannot execute yet, or a blocking command must run first. Send the
+    /// replies, then run again.
     Full,
     /// The client waits for a write to replicate. Send the replies, perform the wait, pass its result to
     /// `Session::found`, then run again.
@@ -122,6 +126,7 @@ enum ReplyMode {
 /// How the session continues after a command.
 enum SessionFlow {
     Continue,
+    /// Pause until a write has replicated.
     Wait(Wait),
     /// Run the command stored in [`Session::blocking`].
     Block,
@@ -141,6 +146,7 @@ pub struct Session {
     reply_mode: ReplyMode,
     /// Whether the client has identified itself as an import or a restore, with the library name [`COPY_LIBRARY`].
     is_importing: bool,
+    /// The client's recent writes, for `WAIT` and `QUORUMOR.STAMP`.
     pub(super) writes: Writes,
     /// The writes that the pending [`Wait`] refers to.
     pub(super) wait_target: WaitTarget,
@@ -154,6 +160,7 @@ pub struct Session {
     transaction: Transaction,
     /// The blocking command that has to end before the next request.
     pub(super) blocking: Option<Box<BlockingCommand>>,
+    /// Holds this client's commands while clients that are blocked on the same keys must be served first.
     pub(super) precedence: Precedence,
     /// Identifies the session's connection.
     pub(super) key: ConnectionKey,
@@ -162,7 +169,9 @@ pub struct Session {
     subscribed: ClientSubscriptions,
     command_cache: CommandLookupCache,
     pub(super) recorder: Recorder,
+    /// Holds requests while the node catches up.
     loading: LoadingGate,
+    /// Holds requests while a script is fetched from the peers.
     script_lookup: ScriptLookup,
     /// The latency class of the commands executed in this tick, if any.
     pub(super) executed_class: Option<CommandClass>,
@@ -213,8 +222,10 @@ impl Session {
         self.protocol
     }
 
-    /// Executes the buffered requests in `batch` until one would have to wait. If they used the shard, the replies must
-    /// not be sent before the journal is durable up to the position, if any, that finishing the batch returns.
+    /// Executes the buffered requests in `batch` until one would have to wait.
+    ///
+    /// If they may have written, the caller must hold back the replies until the journal is durable up to the position
+    /// that `Batch::finish` returns, if any.
     pub(super) fn run(
         &mut self,
         shared: &Shared,
@@ -276,8 +287,8 @@ impl Session {
     /// Prefetches the keys of the next pipelined requests into the CPU cache. Returns the number of requests covered.
     #[inline]
     fn prefetch(&self, batch: &mut Batch<'_>, requests: &Requests) -> u64 {
-        // Prefetching is useless in these cases: this thread does not read the keys, or they are stored under other
-        // names.
+        // Prefetching is useless if this thread will not read the keys (the client has not authenticated, or the mode
+        // is strong), or if they are stored under other names (outside database 0).
         if !self.authenticated
             || batch.requests.router.mode() != Mode::Eventual
             || self.handle.database() != Database::DEFAULT
@@ -324,7 +335,8 @@ impl Session {
         if self.authenticated { Trust::Authenticated } else { Trust::Stranger }
     }
 
-    /// Executes one request, and suppresses its reply if `CLIENT REPLY` says so.
+    /// Executes one request, and suppresses its reply if `CLIENT REPLY` says so. Sets `last_command`, which `CLIENT
+    /// LIST` shows, if the command is accepted.
     #[inline]
     fn request(
         &mut self,
@@ -346,6 +358,7 @@ impl Session {
             }
             _ => Gate::Execute,
         };
+        // For the statistics, a request counts as rejected unless it gets as far as being queued or executed.
         let mut disposition = RequestDisposition::Rejected(match lookup {
             Ok(command) | Err(Refusal::Arity(command)) => Some(command),
             Err(_) => None,
@@ -389,6 +402,7 @@ impl Session {
             if !always_replies {
                 replies.suppress(start);
             }
+            // A command that waits or is retried has not used up a `CLIENT REPLY SKIP` yet.
             if !matches!(next, SessionFlow::Wait(_) | SessionFlow::Block | SessionFlow::Retry) {
                 self.advance_reply_mode();
             }
@@ -537,6 +551,7 @@ impl Session {
             }
             Verb::Echo => replies.bulk(arguments.at(1)),
             Verb::Wait => return self.wait(batch, arguments, replies),
+            // The `Own` verbs are the `QUORUMOR.*` commands.
             Verb::OwnStamp => self.stamp(shared, batch, replies),
             Verb::OwnTrace => return self.trace(shared.node(), arguments, replies),
             Verb::OwnWaitfor => return self.wait_for(shared.node(), arguments, replies),
@@ -556,9 +571,10 @@ impl Session {
         SessionFlow::Continue
     }
 
-    /// Whether this command may run now, because no blocked client has to be served first.
+    /// Returns `false` if this command must wait until the clients that are blocked on its keys have been served.
     fn may_run_now(&mut self, shared: &Shared, call: Call<'_, '_>) -> bool {
-        // A blocking command joins the wait queue itself, and a stale read must not wait for a quorum.
+        // Two kinds of command never wait: a blocking command, which joins the wait queue itself, and a stale read,
+        // because serving the blocked clients may need a quorum.
         let is_stale = self.handle.reads_locally() && call.command.flags.has(Flags::READONLY);
         blocking::may_wait(call.command, call.arguments)
             || is_stale
@@ -621,7 +637,8 @@ impl Session {
             },
             Verb::ClientId => replies.integer(i64::try_from(self.handle.id()).unwrap_or(i64::MAX)),
             Verb::ClientInfo => shared.clients().reply_one(&self.handle, replies),
-            // The target client's blocking command may be waiting for this client's writes to finish.
+            // The target's blocking command may be waiting for this client's writes to be answered. So let those writes
+            // finish before waiting for the target.
             Verb::ClientKill | Verb::ClientUnblock if self.precedence.is_feeding() => {
                 return SessionFlow::Retry;
             }
@@ -635,6 +652,7 @@ impl Session {
                     replies.ok();
                 }
             }
+            // `CLIENT NO-EVICT` and `CLIENT NO-TOUCH` are accepted, and have no effect.
             Verb::ClientToggle => match arguments.at(2).to_ascii_lowercase().as_slice() {
                 b"on" | b"off" => replies.ok(),
                 _ => replies.error("ERR syntax error"),
@@ -677,8 +695,8 @@ impl Session {
             return SessionFlow::Continue;
         };
         let dot = self.writes.last().map(|write| write.dot);
-        // Routed writes may have gone to different replicas, so a copy of the last write does not imply copies of the
-        // others.
+        // In a partitioned cluster the client's writes may have gone to different replicas, so a copy of the last write
+        // does not imply copies of the others. Wait for all of them there.
         self.wait_target.writes = match batch.place() {
             Place::Remote => self.writes.all(),
             Place::Local | Place::Logged => self.writes.last().into_iter().collect(),
@@ -845,6 +863,7 @@ impl Session {
                     names,
                     replies,
                 );
+                // `quorumor watch` runs over reserved shard channels.
                 if topic == Topic::Shard
                     && let Err(error) = names.iter().try_for_each(|name| watch::serve(shared, name))
                 {
@@ -910,6 +929,7 @@ fn not_for_subscribers(name: &str) -> String {
     )
 }
 
+/// Writes the error for an invalid client name, library name or library version. `subject` says which.
 fn reply_bad_name(subject: &str, name: &[u8], replies: &mut Replies) {
     replies.error(match name.len() {
         ..=NAME_BYTES_MAX => {

@@ -42,6 +42,7 @@ impl Default for Settings {
 #[derive(Clone)]
 pub struct Password {
     key: hmac::Key,
+    /// One HMAC for each accepted encoding of the password.
     tags: Vec<hmac::Tag>,
 }
 

@@ -30,7 +30,8 @@ use crate::server::rpc::redis::{SubscriptionQuery, Tally};
 use crate::server::{Answers, Listener, Node};
 use crate::task;
 
-/// Passes each `SSUBSCRIBE` to the task of its `quorumor watch` channel. Removing an entry ends the task.
+/// The running `quorumor watch` tasks, by channel name. Each `SSUBSCRIBE` to a channel is passed to its task, as a
+/// request for more events. Removing an entry ends the task.
 pub(super) type WatchChannels = Arc<Mutex<BTreeMap<Vec<u8>, Sender<()>>>>;
 
 /// One event loop's handle to the listener's shared state, together with the loop's own queue and buffers.
@@ -38,18 +39,21 @@ pub struct Shared {
     /// This event loop. `loop_index` is its index in `threads`.
     pub(super) thread: Arc<Thread>,
     pub(super) loop_index: usize,
-    /// This loop's buffers for reading.
+    /// This loop's pool of read buffers.
     pub(super) inputs: Buffers,
+    /// Issues the tokens of requests whose outcomes arrive later, and delivers those outcomes to this loop.
     pub(super) answers: Arc<Answers>,
 
+    // The remaining fields are the same for all event loops of the listener.
     pub(super) threads: Arc<Threads>,
     pub(super) node: Node,
     pub(super) settings: Settings,
     pub(super) address: SocketAddr,
     pub(super) clients: Arc<Clients>,
-    /// Receives the pub/sub messages that are published at peers.
+    /// Keeps the node's key changes, and the pub/sub messages that are published elsewhere, coming to this listener.
     pub(super) listener: Arc<Listener>,
     pub(super) subscriptions: Arc<Subscriptions>,
+    /// The messages that this listener's clients have published, in sending order.
     pub(super) outbox: Arc<Outbox>,
     /// The settings of keyspace notifications.
     pub(super) notify: Arc<NotifyFlags>,
@@ -57,9 +61,11 @@ pub struct Shared {
     pub(super) clients_max: Arc<AtomicUsize>,
     /// The rate of commands, for `INFO`.
     pub(super) rate: Arc<Rate>,
+    /// The clients that are blocked in `BLPOP` and similar commands.
     pub(super) waiting: Arc<BlockedClients>,
     pub(super) slowlog: Arc<SlowLog>,
     pub(super) monitors: Arc<Monitors>,
+    /// Redis' encoding settings, which are only remembered.
     pub(super) thresholds: Arc<Thresholds>,
     /// If set, every connection uses TLS.
     pub(super) tls: Option<Tls>,
@@ -101,6 +107,7 @@ impl Shared {
                 self.threads.broadcast(|| Completion::Published(Arc::clone(&messages)));
             }
             if !messages.is_empty() {
+                // Exclude this listener, whose subscribers have just been served.
                 self.node().requests().publish(&messages, Some(&self.listener));
             }
         });

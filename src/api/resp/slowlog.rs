@@ -24,7 +24,8 @@ const ENTRIES_MAX: usize = 10_000;
 /// How many entries `SLOWLOG GET` returns without a count.
 const SHOWN_DEFAULT: usize = 10;
 
-/// The shortened arguments of a command, each after a length byte. A typical command needs no allocation.
+/// The shortened arguments of a command, each preceded by one byte with its length. A typical command fits inline, and
+/// needs no allocation.
 #[derive(Debug, Default)]
 pub(super) struct Excerpt(SmallVec<[u8; 192]>);
 
@@ -32,6 +33,7 @@ impl Excerpt {
     pub(super) fn of(command: &Command, arguments: Arguments<'_>) -> Self {
         let mut excerpt = Self::default();
         let count = arguments.len();
+        // If arguments are left out, the last place goes to a note with their number.
         let shown = if count > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { count };
         for argument in redacted(command, arguments).take(shown) {
             match argument.split_at_checked(ARGUMENT_BYTES_MAX) {
@@ -49,7 +51,7 @@ impl Excerpt {
         excerpt
     }
 
-    /// Adds one argument of less than 256 bytes.
+    /// Adds one argument, the concatenation of `parts`. It must be shorter than 256 bytes.
     fn push(&mut self, parts: &[&[u8]]) {
         self.0.push(parts.iter().map(|part| part.len()).sum::<usize>() as u8);
         parts.iter().for_each(|part| self.0.extend_from_slice(part));
@@ -79,7 +81,7 @@ struct Entry {
 /// The slow log of one listener.
 #[derive(Debug)]
 pub(super) struct SlowLog {
-    /// Negative: nothing is logged.
+    /// A command is logged if it takes at least this long. A negative value turns the log off.
     threshold_micros: AtomicI64,
     length_max: AtomicUsize,
     next_id: AtomicUsize,

@@ -18,7 +18,8 @@ const ERROR_CODES_MAX: usize = 128;
 /// The first word of an error counts as its code only up to this length.
 const ERROR_CODE_BYTES_MAX: usize = 32;
 
-/// A counter that only one thread increments, but that any thread may reset.
+/// A counter that only one thread increments, but that any thread may reset. A reset only records the total, because
+/// zeroing it would race with the non-atomic increment.
 #[derive(Debug, Default)]
 pub(super) struct Counter {
     total: AtomicU64,
@@ -41,7 +42,7 @@ impl Counter {
     }
 }
 
-/// How a command's reply shows whether its keys exist.
+/// How a command's reply shows whether its keys exist, and so count as hits or misses.
 #[derive(Debug, Clone, Copy)]
 enum Lookup {
     /// The command reads no key.
@@ -98,7 +99,7 @@ pub(super) struct Stats {
     pub(super) counters: AtomicCounters,
 }
 
-/// See [`Counters`](super::shared::Counters).
+/// The counters that `Shared::counters` sums into the public `Counters`, which documents each.
 #[derive(Debug, Default)]
 pub(super) struct AtomicCounters {
     pub(super) connections: Counter,
@@ -172,6 +173,7 @@ impl Stats {
         let prefix = text.split(u8::is_ascii_whitespace).next().unwrap_or_default();
         let is_code = (1..=ERROR_CODE_BYTES_MAX).contains(&prefix.len())
             && prefix.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
+        // A script's error may begin with any word. Count it under `ERR` unless that word looks like a code.
         let code = std::str::from_utf8(prefix).ok().filter(|_| is_code).unwrap_or("ERR");
         let mut errors = self.errors.lock();
         if let Some(count) = errors.get_mut(code) {
@@ -235,6 +237,7 @@ impl Stats {
     }
 }
 
+/// Returns the memory address of a command's row in the static command table, which identifies the command.
 #[inline]
 fn address(command: &Command) -> usize {
     std::ptr::from_ref(command).addr()
@@ -243,6 +246,7 @@ fn address(command: &Command) -> usize {
 /// Whether a reply is a null or an empty collection.
 #[inline]
 fn is_null_or_empty(reply: &[u8]) -> bool {
+    // RESP3's null, RESP2's length -1, or an array, map or set of length 0.
     matches!(reply, [b'_', ..] | [b'$' | b'*', b'-', ..] | [b'*' | b'%' | b'~', b'0', ..])
 }
 
@@ -256,6 +260,7 @@ fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
 fn count_strings(reply: &[u8]) -> u64 {
     let (mut strings, mut rest) = (0, header(reply).map_or(&[][..], |(_, rest)| rest));
     while let Some((length, after)) = header(rest) {
+        // A string is followed by its bytes and CRLF, and a null (length -1) by nothing.
         let skipped = usize::try_from(length).map_or(0, |length| length + 2);
         strings += u64::from(skipped > 0);
         rest = after.get(skipped..).unwrap_or_default();

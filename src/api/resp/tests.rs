@@ -22,6 +22,7 @@ mod values_tests;
 /// How long a test waits for an expected event.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Starts a node without a data directory, which dials `peers`.
 fn node(peers: Vec<SocketAddr>) -> Node {
     let mut config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
     config.peers = peers;
@@ -32,6 +33,7 @@ fn open_at(node: &Node, settings: Settings) -> RespListener {
     RespListener::open(node.clone(), SocketAddr::from(([127, 0, 0, 1], 0)), settings).unwrap()
 }
 
+/// Starts a listener on a new node of its own.
 fn open(settings: Settings) -> RespListener {
     open_at(&node(Vec::new()), settings)
 }
@@ -61,6 +63,7 @@ impl Client {
         self.send(format!("{line}\r\n")).expect_reply(expected, line)
     }
 
+    /// Asserts that the next bytes received are exactly `expected`. `context` labels a failure.
     fn expect_reply(&mut self, expected: &str, context: &str) -> &mut Self {
         let mut received = vec![0; expected.len()];
         let result = self.0.read_exact(&mut received);
@@ -141,7 +144,7 @@ fn strings_are_set_read_and_deleted() {
         .check("MEMORY USAGE b SAMPLES 0", ":56\r\n");
 }
 
-/// `SET` parses its options as Redis does, and explains the ones that need strong mode.
+/// `SET` parses its options as Redis does. In eventual mode it refuses those that need strong mode, and says why.
 #[test]
 fn set_has_options() {
     let listener = open(Settings::default());

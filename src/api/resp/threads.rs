@@ -1,4 +1,5 @@
-//! Handles to all event loops of one listener, through which threads send them completions and read their statistics.
+//! Handles to all event loops of one listener. Other threads use them to queue results (`Completion`s) for a loop, and
+//! to read its statistics.
 //!
 //! The first loop accepts connections. Unless it is the only loop, it serves none, so that no command delays new
 //! clients.
@@ -17,12 +18,14 @@ pub(crate) const THREADS_MAX: usize = 128;
 pub(super) struct Thread {
     pub(super) completions: Arc<Completions>,
     pub(super) stats: Stats,
+    /// How many connections are assigned to this loop.
     pub(super) connections: AtomicUsize,
 }
 
+/// All event loops of one listener.
 pub(super) struct Threads {
     all: Box<[Arc<Thread>]>,
-    /// Held during a broadcast, so that all subscribers see one order.
+    /// Held during a broadcast, so that all subscribers see the messages in one order.
     order: Mutex<()>,
 }
 
@@ -47,6 +50,7 @@ impl Threads {
         &self.all[usize::from(self.all.len() > 1)..]
     }
 
+    /// Tells every loop to close, either at once or after it has sent its pending replies.
     pub(super) fn close(&self, immediately: bool) {
         self.all.iter().for_each(|it| it.completions.push(Completion::Close { immediately }));
     }
@@ -69,7 +73,7 @@ impl Threads {
         sum
     }
 
-    /// Makes the given connections retry the commands that were held for blocked clients.
+    /// Makes these connections retry the commands that had to wait until blocked clients were served.
     pub(super) fn resume(&self, keys: &[ConnectionKey]) {
         for keys in keys.chunk_by(|one, next| one.thread == next.thread) {
             self.all[keys[0].thread].completions.push(Completion::Resumed(keys.to_vec()));

@@ -59,7 +59,7 @@ impl Thresholds {
     }
 }
 
-/// One of the thresholds.
+/// One of the thresholds, as its index in `THRESHOLDS`.
 #[derive(Clone, Copy)]
 pub(super) struct Threshold(usize);
 

@@ -1,14 +1,15 @@
 //! Measures command latency on one connection.
 //!
-//! The commands that a connection executes in one tick of the event loop are timed together, from the start of the tick
-//! until the last reply may be sent. That includes waits for the disk and the quorum, and costs one clock read.
+//! The commands that a connection executes in one *tick* (iteration) of the event loop are timed together, from the
+//! start of the tick until the last reply may be sent. That includes waits for the disk and the quorum, and costs one
+//! clock read.
 
 use std::time::Instant;
 
 use super::command::{Command, Flags, Verb};
 use crate::server::redis::latency::{CommandClass, CommandLatency};
 
-/// Times one batch of commands at a time. Batches that begin meanwhile are not measured.
+/// Times the commands of one tick at a time. Ticks that begin during a measurement are not measured.
 #[derive(Debug, Default)]
 pub(super) struct Stopwatch(Option<Running>);
 
@@ -21,11 +22,13 @@ struct Running {
 }
 
 impl Stopwatch {
+    /// Starts a measurement, unless one is running. `waits` is the number of the connection's pending waits.
     pub(super) fn start(&mut self, began: Instant, class: CommandClass, waits: usize) {
         self.0.get_or_insert(Running { began, class, waits });
     }
 
-    /// Counts off the `ended` oldest waits, and records the latency once none is left.
+    /// Subtracts the waits that have just ended, which are always the oldest, and records the latency once none is
+    /// left.
     pub(super) fn advance(&mut self, ended: usize, latency: &CommandLatency) {
         let Some(running) = &mut self.0 else { return };
         running.waits = running.waits.saturating_sub(ended);

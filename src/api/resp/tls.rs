@@ -1,7 +1,8 @@
 //! TLS for Redis clients: the certificate files, and one connection's encryption.
 //!
-//! A [`TlsSession`] sits between a connection and its non-blocking socket. It buffers at most one write of
-//! ciphertext, so a client that does not read holds its replies back as it does without TLS.
+//! A [`TlsSession`] sits between a connection and its non-blocking socket. It buffers the ciphertext of at most one
+//! write. If a client does not read, its replies therefore stay in the connection's output buffer and apply
+//! backpressure, as they do without TLS.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
-/// The most socket reads per connection in one tick of the event loop; rustls takes 4 KiB or more each time.
+/// The most socket reads per connection in one iteration of the event loop; rustls takes 4 KiB or more each time.
 const READS_MAX: usize = 32;
 
 /// The first byte of a TLS handshake (RFC 8446, section 5.1).
@@ -30,6 +31,7 @@ const TLS_REQUIRED: &[u8] =
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use {} as the TLS {role}: {problem}", path.display())]
 pub(crate) struct TlsError {
+    /// What the file should hold: `certificate`, `key` or `client CA`.
     role: &'static str,
     path: PathBuf,
     problem: String,
@@ -137,8 +139,8 @@ pub(super) struct TlsSession {
 }
 
 impl TlsSession {
-    /// Reads plaintext, with the semantics of a non-blocking socket. `Interrupted` means that the caller should read
-    /// again in the next tick.
+    /// Reads plaintext into `space`, with the semantics of a non-blocking socket. `Interrupted` means that the caller
+    /// should read again in the event loop's next iteration.
     pub(super) fn read(&mut self, mut socket: &TcpStream, space: &mut [u8]) -> io::Result<usize> {
         if !self.has_begun {
             expect_handshake(socket, space)?;
@@ -146,6 +148,7 @@ impl TlsSession {
         }
         self.is_drained = false;
         let mut filled = 0;
+        // Alternate between taking the decrypted bytes and decrypting more from the socket.
         for _ in 0..READS_MAX {
             match self.connection.reader().read(&mut space[filled..]) {
                 Ok(0) => return Ok(filled),
@@ -161,6 +164,7 @@ impl TlsSession {
             }
             match self.connection.read_tls(&mut socket) {
                 Ok(_) => {}
+                // Return the plaintext so far. An error other than `WouldBlock` is left for the next call to find.
                 Err(error) if filled > 0 => {
                     self.is_drained = error.kind() == ErrorKind::WouldBlock;
                     break;
@@ -224,6 +228,7 @@ fn expect_handshake(mut socket: &TcpStream, scratch: &mut [u8]) -> io::Result<()
     Err(io::Error::new(ErrorKind::InvalidData, "the client does not use TLS"))
 }
 
+/// Encrypts plaintext. It accepts a write only once the previous ciphertext is sent.
 struct Writer<'a> {
     session: &'a mut TlsSession,
     socket: &'a TcpStream,

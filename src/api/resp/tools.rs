@@ -39,6 +39,7 @@ pub(super) fn answer(
             replies.ok();
         }
         Verb::LatencyReset => replies.integer(0),
+        // `LatencyEmpty` is `LATENCY HISTORY` or `LATENCY LATEST`.
         Verb::ModuleList | Verb::LatencyEmpty => replies.array(0),
         Verb::LatencyHistogram => replies.map(0),
         Verb::LatencyDoctor => {
@@ -119,6 +120,7 @@ fn doctor(status: &Status) -> String {
         "this counts keys, values and their metadata, and is not measured at the allocator";
     match status.memory_bytes_max {
         None => format!("{bytes} bytes, without a limit: {caveat}.\n"),
+        // Warn from 90% of the limit on.
         Some(max) if bytes >= max - max / 10 => format!(
             "{bytes} bytes of {max}: {caveat}. At the limit, writes are refused with OOM: delete \
              keys, or raise maxmemory on every node.\n"

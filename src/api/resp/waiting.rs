@@ -1,20 +1,25 @@
-//! Orders one listener's blocked clients (*waiters*) among themselves and against its other commands.
+//! Orders one listener's blocked clients (*waiters*, as in `BLPOP`) among themselves and against its other commands.
 //!
 //! A write *feeds* a key if it may give a waiter something to pop or read. Redis serves a key's waiters right after the
-//! command that fed it. Here, each *attempt* to execute a waiter's command is a separate request, whose reply may come
-//! later or from another node. The listener therefore keeps the order itself:
+//! command that fed it: if A waits in `BLPOP k`, and B sends `RPUSH k x` and `LPOP k`, then A gets `x`. Here, each
+//! *attempt* to execute a waiter's command is a separate request, whose reply may come later or from another node, so
+//! B's `LPOP` could overtake it. The listener therefore keeps the order itself:
 //!
 //! - Attempts are sent in *rounds* (unrelated to gossip rounds): the first waiters of a key together, oldest first. A
 //!   round follows each write that may feed the key, each new waiter and each wake-up by a replica.
-//! - From such a write until its rounds have ended, commands that name the key are held. They wait only for clients
-//!   that blocked before them, so a pipeline is not held again by the consumers that it has just served.
+//! - From such a write until its rounds have ended, commands that name the key are *held*: they stay in their
+//!   connection's input buffer and are retried. They wait only for clients that blocked before them, so a pipeline is
+//!   not held again by the consumers that it has just served.
 //! - A push is not held if all waiters pop from the other end of the list, nor is an append to a stream. The waiters
 //!   get the same elements either way, and producers would otherwise alternate with consumers, one round trip at a
 //!   time.
-//! - Only one event loop at a time executes commands on keys with waiters. Otherwise a pop that was admitted before a
-//!   push could be executed after it.
+//! - Only one event loop at a time, the *owner*, executes commands on keys with waiters. Otherwise a pop that was
+//!   admitted before a push could be executed after it.
 //!
-//! Not covered: keys that a script does not declare, and the order between listeners.
+//! The order is not kept for keys that a script does not declare, nor between listeners.
+//!
+//! `BlockedClients` is the state that all event loops share, and `Precedence` is one connection's part. `table` has the
+//! queues, and `blocked` drives one waiter's command.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -40,7 +45,7 @@ use crate::task;
 mod blocked;
 mod table;
 
-/// The size of the counting filter that lets commands on keys without waiters skip the table's lock.
+/// The number of counters in `BlockedClients::buckets`.
 const BUCKETS: usize = 4096;
 /// The value of `owner` when no event loop is the owner.
 const NO_OWNER: usize = usize::MAX;
@@ -51,12 +56,13 @@ pub(super) struct BlockedClients {
     threads: Arc<Threads>,
     table: Mutex<WaitTable>,
     count: AtomicUsize,
-    /// The event loop whose current batch has commands on keys with waiters. It changes only while `excluded` is
-    /// locked.
+    /// The index of the event loop whose current batch has commands on keys with waiters. It changes only while
+    /// `awaiting_owner` is locked.
     owner: AtomicUsize,
     /// The connections of other loops that wait for the owner's batch to end.
     excluded: Mutex<Vec<ConnectionKey>>,
-    /// The number of waiters per bucket of key hashes, across all databases.
+    /// A counting filter: the number of waiters per bucket of key hashes, across all databases. A command whose keys
+    /// all have empty buckets skips the table's lock.
     buckets: Box<[AtomicUsize]>,
     hasher: RandomState,
 }
@@ -64,6 +70,7 @@ pub(super) struct BlockedClients {
 /// The result of one attempt.
 #[derive(Debug)]
 pub(super) enum AttemptResult {
+    /// The command has its reply, which may be an error.
     Done(Outcome),
     /// The attempt found nothing. Holds the command to wait with, and its timeout.
     Blocked(Arc<BlockingCommand>, Duration),
@@ -73,18 +80,20 @@ pub(super) enum AttemptResult {
 pub(super) struct WaitQueueEntry {
     waiting: Arc<BlockedClients>,
     arrival: ArrivalNumber,
+    /// The filter buckets in which this client is counted.
     buckets: Vec<usize>,
     outcomes: Receiver<AttemptResult>,
 }
 
-/// Orders one connection's commands against the waiters.
+/// Decides when one connection's commands may run, so that waiters take precedence over them.
 #[derive(Debug, Default)]
 pub(super) struct Precedence {
-    /// The arrival number of the first waiter that came after this connection's buffered requests. Only earlier waiters
-    /// can hold them.
+    /// Set when a command is first held: the arrival number that the next waiter would have got then. Only waiters with
+    /// lower numbers can hold the connection's buffered requests.
     arrival: Option<ArrivalNumber>,
     /// The keys that this connection's unanswered writes may feed.
     feeding: Vec<StoredKeyName>,
+    /// Whether the last command is held.
     is_held: bool,
 }
 
@@ -156,7 +165,8 @@ impl BlockedClients {
         }
     }
 
-    /// Applies a change to the table, then starts the rounds and resumes the connections that it unblocks.
+    /// Applies a change to the table. Then, outside the lock, starts the rounds and resumes the connections that the
+    /// change has made ready.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut WaitTable) -> T) -> T {
         let mut table = self.table.lock();
         let result = change(&mut table);
@@ -167,6 +177,7 @@ impl BlockedClients {
         result
     }
 
+    /// Submits a round's attempts together in a background task, and applies their outcomes to the table.
     fn spawn(self: &Arc<Self>, mut round: AttemptRound) {
         let this = Arc::clone(self);
         task::spawn(async move {
@@ -181,8 +192,8 @@ impl BlockedClients {
 }
 
 impl WaitQueueEntry {
-    /// Waits for the result of the next attempt that the client requested or that serves it. Returns `None` once the
-    /// client has been removed.
+    /// Waits for the next result for this client: that of an attempt which it requested, or of any attempt that ends
+    /// its command. Returns `None` once the client has been removed.
     pub(super) async fn outcome(&self) -> Option<AttemptResult> {
         self.outcomes.recv().await.ok()
     }
@@ -254,13 +265,15 @@ impl Precedence {
         !self.is_held
     }
 
-    /// Ends the connection's event loop tick, and returns whether its last command was held. `has_more` says whether
-    /// buffered requests follow immediately.
+    /// Ends the connection's part in an iteration of the event loop, and returns whether its last command was held.
+    /// `has_more` says whether buffered requests follow immediately. If none do, later requests must wait for newer
+    /// waiters too, so the arrival number is forgotten.
     pub(super) fn end_tick(&mut self, has_more: bool) -> bool {
         self.arrival = self.arrival.filter(|_| has_more);
         std::mem::take(&mut self.is_held)
     }
 
+    /// Whether the connection has unanswered writes that may feed a key with waiters.
     #[inline]
     pub(super) fn is_feeding(&self) -> bool {
         !self.feeding.is_empty()
@@ -278,9 +291,12 @@ impl Precedence {
 /// What a command or transaction does to keys that may have waiters.
 #[derive(Default)]
 struct TouchedKeys<'a> {
+    /// The named keys that may have waiters, according to the filter.
     keys: Vec<&'a [u8]>,
     may_feed: bool,
+    /// Whether the keys may be in another database than the selected one.
     spans_databases: bool,
+    /// Whether the command names no keys, but must be ordered after the waiters of every key.
     affects_all_keys: bool,
 }
 
@@ -302,13 +318,15 @@ impl<'a> TouchedKeys<'a> {
     }
 }
 
-/// Whether a command may give a waiter something to pop or read.
+/// Whether a command may give a waiter something to pop or read. Redis flags the commands that add data `DENYOOM`.
 fn may_feed(command: &Command) -> bool {
     command.flags.has(Flags::DENYOOM)
         || matches!(command.name, "rename" | "renamenx" | "move" | "xgroup|setid")
         || matches!(command.run, Some(Run::Eval { .. })) && command.may_write()
 }
 
+/// Returns where a command appends, if that is all it does. An `XADD` that trims exactly (without `~`) does not count,
+/// because it may remove entries that a waiter should have got first.
 fn append_of(call: Call<'_, '_>) -> Option<Append> {
     let argument = |index| call.arguments.get(index).unwrap_or_default();
     let trims_exactly = |index| {
@@ -319,6 +337,7 @@ fn append_of(call: Call<'_, '_>) -> Option<Append> {
     match call.command.name {
         "lpush" => Some(Append::ListHead),
         "rpush" => Some(Append::ListTail),
+        // The trimming option follows the key, or `NOMKSTREAM` after the key.
         "xadd" if !trims_exactly(2) && !trims_exactly(3) => Some(Append::Stream),
         _ => None,
     }
@@ -338,7 +357,9 @@ fn awaited_keys<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], WaiterClass)> {
     let class = match command.name {
         "blpop" => WaiterClass::ListHead,
         "brpop" | "brpoplpush" => WaiterClass::ListTail,
+        // `BLMOVE source destination LEFT|RIGHT …`
         "blmove" => end(3),
+        // `BLMPOP timeout numkeys key… LEFT|RIGHT …`
         "blmpop" => end(3 + keys.len()),
         "xread" => WaiterClass::Reader,
         "xreadgroup" => WaiterClass::Group(group_of(arguments).into()),
@@ -349,6 +370,7 @@ fn awaited_keys<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], WaiterClass)> {
     keys.into_iter().enumerate().map(|(index, key)| (key, class(index))).collect()
 }
 
+/// Returns the consumer group that an `XREADGROUP` names.
 fn group_of(arguments: Arguments<'_>) -> &[u8] {
     arguments.iter().skip_while(|it| !it.eq_ignore_ascii_case(b"group")).nth(1).unwrap_or_default()
 }

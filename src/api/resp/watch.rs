@@ -1,10 +1,11 @@
 //! Serves `quorumor watch` over shard channels, so that it gets the listener's password and TLS without a new command.
 //!
-//! A client subscribes to [`CHANNEL`] followed by the MessagePack of a random number and its query. Each `SSUBSCRIBE`
-//! to that channel requests one chunk of a list of events, so a slow or suspended client applies backpressure to its
-//! watch.
+//! A client subscribes to [`CHANNEL`] followed by the MessagePack of a random number and its query. The node publishes
+//! the watch's events on that channel, as encoded lists that are cut into pieces. It sends one piece for each
+//! `SSUBSCRIBE` to the channel, so a slow or suspended client applies backpressure to its watch.
 //!
-//! Clients of 0.5.0 subscribe once to [`CHANNEL_0_5`] followed by their prefix, and get numbered `Update`s.
+//! Clients of release 0.5.0 use an older protocol, whose items here end in `_0_5`. They subscribe once to
+//! [`CHANNEL_0_5`] followed by their key prefix, and get numbered `Update`s without backpressure.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -39,6 +40,7 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 struct Publisher {
     channel: Vec<u8>,
     events: Boxed<Vec<Event>>,
+    /// Receives a message for each further `SSUBSCRIBE`, and closes when the watch should end.
     requests: Receiver<()>,
     threads: Arc<Threads>,
 }
@@ -59,6 +61,7 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
         let _ = requests.try_send(());
         return Ok(());
     }
+    // End the watches whose clients have left, so that they do not count against the limit.
     running.retain(|channel, _| shared.subscriptions.may_have_subscribers(channel));
     let has_same_prefix =
         |it: &&Vec<u8>| it[SHARD_PREFIX.len()..].starts_with(CHANNEL_0_5) == is_0_5;
@@ -81,7 +84,7 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns once the channel has no subscriber.
+/// Completes once the channel has no subscriber, and removes it from `watch_channels`.
 async fn abandoned(watched: WatchChannels, subscriptions: Weak<Subscriptions>, channel: Vec<u8>) {
     loop {
         task::sleep(HEARTBEAT_INTERVAL).await;
@@ -95,6 +98,7 @@ async fn abandoned(watched: WatchChannels, subscriptions: Weak<Subscriptions>, c
 }
 
 impl Publisher {
+    /// Publishes one piece of the encoded events, and then waits for the client to request the next.
     async fn run(mut self) {
         let mut outbox = Outbox::default();
         loop {
@@ -108,7 +112,10 @@ impl Publisher {
         }
     }
 
+    /// Publishes the events as numbered updates, as fast as they come. A lagging event loop drops updates, which the
+    /// client can tell from their numbers.
     async fn run_0_5(mut self) {
+        // `is_in_gap` says whether changes may currently be missed. It is `None` until the watch first reports either.
         let (mut number, mut is_in_gap) = (0_u64, None);
         loop {
             let (mut update, events) = (Update::default(), self.next().await);
@@ -122,10 +129,11 @@ impl Publisher {
                     event => update.changes.extend(event.into_change()),
                 }
             }
-            // The first update tells the client that all shards are watched.
+            // The client takes the first update to mean that all shards are watched, so send no heartbeat before that.
             if is_in_gap.is_none() && update.changes.is_empty() {
                 continue;
             }
+            // If a gap has both begun and ended within these events, follow up with an empty update that has no gap.
             let resumed = (update.has_gap && is_in_gap == Some(false)).then(Update::default);
             update.has_gap |= is_in_gap == Some(true);
             for update in [update].into_iter().chain(resumed) {
@@ -144,6 +152,7 @@ impl Publisher {
         events.ok().flatten().unwrap_or_default()
     }
 
+    /// Encodes `content` as a message on the watch's channel. The result builds the completion for each event loop.
     fn message(&self, content: &impl Serialize) -> impl Fn() -> Completion {
         let message = msgpack::encode(content).into();
         let messages: Arc<[_]> =

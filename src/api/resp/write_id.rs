@@ -46,10 +46,12 @@ impl WriteIdFormat {
     }
 }
 
+/// Parses `<origin>#<number>`, which `<epoch>.<counter>@` may precede. The origin is 16 hexadecimal digits.
 fn parse_dot(text: &str) -> Option<Dot> {
     let dot = match text.split_once('@') {
         Some((stamp, dot)) => {
             let (epoch, counter) = stamp.split_once('.')?;
+            // The dot alone identifies the write, so the stamp's numbers are only validated.
             let _: (u32, u64) = (epoch.parse().ok()?, counter.parse().ok()?);
             dot
         }

@@ -18,7 +18,8 @@ use crate::system::ClientFile;
 /// How long accepting pauses after a persistent error, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How many connections one tick accepts. Each uses a reserved file descriptor until it is admitted or rejected.
+/// How many connections one tick (iteration of the event loop) accepts. Each uses a reserved file descriptor until it
+/// is admitted or rejected.
 const ACCEPTED_MAX: usize = 16;
 
 /// The error for a remote client in protected mode. It follows Redis' text where that applies, and must be a single
@@ -85,6 +86,7 @@ impl EventLoop {
             TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
 
+        // Count the connection against the process's limit on open files.
         let Some(file) = ClientFile::take() else {
             return reject(&self.shared, &stream, TOO_MANY);
         };

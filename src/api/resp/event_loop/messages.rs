@@ -27,9 +27,11 @@ impl EventLoop {
         }
     }
 
+    /// Queues each message for the subscribers of its channel that are on this loop and that `is_recipient` selects.
     fn deliver_to(&mut self, messages: &[Published], is_recipient: impl Fn(ConnectionKey) -> bool) {
         for Published { channel, message } in messages {
-            // Clients with the same pattern and protocol get the same bytes.
+            // Clients with the same pattern and protocol version get the same bytes, so reuse the last (pattern,
+            // encoding).
             let mut last_encoded: Option<(Option<Box<[u8]>>, Replies)> = None;
             for (key, pattern) in self.shared.subscriptions.receivers(channel) {
                 let Some(connection) =

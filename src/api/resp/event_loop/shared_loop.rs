@@ -1,8 +1,9 @@
-//! Shares a parked event loop with other threads, so that they can send a reply inline.
+//! Shares a parked event loop (one that sleeps in its poll) with other threads, so that they can send a reply *inline*:
+//! by themselves, without waking the loop's own *listener thread*.
 //!
 //! Waking the listener thread takes longer than sending a reply. A thread that delivers a single short answer from the
-//! shard therefore sends it to the client itself. The listener thread sends multiple replies, because the thread that
-//! delivers them must process the next log slot.
+//! shard therefore sends it to the client itself. Several answers are left to the listener thread, because the
+//! delivering thread must move on to the next log slot.
 //!
 //! Invariants:
 //! - A thread that replies inline never waits for the event loop's mutex, executes no request, and does not lock the
@@ -69,6 +70,8 @@ impl SharedEventLoop {
         };
         let timer_count = event_loop.timers.len();
         event_loop.on_outcome(token, reply);
+        // The listener thread must wake up if the reply has made a connection ready or set a timer, or during a
+        // shutdown.
         event_loop.ready_queue.is_empty()
             && event_loop.timers.len() == timer_count
             && event_loop.close_deadline.is_none()

@@ -16,6 +16,7 @@ pub(super) fn next<'a>(
     scratch: &mut Vec<u8>,
 ) -> Result<Option<&'a [u8]>, ProtocolError> {
     let mut rest = line;
+    // Skip what C's `isspace` accepts, which includes vertical tab and form feed.
     while let [b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c, tail @ ..] = rest {
         rest = tail;
     }

@@ -127,6 +127,7 @@ proptest! {
         chunk_sizes in vec(1_usize..9, 1..6),
         is_unauthenticated in any::<bool>(),
     ) {
+        // A `Stranger` has not authenticated, and has lower limits.
         let trust = if is_unauthenticated { Trust::Stranger } else { Trust::Authenticated };
         let (decoded, error, _) = decode(&bytes, &[], trust);
         let (decoded_chunked, error_chunked, _) = decode(&bytes, &chunk_sizes, trust);
@@ -141,6 +142,7 @@ proptest! {
         chunk_sizes in vec(1_usize..50, 1..6),
     ) {
         let (_, _, requests) = decode(&bytes, &chunk_sizes, Trust::Authenticated);
+        // Allow one standard buffer, a span per input byte with room for its vector to double, and a little slack.
         prop_assert!(requests.memory_bytes() <= BUFFER_BYTES + 16 * bytes.len() + 256);
     }
 
@@ -272,6 +274,7 @@ fn requests_are_bounded() {
 #[test]
 fn long_requests_share_a_bound() {
     let pool = Buffers::new();
+    // Leave room for exactly one buffer to double once.
     assert!(pool.may_grow(crate::api::resp::buffers::GROWTH_BYTES_MAX - BUFFER_BYTES));
     let feed_until_error = |requests: &mut Requests| {
         let mut bytes = &b"*1\r\n$1000000\r\n"[..];

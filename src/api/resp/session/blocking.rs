@@ -2,7 +2,7 @@
 //!
 //! Such a command is attempted once. If it finds nothing, it waits at a replica for a write and is then attempted
 //! again. A timeout, `CLIENT UNBLOCK` or a closed connection ends only the waiting. An attempt in flight is always
-//! answered, so a timeout never loses an element. `waiting` decides when attempts are made.
+//! answered, so a timeout never loses an element. The module `waiting` decides when attempts are made.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::protocol::command::context::Context;
 use crate::protocol::command::parse::Call;
 use crate::server::requests::batch::Batch;
 
-/// Whether a call may block. `XREAD` blocks only with `BLOCK`, and is otherwise pipelined like any other command.
+/// Whether a call may block. The commands whose names begin with `b` (`BLPOP`, `BZPOPMIN`) always may. `XREAD` and
+/// `XREADGROUP` block only with `BLOCK`, and are otherwise pipelined like any other command.
 #[inline]
 pub(super) fn may_wait(command: &Command, arguments: Arguments<'_>) -> bool {
     command.flags.has(Flags::BLOCKING)
@@ -33,6 +34,7 @@ impl Session {
         call: Call<'_, '_>,
         replies: &mut Replies,
     ) {
+        // Build the task only to validate the command. Each attempt builds its own from the arguments.
         let parsed = self
             .with_task(shared, batch, call, replies, |_, _, task, _| (task.context, task.flush()));
         self.blocking = parsed.map(|(context, flush)| {

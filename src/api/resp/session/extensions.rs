@@ -1,8 +1,9 @@
 //! The `QUORUMOR.*` commands, which Redis does not have. They identify a write, trace it across the cluster, explain a
 //! key's value and summarize this node's data.
 //!
-//! `QUORUMOR.STAMP` returns the [id](Marks) of this connection's last write. At another node, `QUORUMOR.WAITFOR` waits
-//! until that write has arrived, so that a client that moves between nodes reads its own writes.
+//! `QUORUMOR.STAMP` returns the id of this connection's last write, in the format of `write_id`. At another node,
+//! `QUORUMOR.WAITFOR` waits until that write has arrived, so that a client that moves between nodes reads its own
+//! writes.
 
 use crate::api::resp::completions::{Found, WaitResult};
 use crate::api::resp::shared::{Shared, is_cluster};
@@ -27,6 +28,7 @@ const TRACE_TIMEOUT: Duration = Duration::from_secs(1);
 impl Session {
     /// `QUORUMOR.STAMP`: replies with the id of this connection's last write.
     pub(super) fn stamp(&self, shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {
+        // Send the batched pushes now, so that the write is on its way when the client waits for it at another node.
         batch.unlock();
         shared.node().home().lock().send_pushes();
         batch.unlock();
@@ -76,8 +78,8 @@ impl Session {
     }
 }
 
-/// Parses a timeout in milliseconds as `WAIT` does: 0 means no timeout, `Some(None)`. If it is invalid, writes the
-/// error and returns `None`.
+/// Parses a timeout in milliseconds as `WAIT` does. Returns `Some(None)` for 0, which means no timeout. If the text is
+/// invalid, writes the error and returns `None`.
 pub(super) fn timeout(text: &[u8], replies: &mut Replies) -> Option<Option<Duration>> {
     let Some(milliseconds) = integer(text) else {
         replies.error("ERR timeout is not an integer or out of range");
@@ -90,7 +92,7 @@ pub(super) fn timeout(text: &[u8], replies: &mut Replies) -> Option<Option<Durat
     Some((milliseconds > 0).then_some(Duration::from_millis(milliseconds)))
 }
 
-/// Answers `QUORUMOR.TRACE`.
+/// Answers `QUORUMOR.TRACE` with one map per member. `arrivals` has, in the same order, when the write arrived there.
 pub(super) fn reply_holders(
     holders: &[Holder],
     arrivals: &[Option<Instant>],
@@ -151,6 +153,7 @@ pub(super) fn why(
     reply_why(key, shard, WriteIdFormat::of(node), &why, replies);
 }
 
+/// Writes the reply to `QUORUMOR.WHY`. Each `seen-ms-ago` says how long ago this node saw that write.
 fn reply_why(
     key: &[u8],
     shard: ShardId,
@@ -280,6 +283,7 @@ fn reply_digest(shard: &Shard, replies: &mut Replies) {
         replies.map(3);
         replies.bulk("origin");
         replies.bulk(origin.to_string());
+        // The node holds all of the origin's writes up to `held-to`. Between that and `last`, some are missing.
         replies.bulk("held-to");
         replies.bulk_integer(held.dense());
         replies.bulk("last");
@@ -287,12 +291,12 @@ fn reply_digest(shard: &Shard, replies: &mut Replies) {
     }
 }
 
-/// The details of a [`Wait`] beyond the single dot that it holds.
+/// What a `Wait` waits for, beyond its single dot. `Wait` cannot gain these fields without breaking the public API.
 #[derive(Debug, Default)]
 pub(in crate::api::resp) struct WaitTarget {
-    /// The shard of that dot.
+    /// For `QUORUMOR.WAITFOR` and `QUORUMOR.TRACE`: the shard of that dot.
     pub(super) shard: Option<ShardId>,
-    /// For `WAIT`: all writes of the client.
+    /// For `WAIT`: the client's writes that the peers must hold.
     pub(super) writes: Vec<Written>,
 }
 

@@ -1,4 +1,7 @@
 //! Executes commands on keys: turns a client's arguments into a task, submits it, and encodes its outcome as the reply.
+//!
+//! If the outcome arrives later, the reply is *deferred* and the task is *in flight*. `Busy` means that another thread
+//! holds the shard's lock: nothing was executed, and the command is retried.
 
 use super::{Session, SessionFlow};
 use crate::api::resp::command::{Command, Flags, Verb};
@@ -19,7 +22,8 @@ use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Busy, Submitted};
 use crate::server::requests::policy::ConditionalWrites;
 
-/// A command flagged as fast may still be slow if it has more arguments than this.
+/// With more arguments than this, even a command that Redis flags as fast does not count as brief (`Client::is_brief`,
+/// running in constant time).
 const BRIEF_ARGUMENTS_MAX: usize = 64;
 
 impl Session {
@@ -47,6 +51,7 @@ impl Session {
             is_writing: in_flight.is_writing(),
             is_brief,
         };
+        // The fast paths use keys as the client sent them, which are the stored names only in database 0.
         if path != Path::Queue
             && database == Database::DEFAULT
             && self.try_fast_path(batch, client, call, replies)?
@@ -63,11 +68,13 @@ impl Session {
                 .with_task(shared, batch, call, replies, |session, batch, task, replies| {
                     session.submit_task(shared, batch, client, task, replies)
                 })
+                // `None` means that the command was refused, so its reply is not deferred.
                 .unwrap_or(Ok(false)),
         };
         // Only a deferred task counts as in flight. A refused write therefore does not delay the reads that follow it.
         if is_deferred? {
             self.in_flight = in_flight;
+            // Only an `EXEC` that contains a `SELECT` can have changed the database.
             self.in_flight.has_select = self.handle.database() != database;
         }
         Ok(SessionFlow::Continue)
@@ -76,6 +83,8 @@ impl Session {
     /// Returns the connection's settings that accompany each task.
     #[inline]
     pub(super) fn context(&self, batch: &Batch<'_>) -> Context {
+        // The cells of an import or restore must merge with those of another copy of the same keys. Wire level 26 adds
+        // that.
         let is_copy = self.is_importing && batch.requests.wire_level() >= LEVEL_26;
         Context {
             database: self.handle.database(),
@@ -155,6 +164,7 @@ impl Session {
         task: &Task<'_>,
         replies: &mut Replies,
     ) -> Result<bool, Busy> {
+        // `KEYS` has a fast path for a local read at a listener with one event loop.
         if let Step::Operation(Operation::Keys(Keys::All { pattern })) = task.step
             && order::path(Access::Lookup, client.accepts_stale, batch.place()) == Path::Read
             && !batch.has_siblings()
@@ -168,6 +178,7 @@ impl Session {
                 if outcome.effects.is_some() {
                     self.published.extend(published_by(&mut outcome));
                 }
+                // Add the node's diagnosis to the error, if the task was refused.
                 diagnosis::explain(shared.node().admin(), outcome).write(replies);
                 return Ok(false);
             }
@@ -179,8 +190,11 @@ impl Session {
     }
 }
 
-/// Parses a call into a step. If the current mode refuses it, writes the error and returns `None`. Argument errors are
-/// returned instead, because a transaction reports them only when it executes.
+/// Parses a call into a step of a task.
+///
+/// - If the command cannot be part of a task, or the current mode refuses it, writes the error and returns `None`.
+/// - If its arguments are invalid, returns the error without writing it, because a transaction reports such errors only
+///   when it executes.
 #[inline]
 pub(super) fn parse_step<'a>(
     batch: &Batch<'_>,
@@ -210,7 +224,7 @@ pub(super) fn not_in_transaction(name: &str) -> String {
     format!("ERR '{name}' cannot be part of a transaction here: send it outside MULTI")
 }
 
-/// Names the command for a `NEEDSSTRONG` error, including the option that needs an order between peers.
+/// Names the command for a `NEEDSSTRONG` error, including the option that needs strong mode.
 fn name_with_option(command: &Command, step: &Step<'_>) -> String {
     match step {
         Step::Operation(Operation::Text(Text::Set { when: When::Absent, .. })) => {

@@ -19,7 +19,8 @@ use crate::api::resp::shared::Shared;
 use crate::protocol::operation::Answer;
 
 impl Session {
-    /// `CLIENT UNBLOCK clientid [TIMEOUT|ERROR]`. Replies 0 if an attempt already in flight serves the blocked client.
+    /// `CLIENT UNBLOCK clientid [TIMEOUT|ERROR]`. Replies 1 if it ends a wait. Replies 0 if the client is not blocked,
+    /// or if its blocking command is already executing and finds an element.
     pub(super) fn unblock(
         &self,
         shared: &Shared,
@@ -73,7 +74,8 @@ impl Session {
                         handle.unregistered().await;
                     }
                 };
-                // Two clients that kill each other would otherwise wait for ever.
+                // Stop waiting if the caller is closed too. Two clients that kill each other would otherwise wait for
+                // ever.
                 future::or(all_closed, caller.closed()).await;
                 answer
             });

@@ -9,9 +9,12 @@
 //! a conditional write there.
 //!
 //! *Keyless* commands, such as `PING` or `PUBLISH`, are not part of the task. The listener answers them when `EXEC`
-//! arrives, and interleaves their replies with the task's. Their messages are published once the task has executed.
-//! Commands that would change the connection's state or the node's settings are refused, because an aborted transaction
-//! could not undo them.
+//! arrives, and interleaves their replies with the task's. The messages of `PUBLISH` are sent only once the task has
+//! executed. Most commands that would change the connection's state or the node's settings are refused, because an
+//! aborted transaction could not undo them.
+//!
+//! A reply is *deferred* if its outcome arrives later, from the log or another node. `Busy` means that another thread
+//! holds the shard's lock: nothing was executed, and the command is retried.
 
 use std::sync::Arc;
 
@@ -62,7 +65,8 @@ const KEYLESS_REPLY_BYTES_MAX: usize = 64 << 20;
 struct Watched {
     /// The keys that must stay unchanged, with their versions at the time of `WATCH`.
     keys: Vec<(Database, Vec<u8>, Version)>,
-    /// Whether a `WATCH` was refused. It cannot fail in Redis, so many clients ignore its reply.
+    /// Whether a `WATCH` was refused. `WATCH` cannot fail in Redis, so many clients ignore its reply. The next `EXEC`
+    /// therefore fails, instead of running unguarded.
     failed: bool,
 }
 
@@ -75,6 +79,7 @@ pub(super) struct Transaction {
     watched: Arc<Mutex<Watched>>,
 }
 
+/// The commands between `MULTI` and `EXEC`.
 #[derive(Debug, Default)]
 struct Queue {
     requests: Vec<(&'static Command, OwnedArguments)>,
@@ -87,7 +92,9 @@ struct Queue {
 enum Planned {
     /// A step of the task, with its script if it has one.
     Step(Option<Arc<Script>>),
+    /// A `SELECT`, which changes the database of the steps after it.
     Select(Database),
+    /// The listener answers the command itself: it is keyless, or has already failed.
     Keyless,
 }
 
@@ -129,7 +136,8 @@ impl Transaction {
         }
     }
 
-    /// Fails the transaction, as the node cannot serve one of its commands now.
+    /// Records that the node cannot serve a command now (`-LOADING`), so that its transaction fails. This ends the
+    /// transaction if the command is `EXEC`.
     pub(super) fn abort(&mut self, command: &Command) {
         if command.verb == Verb::Exec {
             *self = Self::default();
@@ -173,6 +181,7 @@ impl Transaction {
             return refuse(replies, NESTED_WATCH);
         } else if batch.requests.router.mode() == Mode::Eventual && !context.decides_locally {
             self.watched.lock().failed = true;
+            // `Together` is the reason "makes several commands atomic".
             needs_strong(replies, "WATCH", Why::Together);
             return Ok(false);
         }
@@ -216,7 +225,7 @@ impl Transaction {
         replies.ok();
     }
 
-    /// Queues a command.
+    /// Queues a command. If it is refused or the queue is full, writes the error and makes `EXEC` fail.
     pub(super) fn queue(
         &mut self,
         batch: &Batch<'_>,
@@ -234,6 +243,7 @@ impl Transaction {
         }
         let is_accepted = match command.verb {
             Verb::Publish => pubsub::published(arguments, replies).is_some(),
+            // A script is looked up and checked only by `EXEC`.
             _ if is_allowed_keyless(command) || matches!(command.run, Some(Run::Eval { .. })) => {
                 true
             }
@@ -249,6 +259,7 @@ impl Transaction {
 
 /// Whether this is a keyless command that a transaction accepts.
 fn is_allowed_keyless(command: &Command) -> bool {
+    // Commands whose subcommands are all accepted, unless they operate on a key.
     const CONTAINERS: [&str; 6] = ["acl", "command", "latency", "memory", "module", "script"];
     const NAMES: [&str; 18] = [
         "client|getname",
@@ -330,6 +341,7 @@ impl Session {
             *self.transaction.watched.lock() = watched;
             return Err(Busy);
         };
+        // Apply the last `SELECT` now. `undo_select` reverts it if the transaction does not execute.
         self.handle.select(database);
         match submitted {
             Submitted::Later(token) => {
@@ -346,8 +358,8 @@ impl Session {
         }
     }
 
-    /// Answers the keyless commands and looks up the scripts, in queue order. Returns `None` if the replies are too
-    /// large.
+    /// Answers the keyless commands and looks up the scripts, in queue order. Returns a plan for each command and the
+    /// keyless replies, or `None` if those replies are too large.
     fn plan(
         &mut self,
         shared: &Shared,
@@ -417,6 +429,7 @@ impl KeylessResults {
             return Vec::new();
         };
         replies.array(answers.len() + self.replies.len());
+        // Interleave: before each keyless reply come the task's answers to the commands since the previous one.
         let (mut answers, mut next) = (answers.iter(), 0);
         for (index, reply) in &self.replies {
             answers.by_ref().take(index - next).for_each(|answer| answer.write(replies));

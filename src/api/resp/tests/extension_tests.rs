@@ -26,6 +26,7 @@ fn a_client_reads_its_writes_at_another_peer() {
             .check("GET k", &format!("${}\r\n{value}\r\n", value.len()));
     }
     let write_id = writer.query("QUORUMOR.STAMP");
+    // The same origin with a sequence number that it has not reached.
     let unwritten_id = format!("{}#999", write_id.split_once('#').unwrap().0);
     reader
         .check(&format!("QUORUMOR.WAITFOR {unwritten_id} 1\r\nPING"), ":0\r\n+PONG\r\n")
@@ -73,6 +74,7 @@ fn mode_digest_and_members_are_reported() {
 fn info_reports_read_consistency_and_lag() {
     let (nodes, [listener, _other]) = pubsub_tests::pair();
     let mut client = Client::connect(&listener);
+    // Returns the value of one field of an `INFO` reply.
     let line = |text: &str, name: &str| {
         let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         found.unwrap_or_else(|| panic!("{name} is missing in {text}")).to_owned()
@@ -100,6 +102,7 @@ fn why_reports_the_winning_write() {
     let origin = node.enter().shard().config().origin;
     let id = node.id();
     let mut client = Client::connect(&listener);
+    // Sends `line`, and checks the key's type, the winning write's id and its encoded size. No write has lost.
     let assert_why = |client: &mut Client, line: &str, kind: &str, stamp: &str, bytes: &str| {
         let expected = format!(
             "*8\r\n$3\r\nkey\r\n$1\r\nk\r\n$4\r\nkind\r\n$4\r\n{kind}\r\n\
@@ -117,6 +120,7 @@ fn why_reports_the_winning_write() {
     );
     client.check("HSET k a 1\r\nHSET k b 22", ":1\r\n:1\r\n");
     let second = client.query("QUORUMOR.STAMP");
+    // The id of this origin's first write: epoch 0, Lamport counter 1, sequence number 1.
     let first = format!("0.1@{origin}#1");
     assert_why(&mut client, "QUORUMOR.WHY k", "hash", &second, ":2\r\n");
     assert_why(&mut client, "quorumor.why k a", "hash", &first, ":1\r\n");

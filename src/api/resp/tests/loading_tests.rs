@@ -3,6 +3,8 @@
 use super::*;
 use crate::server::{StorageConfig, race_with_resync};
 
+/// A request that races with a resync gets either the right answer or `-LOADING`. `race_with_resync` runs the request
+/// at a node where `k` is `5`, and starts the request and the resync in the given order.
 #[test]
 fn no_request_sees_a_partial_store() {
     let mut wrong = Vec::new();
@@ -44,6 +46,7 @@ fn a_full_journal_queue_holds_writes_but_not_reads_or_deletes() {
     let [mut writer, mut other] = [(); 2].map(|()| Client::connect(&listener));
 
     let stall = stall_disk(&node);
+    // Fill the journal's queue. A node is *crowded* when its disk is so far behind that clients should wait.
     node.enter().set(b"large", &vec![0; 9 << 20]);
     assert!(node.is_crowded());
     writer.send("SET k 2\r\n");
@@ -59,6 +62,7 @@ fn a_full_journal_queue_holds_writes_but_not_reads_or_deletes() {
     task::block_on(node.close());
 }
 
+/// A node whose disk is stalled pauses the delta from its peer, and finishes the same delta when the disk recovers.
 #[test]
 fn a_delta_resumes_after_a_disk_stall() {
     let folder = tempfile::tempdir().unwrap();
@@ -67,6 +71,7 @@ fn a_delta_resumes_after_a_disk_stall() {
         (config.storage, config.memory_bytes_max) = (storage, Some(100 << 20));
         task::block_on(Node::start(config)).unwrap()
     });
+    // 128 keys of 200 kB, far more than the journal's queue holds.
     for key in 128..=255 {
         source.enter().set(&[key], &vec![key; 200_000]);
     }
@@ -75,8 +80,10 @@ fn a_delta_resumes_after_a_disk_stall() {
     wait_until("a full queue", || node.is_crowded());
     // Give the delta chunks in flight time to arrive.
     std::thread::sleep(Duration::from_millis(500));
+    // The node has stopped well short of all keys.
     assert!(node.status().keys < 90, "{}", node.status().keys);
     drop(stall);
+    // The node gets the source's 128 keys, besides `k`. `fill` is the progress of a catch-up.
     wait_until("all keys", || node.status().keys == 129 && node.status().fill.is_none());
     assert_eq!(node.status().counters.deltas_given_up, 0);
     [source, node].iter().for_each(|it| task::block_on(it.close()));

@@ -18,6 +18,7 @@ pub(super) fn pair() -> ([Node; 2], [RespListener; 2]) {
 /// Encodes bulk strings as an aggregate of the given type: `*` for an array, `>` for a push.
 fn bulk_strings(type_byte: char, items: &[&str]) -> String {
     let items: String = items.iter().map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
+    // Each item has exactly one `$`, so counting those gives the number of items.
     format!("{type_byte}{}\r\n{items}", items.matches('$').count())
 }
 
@@ -27,6 +28,7 @@ const HELLO: &str = "HELLO 3 SETNAME x";
 fn resp3(listener: &RespListener) -> Client {
     let mut client = Client::connect(listener);
     client.send(format!("{HELLO}\r\nECHO done\r\n"));
+    // Skip the reply to `HELLO`.
     while client.read_line() != "done" {}
     client
 }

@@ -104,6 +104,7 @@ fn client_unblock_ends_a_wait() {
     waiting.check("SET k v", "+OK\r\n");
     other.check(&format!("CLIENT UNBLOCK {id}"), ":0\r\n");
     let stamp = waiting.query("QUORUMOR.STAMP");
+    // The same origin with a sequence number that it has not reached, so waiting for it never ends.
     let unwritten_id = format!("{}#999", stamp.split_once('#').unwrap().0);
     let unblocked = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
     for (command, option, answer) in [

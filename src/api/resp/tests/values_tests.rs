@@ -33,8 +33,8 @@ fn transactions_are_one_write() {
         .check("WATCH k", &strong("WATCH", watch_reason));
 }
 
-/// Pipelined pushes give the same replies and lists whether they are sent as arrays or as inline commands, which
-/// execute one by one. This holds whatever commands come between them.
+/// The listener looks ahead in a pipeline of array requests, but not in one of inline commands. Random pipelines of
+/// pushes must give the same replies, lists and write ids in both forms, whatever commands come between the pushes.
 #[test]
 fn pushes_in_a_pipeline_are_answered_one_by_one() {
     let listeners = [open(Settings::default()), open(Settings::default())];
@@ -161,6 +161,7 @@ fn writes_are_bounded() {
     client.send(set(&long)).expect_reply(&refused, "SET").send(mset).expect_reply(&refused, "MSET");
     client.check("EXISTS a", ":0\r\n");
     client.send(set(&long[1..])).expect_reply("+OK\r\n", "the longest key");
+    // Each value is valid alone, but two of them exceed the limit for one write.
     let half = "v".repeat(VALUE_BYTES_MAX / 2 + (3 << 20));
     let pair = |key: &str| format!("$1\r\n{key}\r\n${}\r\n{half}\r\n", half.len());
     client.send(format!("*5\r\n$4\r\nMSET\r\n{}{}", pair("a"), pair("b")));
@@ -185,6 +186,7 @@ fn a_get_never_sees_half_of_a_write() {
         client.send("GET key\r\n".repeat(100));
         let mut lines = 0;
         while lines < 100 {
+            // Five bytes are a whole null reply, or the string's reply without its final CRLF.
             let mut head = [0; 5];
             client.0.read_exact(&mut head).unwrap();
             match &head {

@@ -1,8 +1,9 @@
 //! Drives one connection's blocking command, such as `BLPOP`, until it is served, times out or is interrupted.
 //!
 //! An *attempt* executes the command once without blocking. If it finds nothing, the client is *parked* at a replica
-//! until a write wakes it for the next attempt. The wait queue in `waiting` sends the attempts for one key together,
-//! oldest first.
+//! until a write wakes it for the next attempt. Parking lasts for a *lease*, and is renewed when that runs out. The
+//! wait queue of the parent module sends the attempts for one key together, oldest first. It may also make an attempt
+//! for a client that is still parked, after a write at the same listener.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,13 +26,13 @@ use crate::server::replica::queries::time_left;
 use crate::server::requests::Client;
 use crate::task;
 
-/// The pause before another attempt when parking failed or the client was woken at once to no avail, which happens when
-/// the replica lags.
+/// The pause before another attempt, after parking has failed or the client was woken at once twice in a row. The
+/// latter happens when the replica lags, and would otherwise become a busy loop.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 pub(in crate::api::resp) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
-/// A blocking command that a connection has to finish before its next one.
+/// A blocking command that a connection has to finish before its next one. An asynchronous flush is run like one too.
 #[derive(Debug, Clone)]
 pub(in crate::api::resp) struct BlockingCommand {
     pub(in crate::api::resp) arguments: Vec<Vec<u8>>,
@@ -70,6 +71,7 @@ impl BlockingCommand {
                 return outcome;
             }
             interruptions.confirm();
+            // `Misread` is an error reply, and `NilArray` the reply to a timeout.
             Outcome::answered(if is_error {
                 Answer::Misread(UNBLOCKED.into())
             } else {
@@ -102,7 +104,8 @@ impl BlockingCommand {
         (self.client(), Task::new(self.context, Step::Command(self.argument_list())))
     }
 
-    /// Waits until another attempt may succeed. Returns `false` at the deadline.
+    /// Keeps the client parked until another attempt may succeed. Returns `false` at the deadline. `since` is as for
+    /// `park`.
     pub(super) async fn wait(&self, node: &Node, since: u64, deadline: Option<Instant>) -> bool {
         loop {
             let lease = time_left(deadline);
@@ -110,6 +113,7 @@ impl BlockingCommand {
                 return false;
             }
             match self.park(node, since, lease).await.answer {
+                // The lease has run out, so park again.
                 Ok(Answer::Integer(0)) => {}
                 Ok(Answer::Integer(_)) => return true,
                 // Parking failed. If the failure persists, the next attempt reports it.
@@ -139,16 +143,16 @@ impl BlockingCommand {
 
 /// Why a client is no longer parked.
 pub(super) enum ParkOutcome {
-    /// The wait queue made an attempt without this client being woken, and either served the client or found it
-    /// disconnected.
+    /// The wait queue made an attempt although this client was not woken. It either served the client (`Some`) or found
+    /// it disconnected (`None`).
     Attempt(Option<AttemptResult>),
     Woken,
     /// A timeout, `CLIENT UNBLOCK` or a closed connection.
     Stopped,
 }
 
-/// Runs the command to completion, parking the client after each attempt that finds nothing. Returns `None` if the wait
-/// ends without a result.
+/// Runs the command to completion, parking the client after each attempt that finds nothing. `interrupted` completes on
+/// `CLIENT UNBLOCK` or a closed connection. Returns `None` if the wait ends without a result.
 pub(super) async fn finish(
     node: &Node,
     queue_entry: &WaitQueueEntry,
@@ -162,9 +166,10 @@ pub(super) async fn finish(
             AttemptResult::Done(outcome) => return Some(outcome),
             AttemptResult::Blocked(client, timeout) => (client, timeout),
         };
-        // Report the client as blocked only now. Otherwise a command sent in response to that report could overtake the
-        // first attempt.
+        // Report the client as blocked only after its first attempt. Otherwise another client could see the report in
+        // `CLIENT LIST` or `INFO`, and send a command that overtakes that attempt.
         client.handle.set_blocked(true);
+        // A timeout of 0 means no deadline.
         let deadline = began.checked_add(timeout).filter(|_| !timeout.is_zero());
         let waiting = async {
             let (parked_at, woke_quickly_before) = (Instant::now(), woke_quickly);

@@ -1,10 +1,17 @@
 //! The per-key queues of blocked clients (*waiters*). The table decides which attempts and commands may run next, and
 //! does no I/O.
 //!
-//! An *attempt* executes a waiter's command once, and a *round* is a group of attempts that are sent together. A key is
-//! *fed* if a write may have given its waiters something. A waiter is *due* if it is new or was woken, and so expects
-//! the result of an attempt. A command is *held* while earlier waiters must be served first. The parent module explains
-//! the ordering rules.
+//! Redis serves a key's waiters, oldest first, right after the write that gave them something. Here that takes separate
+//! requests, so the table makes other commands on the key wait meanwhile. The parent module has the full rules.
+//!
+//! - An *attempt* executes a waiter's command once. A *round* is a group of attempts that are sent together.
+//! - A key is *fed* if a write may have given its waiters something.
+//! - A waiter is *due* if it is new or a replica has woken it. Its client then expects the result of an attempt.
+//! - A command is *held* while earlier waiters must be served first.
+//!
+//! A round tries only the oldest waiters of a key, because there may be far more waiters than elements. If it serves
+//! all of them, a round of twice the *width* follows. A due waiter further back is *passed over* while the key is being
+//! fed. Otherwise the round tries it too, and so *skips* the waiters in between.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,11 +24,11 @@ use crate::api::resp::completions::ConnectionKey;
 use crate::protocol::command::direct::blocking::wrong_destination;
 use crate::protocol::wire::outcome::Outcome;
 
-/// How many waiters of each class a round tries at first. The number doubles for as long as all of them are served.
+/// The initial width of a round: how many waiters of each class it tries.
 const WIDTH_MIN: usize = 8;
 
-/// After this many consecutive rounds have left out a due waiter, pushes are held until that waiter has had its
-/// attempt.
+/// After this many consecutive rounds have passed over a due waiter, even appends are held until that waiter has had
+/// its attempt.
 const PASSED_OVER_MAX: u8 = 4;
 
 /// A key's stored name, which includes its database.
@@ -34,9 +41,13 @@ pub(super) struct ArrivalNumber(u64);
 /// How a waiter uses a key. If a consuming waiter finds nothing, later waiters of its class find nothing either.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum WaiterClass {
+    /// Pops from the head of a list.
     ListHead,
+    /// Pops from the tail of a list.
     ListTail,
+    /// Pops from a sorted set.
     Sorted,
+    /// Reads a stream for the consumer group with this name.
     Group(StoredKeyName),
     /// `XREAD` consumes nothing, and each reader has its own position.
     Reader,
@@ -52,6 +63,7 @@ pub(super) enum Append {
     Stream,
 }
 
+/// One blocked client.
 #[derive(Debug)]
 struct Waiter {
     client: Arc<BlockingCommand>,
@@ -59,7 +71,9 @@ struct Waiter {
     outcomes: Sender<AttemptResult>,
     /// Whether the waiter expects the result of an attempt, because it is new or was woken.
     is_due: bool,
+    /// Whether the waiter has not had an attempt yet.
     is_new: bool,
+    /// Whether the waiter has an attempt in a round that has not ended.
     is_in_flight: bool,
     /// Whether to remove the waiter once its attempt in flight has ended.
     is_leaving: bool,
@@ -76,12 +90,14 @@ struct WaitQueue {
     is_fed: bool,
     /// `Some` while a round is in flight, with whether the key had been fed when it began.
     round: Option<bool>,
+    /// Whether the key is in `WaitTable::pending`.
     is_pending: bool,
-    /// How many consecutive rounds have served every waiter that they tried.
+    /// How often the width has doubled: once for each consecutive round that has served every waiter that it tried.
     doublings: u32,
-    /// How many rounds in a row have left out a due waiter.
+    /// How many consecutive rounds have passed over a due waiter.
     passed_over: u8,
-    /// Whether the round in flight skips waiters, which is fair only while the key is not written.
+    /// Whether the round in flight skips waiters. That is fair only while the key is not written, so all commands on
+    /// the key are held meanwhile.
     is_skipping: bool,
     /// The connections whose next command is held, by arrival number and client id.
     held: BTreeMap<(ArrivalNumber, u64), ConnectionKey>,
@@ -96,13 +112,15 @@ pub(super) struct AttemptRound {
     new: BTreeSet<ArrivalNumber>,
     /// The waiters whose attempts were dropped because they have disconnected.
     disconnected: Vec<ArrivalNumber>,
+    /// All keys of the round's waiters. No other round may include them until this one has ended.
     keys: BTreeSet<StoredKeyName>,
-    /// For each class with more waiters than the round takes: the key and the last waiter taken.
+    /// For each class with more waiters than the round's width: the key, and the last waiter within the width.
     last_taken: Vec<(StoredKeyName, ArrivalNumber)>,
     /// The keys at which the round tries a due waiter while skipping some earlier waiters.
     skipping: BTreeSet<StoredKeyName>,
 }
 
+/// All waiters of one listener, and the queue of each key that they use.
 #[derive(Debug, Default)]
 pub(super) struct WaitTable {
     waiters: BTreeMap<ArrivalNumber, Waiter>,
@@ -115,8 +133,8 @@ pub(super) struct WaitTable {
 }
 
 impl AttemptRound {
-    /// Drops the attempts of disconnected clients. A first attempt is always made, like any other command that has been
-    /// received.
+    /// Drops the attempts of disconnected clients, which would pop elements that nobody receives. A first attempt is
+    /// always made, like any other command that has been received.
     pub(super) fn drop_disconnected(&mut self) {
         let disconnected = self.attempts.extract_if(.., |number, (client, _)| {
             !self.new.contains(number) && client.handle.is_disconnected()
@@ -145,8 +163,10 @@ impl WaitQueue {
         self.classes.iter().filter(|(class, _)| **class != WaiterClass::Destination)
     }
 
-    /// Whether a command on this key must wait for the waiters that came before `arrival`.
+    /// Whether a command on this key must wait for the waiters that came before `arrival`. `append` says where the
+    /// command appends, if that is all it does.
     fn holds_back(&self, arrival: ArrivalNumber, append: Option<Append>) -> bool {
+        // An append does not change what a waiter gets if that waiter takes from the other end.
         let commutes = |class: &WaiterClass| {
             matches!(
                 (append, class),
@@ -155,7 +175,8 @@ impl WaitQueue {
                     | (Some(Append::Stream), WaiterClass::Group(_) | WaiterClass::Reader)
             )
         };
-        // Appends queue behind held commands and due waiters, which a steady stream of appends would otherwise starve.
+        // Even such an append must wait if commands are held or a due waiter keeps being passed over. A steady stream
+        // of appends would otherwise starve them.
         let may_pass = self.held.is_empty()
             && !self.is_skipping
             && self.passed_over < PASSED_OVER_MAX
@@ -224,7 +245,8 @@ impl WaitTable {
         queue.map(|queue| queue.held.insert((arrival, client.id), client)).is_some()
     }
 
-    /// Records a write that may feed these keys. Returns the keys to pass to [`Self::end_write`].
+    /// Records a write that may feed these keys, so that later commands on them are held. Returns the keys to pass to
+    /// [`Self::end_write`]: those with waiters, and the destinations of those waiters.
     pub(super) fn begin_write(&mut self, mut names: Vec<StoredKeyName>) -> Vec<StoredKeyName> {
         names.retain(|name| self.queues.get(name).is_some_and(|it| it.sources().next().is_some()));
         let names = self.with_destinations(names);
@@ -234,6 +256,7 @@ impl WaitTable {
         names
     }
 
+    /// Records that a write has been answered, and schedules rounds for the keys that it may have fed.
     pub(super) fn end_write(&mut self, names: Vec<StoredKeyName>) {
         for name in &names {
             self.queues.entry(name.clone()).and_modify(|queue| queue.writes -= 1);
@@ -244,12 +267,13 @@ impl WaitTable {
     /// Starts and returns all rounds that are ready. A key is in at most one round at a time.
     pub(super) fn begin_rounds(&mut self) -> Vec<AttemptRound> {
         let (mut rounds, mut postponed) = (Vec::new(), VecDeque::new());
-        // A round that waits for one of its keys reserves the others, so that later rounds cannot starve it.
+        // A round that must wait for one of its keys reserves all of them, so that later rounds cannot starve it.
         let mut reserved = BTreeSet::new();
         while let Some(name) = self.pending.pop_front() {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
+            // Due waiters do not start a round during a write, because the end of the write starts one anyway.
             let needs_round = queue.is_fed || (!queue.due.is_empty() && queue.writes == 0);
-            // The key becomes pending again when its current round or write ends.
+            // Drop the key from `pending`. It is scheduled again when its current round or write ends.
             if queue.round.is_some() || !needs_round {
                 queue.is_pending = false;
                 continue;
@@ -308,12 +332,14 @@ impl WaitTable {
     ) -> Vec<StoredKeyName> {
         let Some(waiter) = self.waiters.get_mut(&number) else { return Vec::new() };
         waiter.is_in_flight = false;
+        // `blocked` is set if the attempt found nothing.
         let blocked = reply.effects.take().and_then(|effects| effects.blocked);
         let may_have_found_element = |reply: &Outcome| {
             !reply.is_error() || reply.may_have_written() || reply.answer == Ok(wrong_destination())
         };
         // The sends below fail only if the client has disconnected.
         match blocked {
+            // Only a due waiter is told that nothing was found. Any other is still parked at its replica.
             Some(blocked) if was_due => {
                 let timeout = blocked.timeout;
                 waiter.client = Arc::new(waiter.client.resolved(blocked));
@@ -321,7 +347,8 @@ impl WaitTable {
                     .outcomes
                     .try_send(AttemptResult::Blocked(waiter.client.clone(), timeout));
             }
-            // A waiter that was not woken gets an error only if there was an element for it.
+            // An error ends the wait only if the waiter was due, or if there may have been an element for it.
+            // Otherwise, as when the key has been set to another type, the waiter keeps waiting.
             None if was_due || may_have_found_element(&reply) => {
                 let _ = waiter.outcomes.try_send(AttemptResult::Done(reply));
                 let destinations = waiter.keys(true).cloned().collect();
@@ -336,8 +363,8 @@ impl WaitTable {
         Vec::new()
     }
 
-    /// Plans the round for a key: its first waiters and its due waiters, and transitively the same for those waiters'
-    /// other keys.
+    /// Plans the round for the key `first`: its oldest waiters and its due waiters. A waiter may use several keys, so
+    /// the round grows transitively to those keys and their waiters.
     fn plan(&self, first: &StoredKeyName) -> AttemptRound {
         let (mut round, mut worklist) = (AttemptRound::default(), vec![first.clone()]);
         while let Some(name) = worklist.pop() {
@@ -347,6 +374,8 @@ impl WaitTable {
             let (queue, mut numbers) = (&self.queues[&name], Vec::<ArrivalNumber>::new());
             for (class, all) in queue.sources() {
                 let width = match class {
+                    // Readers consume nothing, so a write may serve all of them. Without a write, only the due ones are
+                    // tried.
                     WaiterClass::Reader if queue.is_fed => usize::MAX,
                     WaiterClass::Reader => continue,
                     _ => WIDTH_MIN.saturating_mul(2_usize.saturating_pow(queue.doublings)),
@@ -410,6 +439,7 @@ impl WaitTable {
         names
     }
 
+    /// Marks these keys and their waiters' destinations as fed, and schedules rounds for them.
     fn feed(&mut self, names: Vec<StoredKeyName>) {
         for name in self.with_destinations(names) {
             self.queues.entry(name.clone()).and_modify(|queue| queue.is_fed = true);
@@ -417,7 +447,8 @@ impl WaitTable {
         }
     }
 
-    /// Extends a list of keys, transitively, by the destinations to which their first waiters would move an element.
+    /// Extends a list of keys, transitively, by the destinations to which their oldest waiters would move an element.
+    /// Keys without a queue are left out.
     fn with_destinations(&self, mut worklist: Vec<StoredKeyName>) -> Vec<StoredKeyName> {
         let mut all = BTreeSet::new();
         while let Some(name) = worklist.pop() {
@@ -442,7 +473,8 @@ impl WaitTable {
         }
     }
 
-    /// Marks a key as pending if it needs a round, or deletes its queue if that is unused.
+    /// Marks a key as pending if it needs a round. If the key has no waiters left, resumes its held connections, and
+    /// deletes its queue unless a write or round still refers to it.
     fn schedule_or_remove(&mut self, name: &StoredKeyName) {
         let Some(queue) = self.queues.get_mut(name) else { return };
         if queue.classes.is_empty() {
