@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buffers_are_reused() {
+    fn a_bounded_number_of_standard_size_buffers_is_reused() {
         let buffers = Buffers::new();
         for capacity in [0, BUFFER_BYTES - 1, 3 * BUFFER_BYTES] {
             buffers.give_back(Vec::with_capacity(capacity));

@@ -51,14 +51,14 @@ pub struct ClientHandle {
     /// Whether the client is blocked, as in `WAIT` or `BLPOP`.
     blocked: AtomicBool,
     /// The number of commands queued since `MULTI`, plus 1; 0 outside a transaction.
-    queued: AtomicUsize,
+    queued_plus_one: AtomicUsize,
     /// Set by `READONLY`: reads are served from the local replica even in strong mode.
     reads_locally: AtomicBool,
     /// Sends `CLIENT UNBLOCK` requests to the running blocking command or `WAIT`. Cleared when that command ends or the
     /// connection closes.
     unblock_sender: Mutex<Option<Sender<Unblock>>>,
     /// The numbers of subscribed channels, patterns and shard channels.
-    subscriptions: [AtomicUsize; 3],
+    subscription_counts: [AtomicUsize; 3],
     info: Mutex<ClientInfo>,
 }
 
@@ -132,7 +132,7 @@ impl ClientHandle {
 
     /// Records the numbers of subscribed channels, patterns and shard channels.
     pub(super) fn set_subscription_counts(&self, counts: [usize; 3]) {
-        for (stored, count) in self.subscriptions.iter().zip(counts) {
+        for (stored, count) in self.subscription_counts.iter().zip(counts) {
             stored.store(count, Ordering::Relaxed);
         }
     }
@@ -158,7 +158,7 @@ impl ClientHandle {
     }
 
     /// Records that the client has closed its side of the connection.
-    pub(super) fn hang_up(&self) {
+    pub(super) fn mark_hung_up(&self) {
         self.hung_up.store(true, Ordering::Relaxed);
     }
 
@@ -203,13 +203,13 @@ impl ClientHandle {
         self.blocked.load(Ordering::Relaxed) && !self.hung_up.load(Ordering::Relaxed)
     }
 
-    fn subscriptions(&self) -> [usize; 3] {
-        self.subscriptions.each_ref().map(|count| count.load(Ordering::Relaxed))
+    fn subscription_counts(&self) -> [usize; 3] {
+        self.subscription_counts.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 
     /// Whether the client matches a `TYPE` filter.
     fn has_type(&self, client_type: ClientType) -> bool {
-        let is_subscriber = self.subscriptions() != [0; 3];
+        let is_subscriber = self.subscription_counts() != [0; 3];
         match client_type {
             ClientType::Normal => !is_subscriber,
             ClientType::Subscriber => is_subscriber,
@@ -250,14 +250,15 @@ impl ClientHandle {
         let info = self.info.lock().clone();
         let age = now.saturating_duration_since(self.connected).as_secs();
         let idle = now.saturating_duration_since(info.last_active).as_secs();
-        let [channels, patterns, shard_channels] = self.subscriptions();
+        let [channels, patterns, shard_channels] = self.subscription_counts();
         let version = match info.protocol {
             Protocol::Resp2 => 2,
             Protocol::Resp3 => 3,
         };
-        let (queued, database) = (self.queued.load(Ordering::Relaxed), self.database());
+        let (queued_plus_one, database) =
+            (self.queued_plus_one.load(Ordering::Relaxed), self.database());
         let flags = [
-            (queued > 0, 'x'),
+            (queued_plus_one > 0, 'x'),
             (self.has_type(ClientType::Subscriber), 'P'),
             (self.is_blocked(), 'b'),
             (self.reads_locally(), 'r'),
@@ -274,7 +275,7 @@ impl ClientHandle {
             self.local,
             info.name,
             if flags.is_empty() { "N" } else { &flags },
-            queued as i64 - 1,
+            queued_plus_one as i64 - 1,
             info.last_command,
             info.library,
             info.library_version,
@@ -325,10 +326,10 @@ impl Clients {
             hung_up: AtomicBool::new(false),
             database: AtomicU8::new(0),
             blocked: AtomicBool::new(false),
-            queued: AtomicUsize::new(0),
+            queued_plus_one: AtomicUsize::new(0),
             reads_locally: AtomicBool::new(false),
             unblock_sender: Mutex::default(),
-            subscriptions: Default::default(),
+            subscription_counts: Default::default(),
             info: Mutex::new(info),
         });
         handles.insert(id, Arc::clone(&handle));
@@ -378,7 +379,7 @@ impl Clients {
         let keyword = filters.at(0).to_ascii_lowercase();
         let wanted: Box<dyn Fn(&ClientHandle) -> bool> = match (keyword.as_slice(), filters.len()) {
             (_, 0) => Box::new(|_| true),
-            (b"type", 2) => match client_type(filters.at(1)) {
+            (b"type", 2) => match parse_client_type(filters.at(1)) {
                 Ok(wanted) => Box::new(move |handle| handle.has_type(wanted)),
                 Err(error) => return replies.error(error),
             },
@@ -420,8 +421,8 @@ impl Clients {
         caller: &ClientHandle,
     ) -> KillOutcome {
         // The old form, `CLIENT KILL ip:port`, replies with `OK` or an error instead of a count.
-        let is_address = arguments.len() == 1;
-        let filter = if is_address {
+        let is_old_form = arguments.len() == 1;
+        let filter = if is_old_form {
             Ok(KillFilter { address: Some(arguments.at(0)), ..KillFilter::default() })
         } else {
             KillFilter::parse(arguments)
@@ -432,17 +433,17 @@ impl Clients {
                 self.handles.lock().values().filter(|it| filter.matches(it, caller)).cloned(),
             );
         }
-        let count = others.len();
+        let match_count = others.len();
         others.retain(|handle| handle.id != caller.id);
         others.iter().for_each(|handle| handle.close());
         // `Answer::Misread` is an error reply with the given text.
         let answer = match filter {
             Err(error) => Answer::Misread(error.into()),
-            Ok(_) if !is_address => Answer::Integer(count as i64),
-            Ok(_) if count == 0 => Answer::Misread("ERR No such client".into()),
+            Ok(_) if !is_old_form => Answer::Integer(match_count as i64),
+            Ok(_) if match_count == 0 => Answer::Misread("ERR No such client".into()),
             Ok(_) => Answer::Ok,
         };
-        KillOutcome { answer, includes_caller: others.len() < count, others }
+        KillOutcome { answer, includes_caller: others.len() < match_count, others }
     }
 }
 
@@ -459,7 +460,7 @@ pub(super) struct KillOutcome {
 #[derive(Debug, Default)]
 struct KillFilter<'a> {
     id: Option<i64>,
-    of_type: Option<ClientType>,
+    client_type: Option<ClientType>,
     address: Option<&'a [u8]>,
     local_address: Option<&'a [u8]>,
     skip_me: bool,
@@ -479,7 +480,7 @@ impl<'a> KillFilter<'a> {
                     let id = integer(value).filter(|&id| id > 0);
                     filter.id = Some(id.ok_or("ERR client-id should be greater than 0")?);
                 }
-                b"type" => filter.of_type = Some(client_type(value)?),
+                b"type" => filter.client_type = Some(client_type(value)?),
                 b"addr" => filter.address = Some(value),
                 b"laddr" => filter.local_address = Some(value),
                 b"user" if value == b"default" => {}
@@ -496,7 +497,7 @@ impl<'a> KillFilter<'a> {
         let matches_address = |wanted: Option<&[u8]>, address: SocketAddr| {
             wanted.is_none_or(|wanted| wanted == address.to_string().as_bytes())
         };
-        self.of_type.is_none_or(|wanted| handle.has_type(wanted))
+        self.client_type.is_none_or(|wanted| handle.has_type(wanted))
             && self.id.is_none_or(|id| i64::try_from(handle.id) == Ok(id))
             && matches_address(self.address, handle.peer)
             && matches_address(self.local_address, handle.local)
@@ -514,7 +515,7 @@ enum ClientType {
 }
 
 /// Parses the value of a `TYPE` filter.
-fn client_type(name: &[u8]) -> Result<ClientType, String> {
+fn parse_client_type(name: &[u8]) -> Result<ClientType, String> {
     match name.to_ascii_lowercase().as_slice() {
         b"normal" => Ok(ClientType::Normal),
         b"pubsub" => Ok(ClientType::Subscriber),

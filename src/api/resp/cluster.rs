@@ -33,7 +33,7 @@ const HELP: &[&str] = &[
 ];
 
 /// The subcommands of Redis that change the placement by hand.
-const MANUAL: &[&str] = &[
+const MANUAL_PLACEMENT_SUBCOMMANDS: &[&str] = &[
     "addslots",
     "addslotsrange",
     "bumpepoch",
@@ -67,10 +67,10 @@ pub(super) fn answer(
     let subcommand = String::from_utf8_lossy(&subcommand[..subcommand.len().min(32)]);
     match (subcommand.to_ascii_lowercase().as_str(), arguments.len()) {
         ("help", 2) => replies.help(HELP),
-        ("info", 2) => replies.verbatim(&info(topology)),
+        ("info", 2) => replies.verbatim(&info_text(topology)),
         ("keyslot", 3) => replies.integer(slot_of(arguments.at(2)).into()),
         ("myid", 2) => replies.bulk(redis_id(topology.this.node)),
-        ("nodes", 2) => replies.verbatim(&nodes(topology)),
+        ("nodes", 2) => replies.verbatim(&nodes_text(topology)),
         ("shards" | "slots", 2) if topology.is_cut_off => {
             replies.error("CLUSTERDOWN this node is cut off from most members: ask another");
         }
@@ -79,7 +79,7 @@ pub(super) fn answer(
         (known @ ("help" | "info" | "keyslot" | "myid" | "nodes" | "shards" | "slots"), _) => {
             replies.error(wrong_arity(&format!("cluster|{known}")));
         }
-        (manual, _) if MANUAL.contains(&manual) => replies.error(
+        (manual, _) if MANUAL_PLACEMENT_SUBCOMMANDS.contains(&manual) => replies.error(
             "ERR Quorumor places shards by itself: start a node to add it, and use `quorumor leave` \
              or `quorumor retire` to remove one",
         ),
@@ -99,23 +99,23 @@ fn host_and_port(endpoint: Endpoint) -> (String, u16) {
 
 /// Returns the text of `CLUSTER INFO`. The state is `ok` while any shard is up, because clients refuse to connect to a
 /// cluster that reports `fail`.
-fn info(topology: &Topology) -> String {
+fn info_text(topology: &Topology) -> String {
     let Topology { version, nodes, shards, .. } = topology;
-    let up: usize = shards.iter().filter(|it| it.is_up()).map(|it| it.slots.len()).sum();
+    let slots_up: usize = shards.iter().filter(|it| it.is_up()).map(|it| it.slots.len()).sum();
     let masters: BTreeSet<_> = shards.iter().map(|shard| topology.master(shard).node).collect();
     format!(
-        "cluster_state:{}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{up}\r\n\
+        "cluster_state:{}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{slots_up}\r\n\
          cluster_slots_pfail:0\r\ncluster_slots_fail:{}\r\ncluster_known_nodes:{}\r\n\
          cluster_size:{}\r\ncluster_current_epoch:{version}\r\ncluster_my_epoch:{version}\r\n",
-        if up > 0 { "ok" } else { "fail" },
-        SLOTS as usize - up,
+        if slots_up > 0 { "ok" } else { "fail" },
+        SLOTS as usize - slots_up,
         nodes.len(),
         masters.len(),
     )
 }
 
 /// Returns the text of `CLUSTER NODES`: a line per node, with the slot ranges of which it is the master.
-fn nodes(topology: &Topology) -> String {
+fn nodes_text(topology: &Topology) -> String {
     let mut text = String::new();
     for endpoint in topology.nodes.values() {
         let (flags, link) = match (endpoint.is_up, endpoint.address) {
@@ -143,7 +143,7 @@ fn reply_slots(topology: &Topology, replies: &mut Replies) {
         let endpoints: Vec<_> =
             [topology.master(shard)].into_iter().chain(shard.reachable().skip(1)).collect();
         replies.array(2 + endpoints.len());
-        reply_range(shard, replies);
+        reply_slot_range(shard, replies);
         for endpoint in endpoints {
             let (host, port) = host_and_port(endpoint);
             replies.array(4);
@@ -166,7 +166,7 @@ fn reply_shards(topology: &Topology, replies: &mut Replies) {
         replies.map(2);
         replies.bulk("slots");
         replies.array(2);
-        reply_range(shard, replies);
+        reply_slot_range(shard, replies);
         replies.bulk("nodes");
         replies.array(endpoints.len());
         for endpoint in endpoints {
@@ -190,7 +190,7 @@ fn reply_shards(topology: &Topology, replies: &mut Replies) {
     }
 }
 
-fn reply_range(shard: &ShardView, replies: &mut Replies) {
+fn reply_slot_range(shard: &ShardView, replies: &mut Replies) {
     replies.integer((*shard.slots.start()).into());
     replies.integer((*shard.slots.end()).into());
 }

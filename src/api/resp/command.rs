@@ -91,8 +91,8 @@ impl Command {
         let if_flag = |flag, name| self.flags.has(flag).then_some(name);
         let speed = if self.flags.has(Flags::FAST) { "@fast" } else { "@slow" };
         [
-            group,
-            if_flag(Flags::READONLY, "@read").filter(|_| group != Some("@scripting")),
+            group_category,
+            if_flag(Flags::READONLY, "@read").filter(|_| group_category != Some("@scripting")),
             if_flag(Flags::WRITE, "@write"),
             (self.name == "role" || self.flags.has(Flags::ADMIN)).then_some("@admin"),
             Some(speed),
@@ -117,16 +117,19 @@ impl Refusal {
         match self {
             Self::Unknown => {
                 text.extend_from_slice(b"ERR unknown command '");
-                text.extend_from_slice(head(arguments.at(0), QUOTED_BYTES_MAX));
+                text.extend_from_slice(c_string_prefix(arguments.at(0), QUOTED_BYTES_MAX));
                 text.extend_from_slice(b"', with args beginning with: ");
                 let start = text.len();
                 for argument in arguments.skip(1).iter() {
-                    let shown = text.len() - start;
-                    if shown >= QUOTED_BYTES_MAX {
+                    let quoted_bytes = text.len() - start;
+                    if quoted_bytes >= QUOTED_BYTES_MAX {
                         break;
                     }
                     text.push(b'\'');
-                    text.extend_from_slice(head(argument, QUOTED_BYTES_MAX - shown));
+                    text.extend_from_slice(c_string_prefix(
+                        argument,
+                        QUOTED_BYTES_MAX - quoted_bytes,
+                    ));
                     text.extend_from_slice(b"' ");
                 }
             }
@@ -136,7 +139,7 @@ impl Refusal {
                     Self::Surplus => b"ERR unknown subcommand or wrong number of arguments for '",
                     _ => b"ERR unknown subcommand '",
                 });
-                text.extend_from_slice(head(arguments.at(1), QUOTED_BYTES_MAX));
+                text.extend_from_slice(c_string_prefix(arguments.at(1), QUOTED_BYTES_MAX));
                 text.extend_from_slice(b"'. Try ");
                 text.extend_from_slice(&arguments.at(0).to_ascii_uppercase());
                 text.extend_from_slice(b" HELP.");
@@ -194,7 +197,7 @@ pub(super) fn error_with_argument(error: &str, argument: &[u8]) -> Vec<u8> {
 }
 
 /// Returns at most `count` leading bytes, stopping at a NUL byte as a C string would.
-fn head(bytes: &[u8], count: usize) -> &[u8] {
+fn c_string_prefix(bytes: &[u8], count: usize) -> &[u8] {
     let bytes = bytes.get(..count).unwrap_or(bytes);
     memchr::memchr(0, bytes).map_or(bytes, |end| &bytes[..end])
 }
@@ -243,7 +246,7 @@ mod tests {
     use crate::api::resp::reply::Protocol;
 
     /// Returns the error reply to an inline command, if it is refused.
-    fn refusal(line: &str) -> Option<String> {
+    fn refusal_reply(line: &str) -> Option<String> {
         let request = first_request(format!("{line}\n").as_bytes());
         let arguments = request.arguments();
         let refusal = find(arguments).err()?;
@@ -290,38 +293,38 @@ mod tests {
             ("\"\" a", "-ERR unknown command '', with args beginning with: 'a' \r\n"),
             ("\"a\\r\\nb\"", "-ERR unknown command 'a  b', with args beginning with: \r\n"),
         ] {
-            assert_eq!(refusal(line).as_deref(), Some(text), "{line}");
+            assert_eq!(refusal_reply(line).as_deref(), Some(text), "{line}");
         }
-        assert_eq!(refusal("get a"), None);
-        assert_eq!(refusal("Client Id"), None);
-        assert_eq!(refusal("PING a b"), None, "its handler knows the upper bound");
+        assert_eq!(refusal_reply("get a"), None);
+        assert_eq!(refusal_reply("Client Id"), None);
+        assert_eq!(refusal_reply("PING a b"), None, "its handler knows the upper bound");
     }
 
     /// An error quotes at most 128 bytes of a client's arguments, as in Redis.
     #[test]
     fn errors_truncate_quoted_arguments() {
         let (x, y) = ("x".repeat(200), "y".repeat(100));
-        let long =
+        let one_argument_error =
             format!("-ERR unknown command 'foo', with args beginning with: '{}' \r\n", &x[..128]);
-        assert_eq!(refusal(&format!("foo {x} b")), Some(long));
+        assert_eq!(refusal_reply(&format!("foo {x} b")), Some(one_argument_error));
         let (x, y) = (&x[..60], &y);
-        let two = format!(
+        let two_arguments_error = format!(
             "-ERR unknown command 'foo', with args beginning with: '{x}' '{}' \r\n",
             &y[..65]
         );
-        assert_eq!(refusal(&format!("foo {x} {y} z")), Some(two));
+        assert_eq!(refusal_reply(&format!("foo {x} {y} z")), Some(two_arguments_error));
     }
 
     #[test]
     fn unsupported_commands_get_an_explanation() {
         assert_eq!(
-            refusal("acl Setuser x").unwrap(),
+            refusal_reply("acl Setuser x").unwrap(),
             "-ERR 'ACL SETUSER' is not supported yet by Quorumor; COMMAND LIST lists the supported commands\r\n"
         );
-        let debug = refusal("DEBUG SLEEP 0").unwrap();
+        let debug = refusal_reply("DEBUG SLEEP 0").unwrap();
         assert!(debug.starts_with("-ERR DEBUG command not allowed"), "{debug}");
         assert_eq!(
-            refusal("cluster nodes").unwrap(),
+            refusal_reply("cluster nodes").unwrap(),
             "-ERR This instance has cluster support disabled\r\n"
         );
     }

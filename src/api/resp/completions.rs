@@ -95,7 +95,7 @@ impl Completion {
 const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// An answer up to this length can be encoded and sent in less time than it takes to wake a thread.
-const SHORT_BYTES_MAX: usize = 4096;
+const SHORT_ANSWER_BYTES_MAX: usize = 4096;
 
 /// The completion queue of one event loop.
 pub(super) struct Completions {
@@ -103,9 +103,9 @@ pub(super) struct Completions {
     /// The bytes of messages for subscribers in the queue.
     message_bytes: AtomicUsize,
     /// Whether the journal has synced or stopped since the event loop last drained the queue.
-    synced: AtomicBool,
+    has_synced: AtomicBool,
     /// Notified when the journal syncs or stops.
-    sync: Event,
+    sync_signal: Event,
     /// Whether a journal sync should wake the parked event loop.
     wakes_on_sync: AtomicBool,
     is_parked: AtomicBool,
@@ -118,8 +118,8 @@ impl Completions {
         Ok(Self {
             queue: Mutex::default(),
             message_bytes: AtomicUsize::new(0),
-            synced: AtomicBool::new(false),
-            sync: Event::new(),
+            has_synced: AtomicBool::new(false),
+            sync_signal: Event::new(),
             wakes_on_sync: AtomicBool::new(false),
             is_parked: AtomicBool::new(false),
             waker: Waker::new(registry, source)?,
@@ -146,12 +146,12 @@ impl Completions {
             );
             return;
         }
-        self.publish(completion);
+        self.push_lossless(completion);
     }
 
     /// Queues a completion, and counts its messages for subscribers without ever dropping them. The caller must bound
     /// their volume.
-    pub(super) fn publish(&self, completion: Completion) {
+    pub(super) fn push_lossless(&self, completion: Completion) {
         self.message_bytes.fetch_add(completion.bytes(), Ordering::Relaxed);
         self.push(completion);
     }
@@ -172,9 +172,9 @@ impl Completions {
     }
 
     /// Signals that the journal's durable position has advanced, or that the journal has stopped.
-    pub(super) fn synced(&self) {
-        self.synced.store(true, Ordering::SeqCst);
-        self.sync.notify(1);
+    pub(super) fn notify_synced(&self) {
+        self.has_synced.store(true, Ordering::SeqCst);
+        self.sync_signal.notify(1);
         if self.wakes_on_sync.load(Ordering::SeqCst) {
             self.unpark();
         }
@@ -182,8 +182,8 @@ impl Completions {
 
     /// Blocks until the journal syncs or stops, ignoring all other events. Returns `false` on timeout.
     pub(super) fn await_sync(&self, timeout: Duration) -> bool {
-        listener!(self.sync => changed);
-        self.synced.load(Ordering::SeqCst) || changed.wait_timeout(timeout).is_some()
+        listener!(self.sync_signal => changed);
+        self.has_synced.load(Ordering::SeqCst) || changed.wait_timeout(timeout).is_some()
     }
 
     /// Takes the queue's content if it is exactly one short answer. The caller then sends that reply itself, instead of
@@ -195,7 +195,7 @@ impl Completions {
             return None;
         };
         let is_short = match answer {
-            Answer::Bulk(bytes) => bytes.len() <= SHORT_BYTES_MAX,
+            Answer::Bulk(bytes) => bytes.len() <= SHORT_ANSWER_BYTES_MAX,
             _ => {
                 matches!(answer, Answer::Ok | Answer::Nil | Answer::Integer(_) | Answer::Double(_))
             }
@@ -220,8 +220,8 @@ impl Completions {
     pub(super) fn prepare_to_park(&self, wakes_on_sync: bool) -> bool {
         self.wakes_on_sync.store(wakes_on_sync, Ordering::SeqCst);
         self.is_parked.store(true, Ordering::SeqCst);
-        let synced = wakes_on_sync && self.synced.load(Ordering::SeqCst);
-        let is_idle = self.queue.lock().is_empty() && !synced;
+        let has_synced = wakes_on_sync && self.has_synced.load(Ordering::SeqCst);
+        let is_idle = self.queue.lock().is_empty() && !has_synced;
         if !is_idle {
             self.is_parked.store(false, Ordering::SeqCst);
         }
@@ -230,13 +230,13 @@ impl Completions {
 
     /// Marks the event loop as awake and moves the queued completions into `taken`. Returns whether the journal has
     /// synced or stopped.
-    pub(super) fn take(&self, taken: &mut Vec<Completion>) -> bool {
+    pub(super) fn drain_into(&self, taken: &mut Vec<Completion>) -> bool {
         self.is_parked.store(false, Ordering::SeqCst);
-        let synced = self.synced.swap(false, Ordering::SeqCst);
+        let has_synced = self.has_synced.swap(false, Ordering::SeqCst);
         std::mem::swap(&mut *self.queue.lock(), taken);
         let message_bytes = taken.iter().map(Completion::bytes).sum();
         self.message_bytes.fetch_sub(message_bytes, Ordering::Relaxed);
-        synced
+        has_synced
     }
 }
 
@@ -293,7 +293,7 @@ mod tests {
             for number in 0..count {
                 producer.push(Completion::Answer(Token(number), Outcome::answered(Answer::Ok)));
                 if number % 7 == 0 {
-                    producer.synced();
+                    producer.notify_synced();
                     std::thread::yield_now();
                 }
             }
@@ -305,7 +305,7 @@ mod tests {
                 poll.poll(&mut events, Some(Duration::from_secs(20))).unwrap();
                 assert!(!events.is_empty(), "slept although {next} of {count} came");
             }
-            completions.take(&mut taken);
+            completions.drain_into(&mut taken);
             for completion in taken.drain(..) {
                 assert!(matches!(completion, Completion::Answer(Token(token), _) if token == next));
                 next += 1;
@@ -319,7 +319,7 @@ mod tests {
     fn only_a_single_short_answer_is_taken_inline() {
         let poll = Poll::new().unwrap();
         let completions = Completions::new(poll.registry(), Source(0)).unwrap();
-        let long = Answer::Bulk(vec![0; SHORT_BYTES_MAX + 1]);
+        let long = Answer::Bulk(vec![0; SHORT_ANSWER_BYTES_MAX + 1]);
         for (answers, remaining) in
             [(vec![Answer::Ok], 0), (vec![long], 1), (vec![Answer::Ok; 2], 2)]
         {
@@ -329,7 +329,7 @@ mod tests {
             }
             assert_eq!(completions.take_single_short_answer().is_some(), remaining == 0);
             let mut taken = Vec::new();
-            completions.take(&mut taken);
+            completions.drain_into(&mut taken);
             assert_eq!(taken.len(), remaining);
         }
     }
@@ -343,10 +343,10 @@ mod tests {
         assert!(!completions.await_sync(Duration::from_millis(1)));
         std::thread::scope(|scope| {
             for _ in 0..10_000 {
-                let journal = scope.spawn(|| completions.synced());
+                let journal = scope.spawn(|| completions.notify_synced());
                 // A lost notification makes this wait time out.
                 assert!(completions.await_sync(Duration::from_secs(20)));
-                assert!(completions.take(&mut Vec::new()));
+                assert!(completions.drain_into(&mut Vec::new()));
                 journal.join().unwrap();
             }
         });

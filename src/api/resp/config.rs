@@ -35,7 +35,7 @@ const SECRET_SETTINGS: [&str; 2] = ["masterauth", "requirepass"];
 const OUTPUT_LIMITS: &str = "normal 0 0 0 slave 0 0 0 pubsub 33554432 8388608 60";
 
 /// Returns every setting that clients can read, under its Redis name.
-fn all(shared: &Shared) -> Vec<(&'static str, String)> {
+fn readable_settings(shared: &Shared) -> Vec<(&'static str, String)> {
     let settings = shared.settings();
     let protected = if settings.protected { "yes" } else { "no" };
     let partitioned = if is_cluster(shared) { "yes" } else { "no" };
@@ -77,7 +77,8 @@ pub(super) fn get(shared: &Shared, patterns: Arguments<'_>, replies: &mut Replie
     }
     let patterns: Vec<Vec<u8>> = patterns.iter().map(<[u8]>::to_ascii_lowercase).collect();
     let is_requested = |name: &str| patterns.iter().any(|it| glob::matches(it, name.as_bytes()));
-    let settings: Vec<_> = all(shared).into_iter().filter(|(name, _)| is_requested(name)).collect();
+    let settings: Vec<_> =
+        readable_settings(shared).into_iter().filter(|(name, _)| is_requested(name)).collect();
     replies.map(settings.len());
     for (name, value) in settings {
         replies.bulk(name);
@@ -105,21 +106,21 @@ pub(super) fn set(shared: &Shared, pairs: Arguments<'_>, replies: &mut Replies) 
     if !pairs.len().is_multiple_of(2) {
         return replies.error("ERR syntax error");
     }
-    let settings = all(shared);
+    let settings = readable_settings(shared);
     let mut changes: Vec<(&str, ConfigChange<'_>)> = Vec::new();
     for index in (0..pairs.len()).step_by(2) {
-        let given = pairs.at(index);
-        let shown = shown(given);
-        let is_given = |name: &str| name.as_bytes().eq_ignore_ascii_case(given);
-        let known = settings.iter().find(|(name, _)| is_given(name));
+        let given_name = pairs.at(index);
+        let shown = shown(given_name);
+        let matches_given_name = |name: &str| name.as_bytes().eq_ignore_ascii_case(given_name);
+        let known = settings.iter().find(|(name, _)| matches_given_name(name));
         let parsed = match known {
             Some((name, _)) if changes.iter().any(|(other, _)| other == name) => {
                 Err("duplicate parameter".into())
             }
-            Some((name, value)) => {
-                ConfigChange::parse(name, value, pairs.at(index + 1)).map(|it| (*name, it))
+            Some((name, current_value)) => {
+                ConfigChange::parse(name, current_value, pairs.at(index + 1)).map(|it| (*name, it))
             }
-            None if SECRET_SETTINGS.into_iter().any(is_given) => Err(IMMUTABLE.into()),
+            None if SECRET_SETTINGS.into_iter().any(matches_given_name) => Err(IMMUTABLE.into()),
             None => {
                 return replies.error(format!(
                     "ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"
@@ -184,7 +185,7 @@ impl<'a> ConfigChange<'a> {
             Self::Notify(letters) => {
                 shared.notify.set(letters);
                 // Have the node report key changes only while notifications are on.
-                shared.node().hear_changes(&shared.listener, shared.notify.is_on());
+                shared.node().hear_changes(&shared.node_events, shared.notify.is_on());
             }
             Self::SlowlogThreshold(micros) => shared.slowlog.set_threshold_micros(micros),
             Self::SlowlogLength(length) => shared.slowlog.set_length_max(length),
@@ -203,7 +204,7 @@ mod tests {
 
     /// Memory sizes are parsed as in Redis, where `k` is 1000 and `kb` is 1024.
     #[test]
-    fn memory_has_units() {
+    fn memory_sizes_are_parsed_with_redis_units() {
         for (text, bytes) in [
             ("0", Some(0)),
             ("100", Some(100)),

@@ -47,7 +47,7 @@ const OUTPUT_SOFT_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// How many reply buffers are pooled: one for each connection that a tick serves, and as many again for connections
 /// whose replies are held back. That is 16 MiB at most, and about 1% of that in practice.
-const OUTPUTS_KEPT_MAX: usize = 128;
+const REPLY_BUFFERS_KEPT_MAX: usize = 128;
 
 /// What the connection does once its pending replies are sent.
 #[derive(Debug, PartialEq)]
@@ -175,7 +175,7 @@ impl Connection {
         self.readable |= readable || hung_up;
         self.hung_up |= hung_up;
         if hung_up {
-            self.handle.hang_up();
+            self.handle.mark_hung_up();
         }
         self.is_ready()
     }
@@ -212,18 +212,18 @@ impl Connection {
     ///
     /// # Errors
     /// The connection has failed and must be dropped.
-    pub(super) fn read(&mut self, inputs: &Buffers) -> io::Result<bool> {
+    pub(super) fn read(&mut self, read_buffers: &Buffers) -> io::Result<bool> {
         match self.state {
             _ if self.handle.is_closing() => return Ok(false),
             ConnectionState::Execute => return Ok(true),
             ConnectionState::Linger(remaining) => {
-                self.linger(remaining, inputs)?;
+                self.linger(remaining, read_buffers)?;
                 return Ok(false);
             }
             _ if !self.is_ready() => return Ok(false),
             _ => {}
         }
-        let space = match self.requests.space(inputs) {
+        let space = match self.requests.space(read_buffers) {
             Ok(space) => space,
             Err(error) => {
                 self.outgoing.replies(&mut Vec::new()).error(format!("ERR {error}"));
@@ -245,8 +245,9 @@ impl Connection {
                 self.requests.filled(count);
                 // The edge-triggered poll reports new data, but neither data that is left in the socket nor an earlier
                 // hang-up. So stay readable in both cases.
-                let is_full = count == capacity || crate::system::READS_UNTIL_BLOCKED;
-                let has_more = self.tls.as_ref().map_or(is_full, |tls| !tls.is_drained());
+                let may_have_left_data = count == capacity || crate::system::READS_UNTIL_BLOCKED;
+                let has_more =
+                    self.tls.as_ref().map_or(may_have_left_data, |tls| !tls.is_drained());
                 self.readable = has_more || self.hung_up;
                 Ok(true)
             }
@@ -261,11 +262,11 @@ impl Connection {
 
     /// Reads and discards input, so that the last reply is not lost (see `LINGER_BYTES_MAX`). `remaining` is how many
     /// more bytes to accept before closing.
-    fn linger(&mut self, remaining: usize, inputs: &Buffers) -> io::Result<()> {
-        let mut buffer = inputs.take();
+    fn linger(&mut self, remaining: usize, read_buffers: &Buffers) -> io::Result<()> {
+        let mut buffer = read_buffers.take();
         buffer.resize(BUFFER_BYTES, 0);
         let read = self.handle.stream().read(&mut buffer);
-        inputs.give_back(buffer);
+        read_buffers.give_back(buffer);
         match read {
             Ok(0) => self.state = ConnectionState::InputEnded,
             Ok(count) if count >= remaining => self.state = ConnectionState::InputEnded,
@@ -286,7 +287,7 @@ impl Connection {
     pub(super) fn on_outcome(&mut self, shared: &Shared, token: Token, outcome: Outcome) {
         self.session.writes.record(&outcome);
         // Add the node's diagnosis to the error, if the request was refused.
-        let bytes = self.outgoing.answer(token, shared.node().redis().explain(outcome));
+        let bytes = self.outgoing.fill_deferred(token, shared.node().redis().explain(outcome));
         self.session.reply_window.record(bytes.len());
         self.session.recorder.answered(shared, &self.handle, token, bytes);
     }
@@ -297,12 +298,12 @@ impl Connection {
         &mut self,
         shared: &Shared,
         batch: &mut Batch<'_>,
-        outputs: &mut Vec<Vec<u8>>,
+        reply_buffers: &mut Vec<Vec<u8>>,
         on_deferred: impl FnMut(Token),
     ) -> bool {
         let replies_start = self.outgoing.cursor();
-        let uses = batch.possible_writes();
-        let replies = self.outgoing.replies(outputs);
+        let possible_writes_before = batch.possible_writes();
+        let replies = self.outgoing.replies(reply_buffers);
         let pause = self.session.run(shared, batch, &mut self.requests, replies);
         self.outgoing.add_deferred_barriers(on_deferred);
         let has_published = std::mem::take(&mut self.session.has_published);
@@ -312,7 +313,8 @@ impl Connection {
         let is_throttled =
             (has_published || shared.monitors.is_active()) && shared.threads.is_behind();
 
-        self.replies_start = (batch.possible_writes() != uses).then_some(replies_start);
+        self.replies_start =
+            (batch.possible_writes() != possible_writes_before).then_some(replies_start);
         let has_more = pause == Pause::Full && self.session.blocking.is_none();
         let is_held = self.session.precedence.end_tick(has_more);
         self.state = match pause {
@@ -357,7 +359,7 @@ impl Connection {
 
     /// Queues a message for a subscriber. Returns whether the subscriber has exceeded its output buffer limits and must
     /// be disconnected.
-    pub(super) fn deliver(&mut self, message: &Replies, outputs: &mut Vec<Vec<u8>>) -> bool {
+    pub(super) fn deliver(&mut self, message: &Replies, reply_buffers: &mut Vec<Vec<u8>>) -> bool {
         if matches!(
             self.state,
             ConnectionState::Close | ConnectionState::Linger(_) | ConnectionState::InputEnded
@@ -365,7 +367,7 @@ impl Connection {
         {
             return false;
         }
-        self.outgoing.replies(outputs).append(message);
+        self.outgoing.replies(reply_buffers).append(message);
         let unsent_bytes = self.outgoing.unsent_bytes();
         if unsent_bytes <= OUTPUT_BYTES_SOFT {
             self.over_soft_limit_since = None;
@@ -376,11 +378,15 @@ impl Connection {
     }
 
     /// Writes the reply to a finished replication wait.
-    pub(super) fn on_wait_finished(&mut self, result: &WaitResult, outputs: &mut Vec<Vec<u8>>) {
+    pub(super) fn on_wait_finished(
+        &mut self,
+        result: &WaitResult,
+        reply_buffers: &mut Vec<Vec<u8>>,
+    ) {
         if matches!(self.state, ConnectionState::StartWait(_) | ConnectionState::Waiting) {
             self.wait_task = None;
             self.deadline = None;
-            self.session.on_wait_finished(result, self.outgoing.replies(outputs));
+            self.session.on_wait_finished(result, self.outgoing.replies(reply_buffers));
             self.state = ConnectionState::Execute;
         }
     }
@@ -391,11 +397,11 @@ impl Connection {
     }
 
     /// Writes the reply to a finished blocking command.
-    pub(super) fn on_unblocked(&mut self, outcome: &Outcome, outputs: &mut Vec<Vec<u8>>) {
+    pub(super) fn on_unblocked(&mut self, outcome: &Outcome, reply_buffers: &mut Vec<Vec<u8>>) {
         if self.state == ConnectionState::Waiting {
             (self.wait_task, self.deadline, self.state) = (None, None, ConnectionState::Execute);
             self.is_flushing = false;
-            self.session.on_unblocked(outcome, self.outgoing.replies(outputs));
+            self.session.on_unblocked(outcome, self.outgoing.replies(reply_buffers));
         }
     }
 
@@ -420,7 +426,7 @@ impl Connection {
         &mut self,
         durable: Position,
         shared: &Shared,
-        outputs: &mut Vec<Vec<u8>>,
+        reply_buffers: &mut Vec<Vec<u8>>,
     ) -> NextAction {
         if self.session.precedence.is_feeding() && !self.outgoing.has_deferred() {
             self.session.precedence.end_writes(&shared.waiting);
@@ -448,9 +454,9 @@ impl Connection {
         ) {
             self.deadline = None;
         }
-        let is_flushed = self.outgoing.is_empty();
-        if is_flushed {
-            self.outgoing.recycle_buffers(outputs, OUTPUTS_KEPT_MAX);
+        let is_all_sent = self.outgoing.is_empty();
+        if is_all_sent {
+            self.outgoing.recycle_buffers(reply_buffers, REPLY_BUFFERS_KEPT_MAX);
         }
         if self.state == ConnectionState::Read {
             self.requests.rest(inputs);
@@ -458,7 +464,7 @@ impl Connection {
         if self.is_ready() {
             return NextAction::Serve;
         }
-        if !is_flushed {
+        if !is_all_sent {
             return NextAction::Idle;
         }
         match self.state {
@@ -484,7 +490,7 @@ impl Connection {
 
     /// Classifies the input that has been received but not executed. `RetryGuard` needs to know whether the client's
     /// pipeline has ended, is still running, or may block.
-    fn unexecuted(&self) -> PipelineRemainder {
+    fn pipeline_remainder(&self) -> PipelineRemainder {
         match self.state {
             ConnectionState::Close | ConnectionState::Linger(_) | ConnectionState::InputEnded => {
                 PipelineRemainder::Nothing

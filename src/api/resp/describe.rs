@@ -167,8 +167,8 @@ fn reply_info(command: &Command, replies: &mut Replies) {
 fn reply_key_specs(command: &Command, replies: &mut Replies) {
     let (first, last, step) = command.keys;
     // Movable keys are described as a count in the first argument, followed by that many keys.
-    let movable = command.flags.has(Flags::MOVABLE_KEYS);
-    if first == 0 && !movable {
+    let has_movable_keys = command.flags.has(Flags::MOVABLE_KEYS);
+    if first == 0 && !has_movable_keys {
         return replies.array(0);
     }
     // These flags are the broadest access that the command could need. Redis reports narrower ones.
@@ -188,17 +188,17 @@ fn reply_key_specs(command: &Command, replies: &mut Replies) {
     replies.bulk("spec");
     replies.map(1);
     replies.bulk("index");
-    replies.integer(i64::from(if movable { 1 } else { first }));
+    replies.integer(i64::from(if has_movable_keys { 1 } else { first }));
     replies.bulk("find_keys");
     replies.map(2);
     replies.bulk("type");
-    if movable {
+    if has_movable_keys {
         replies.bulk("keynum");
         replies.bulk("spec");
         replies.map(3);
-        for (name, at) in [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)] {
+        for (name, value) in [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)] {
             replies.bulk(name);
-            replies.integer(at);
+            replies.integer(value);
         }
         return;
     }
@@ -217,10 +217,10 @@ fn reply_key_specs(command: &Command, replies: &mut Replies) {
 fn reply_docs_of<'a>(commands: impl Iterator<Item = &'a Command> + Clone, replies: &mut Replies) {
     replies.map(commands.clone().count());
     for command in commands {
-        let container = !command.subcommands.is_empty();
-        let arguments = arguments_of(command.usage);
+        let has_subcommands = !command.subcommands.is_empty();
+        let arguments = split_usage(command.usage);
         replies.bulk(command.name);
-        replies.map(3 + usize::from(container) + usize::from(!arguments.is_empty()));
+        replies.map(3 + usize::from(has_subcommands) + usize::from(!arguments.is_empty()));
         replies.bulk("summary");
         replies.bulk(command.summary);
         replies.bulk("since");
@@ -232,7 +232,7 @@ fn reply_docs_of<'a>(commands: impl Iterator<Item = &'a Command> + Clone, replie
             replies.array(arguments.len());
             arguments.into_iter().for_each(|argument| reply_argument(argument, replies));
         }
-        if container {
+        if has_subcommands {
             replies.bulk("subcommands");
             reply_docs_of(command.subcommands.iter(), replies);
         }
@@ -241,13 +241,13 @@ fn reply_docs_of<'a>(commands: impl Iterator<Item = &'a Command> + Clone, replie
 
 /// Writes one argument of a usage string for `COMMAND DOCS`. An argument in square brackets is optional.
 fn reply_argument(argument: &str, replies: &mut Replies) {
-    let inner = argument.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    replies.map(if inner.is_some() { 3 } else { 2 });
+    let optional_name = argument.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    replies.map(if optional_name.is_some() { 3 } else { 2 });
     replies.bulk("name");
-    replies.bulk(inner.unwrap_or(argument));
+    replies.bulk(optional_name.unwrap_or(argument));
     replies.bulk("type");
     replies.bulk("string");
-    if inner.is_some() {
+    if optional_name.is_some() {
         replies.bulk("flags");
         replies.array(1);
         replies.simple("optional");
@@ -255,7 +255,7 @@ fn reply_argument(argument: &str, replies: &mut Replies) {
 }
 
 /// Splits a usage string into arguments. A group in brackets or parentheses counts as one.
-fn arguments_of(usage: &str) -> Vec<&str> {
+fn split_usage(usage: &str) -> Vec<&str> {
     let mut depth = 0;
     let split = usage.split(|letter| {
         depth += i32::from(matches!(letter, '[' | '(')) - i32::from(matches!(letter, ']' | ')'));
@@ -285,7 +285,7 @@ mod tests {
 
     /// `COMMAND GETKEYS` finds the keys at the positions that the command table gives.
     #[test]
-    fn keys_are_found() {
+    fn getkeys_returns_the_keys_of_a_command() {
         for (line, expected) in [
             ("get a", "*1 $1 a "),
             ("mset a 1 b 2 c 3", "*3 $1 a $1 b $1 c "),
@@ -305,7 +305,7 @@ mod tests {
 
     /// `COMMAND INFO` and `COMMAND DOCS` use the reply shapes of Redis 7.
     #[test]
-    fn a_command_is_described() {
+    fn info_and_docs_have_redis_shapes() {
         assert_eq!(
             reply_to("GET nosuch", reply_infos),
             "*2 *10 $3 get :2 ~2 +readonly +fast :1 :1 :1 ~3 +@string +@read +@fast *0 *1 %3 $5 flags \
@@ -319,12 +319,12 @@ mod tests {
         );
         let arguments = "key [count [WITHVALUES]] (ON|OFF) [ID id ...]";
         let expected = ["key", "[count [WITHVALUES]]", "(ON|OFF)", "[ID id ...]"];
-        assert_eq!(arguments_of(arguments), expected);
+        assert_eq!(split_usage(arguments), expected);
     }
 
     /// `COMMAND LIST` filters by pattern, category and module.
     #[test]
-    fn names_are_listed() {
+    fn list_applies_its_filters() {
         let list = |line: &str| reply_to(line, reply_list);
         assert_eq!(list("filterby pattern ?get"), "*2 $4 mget $4 hget ");
         assert_eq!(list("FILTERBY pattern Client|I*"), "*2 $9 client|id $11 client|info ");

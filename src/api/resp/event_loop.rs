@@ -54,7 +54,7 @@ pub(super) mod shared_loop;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long input is drained from a connection that is closing after an error.
-const LINGER: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a closing listener waits for replies in flight.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ const SYNC_WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// How many connections one tick serves. More would not make a batch cheaper, and each holds a 32 KiB buffer during the
 /// tick.
-const SERVED_MAX: usize = 64;
+const CONNECTIONS_PER_TICK_MAX: usize = 64;
 
 /// The poll tokens of the listening socket and the completion queue. A connection's token is its index.
 const LISTENER: Source = Source(usize::MAX - 1);
@@ -97,7 +97,7 @@ pub(super) struct EventLoop {
     /// The connections by index, which is also their poll token.
     connections: Vec<Option<Box<Connection>>>,
     /// The unused indexes of `connections`.
-    free: Vec<usize>,
+    free_indexes: Vec<usize>,
     /// The indexes of the connections that have input to read or execute, in serving order.
     ready_queue: VecDeque<usize>,
     /// The connections served in the current tick.
@@ -107,17 +107,17 @@ pub(super) struct EventLoop {
     /// The connections whose next command waits for a shard's lock.
     lock_waiters: BTreeSet<usize>,
     /// The connections that have pub/sub or monitor messages to send.
-    has_unsent_messages: BTreeSet<usize>,
+    message_receivers: BTreeSet<usize>,
     /// Lets a batch wake this loop when a shard's lock is free, instead of blocking on the lock.
     thread: EventThread,
     /// Whether most connections of the last tick are waiting for a sync.
-    mostly_writes: bool,
+    mostly_awaits_sync: bool,
     /// The connection that each deferred reply belongs to.
     deferred: foldhash::HashMap<Token, ConnectionKey>,
     /// Connection deadlines as (time, index, client id), earliest first.
     timers: BinaryHeap<Reverse<(Instant, usize, u64)>>,
     /// A stack of free reply buffers, with the most recently used on top.
-    outputs: Vec<Vec<u8>>,
+    reply_buffers: Vec<Vec<u8>>,
     /// A reused buffer for draining the completion queue.
     drained_completions: Vec<Completion>,
     /// The deadline of a graceful shutdown, once it has begun.
@@ -139,8 +139,8 @@ impl EventLoop {
             registry.register(listener, LISTENER, Interest::READABLE)?;
         }
         let completions = Arc::clone(&shared.thread.completions);
-        let journaled = shared.node().home().when_journaled(move || completions.synced());
-        let failover = || task::spawn(Box::pin(failover::watch(Arc::clone(&shared))));
+        let journaled = shared.node().home().when_journaled(move || completions.notify_synced());
+        let failover = || task::spawn(Box::pin(failover::run(Arc::clone(&shared))));
         let waker = Arc::clone(&shared.thread.completions).into();
         Ok(Self {
             failover: listener.is_some().then(failover),
@@ -152,16 +152,16 @@ impl EventLoop {
             accept_retry_at: None,
             accepting_fails: false,
             connections: Vec::new(),
-            free: Vec::new(),
+            free_indexes: Vec::new(),
             ready_queue: VecDeque::new(),
             served: Vec::new(),
             sync_waiters: VecDeque::new(),
             lock_waiters: BTreeSet::new(),
-            has_unsent_messages: BTreeSet::new(),
-            mostly_writes: false,
+            message_receivers: BTreeSet::new(),
+            mostly_awaits_sync: false,
             deferred: foldhash::HashMap::default(),
             timers: BinaryHeap::new(),
-            outputs: Vec::new(),
+            reply_buffers: Vec::new(),
             drained_completions: Vec::new(),
             close_deadline: None,
             _journaled: journaled,
@@ -183,8 +183,8 @@ impl EventLoop {
 
     /// Prepares to park and returns the poll's timeout, which is zero if work is pending.
     fn prepare_to_park(&mut self) -> Option<Duration> {
-        if self.mostly_writes && self.sync_waiters.len() >= SYNC_WAITERS_MIN {
-            self.mostly_writes = self.shared.thread.completions.await_sync(SYNC_WAIT_MAX);
+        if self.mostly_awaits_sync && self.sync_waiters.len() >= SYNC_WAITERS_MIN {
+            self.mostly_awaits_sync = self.shared.thread.completions.await_sync(SYNC_WAIT_MAX);
         }
         let pushes_due = self.shared.node().home().flush_pushes_if_due();
         let busy = self.accept_pending || !self.ready_queue.is_empty();
@@ -203,27 +203,31 @@ impl EventLoop {
     /// Drains the completion queue. Returns whether the listener must close immediately.
     fn handle_completions(&mut self) -> bool {
         let mut drained_completions = std::mem::take(&mut self.drained_completions);
-        let synced = self.shared.thread.completions.take(&mut drained_completions);
-        let (mut closes_immediately, mut answered) = (false, Vec::new());
+        let synced = self.shared.thread.completions.drain_into(&mut drained_completions);
+        let (mut closes_immediately, mut to_advance) = (false, Vec::new());
         for completion in drained_completions.drain(..) {
             match completion {
-                Completion::Answer(token, outcome) => answered.extend(self.fill_in(token, outcome)),
+                Completion::Answer(token, outcome) => {
+                    to_advance.extend(self.fill_deferred(token, outcome))
+                }
                 Completion::Publish => self.shared.send_published(),
                 Completion::WaitFinished(key, result) => {
-                    if let Some(connection) = find(&mut self.connections, key) {
-                        connection.on_wait_finished(&result, &mut self.outputs);
+                    if let Some(connection) = connection_by_key(&mut self.connections, key) {
+                        connection.on_wait_finished(&result, &mut self.reply_buffers);
                         self.advance(key.index);
                     }
                 }
                 Completion::Unblocked(key, outcome) => {
-                    if let Some(connection) = find(&mut self.connections, key) {
-                        connection.on_unblocked(&outcome, &mut self.outputs);
+                    if let Some(connection) = connection_by_key(&mut self.connections, key) {
+                        connection.on_unblocked(&outcome, &mut self.reply_buffers);
                         self.advance(key.index);
                     }
                 }
                 Completion::Resumed(keys) => {
                     for key in keys {
-                        if find(&mut self.connections, key).is_some_and(Connection::resume) {
+                        if connection_by_key(&mut self.connections, key)
+                            .is_some_and(Connection::resume)
+                        {
                             self.advance(key.index);
                         }
                     }
@@ -250,16 +254,16 @@ impl EventLoop {
                     }
                 }
                 Completion::Close { immediately: true } => closes_immediately = true,
-                Completion::Close { immediately: false } => self.close(),
+                Completion::Close { immediately: false } => self.begin_shutdown(),
                 messages => self.deliver(messages),
             }
         }
         self.drained_completions = drained_completions;
         // Deduplicate the connections, so that all answers of a pipeline go out in one socket write.
-        answered.extend(std::mem::take(&mut self.has_unsent_messages));
-        answered.sort_unstable();
-        answered.dedup();
-        answered.into_iter().for_each(|index| self.advance(index));
+        to_advance.extend(std::mem::take(&mut self.message_receivers));
+        to_advance.sort_unstable();
+        to_advance.dedup();
+        to_advance.into_iter().for_each(|index| self.advance(index));
         if synced {
             self.release_durable();
         }
@@ -268,15 +272,15 @@ impl EventLoop {
 
     /// Fills in a deferred reply and sends what is ready.
     fn on_outcome(&mut self, token: Token, outcome: Outcome) {
-        if let Some(index) = self.fill_in(token, outcome) {
+        if let Some(index) = self.fill_deferred(token, outcome) {
             self.advance(index);
         }
     }
 
     /// Fills in a deferred reply without sending it. Returns the connection's index.
-    fn fill_in(&mut self, token: Token, outcome: Outcome) -> Option<usize> {
+    fn fill_deferred(&mut self, token: Token, outcome: Outcome) -> Option<usize> {
         let key = self.deferred.remove(&token)?;
-        find(&mut self.connections, key)?.on_outcome(&self.shared, token, outcome);
+        connection_by_key(&mut self.connections, key)?.on_outcome(&self.shared, token, outcome);
         Some(key.index)
     }
 
@@ -290,7 +294,7 @@ impl EventLoop {
                     Some(Ok(())) => {}
                     Some(Err(stopped)) => {
                         // The write may or may not be durable, so disconnect instead of replying.
-                        if find(&mut self.connections, key).is_some() {
+                        if connection_by_key(&mut self.connections, key).is_some() {
                             log::warn!("closing a client whose write may be lost: {stopped}");
                             self.drop_connection(key.index);
                         }
@@ -298,7 +302,7 @@ impl EventLoop {
                 }
             }
             self.sync_waiters.pop_front();
-            if find(&mut self.connections, key).is_some() {
+            if connection_by_key(&mut self.connections, key).is_some() {
                 self.advance(key.index);
             }
         }
@@ -327,7 +331,7 @@ impl EventLoop {
     fn on_socket_event(&mut self, index: usize, readable: bool, hung_up: bool) {
         let Some(connection) = connection_at(&mut self.connections, index) else { return };
         if connection.on_socket_event(readable, hung_up) {
-            self.queue(index);
+            self.enqueue_ready(index);
         } else if connection.hung_up_while_waiting() {
             self.set_deadline(index, Instant::now() + HALF_CLOSE_GRACE);
         }
@@ -348,7 +352,7 @@ impl EventLoop {
                 return;
             }
             self.timers.pop();
-            let Some(connection) = find(
+            let Some(connection) = connection_by_key(
                 &mut self.connections,
                 ConnectionKey { thread: self.shared.loop_index, index, id },
             ) else {
@@ -360,7 +364,7 @@ impl EventLoop {
             match connection.deadline {
                 Some(deadline) if deadline <= now => {
                     if connection.resume() {
-                        self.queue(index)
+                        self.enqueue_ready(index)
                     } else {
                         self.drop_connection(index)
                     }
@@ -378,7 +382,7 @@ impl EventLoop {
     fn serve(&mut self) {
         let shared = Arc::clone(&self.shared);
         let mut served = std::mem::take(&mut self.served);
-        let count = self.ready_queue.len().min(SERVED_MAX);
+        let count = self.ready_queue.len().min(CONNECTIONS_PER_TICK_MAX);
         for index in self.ready_queue.drain(..count) {
             let Some(connection) = connection_at(&mut self.connections, index) else {
                 continue;
@@ -392,12 +396,12 @@ impl EventLoop {
         }
         let began = Instant::now();
 
-        let (executes, failed) = self.read_requests(&served);
+        let (has_requests, failed) = self.read_requests(&served);
         // Deliver queued messages first: once a publisher has its reply, its message must precede the replies to any
         // commands sent afterwards.
         shared.thread.completions.take_messages().into_iter().for_each(|it| self.deliver(it));
         let replicas = OwnReplicas::new(shared.node().requests());
-        let position = self.execute_batch(&replicas, &served, &executes);
+        let position = self.execute_batch(&replicas, &served, &has_requests);
         for index in failed {
             self.drop_connection(index);
         }
@@ -413,22 +417,25 @@ impl EventLoop {
 
     /// Reads from the `served` connections. Returns a flag for each, which says whether it has requests to execute, and
     /// the indexes of the connections that failed.
-    fn read_requests(&mut self, served: &[usize]) -> ([bool; SERVED_MAX], Vec<usize>) {
+    fn read_requests(
+        &mut self,
+        served: &[usize],
+    ) -> ([bool; CONNECTIONS_PER_TICK_MAX], Vec<usize>) {
         let mut failed = Vec::new();
-        let mut executes = [false; SERVED_MAX];
-        for (index, executes) in served.iter().zip(&mut executes) {
+        let mut has_requests = [false; CONNECTIONS_PER_TICK_MAX];
+        for (index, has_requests) in served.iter().zip(&mut has_requests) {
             let Some(connection) = connection_at(&mut self.connections, *index) else {
                 continue;
             };
             match connection.read(&self.shared.inputs) {
-                Ok(has_input) => *executes = has_input,
+                Ok(has_input) => *has_requests = has_input,
                 Err(error) => {
                     connection.fail(&error);
                     failed.push(*index);
                 }
             }
         }
-        (executes, failed)
+        (has_requests, failed)
     }
 
     /// Executes the connections' requests in one batch, and sends the messages for subscribers and monitors. Returns
@@ -437,20 +444,22 @@ impl EventLoop {
         &mut self,
         replicas: &OwnReplicas<'_>,
         served: &[usize],
-        executes: &[bool],
+        has_requests: &[bool],
     ) -> Option<Position> {
         let shared = &self.shared;
         let mut has_published = false;
         let mut batch = Batch::new(replicas, Some(&self.thread));
-        for (index, _) in served.iter().zip(executes).filter(|(_, executes)| **executes) {
+        for (index, _) in served.iter().zip(has_requests).filter(|(_, has_requests)| **has_requests)
+        {
             let Some(connection) = connection_at(&mut self.connections, *index) else {
                 continue;
             };
             let key = connection.key();
             let deferred = &mut self.deferred;
-            has_published |= connection.execute(shared, &mut batch, &mut self.outputs, |token| {
-                deferred.insert(token, key);
-            });
+            has_published |=
+                connection.execute(shared, &mut batch, &mut self.reply_buffers, |token| {
+                    deferred.insert(token, key);
+                });
             if connection.take_waits_for_lock() {
                 self.lock_waiters.insert(*index);
             }
@@ -468,7 +477,7 @@ impl EventLoop {
 
     /// Sends each connection's replies, or holds them until the journal is durable up to `position`.
     fn send_replies(&mut self, served: &[usize], position: Option<Position>, began: Instant) {
-        let mut writes = 0;
+        let mut sync_waiter_count = 0;
         for &index in served {
             let Some(connection) = connection_at(&mut self.connections, index) else {
                 continue;
@@ -477,21 +486,21 @@ impl EventLoop {
                 && let Some(position) = position
             {
                 self.sync_waiters.push_back((position, connection.key()));
-                writes += 1;
+                sync_waiter_count += 1;
             }
             connection.start_timing(began);
             self.advance(index);
         }
-        self.mostly_writes = 2 * writes > served.len();
+        self.mostly_awaits_sync = 2 * sync_waiter_count > served.len();
     }
 
     /// Advances a connection and carries out the action that it returns.
     fn advance(&mut self, index: usize) {
         let durable = self.shared.node().home().durable_position();
         let Some(connection) = connection_at(&mut self.connections, index) else { return };
-        match connection.advance(durable, &self.shared, &mut self.outputs) {
+        match connection.advance(durable, &self.shared, &mut self.reply_buffers) {
             NextAction::Idle => {}
-            NextAction::Serve => self.queue(index),
+            NextAction::Serve => self.enqueue_ready(index),
             NextAction::WriteBlocked(progress) => {
                 // Restart the write timeout whenever the client has read something.
                 if progress || connection.deadline.is_none() {
@@ -504,11 +513,11 @@ impl EventLoop {
                 self.set_deadline(index, retry);
             }
             NextAction::Linger => {
-                self.set_deadline(index, Instant::now() + LINGER);
-                self.queue(index);
+                self.set_deadline(index, Instant::now() + LINGER_TIMEOUT);
+                self.enqueue_ready(index);
             }
             NextAction::StartWait(wait) => self.start_wait(index, wait),
-            NextAction::Block => self.block(index),
+            NextAction::Block => self.start_blocking(index),
             NextAction::Drop => self.drop_connection(index),
         }
     }
@@ -520,11 +529,11 @@ impl EventLoop {
         let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let (key, completions) = (connection.key(), Arc::clone(&self.shared.thread.completions));
         let mut interruptions = Interruptions::of(&connection.handle);
-        let writes = connection.take_wait_target();
+        let target = connection.take_wait_target();
         connection.handle.set_blocked(true);
         connection.set_wait_task(task::spawn(async move {
             let wait_until =
-                |deadline| Box::pin(writes.wait(node.requests(), wait.until, deadline));
+                |deadline| Box::pin(target.wait(node.requests(), wait.until, deadline));
             // Completes when the wait is interrupted. Without an error, the reply is the wait's result so far.
             let unblocked = async {
                 if interruptions.next().await {
@@ -543,7 +552,7 @@ impl EventLoop {
     }
 
     /// Runs a client's blocking command.
-    fn block(&mut self, index: usize) {
+    fn start_blocking(&mut self, index: usize) {
         let Some(connection) = connection_at(&mut self.connections, index) else {
             return;
         };
@@ -561,7 +570,7 @@ impl EventLoop {
     // --- connection table -----------------------------------------------------------------------
 
     /// Adds a connection to the ready queue, unless it is already queued.
-    fn queue(&mut self, index: usize) {
+    fn enqueue_ready(&mut self, index: usize) {
         if let Some(connection) = connection_at(&mut self.connections, index)
             && !std::mem::replace(&mut connection.queued, true)
         {
@@ -604,13 +613,13 @@ impl EventLoop {
         connection.end(&self.shared);
         self.shared.clients().leave(&connection.handle);
         self.shared.thread.connections.fetch_sub(1, Ordering::Relaxed);
-        self.free.push(index);
+        self.free_indexes.push(index);
     }
 
     // --- shutdown -------------------------------------------------------------------------------
 
     /// Starts a graceful shutdown: stops accepting, so that each connection can be closed once its replies are sent.
-    fn close(&mut self) {
+    fn begin_shutdown(&mut self) {
         self.listener = None;
         self.close_deadline.get_or_insert_with(|| Instant::now() + CLOSE_TIMEOUT);
     }
@@ -624,7 +633,7 @@ impl EventLoop {
                 self.remove_connection(index);
             }
         }
-        self.free.len() == self.connections.len() || deadline <= Instant::now()
+        self.free_indexes.len() == self.connections.len() || deadline <= Instant::now()
     }
 }
 
@@ -651,7 +660,7 @@ fn connection_at(
 }
 
 /// Returns the connection, unless it has ended and its index is unused or belongs to another client.
-fn find(
+fn connection_by_key(
     connections: &mut [Option<Box<Connection>>],
     key: ConnectionKey,
 ) -> Option<&mut Connection> {

@@ -21,7 +21,7 @@ use crate::protocol::message::Published;
 use crate::server::redis::PeerListener;
 use crate::server::redis::topology::host_of;
 
-const CHANNEL: &[u8] = b"+switch-master";
+const SWITCH_MASTER_CHANNEL: &[u8] = b"+switch-master";
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -55,7 +55,7 @@ struct Peer {
 }
 
 /// Checks the cluster periodically, and redirects the listener's Sentinel clients. Runs until it is cancelled.
-pub(super) async fn watch(shared: Arc<Shared>) {
+pub(super) async fn run(shared: Arc<Shared>) {
     let mut states = BTreeMap::<SocketAddr, FailoverState>::new();
     loop {
         tick(CHECK_INTERVAL).await;
@@ -75,7 +75,7 @@ pub(super) async fn watch(shared: Arc<Shared>) {
                 state.failed_peers(now, &view, |peer| node.redis().has_link(peer));
             old_masters.extend(state.replaced_master(now, &view));
             if state.is_demoted(now, &view) {
-                disconnect(&shared, local, &subscribers);
+                disconnect_clients(&shared, local, &subscribers);
             }
             if let Some(new) = view.master().filter(|_| !old_masters.is_empty()) {
                 let messages =
@@ -97,10 +97,12 @@ fn subscribers_by_address(shared: &Shared) -> BTreeMap<SocketAddr, Vec<Connectio
     drop(referred);
     // Count pattern subscribers only if there are Sentinel clients. Otherwise a `PSUBSCRIBE *` comes from an ordinary
     // application.
-    let takes_patterns = !all.is_empty();
-    for (key, pattern) in shared.subscriptions.receivers(CHANNEL) {
-        if let Some(handle) =
-            shared.clients().find(key.id).filter(|_| takes_patterns || pattern.is_none())
+    let includes_pattern_subscribers = !all.is_empty();
+    for (key, pattern) in shared.subscriptions.receivers(SWITCH_MASTER_CHANNEL) {
+        if let Some(handle) = shared
+            .clients()
+            .find(key.id)
+            .filter(|_| includes_pattern_subscribers || pattern.is_none())
         {
             all.entry(handle.local_address()).or_default().push(key);
         }
@@ -109,17 +111,21 @@ fn subscribers_by_address(shared: &Shared) -> BTreeMap<SocketAddr, Vec<Connectio
 }
 
 /// Builds the messages that announce a move from `old` to `new`: one for each name that the cluster answers to.
-fn messages(shared: &Shared, old: SocketAddr, new: SocketAddr) -> impl Iterator<Item = Published> {
+fn switch_master_messages(
+    shared: &Shared,
+    old: SocketAddr,
+    new: SocketAddr,
+) -> impl Iterator<Item = Published> {
     let addresses = format!("{} {} {} {}", host_of(old), old.port(), host_of(new), new.port());
     sentinel::master_names(shared.node()).into_iter().map(move |name| Published {
-        channel: CHANNEL.into(),
+        channel: SWITCH_MASTER_CHANNEL.into(),
         message: format!("{name} {addresses}").as_bytes().into(),
     })
 }
 
 /// Closes the connections at `local`, except `subscribers`, if Sentinel clients were sent there since the last call.
 /// Ordinary clients are closed too, because they cannot be told apart from Sentinel clients.
-fn disconnect(shared: &Shared, local: SocketAddr, subscribers: &[ConnectionKey]) {
+fn disconnect_clients(shared: &Shared, local: SocketAddr, subscribers: &[ConnectionKey]) {
     if !shared.clients().referrals.0.lock().get_mut(&local).is_some_and(std::mem::take) {
         return;
     }

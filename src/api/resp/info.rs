@@ -50,22 +50,22 @@ pub(super) fn text(shared: &Shared, handle: &ClientHandle, wanted: Arguments<'_>
     for section in SECTIONS.into_iter().filter(|section| is_requested(section)) {
         lines.section(section);
         match section {
-            "server" => server(&mut lines, shared, &status),
-            "clients" => clients(&mut lines, shared),
-            "memory" => memory(&mut lines, shared, &status),
-            "persistence" => persistence(&mut lines, shared),
-            "stats" => stats(&mut lines, shared, &status),
-            "replication" => replication(&mut lines, &status),
-            "cpu" => cpu(&mut lines),
+            "server" => write_server(&mut lines, shared, &status),
+            "clients" => write_clients(&mut lines, shared),
+            "memory" => write_memory(&mut lines, shared, &status),
+            "persistence" => write_persistence(&mut lines, shared),
+            "stats" => write_stats(&mut lines, shared, &status),
+            "replication" => write_replication(&mut lines, &status),
+            "cpu" => write_cpu(&mut lines),
             "commandstats" => lines.extend(shared.threads.stats().command_lines()),
             "errorstats" => lines.extend(shared.threads.stats().error_lines()),
             // Cluster-aware clients check this field before they use the Redis Cluster commands.
             "cluster" => lines.line("cluster_enabled", u8::from(is_partitioned)),
-            "keyspace" => keyspace(&mut lines, shared),
-            "gossip" => gossip(&mut lines, &status),
+            "keyspace" => write_keyspace(&mut lines, shared),
+            "gossip" => write_gossip(&mut lines, &status),
             // Each shard has a log of its own; `quorumor shards` shows them.
             _ if is_partitioned => mode(&mut lines, handle, mode_name(shared.node())),
-            _ => log(&mut lines, handle, &status),
+            _ => write_log(&mut lines, handle, &status),
         }
     }
     lines.text
@@ -119,7 +119,7 @@ impl Lines {
     }
 }
 
-fn server(lines: &mut Lines, shared: &Shared, status: &Status) {
+fn write_server(lines: &mut Lines, shared: &Shared, status: &Status) {
     let uptime = status.uptime_seconds.trunc();
     lines.line("redis_version", REDIS_VERSION);
     lines.line("server_name", "quorumor");
@@ -135,13 +135,13 @@ fn server(lines: &mut Lines, shared: &Shared, status: &Status) {
     lines.line("uptime_in_days", (uptime / 86_400.0).trunc());
 }
 
-fn clients(lines: &mut Lines, shared: &Shared) {
+fn write_clients(lines: &mut Lines, shared: &Shared) {
     lines.line("connected_clients", shared.clients().count());
     lines.line("maxclients", shared.clients_max());
     lines.line("blocked_clients", shared.clients().blocked());
 }
 
-fn memory(lines: &mut Lines, shared: &Shared, status: &Status) {
+fn write_memory(lines: &mut Lines, shared: &Shared, status: &Status) {
     let limit = status.memory_bytes_max.unwrap_or(0);
     lines.line("used_memory", status.memory_bytes);
     lines.line("used_memory_human", human_bytes(status.memory_bytes as u64));
@@ -157,13 +157,13 @@ fn memory(lines: &mut Lines, shared: &Shared, status: &Status) {
     lines.line("number_of_cached_scripts", shared.node().redis().scripts.count());
 }
 
-fn persistence(lines: &mut Lines, shared: &Shared) {
+fn write_persistence(lines: &mut Lines, shared: &Shared) {
     // A partitioned node forwards requests while its own replicas load.
     lines.line("loading", u8::from(shared.node().router().state().is_behind()));
     lines.line("aof_enabled", 0);
 }
 
-fn stats(lines: &mut Lines, shared: &Shared, status: &Status) {
+fn write_stats(lines: &mut Lines, shared: &Shared, status: &Status) {
     let counters = shared.counters();
     lines.line("total_connections_received", counters.connections);
     lines.line("total_commands_processed", counters.commands);
@@ -181,20 +181,20 @@ fn stats(lines: &mut Lines, shared: &Shared, status: &Status) {
     lines.line("total_error_replies", shared.threads.sum(|it| &it.error_replies));
 }
 
-fn cpu(lines: &mut Lines) {
+fn write_cpu(lines: &mut Lines) {
     if let Some(usage) = system::usage() {
         lines.line("used_cpu_sys", format_args!("{:.6}", usage.system_time.as_secs_f64()));
         lines.line("used_cpu_user", format_args!("{:.6}", usage.user_time.as_secs_f64()));
     }
 }
 
-fn replication(lines: &mut Lines, status: &Status) {
+fn write_replication(lines: &mut Lines, status: &Status) {
     lines.line("role", "master");
     lines.line("connected_slaves", status.peers.len());
     lines.line("consistency", &status.consistency);
 }
 
-fn keyspace(lines: &mut Lines, shared: &Shared) {
+fn write_keyspace(lines: &mut Lines, shared: &Shared) {
     for (database, (keys, expiring)) in
         shared.node().replicas().keys_by_database().into_iter().enumerate()
     {
@@ -215,9 +215,9 @@ fn mode(lines: &mut Lines, handle: &ClientHandle, mode: &str) {
 }
 
 /// Writes the section on the replicated log and the mode.
-fn log(lines: &mut Lines, handle: &ClientHandle, status: &Status) {
+fn write_log(lines: &mut Lines, handle: &ClientHandle, status: &Status) {
     let strong = &status.strong;
-    mode(lines, handle, &strong.mode);
+    write_mode(lines, handle, &strong.write_mode);
     lines.line("epoch", strong.epoch);
     lines.line("posture", strong.posture);
     lines.line("switching", u8::from(strong.switching));
@@ -246,7 +246,7 @@ fn log(lines: &mut Lines, handle: &ClientHandle, status: &Status) {
     }
 }
 
-fn gossip(lines: &mut Lines, status: &Status) {
+fn write_gossip(lines: &mut Lines, status: &Status) {
     lines.line("name", escaped(&status.name));
     lines.line("cluster", escaped(&status.cluster));
     lines.line("strategy", &status.strategy);

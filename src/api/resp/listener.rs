@@ -90,7 +90,7 @@ impl RespListener {
         socket: TcpListener,
         settings: &Settings,
         tls: Option<&Tls>,
-        count: usize,
+        serving_count: usize,
     ) -> io::Result<Self> {
         let address = socket.local_addr()?;
         let polls = (0..count + usize::from(count > 1))
@@ -101,7 +101,7 @@ impl RespListener {
         let queues = polls.iter().map(|poll| Completions::new(poll.registry(), COMPLETIONS));
         let threads = Arc::new(Threads::new(queues.collect::<io::Result<Vec<_>>>()?.into_iter()));
 
-        let loops = loop_states(node, &threads, address, settings, tls);
+        let loops = create_loop_states(node, &threads, address, settings, tls);
         let (exit_guard, ended) = channel::bounded(1);
 
         // If a thread fails to start, dropping `this` stops the others.
@@ -152,28 +152,28 @@ impl Drop for RespListener {
 }
 
 /// Creates the listener's shared state. Returns each event loop's handle to it, and the [`SharedEventLoop`] to run.
-fn loop_states(
+fn create_loop_states(
     node: &Node,
     threads: &Arc<Threads>,
     address: SocketAddr,
     settings: &Settings,
     tls: Option<&Tls>,
 ) -> Vec<(Arc<Shared>, Arc<SharedEventLoop>)> {
-    let (subscriptions, notify, clients, watched) = Default::default();
+    let (subscriptions, notify, clients, watch_channels) = Default::default();
     let outbox = Arc::<Outbox>::default();
     let (slowlog, monitors, thresholds) = Default::default();
     let inputs = Buffers::new();
-    let listener = listen(node, threads, &subscriptions, &notify);
+    let node_events = forward_node_events(node, threads, &subscriptions, &notify);
     let waiting = BlockedClients::new(node.clone(), Arc::clone(threads));
     let rate = Arc::new(Rate::new(Instant::now()));
     let clients_max = Arc::new(settings.clients_max.into());
     let loops = threads.all().iter().enumerate().map(|(loop_index, thread)| {
         let queue = Arc::clone(&thread.completions);
         let shared_loop = Arc::new(SharedEventLoop::new(Arc::clone(&thread.completions)));
-        let messages = Arc::clone(&outbox);
+        let loop_outbox = Arc::clone(&outbox);
         // Called on the thread that delivers an outcome. Afterwards that thread wakes `shared_loop`.
         let on_outcome = move |token, mut outcome| {
-            if messages.add_outcome(token, &mut outcome) {
+            if loop_outbox.add_outcome(token, &mut outcome) {
                 queue.push_without_wake(Completion::Publish);
             }
             queue.push_without_wake(Completion::Answer(token, outcome));
@@ -191,11 +191,11 @@ fn loop_states(
             settings: settings.clone(),
             address,
             clients: Arc::clone(&clients),
-            listener: Arc::clone(&listener),
+            node_events: Arc::clone(&node_events),
             subscriptions: Arc::clone(&subscriptions),
             outbox: Arc::clone(&outbox),
             notify: Arc::clone(&notify),
-            watched: Arc::clone(&watched),
+            watch_channels: Arc::clone(&watch_channels),
             clients_max: Arc::clone(&clients_max),
             rate: Arc::clone(&rate),
             waiting: Arc::clone(&waiting),
@@ -211,21 +211,21 @@ fn loop_states(
 
 /// Subscribes to the node's pub/sub messages and key changes, and forwards them to the event loops unless they
 /// certainly have no subscriber. Dropping the result unsubscribes.
-fn listen(
+fn forward_node_events(
     node: &Node,
     threads: &Arc<Threads>,
     subscriptions: &Arc<Subscriptions>,
     notify: &Arc<NotifyFlags>,
 ) -> Arc<Listener> {
     let (subscriptions, notify) = (Arc::clone(subscriptions), Arc::clone(notify));
-    let (for_messages, for_changes) = (Arc::clone(threads), Arc::clone(threads));
+    let (message_threads, change_threads) = (Arc::clone(threads), Arc::clone(threads));
     let is_wanted = move |message: &Published| subscriptions.may_have_subscribers(&message.channel);
     let is_event_wanted = is_wanted.clone();
     node.listen(
         move |messages| {
             if messages.iter().any(&is_wanted) {
                 let messages = Arc::from(messages);
-                for_messages.broadcast_lossy(|| Completion::Published(Arc::clone(&messages)));
+                message_threads.broadcast_lossy(|| Completion::Published(Arc::clone(&messages)));
             }
         },
         move |changes| {
@@ -235,7 +235,7 @@ fn listen(
                 .any(|it| is_event_wanted(&it))
             {
                 let changes = Arc::new(changes);
-                for_changes.broadcast_lossy(|| {
+                change_threads.broadcast_lossy(|| {
                     Completion::Changed(Arc::clone(&changes), notify.snapshot())
                 });
             }

@@ -38,7 +38,7 @@ pub(super) enum Gate {
 pub(super) struct LoadingGate {
     held_since: Option<Instant>,
     /// The decision on the last request.
-    last: Gate,
+    last_decision: Gate,
 }
 
 impl LoadingGate {
@@ -51,13 +51,13 @@ impl LoadingGate {
         command: &Command,
         argument_count: usize,
     ) -> Gate {
-        if may_grow(command) && batch.is_disk_behind() {
-            self.last = Gate::Hold;
+        if may_add_data(command) && batch.is_disk_behind() {
+            self.last_decision = Gate::Hold;
             return Gate::Hold;
         }
         let state = batch.requests.router.state();
         if state.is_current() {
-            (self.held_since, self.last) = (None, Gate::Execute);
+            (self.held_since, self.last_decision) = (None, Gate::Execute);
             return Gate::Execute;
         }
         let reads = command.flags.has(Flags::READONLY);
@@ -68,19 +68,19 @@ impl LoadingGate {
             (true, _) if client.reads_locally() => Need::StaleValue,
             _ => Need::Value,
         };
-        self.last = match state.admit(need) {
+        self.last_decision = match state.admit(need) {
             // A node that has just started waits a few seconds for a peer to confirm the mode.
             ServiceState::Wait(Wait::UnknownMode) if need == Need::Value => Gate::Hold,
             ServiceState::Wait(Wait::CatchUp) => self.hold_or_refuse(),
             // For any other reason to wait, the shard itself holds or refuses the request.
             _ => Gate::Execute,
         };
-        self.last
+        self.last_decision
     }
 
     /// Whether the last request is held.
     pub(super) fn is_holding(&self) -> bool {
-        self.last == Gate::Hold
+        self.last_decision == Gate::Hold
     }
 
     /// Holds requests during the first `HOLD_MAX` of a catch-up, and refuses them afterwards.
@@ -96,7 +96,7 @@ impl LoadingGate {
 /// Whether a command may add data. Redis flags such commands `DENYOOM`. A script or a transaction may contain any of
 /// them.
 #[inline]
-fn may_grow(command: &Command) -> bool {
+fn may_add_data(command: &Command) -> bool {
     let is_script = || command.may_write() && !command.flags.has(Flags::WRITE);
     command.flags.has(Flags::DENYOOM) || command.verb == Verb::Exec || is_script()
 }

@@ -32,7 +32,7 @@ impl Monitors {
     }
 
     /// Starts or stops monitoring by a client.
-    pub(super) fn set(&self, client: ConnectionKey, is_monitoring: bool) {
+    pub(super) fn set_monitoring(&self, client: ConnectionKey, is_monitoring: bool) {
         let (clients, lines) = &mut *self.state.lock();
         clients.retain(|it| *it != client);
         clients.extend(is_monitoring.then_some(client));
@@ -43,7 +43,7 @@ impl Monitors {
     }
 
     /// Adds a line for a command that [`quote`] has formatted.
-    pub(super) fn feed(&self, client: &ClientHandle, quoted: &str) {
+    pub(super) fn add_line(&self, client: &ClientHandle, quoted: &str) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (seconds, micros) = (now.as_secs(), now.subsec_micros());
         let (database, address) = (client.database(), client.peer_address());

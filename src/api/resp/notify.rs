@@ -16,7 +16,7 @@ use crate::protocol::model::database::Database;
 const CLASSES: &str = "g$lshzxetd";
 
 /// The flags of all classes, which the letter `A` stands for.
-const ALL: u16 = (1 << CLASSES.len()) - 1;
+const ALL_CLASSES: u16 = (1 << CLASSES.len()) - 1;
 
 /// The flags for `K` and `E`. They lie above the bits of the classes.
 const KEYSPACE: u16 = 1 << 12;
@@ -33,7 +33,7 @@ impl NotifyFlags {
         for letter in letters {
             flags |= match (letter, class_bit(char::from(*letter))) {
                 (_, Some(bit)) => 1 << bit,
-                (b'A', _) => ALL,
+                (b'A', _) => ALL_CLASSES,
                 (b'K', _) => KEYSPACE,
                 (b'E', _) => KEYEVENT,
                 _ => return false,
@@ -51,15 +51,15 @@ impl NotifyFlags {
     /// Whether anything is published.
     pub(super) fn is_on(&self) -> bool {
         let flags = self.0.load(Ordering::Relaxed);
-        flags & (KEYSPACE | KEYEVENT) != 0 && flags & ALL != 0
+        flags & (KEYSPACE | KEYEVENT) != 0 && flags & ALL_CLASSES != 0
     }
 
     /// Formats the setting as Redis does.
     pub(super) fn letters(&self) -> String {
         let flags = self.0.load(Ordering::Relaxed);
         let is_set = |(bit, _): &(usize, char)| flags & (1 << bit) != 0;
-        let mut letters: String = match flags & ALL {
-            ALL => "A".to_owned(),
+        let mut letters: String = match flags & ALL_CLASSES {
+            ALL_CLASSES => "A".to_owned(),
             _ => CLASSES.chars().enumerate().filter(is_set).map(|(_, letter)| letter).collect(),
         };
         for (flag, letter) in [(KEYSPACE, 'K'), (KEYEVENT, 'E')] {
@@ -73,11 +73,11 @@ impl NotifyFlags {
     /// Returns the messages to publish for a change to `key`.
     pub(super) fn messages(&self, key: &[u8], change: Change) -> impl Iterator<Item = Published> {
         let flags = self.0.load(Ordering::Relaxed);
-        let wanted = class_bit(change.class).is_some_and(|bit| flags & (1 << bit) != 0);
+        let is_class_enabled = class_bit(change.class).is_some_and(|bit| flags & (1 << bit) != 0);
         let (database, key) = Database::split(key);
         let event = change.name.as_bytes();
         let message = |flag: u16, prefix: &str, channel: &[u8], message: &[u8]| {
-            (wanted && flags & flag != 0).then(|| Published {
+            (is_class_enabled && flags & flag != 0).then(|| Published {
                 channel: [format!("__{prefix}@{database}__:").as_bytes(), channel].concat().into(),
                 message: message.into(),
             })

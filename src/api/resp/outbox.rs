@@ -58,7 +58,7 @@ impl Outbox {
             self.has_deferred.store(!deferred.is_empty(), Ordering::Release);
         }
         if outcome.effects.is_some() {
-            messages.extend(published_by(outcome));
+            messages.extend(take_published(outcome));
         }
         let has_messages = !messages.is_empty();
         if has_messages {
@@ -76,13 +76,13 @@ impl Outbox {
 }
 
 /// Takes the messages that scripts have published out of an outcome.
-pub(super) fn published_by(outcome: &mut Outcome) -> Vec<Published> {
+pub(super) fn take_published(outcome: &mut Outcome) -> Vec<Published> {
     let published = outcome.effects.take().into_iter().flat_map(|effects| effects.published);
     // Treat each message like a client's `PUBLISH`, so that it gets the same checks. An invalid one is dropped.
     let message = |(channel, message, is_sharded): (ByteBuf, ByteBuf, bool)| {
         let name: &[u8] = if is_sharded { b"spublish" } else { b"publish" };
         let call = OwnedArguments::from_iter([name, &channel[..], &message[..]]);
-        pubsub::published(call.arguments(), &mut Replies::default())
+        pubsub::parse_publish(call.arguments(), &mut Replies::default())
     };
     published.filter_map(message).collect()
 }

@@ -43,14 +43,14 @@ enum BarrierState {
 /// The unsent replies of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
-    /// The released bytes, of which the first `sent` have been sent.
+    /// The released bytes, of which the first `sent_bytes` have been sent.
     released: Vec<u8>,
-    sent: usize,
-    /// The encoded replies, except deferred ones. The first `moved` bytes have already been copied to `released`.
+    sent_bytes: usize,
+    /// The encoded replies, except deferred ones. The first `copied_bytes` bytes have already been copied to `released`.
     held: Replies,
-    moved: usize,
+    copied_bytes: usize,
     barriers: VecDeque<ReplyBarrier>,
-    retry: RetryGuard,
+    retry_guard: RetryGuard,
 }
 
 impl Outgoing {
@@ -81,10 +81,11 @@ impl Outgoing {
     /// written. `has_effect` says whether a command wrote or published since the last call, and `input_remainder`
     /// describes the requests that are not executed yet.
     #[inline]
-    pub(super) fn guard_retries(&mut self, has_effect: bool, unexecuted: PipelineRemainder) {
+    pub(super) fn guard_retries(&mut self, has_effect: bool, input_remainder: PipelineRemainder) {
         // While a reply waits at a barrier, the pipeline has not ended, whatever the input holds.
-        let rest = if self.barriers.is_empty() { unexecuted } else { PipelineRemainder::Running };
-        self.retry.filter(&mut self.released, has_effect, rest);
+        let remainder =
+            if self.barriers.is_empty() { input_remainder } else { PipelineRemainder::Running };
+        self.retry_guard.filter(&mut self.released, has_effect, remainder);
     }
 
     /// Holds back the replies written since `cursor` until the journal is durable up to `position`.
@@ -95,7 +96,7 @@ impl Outgoing {
     }
 
     /// Fills in a deferred reply with its outcome. Returns the encoded reply, or nothing if no reply awaits this token.
-    pub(super) fn answer(&mut self, token: Token, outcome: Outcome) -> &[u8] {
+    pub(super) fn fill_deferred(&mut self, token: Token, outcome: Outcome) -> &[u8] {
         let awaits_token = |barrier: &&mut ReplyBarrier| match &barrier.state {
             BarrierState::Answer(deferred) => deferred.token == token,
             _ => false,
@@ -131,30 +132,31 @@ impl Outgoing {
                 self.compact_held();
             }
             // Nothing waits and nothing is unsent, so release the whole buffer without copying it.
-            None if self.released.is_empty() && self.moved == 0 => {
+            None if self.released.is_empty() && self.copied_bytes == 0 => {
                 self.held.swap_buffer(&mut self.released);
             }
             None => {
                 self.release_up_to(self.held.len());
                 self.held.clear();
-                self.moved = 0;
+                self.copied_bytes = 0;
             }
         }
     }
 
     /// Copies the held bytes before offset `end` to `released`.
-    fn release_up_to(&mut self, to: usize) {
-        self.released
-            .extend_from_slice(self.held.as_bytes().get(self.moved..to).unwrap_or_default());
-        self.moved = to;
+    fn release_up_to(&mut self, end: usize) {
+        self.released.extend_from_slice(
+            self.held.as_bytes().get(self.copied_bytes..end).unwrap_or_default(),
+        );
+        self.copied_bytes = end;
     }
 
     /// Drops the released prefix of `held` once it is large.
     fn compact_held(&mut self) {
-        if self.moved >= COMPACTION_BYTES {
-            self.held.remove_front(self.moved);
-            self.barriers.iter_mut().for_each(|barrier| barrier.offset -= self.moved);
-            self.moved = 0;
+        if self.copied_bytes >= COMPACTION_BYTES {
+            self.held.remove_front(self.copied_bytes);
+            self.barriers.iter_mut().for_each(|barrier| barrier.offset -= self.copied_bytes);
+            self.copied_bytes = 0;
         }
     }
 
@@ -164,11 +166,12 @@ impl Outgoing {
     /// The connection has failed and must be dropped.
     pub(super) fn send(&mut self, mut stream: impl Write) -> io::Result<Sent> {
         let mut progress = false;
-        while let Some(rest) = self.released.get(self.sent..).filter(|rest| !rest.is_empty()) {
+        while let Some(rest) = self.released.get(self.sent_bytes..).filter(|rest| !rest.is_empty())
+        {
             match stream.write(rest) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => {
-                    self.sent += count;
+                    self.sent_bytes += count;
                     progress = true;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -180,7 +183,7 @@ impl Outgoing {
             }
         }
         self.released.clear();
-        self.sent = 0;
+        self.sent_bytes = 0;
         Ok(Sent::All)
     }
 
@@ -188,15 +191,15 @@ impl Outgoing {
     /// subscriber may be, would grow without bound.
     fn compact_sent(&mut self) {
         // Wait until at least half is sent, so that moving the rest costs no more than the bytes dropped.
-        if self.sent >= COMPACTION_BYTES && 2 * self.sent >= self.released.len() {
-            self.released.drain(..self.sent);
-            self.sent = 0;
+        if self.sent_bytes >= COMPACTION_BYTES && 2 * self.sent_bytes >= self.released.len() {
+            self.released.drain(..self.sent_bytes);
+            self.sent_bytes = 0;
         }
     }
 
     /// Returns the number of unsent bytes.
     pub(super) fn unsent_bytes(&self) -> usize {
-        self.released.len() - self.sent + self.held.len() - self.moved
+        self.released.len() - self.sent_bytes + self.held.len() - self.copied_bytes
     }
 
     /// Whether no replies are unsent or deferred.
@@ -273,7 +276,7 @@ mod tests {
     use super::*;
 
     /// Returns the replies that are sent when the journal is durable up to `durable`.
-    fn sent(outgoing: &mut Outgoing, durable: u64) -> String {
+    fn release_and_send(outgoing: &mut Outgoing, durable: u64) -> String {
         let mut bytes = Vec::new();
         outgoing.release(Position(durable));
         assert_eq!(outgoing.send(&mut bytes).unwrap(), Sent::All);
@@ -303,18 +306,18 @@ mod tests {
         outgoing.add_deferred_barriers(|token| awaited.push(token));
         outgoing.hold(cursor, Position(7));
         assert_eq!(awaited, [Token(1), Token(2)]);
-        assert_eq!(sent(&mut outgoing, 6), "+a\r\n");
-        outgoing.answer(Token(2), count_outcome(0));
-        assert_eq!(sent(&mut outgoing, 6), "");
-        assert_eq!(sent(&mut outgoing, 7), "+b\r\n");
+        assert_eq!(release_and_send(&mut outgoing, 6), "+a\r\n");
+        outgoing.fill_deferred(Token(2), count_outcome(0));
+        assert_eq!(release_and_send(&mut outgoing, 6), "");
+        assert_eq!(release_and_send(&mut outgoing, 7), "+b\r\n");
         outgoing.replies(&mut buffers).simple("d");
         outgoing.add_deferred_barriers(|_| panic!("nothing more is awaited"));
         assert_eq!(outgoing.deferred_tokens().collect::<Vec<_>>(), [Token(1)]);
-        outgoing.answer(Token(9), count_outcome(0));
-        assert_eq!(sent(&mut outgoing, 7), "");
-        outgoing.answer(Token(1), count_outcome(1));
+        outgoing.fill_deferred(Token(9), count_outcome(0));
+        assert_eq!(release_and_send(&mut outgoing, 7), "");
+        outgoing.fill_deferred(Token(1), count_outcome(1));
         assert!(!outgoing.is_empty());
-        assert_eq!(sent(&mut outgoing, 7), ":1\r\n:0\r\n+c\r\n+d\r\n");
+        assert_eq!(release_and_send(&mut outgoing, 7), ":1\r\n:0\r\n+c\r\n+d\r\n");
         assert!(outgoing.is_empty());
     }
 
@@ -330,11 +333,11 @@ mod tests {
             outgoing.hold(cursor, Position(number));
             expected += &format!("+{text}\r\n");
             if number >= 3 {
-                received += &sent(&mut outgoing, number - 3);
+                received += &release_and_send(&mut outgoing, number - 3);
             }
         }
         assert!(outgoing.held.len() < 2 * COMPACTION_BYTES);
-        received += &sent(&mut outgoing, 200);
+        received += &release_and_send(&mut outgoing, 200);
         assert!(received == expected);
     }
 }

@@ -150,9 +150,9 @@ pub struct Requests {
     /// How many arguments of the request are still to come; 0 between requests.
     arguments_remaining: usize,
     /// Whether the request that was returned last is still at the front of the buffer.
-    complete: bool,
+    has_returned_request: bool,
     /// Whether the spans point into `scratch` rather than into `buffer`.
-    inline: bool,
+    is_inline: bool,
     /// The byte ranges of the request's arguments, as far as they are decoded.
     spans: Vec<Span>,
     /// The unquoted arguments of an inline request.
@@ -173,8 +173,8 @@ impl Requests {
             end: 0,
             offset: 0,
             arguments_remaining: 0,
-            complete: false,
-            inline: false,
+            has_returned_request: false,
+            is_inline: false,
             spans: Vec::new(),
             scratch: Vec::new(),
             bulk_bytes_max: bulk_bytes_max.min(BULK_BYTES_MAX),
@@ -247,46 +247,46 @@ impl Requests {
     #[inline]
     pub fn next(&mut self, trust: Trust) -> Result<Option<Arguments<'_>>, ProtocolError> {
         self.drop_consumed();
-        self.complete = self.advance(trust)?;
-        if !self.complete {
+        self.has_returned_request = self.decode_request(trust)?;
+        if !self.has_returned_request {
             return Ok(None);
         }
         let source =
-            if self.inline { &self.scratch[..] } else { &self.buffer[self.start..self.offset] };
+            if self.is_inline { &self.scratch[..] } else { &self.buffer[self.start..self.offset] };
         Ok(Some(Arguments { source, spans: &self.spans }))
     }
 
     /// Previews the complete requests that [`Requests::next`] has not returned yet, for prefetching their keys. Stops
     /// at an inline request.
     #[inline]
-    pub(super) fn upcoming(&self) -> impl Iterator<Item = PrefetchHint<'_>> {
+    pub(super) fn peek_upcoming(&self) -> impl Iterator<Item = PrefetchHint<'_>> {
         let input = &self.buffer[..self.end];
-        let mut offset = if self.complete { self.offset } else { self.start };
+        let mut offset = if self.has_returned_request { self.offset } else { self.start };
         std::iter::from_fn(move || {
-            let (count, mut next) = short_number_line(input, offset + 1)
+            let (count, mut next) = parse_short_number_line(input, offset + 1)
                 .filter(|(count, _)| input[offset] == b'*' && *count <= LOOKAHEAD_ARGUMENTS_MAX)?;
-            let mut preview = PrefetchHint::default();
+            let mut hint = PrefetchHint::default();
             for index in 0..count {
-                let (length, body) = short_number_line(input, next + 1)?;
-                preview.last = input.get(body..body + length as usize)?;
+                let (length, body) = parse_short_number_line(input, next + 1)?;
+                hint.last = input.get(body..body + length as usize)?;
                 // The first argument after the name is usually a key. The next or the last one may be a field or member
                 // of it.
                 match index {
-                    1 => preview.key = preview.last,
-                    2 => preview.next = preview.last,
+                    1 => hint.key = hint.last,
+                    2 => hint.next = hint.last,
                     _ => {}
                 }
                 // Skip the argument and its CRLF.
                 next = body + length as usize + 2;
             }
             offset = next;
-            Some(preview)
+            Some(hint)
         })
     }
 
     /// Makes [`Requests::next`] return the last request again.
     pub fn put_back(&mut self) {
-        if std::mem::take(&mut self.complete) {
+        if std::mem::take(&mut self.has_returned_request) {
             self.offset = self.start;
             self.arguments_remaining = 0;
             self.spans.clear();
@@ -317,7 +317,7 @@ impl Requests {
 
     /// Returns the number of received bytes that have not been returned as a request yet.
     pub fn outstanding(&self) -> usize {
-        self.end - if self.complete { self.offset } else { self.start }
+        self.end - if self.has_returned_request { self.offset } else { self.start }
     }
 
     /// Returns the memory that the decoder holds, including its vectors.
@@ -335,8 +335,8 @@ impl Requests {
     /// Discards the request that `next` returned last.
     #[inline]
     fn drop_consumed(&mut self) {
-        if self.complete {
-            self.complete = false;
+        if self.has_returned_request {
+            self.has_returned_request = false;
             self.start = self.offset;
             self.spans.clear();
         }
@@ -344,27 +344,27 @@ impl Requests {
 
     /// Decodes until a request is complete (`true`) or the input runs out (`false`).
     #[inline]
-    fn advance(&mut self, trust: Trust) -> Result<bool, ProtocolError> {
+    fn decode_request(&mut self, trust: Trust) -> Result<bool, ProtocolError> {
         while self.arguments_remaining == 0 {
             let input = &self.buffer[..self.end];
             match input.get(self.offset) {
                 None => return Ok(false),
                 Some(b'*') => {
-                    let Some((count, next)) = count_line(input, self.offset)? else {
+                    let Some((count, next)) = parse_count_line(input, self.offset)? else {
                         return Ok(false);
                     };
                     if count > ARGUMENTS_STRANGER_MAX && trust == Trust::Stranger {
                         return Err(ProtocolError::CountUnauthenticated);
                     }
                     self.offset = next;
-                    self.inline = false;
+                    self.is_inline = false;
                     // Like Redis, ignore an array that is empty or has a negative count.
                     match usize::try_from(count) {
                         Ok(count) if count > 0 => self.arguments_remaining = count,
                         _ => self.start = next,
                     }
                 }
-                Some(_) => match self.inline_request()? {
+                Some(_) => match self.read_inline_request()? {
                     Some(true) => return Ok(true),
                     // Skip a blank line.
                     Some(false) => self.start = self.offset,
@@ -380,7 +380,9 @@ impl Requests {
     fn read_bulk_strings(&mut self, trust: Trust) -> Result<bool, ProtocolError> {
         let input = &self.buffer[..self.end];
         while self.arguments_remaining > 0 {
-            let Some((length, body)) = length_line(input, self.offset)? else { return Ok(false) };
+            let Some((length, body)) = parse_length_line(input, self.offset)? else {
+                return Ok(false);
+            };
             if length > self.bulk_bytes_max {
                 return Err(ProtocolError::LengthInvalid);
             }
@@ -406,7 +408,7 @@ impl Requests {
     }
 
     /// Decodes one inline request. Returns whether the line had any arguments, or `None` if it is incomplete.
-    fn inline_request(&mut self) -> Result<Option<bool>, ProtocolError> {
+    fn read_inline_request(&mut self) -> Result<Option<bool>, ProtocolError> {
         let input = &self.buffer[self.offset..self.end];
         let window = &input[..input.len().min(LINE_BYTES_MAX + 1)];
         let Some(length) = memchr(b'\n', window) else {
@@ -417,7 +419,7 @@ impl Requests {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         self.scratch.clear();
         let mut rest = line;
-        while let Some(after) = inline::next(rest, &mut self.scratch)? {
+        while let Some(after) = inline::next_argument(rest, &mut self.scratch)? {
             // Both offsets fit a `u32`: unquoting never lengthens the text, and a line has at most `LINE_BYTES_MAX`
             // bytes.
             let start = self.spans.last().map_or(0, |span| span.end);
@@ -425,7 +427,7 @@ impl Requests {
             rest = after;
         }
         self.offset += length + 1;
-        self.inline = true;
+        self.is_inline = true;
         Ok(Some(!self.spans.is_empty()))
     }
 }
@@ -433,8 +435,8 @@ impl Requests {
 /// Parses the `*count` line at `offset`. Returns the count and the offset of the next line, or `None` if the line is
 /// incomplete.
 #[inline]
-fn count_line(input: &[u8], offset: usize) -> Result<Option<(i64, usize)>, ProtocolError> {
-    if let Some((count, next)) = short_number_line(input, offset + 1)
+fn parse_count_line(input: &[u8], offset: usize) -> Result<Option<(i64, usize)>, ProtocolError> {
+    if let Some((count, next)) = parse_short_number_line(input, offset + 1)
         && i64::from(count) <= ARGUMENTS_MAX
     {
         return Ok(Some((i64::from(count), next)));
@@ -450,18 +452,21 @@ fn count_line(input: &[u8], offset: usize) -> Result<Option<(i64, usize)>, Proto
 /// Parses the `$length` line at `offset`. Returns the length and the offset of the argument, or `None` if the line is
 /// incomplete.
 #[inline]
-fn length_line(input: &[u8], offset: usize) -> Result<Option<(usize, usize)>, ProtocolError> {
+fn parse_length_line(input: &[u8], offset: usize) -> Result<Option<(usize, usize)>, ProtocolError> {
     if input.get(offset) == Some(&b'$')
-        && let Some((length, next)) = short_number_line(input, offset + 1)
+        && let Some((length, next)) = parse_short_number_line(input, offset + 1)
     {
         return Ok(Some((length as usize, next)));
     }
-    length_line_slow(input, offset)
+    parse_length_line_slow(input, offset)
 }
 
-/// The slow path of `length_line`, for lines that are incomplete, very long or invalid.
+/// The slow path of `parse_length_line`, for lines that are incomplete, very long or invalid.
 #[cold]
-fn length_line_slow(input: &[u8], offset: usize) -> Result<Option<(usize, usize)>, ProtocolError> {
+fn parse_length_line_slow(
+    input: &[u8],
+    offset: usize,
+) -> Result<Option<(usize, usize)>, ProtocolError> {
     let line = full_line(input, offset, ProtocolError::LengthTooBig)?;
     let Some((digits, next)) = line else { return Ok(None) };
     match input.get(offset) {
@@ -476,19 +481,19 @@ fn length_line_slow(input: &[u8], offset: usize) -> Result<Option<(usize, usize)
 /// Parses a number of 1 to 9 digits, which cannot overflow, and its CRLF. Returns the number and the offset of the next
 /// line, or `None` for anything unusual, which the slow path handles.
 #[inline(always)]
-fn short_number_line(input: &[u8], offset: usize) -> Option<(u32, usize)> {
+fn parse_short_number_line(input: &[u8], offset: usize) -> Option<(u32, usize)> {
     let rest = input.get(offset..)?;
     match *rest {
         [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Some((u32::from(ones - b'0'), offset + 3)),
         [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
             Some((u32::from(10 * (tens - b'0') + (ones - b'0')), offset + 4))
         }
-        _ => longer_number_line(rest, offset),
+        _ => parse_longer_number_line(rest, offset),
     }
 }
 
 /// The general case of `parse_short_number_line`. `rest` is the input from `offset` on.
-fn longer_number_line(rest: &[u8], offset: usize) -> Option<(u32, usize)> {
+fn parse_longer_number_line(rest: &[u8], offset: usize) -> Option<(u32, usize)> {
     let mut number = 0_u32;
     for (index, &byte) in rest.iter().take(10).enumerate() {
         let digit = byte.wrapping_sub(b'0');

@@ -37,7 +37,7 @@ const SUBSCRIPTION_BYTES: usize = 200;
 
 /// Parses the message of a `PUBLISH` or `SPUBLISH`. If it is too long or its channel is reserved, writes the error and
 /// returns `None`.
-pub(super) fn published(arguments: Arguments<'_>, replies: &mut Replies) -> Option<Published> {
+pub(super) fn parse_publish(arguments: Arguments<'_>, replies: &mut Replies) -> Option<Published> {
     let (channel, message) = (arguments.at(1), arguments.at(2).into());
     let channel = if arguments.at(0).eq_ignore_ascii_case(b"spublish") {
         [SHARD_PREFIX, channel].concat().into()
@@ -70,7 +70,7 @@ pub(super) fn publish(
 
 /// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Topic {
+pub(super) enum SubscriptionKind {
     /// One channel, by exact name.
     Channel,
     /// All channels whose names match a glob pattern.
@@ -79,7 +79,7 @@ pub(super) enum Topic {
     Shard,
 }
 
-impl Topic {
+impl SubscriptionKind {
     /// Returns the first elements of the subscribe and unsubscribe confirmations.
     fn confirmations(self) -> (&'static str, &'static str) {
         match self {
@@ -93,7 +93,7 @@ impl Topic {
 /// A channel's name or a pattern.
 type Name = Box<[u8]>;
 /// The subscribers of each channel or pattern, by client id.
-type Topics = BTreeMap<Name, BTreeMap<u64, ConnectionKey>>;
+type SubscribersByName = BTreeMap<Name, BTreeMap<u64, ConnectionKey>>;
 
 /// The subscriptions of one client.
 #[derive(Debug, Default)]
@@ -110,18 +110,20 @@ impl ClientSubscriptions {
     }
 
     /// Returns the count for a confirmation. Redis counts shard channels separately from the rest.
-    fn confirmation_count(&self, topic: Topic) -> usize {
-        match topic {
-            Topic::Shard => self.shard_channels.len(),
-            Topic::Channel | Topic::Pattern => self.channels.len() + self.patterns.len(),
+    fn confirmation_count(&self, kind: SubscriptionKind) -> usize {
+        match kind {
+            SubscriptionKind::Shard => self.shard_channels.len(),
+            SubscriptionKind::Channel | SubscriptionKind::Pattern => {
+                self.channels.len() + self.patterns.len()
+            }
         }
     }
 
-    fn of(&mut self, topic: Topic) -> &mut BTreeSet<Name> {
-        match topic {
-            Topic::Channel => &mut self.channels,
-            Topic::Pattern => &mut self.patterns,
-            Topic::Shard => &mut self.shard_channels,
+    fn names_mut(&mut self, kind: SubscriptionKind) -> &mut BTreeSet<Name> {
+        match kind {
+            SubscriptionKind::Channel => &mut self.channels,
+            SubscriptionKind::Pattern => &mut self.patterns,
+            SubscriptionKind::Shard => &mut self.shard_channels,
         }
     }
 
@@ -141,42 +143,42 @@ pub(super) struct Subscriptions(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
-    channels: Topics,
-    patterns: Topics,
-    shard_channels: Topics,
+    channels: SubscribersByName,
+    patterns: SubscribersByName,
+    shard_channels: SubscribersByName,
     /// The estimated memory of all subscriptions, at most `TABLE_BYTES_MAX`.
     bytes: usize,
 }
 
 impl Table {
-    fn of(&mut self, topic: Topic) -> &mut Topics {
-        match topic {
-            Topic::Channel => &mut self.channels,
-            Topic::Pattern => &mut self.patterns,
-            Topic::Shard => &mut self.shard_channels,
+    fn subscribers_mut(&mut self, kind: SubscriptionKind) -> &mut SubscribersByName {
+        match kind {
+            SubscriptionKind::Channel => &mut self.channels,
+            SubscriptionKind::Pattern => &mut self.patterns,
+            SubscriptionKind::Shard => &mut self.shard_channels,
         }
     }
 
     /// Adds a subscription. Returns `false` if the table is full.
-    fn add(&mut self, topic: Topic, name: &Name, key: ConnectionKey) -> bool {
+    fn add(&mut self, kind: SubscriptionKind, name: &Name, key: ConnectionKey) -> bool {
         // The name is stored twice: here and in the client's own set.
         let bytes = SUBSCRIPTION_BYTES + 2 * name.len();
         if self.bytes + bytes > TABLE_BYTES_MAX {
             return false;
         }
         self.bytes += bytes;
-        self.of(topic).entry(name.clone()).or_default().insert(key.id, key);
+        self.subscribers_mut(kind).entry(name.clone()).or_default().insert(key.id, key);
         true
     }
 
-    fn remove(&mut self, topic: Topic, name: &[u8], key: ConnectionKey) {
-        let topics = self.of(topic);
-        let Some(clients) = topics.get_mut(name) else { return };
+    fn remove(&mut self, kind: SubscriptionKind, name: &[u8], key: ConnectionKey) {
+        let subscribers_by_name = self.subscribers_mut(kind);
+        let Some(clients) = subscribers_by_name.get_mut(name) else { return };
         if clients.remove(&key.id).is_none() {
             return;
         }
         if clients.is_empty() {
-            topics.remove(name);
+            subscribers_by_name.remove(name);
         }
         self.bytes -= SUBSCRIPTION_BYTES + 2 * name.len();
     }
@@ -211,7 +213,7 @@ impl Subscriptions {
     /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`.
     pub(super) fn subscribe(
         &self,
-        topic: Topic,
+        kind: SubscriptionKind,
         key: ConnectionKey,
         handle: &ClientHandle,
         subscribed: &mut ClientSubscriptions,
@@ -220,7 +222,7 @@ impl Subscriptions {
     ) {
         let mut table = self.0.lock();
         for name in names.iter() {
-            if topic == Topic::Pattern && name.len() > PATTERN_BYTES_MAX {
+            if kind == SubscriptionKind::Pattern && name.len() > PATTERN_BYTES_MAX {
                 replies.error(PATTERN_TOO_LONG);
                 break;
             }
@@ -229,17 +231,17 @@ impl Subscriptions {
                 break;
             }
             let name = Name::from(name);
-            if !subscribed.of(topic).contains(&name) {
-                if !table.add(topic, &name, key) {
+            if !subscribed.names_mut(kind).contains(&name) {
+                if !table.add(kind, &name, key) {
                     replies.error("ERR the subscriptions on this node use too much memory");
                     break;
                 }
-                subscribed.of(topic).insert(name.clone());
+                subscribed.names_mut(kind).insert(name.clone());
             }
             replies.push(3);
-            replies.bulk(topic.confirmations().0);
+            replies.bulk(kind.confirmations().0);
             replies.bulk(&name);
-            replies.count(subscribed.confirmation_count(topic));
+            replies.count(subscribed.confirmation_count(kind));
         }
         subscribed.report_counts(handle);
     }
@@ -248,34 +250,34 @@ impl Subscriptions {
     /// that kind.
     pub(super) fn unsubscribe(
         &self,
-        topic: Topic,
+        kind: SubscriptionKind,
         key: ConnectionKey,
         handle: &ClientHandle,
         subscribed: &mut ClientSubscriptions,
         names: Arguments<'_>,
         replies: &mut Replies,
     ) {
-        let confirmation = topic.confirmations().1;
+        let confirmation = kind.confirmations().1;
         let mut table = self.0.lock();
         let mut unsubscribe_from = |name: &[u8], subscribed: &mut ClientSubscriptions| {
-            if subscribed.of(topic).remove(name) {
-                table.remove(topic, name, key);
+            if subscribed.names_mut(kind).remove(name) {
+                table.remove(kind, name, key);
             }
             replies.push(3);
             replies.bulk(confirmation);
             replies.bulk(name);
-            replies.count(subscribed.confirmation_count(topic));
+            replies.count(subscribed.confirmation_count(kind));
         };
         if !names.is_empty() {
             names.iter().for_each(|name| unsubscribe_from(name, subscribed));
         } else {
-            let all: Vec<Name> = subscribed.of(topic).iter().cloned().collect();
+            let all: Vec<Name> = subscribed.names_mut(kind).iter().cloned().collect();
             all.iter().for_each(|name| unsubscribe_from(name, subscribed));
             if all.is_empty() {
                 replies.push(3);
                 replies.bulk(confirmation);
                 replies.null();
-                replies.count(subscribed.confirmation_count(topic));
+                replies.count(subscribed.confirmation_count(kind));
             }
         }
         subscribed.report_counts(handle);
@@ -293,26 +295,28 @@ impl Subscriptions {
         }
         let mut table = self.0.lock();
         let ClientSubscriptions { channels, patterns, shard_channels } = std::mem::take(subscribed);
-        channels.iter().for_each(|name| table.remove(Topic::Channel, name, key));
-        patterns.iter().for_each(|name| table.remove(Topic::Pattern, name, key));
-        shard_channels.iter().for_each(|name| table.remove(Topic::Shard, name, key));
+        channels.iter().for_each(|name| table.remove(SubscriptionKind::Channel, name, key));
+        patterns.iter().for_each(|name| table.remove(SubscriptionKind::Pattern, name, key));
+        shard_channels.iter().for_each(|name| table.remove(SubscriptionKind::Shard, name, key));
         subscribed.report_counts(handle);
     }
 
     /// Adds these subscriptions to the result of a `PUBSUB` query.
     pub(super) fn tally(&self, query: &SubscriptionQuery, tally: &mut Tally) {
         let table = self.0.lock();
-        let topics = |sharded: bool| if sharded { &table.shard_channels } else { &table.channels };
+        let channels_of =
+            |sharded: bool| if sharded { &table.shard_channels } else { &table.channels };
         match query {
             SubscriptionQuery::Channels { sharded, pattern } => {
                 let wanted =
                     |name: &&Name| pattern.as_ref().is_none_or(|it| glob::matches(it, name));
-                let names = topics(*sharded).keys().filter(wanted);
+                let names = channels_of(*sharded).keys().filter(wanted);
                 tally.names.extend(names.map(|name| ByteBuf::from(name.to_vec())));
             }
             SubscriptionQuery::Subscribers { sharded, channels } => {
-                let count =
-                    |name: &ByteBuf| topics(*sharded).get(name.as_slice()).map_or(0, BTreeMap::len);
+                let count = |name: &ByteBuf| {
+                    channels_of(*sharded).get(name.as_slice()).map_or(0, BTreeMap::len)
+                };
                 tally.add_counts(channels.iter().map(count));
             }
             SubscriptionQuery::Patterns => {
@@ -358,17 +362,18 @@ mod tests {
         let mut table = Table::default();
         let mut model = BTreeSet::new();
         for _ in 0..5_000 {
-            let topic = if rng.bool() { Topic::Channel } else { Topic::Pattern };
+            let kind =
+                if rng.bool() { SubscriptionKind::Channel } else { SubscriptionKind::Pattern };
             let name = Name::from(&b"abcdef"[..rng.usize(0..6)]);
             let key = ConnectionKey { thread: 0, index: 0, id: rng.u64(0..4) };
-            let entry = (topic == Topic::Channel, name.clone(), key.id);
+            let entry = (kind == SubscriptionKind::Channel, name.clone(), key.id);
             if model.contains(&entry) {
-                table.remove(topic, &name, key);
+                table.remove(kind, &name, key);
                 // A second removal must change nothing.
-                table.remove(topic, &name, key);
+                table.remove(kind, &name, key);
                 model.remove(&entry);
             } else {
-                assert!(table.add(topic, &name, key));
+                assert!(table.add(kind, &name, key));
                 model.insert(entry);
             }
             let bytes = model.iter().map(|(_, name, _)| SUBSCRIPTION_BYTES + 2 * name.len());
@@ -377,8 +382,9 @@ mod tests {
             assert_eq!(table.channels.len() + table.patterns.len(), names.len());
         }
         for (is_channel, name, id) in model {
-            let topic = if is_channel { Topic::Channel } else { Topic::Pattern };
-            table.remove(topic, &name, ConnectionKey { thread: 0, index: 0, id });
+            let kind =
+                if is_channel { SubscriptionKind::Channel } else { SubscriptionKind::Pattern };
+            table.remove(kind, &name, ConnectionKey { thread: 0, index: 0, id });
         }
         assert_eq!((table.bytes, table.channels.len(), table.patterns.len()), (0, 0, 0));
     }
@@ -387,7 +393,7 @@ mod tests {
     fn subscriber_check_does_not_block_on_the_table_lock() {
         let subscriptions = Subscriptions::default();
         assert!(!subscriptions.may_have_subscribers(b"news"));
-        let _matching = subscriptions.0.lock();
+        let _guard = subscriptions.0.lock();
         assert!(subscriptions.may_have_subscribers(b"news"));
     }
 }

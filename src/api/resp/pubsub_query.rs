@@ -44,16 +44,16 @@ pub(super) fn answer(
     let node = shared.node().clone();
     let mut tally = node.redis().own_subscriptions(&query);
     if node.redis().link_count() == 0 {
-        return reply(query, tally).write(replies);
+        return to_answer(query, tally).write(replies);
     }
     shared.reply_later(replies, async move {
         node.redis().add_peer_subscriptions(query.clone(), &mut tally).await;
-        reply(query, tally)
+        to_answer(query, tally)
     });
 }
 
 /// Builds the reply from the subscriptions that were collected for `query`. `Answer::Misread` is an error reply.
-fn reply(query: SubscriptionQuery, tally: Tally) -> Answer {
+fn to_answer(query: SubscriptionQuery, tally: Tally) -> Answer {
     let bulk = |name: ByteBuf| Answer::Bulk(name.into_vec());
     match query {
         _ if tally.is_too_large => Answer::Misread(

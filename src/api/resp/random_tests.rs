@@ -55,16 +55,16 @@ impl SequentialStore {
         let moment = Moment { wall: WallTime(now), dice: self.lamport };
         let executed = task.execute(&self.store, moment, Mode::Strong, Origin(1), false);
         assert!(task.step.is_write() || executed.cells.is_empty(), "{task:?}");
-        let first = self.lamport + 1;
+        let first_seq = self.lamport + 1;
         self.lamport += executed.cells.len() as u64;
         let lamport = Lamport(self.lamport);
         let stamp = Stamp { epoch: Epoch(0), lamport, origin: Origin(1) };
-        let mut names: Vec<_> =
+        let mut cell_names: Vec<_> =
             executed.cells.iter().map(|cell| (cell.key.clone(), cell.field.clone())).collect();
-        names.sort();
-        names.dedup();
-        assert_eq!(names.len(), executed.cells.len(), "each cell once: {task:?}");
-        for (seq, cell) in (first..).zip(executed.cells) {
+        cell_names.sort();
+        cell_names.dedup();
+        assert_eq!(cell_names.len(), executed.cells.len(), "each cell once: {task:?}");
+        for (seq, cell) in (first_seq..).zip(executed.cells) {
             self.store.merge(stamp, seq, cell);
             self.store.clear_displaced();
         }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::lock::Mutex;
 
 /// The shortest interval over which a rate is measured.
-const RATE_TIME: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The recent growth rate of a counter. A query recomputes it if the last sample is at least a second old.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl Rate {
     pub(super) fn per_second(&self, now: Instant, count: u64) -> u64 {
         let mut sample = self.0.lock();
         let elapsed = now.saturating_duration_since(sample.at);
-        if elapsed >= RATE_TIME {
+        if elapsed >= SAMPLE_INTERVAL_MIN {
             let increase = count.saturating_sub(sample.count);
             let per_second = (increase as f64 / elapsed.as_secs_f64()).round() as u64;
             *sample = RateSample { at: now, count, per_second };
@@ -46,7 +46,7 @@ mod tests {
         let rate = Rate::new(start);
         let at = |millis, count| rate.per_second(start + Duration::from_millis(millis), count);
         assert_eq!(
-            [at(500, 100), at(2_000, 400), at(2_100, 9_000), at(4_000, 400)],
+            [rate_at(500, 100), rate_at(2_000, 400), rate_at(2_100, 9_000), rate_at(4_000, 400)],
             [0, 200, 200, 0]
         );
     }

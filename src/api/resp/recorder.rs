@@ -65,7 +65,7 @@ impl Recorder {
     }
 
     /// When the last command ended.
-    pub(super) fn now(&self) -> Instant {
+    pub(super) fn last_command_end(&self) -> Instant {
         self.began
     }
 
@@ -90,12 +90,14 @@ impl Recorder {
         let command = match disposition {
             RequestDisposition::Executed(command) => command,
             RequestDisposition::Queued(command) if is_error => {
-                return reject(shared, Some(command), reply);
+                return record_rejected(shared, Some(command), reply);
             }
             RequestDisposition::Queued(command) => {
                 return self.queued.push((command, quoted(command)));
             }
-            RequestDisposition::Rejected(command) => return reject(shared, command, reply),
+            RequestDisposition::Rejected(command) => {
+                return record_rejected(shared, command, reply);
+            }
         };
         if !self.queued.is_empty() {
             self.end_transaction(shared, client, command.verb, is_error);
@@ -116,14 +118,14 @@ impl Recorder {
             });
         }
         let took = self.began.saturating_duration_since(began);
-        shared.thread.stats.finish(command, arguments.len(), took, reply);
+        shared.thread.stats.count_call(command, arguments.len(), took, reply);
         if shared.slowlog.is_slow(took) {
             shared.slowlog.add(client, took, Excerpt::of(command, arguments));
         }
     }
 
     /// Reports a command whose deferred reply has arrived.
-    pub(super) fn answered(
+    pub(super) fn record_deferred(
         &mut self,
         shared: &Shared,
         client: &ClientHandle,
@@ -131,9 +133,9 @@ impl Recorder {
         reply: &[u8],
     ) {
         let position = self.pending.iter().position(|it| it.token == token);
-        let Some(pending) = position.and_then(|at| self.pending.remove(at)) else { return };
+        let Some(pending) = position.and_then(|index| self.pending.remove(index)) else { return };
         let took = pending.began.elapsed();
-        shared.thread.stats.finish(pending.command, pending.argument_count, took, reply);
+        shared.thread.stats.count_call(pending.command, pending.argument_count, took, reply);
         if let Some(excerpt) = pending.excerpt.filter(|_| shared.slowlog.is_slow(took)) {
             shared.slowlog.add(client, took, excerpt);
         }
@@ -154,8 +156,8 @@ impl Recorder {
         match verb {
             Verb::Exec if !is_error => {
                 for (command, quoted) in &self.queued {
-                    shared.thread.stats.finish_queued(command);
-                    quoted.iter().for_each(|quoted| shared.monitors.feed(client, quoted));
+                    shared.thread.stats.count_queued_call(command);
+                    quoted.iter().for_each(|quoted| shared.monitors.add_line(client, quoted));
                 }
             }
             // A nested `MULTI` or `WATCH` leaves the transaction open.
@@ -168,8 +170,8 @@ impl Recorder {
 }
 
 #[cold]
-fn reject(shared: &Shared, command: Option<&Command>, reply: &[u8]) {
-    if let Some(stats) = command.and_then(|command| shared.thread.stats.of(command)) {
+fn record_rejected(shared: &Shared, command: Option<&Command>, reply: &[u8]) {
+    if let Some(stats) = command.and_then(|command| shared.thread.stats.command_stats(command)) {
         stats.rejected.add(1);
     }
     shared.thread.stats.count_error(reply);

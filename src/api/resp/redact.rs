@@ -37,5 +37,5 @@ pub(super) fn redacted<'a>(
     arguments
         .iter()
         .enumerate()
-        .map(move |(index, it)| if is_secret(index) { REDACTED } else { it })
+        .map(move |(index, argument)| if is_secret(index) { REDACTED } else { argument })
 }

@@ -223,7 +223,7 @@ impl Replies {
         let bytes = bytes.as_ref();
         // Reserve space for the length line and CRLF too, so that the buffer grows at most once.
         self.bytes.reserve(bytes.len() + 24);
-        self.length(b'$', bytes.len());
+        self.length_header(b'$', bytes.len());
         self.bytes.extend_from_slice(bytes);
         self.bytes.extend_from_slice(b"\r\n");
     }
@@ -329,7 +329,7 @@ impl Replies {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
             Protocol::Resp3 => {
-                self.length(b'=', text.len() + 4);
+                self.length_header(b'=', text.len() + 4);
                 self.bytes.extend_from_slice(b"txt:");
                 self.bytes.extend_from_slice(text.as_bytes());
                 self.bytes.extend_from_slice(b"\r\n");
@@ -370,9 +370,9 @@ impl Replies {
 
     /// Writes a line with a type byte and a number, such as `*3` or `:-1`.
     #[inline]
-    fn header(&mut self, kind: u8, number: i64) {
+    fn header(&mut self, type_byte: u8, number: i64) {
         let mut digits = itoa::Buffer::new();
-        self.bytes.push(kind);
+        self.bytes.push(type_byte);
         self.bytes.extend_from_slice(digits.format(number).as_bytes());
         self.bytes.extend_from_slice(b"\r\n");
     }
@@ -440,47 +440,50 @@ mod tests {
     }
 
     #[test]
-    fn common_replies() {
-        let same = |write: fn(&mut Replies), expected: &str| {
+    fn common_types_are_encoded_alike_in_both_versions() {
+        let assert_same = |write: fn(&mut Replies), expected: &str| {
             assert_eq!(encode_in_both_versions(write), [expected, expected]);
         };
-        same(Replies::ok, "+OK\r\n");
-        same(|it| it.simple("PONG"), "+PONG\r\n");
-        same(|it| it.error("ERR two\r\nlines"), "-ERR two  lines\r\n");
-        same(|it| it.integer(i64::MIN), ":-9223372036854775808\r\n");
-        same(|it| it.count(usize::MAX), ":9223372036854775807\r\n");
-        same(|it| it.bulk(""), "$0\r\n\r\n");
-        same(|it| it.bulk("a\r\nb"), "$4\r\na\r\nb\r\n");
-        same(|it| it.bulk_integer(u64::MAX), "$20\r\n18446744073709551615\r\n");
-        same(|it| it.array(3), "*3\r\n");
+        assert_same(Replies::ok, "+OK\r\n");
+        assert_same(|it| it.simple("PONG"), "+PONG\r\n");
+        assert_same(|it| it.error("ERR two\r\nlines"), "-ERR two  lines\r\n");
+        assert_same(|it| it.integer(i64::MIN), ":-9223372036854775808\r\n");
+        assert_same(|it| it.count(usize::MAX), ":9223372036854775807\r\n");
+        assert_same(|it| it.bulk(""), "$0\r\n\r\n");
+        assert_same(|it| it.bulk("a\r\nb"), "$4\r\na\r\nb\r\n");
+        assert_same(|it| it.bulk_integer(u64::MAX), "$20\r\n18446744073709551615\r\n");
+        assert_same(|it| it.array(3), "*3\r\n");
     }
 
     #[test]
-    fn replies_by_version() {
-        let each = |write: fn(&mut Replies), expected: [&str; 2]| {
+    fn resp3_types_fall_back_to_resp2_as_in_redis() {
+        let assert_encodings = |write: fn(&mut Replies), expected: [&str; 2]| {
             assert_eq!(encode_in_both_versions(write), expected)
         };
-        each(Replies::null, ["$-1\r\n", "_\r\n"]);
-        each(Replies::null_array, ["*-1\r\n", "_\r\n"]);
-        each(|it| it.bulk_or_null(None), ["$-1\r\n", "_\r\n"]);
-        each(|it| it.map(2), ["*4\r\n", "%2\r\n"]);
-        each(|it| it.set(2), ["*2\r\n", "~2\r\n"]);
-        each(|it| it.push(2), ["*2\r\n", ">2\r\n"]);
-        each(|it| it.boolean(true), [":1\r\n", "#t\r\n"]);
-        each(|it| it.boolean(false), [":0\r\n", "#f\r\n"]);
-        each(|it| it.verbatim("a b"), ["$3\r\na b\r\n", "=7\r\ntxt:a b\r\n"]);
-        each(|it| it.double(1.5), ["$3\r\n1.5\r\n", ",1.5\r\n"]);
-        each(|it| it.double(-3.0), ["$2\r\n-3\r\n", ",-3\r\n"]);
-        each(|it| it.double(0.1), ["$3\r\n0.1\r\n", ",0.1\r\n"]);
-        each(|it| it.double(-0.0), ["$2\r\n-0\r\n", ",-0\r\n"]);
-        each(|it| it.double(1e16), ["$17\r\n10000000000000000\r\n", ",10000000000000000\r\n"]);
-        each(|it| it.double(-1e17), ["$6\r\n-1e+17\r\n", ",-1e+17\r\n"]);
-        each(|it| it.double(1e300), ["$6\r\n1e+300\r\n", ",1e+300\r\n"]);
-        each(|it| it.double(0.0001), ["$6\r\n0.0001\r\n", ",0.0001\r\n"]);
-        each(|it| it.double(1.2345e-5), ["$10\r\n1.2345e-05\r\n", ",1.2345e-05\r\n"]);
-        each(|it| it.double(1e-300), ["$6\r\n1e-300\r\n", ",1e-300\r\n"]);
-        each(|it| it.double(f64::INFINITY), ["$3\r\ninf\r\n", ",inf\r\n"]);
-        each(|it| it.double(f64::NEG_INFINITY), ["$4\r\n-inf\r\n", ",-inf\r\n"]);
-        each(|it| it.double(f64::NAN), ["$3\r\nnan\r\n", ",nan\r\n"]);
+        assert_encodings(Replies::null, ["$-1\r\n", "_\r\n"]);
+        assert_encodings(Replies::null_array, ["*-1\r\n", "_\r\n"]);
+        assert_encodings(|it| it.bulk_or_null(None), ["$-1\r\n", "_\r\n"]);
+        assert_encodings(|it| it.map(2), ["*4\r\n", "%2\r\n"]);
+        assert_encodings(|it| it.set(2), ["*2\r\n", "~2\r\n"]);
+        assert_encodings(|it| it.push(2), ["*2\r\n", ">2\r\n"]);
+        assert_encodings(|it| it.boolean(true), [":1\r\n", "#t\r\n"]);
+        assert_encodings(|it| it.boolean(false), [":0\r\n", "#f\r\n"]);
+        assert_encodings(|it| it.verbatim("a b"), ["$3\r\na b\r\n", "=7\r\ntxt:a b\r\n"]);
+        assert_encodings(|it| it.double(1.5), ["$3\r\n1.5\r\n", ",1.5\r\n"]);
+        assert_encodings(|it| it.double(-3.0), ["$2\r\n-3\r\n", ",-3\r\n"]);
+        assert_encodings(|it| it.double(0.1), ["$3\r\n0.1\r\n", ",0.1\r\n"]);
+        assert_encodings(|it| it.double(-0.0), ["$2\r\n-0\r\n", ",-0\r\n"]);
+        assert_encodings(
+            |it| it.double(1e16),
+            ["$17\r\n10000000000000000\r\n", ",10000000000000000\r\n"],
+        );
+        assert_encodings(|it| it.double(-1e17), ["$6\r\n-1e+17\r\n", ",-1e+17\r\n"]);
+        assert_encodings(|it| it.double(1e300), ["$6\r\n1e+300\r\n", ",1e+300\r\n"]);
+        assert_encodings(|it| it.double(0.0001), ["$6\r\n0.0001\r\n", ",0.0001\r\n"]);
+        assert_encodings(|it| it.double(1.2345e-5), ["$10\r\n1.2345e-05\r\n", ",1.2345e-05\r\n"]);
+        assert_encodings(|it| it.double(1e-300), ["$6\r\n1e-300\r\n", ",1e-300\r\n"]);
+        assert_encodings(|it| it.double(f64::INFINITY), ["$3\r\ninf\r\n", ",inf\r\n"]);
+        assert_encodings(|it| it.double(f64::NEG_INFINITY), ["$4\r\n-inf\r\n", ",-inf\r\n"]);
+        assert_encodings(|it| it.double(f64::NAN), ["$3\r\nnan\r\n", ",nan\r\n"]);
     }
 }

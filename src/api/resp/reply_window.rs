@@ -14,24 +14,25 @@ const DEFERRED_OVERHEAD_BYTES: usize = 256;
 #[derive(Debug)]
 pub(super) struct ReplyWindow {
     /// A decaying maximum of recent reply sizes, in bytes.
-    longest: usize,
+    estimated_reply_bytes: usize,
 }
 
 impl Default for ReplyWindow {
     fn default() -> Self {
-        Self { longest: DEFERRED_BYTES_MAX / 16 }
+        Self { estimated_reply_bytes: DEFERRED_BYTES_MAX / 16 }
     }
 }
 
 impl ReplyWindow {
     /// Records the length of a reply.
     pub(super) fn record(&mut self, bytes: usize) {
-        self.longest = bytes.max(self.longest - self.longest / 8);
+        self.estimated_reply_bytes =
+            bytes.max(self.estimated_reply_bytes - self.estimated_reply_bytes / 8);
     }
 
     /// Returns how many deferred replies may be in flight at once.
     pub(super) fn limit(&self) -> usize {
-        (DEFERRED_BYTES_MAX / self.longest.max(DEFERRED_OVERHEAD_BYTES)).max(1)
+        (DEFERRED_BYTES_MAX / self.estimated_reply_bytes.max(DEFERRED_OVERHEAD_BYTES)).max(1)
     }
 }
 

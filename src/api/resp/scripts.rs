@@ -23,7 +23,7 @@ const LOOKUP_SHAS_MAX: usize = 16 << 10;
 
 /// How long a connection remembers that no peer had a script, and does not ask again. A `SCRIPT LOAD` at a peer still
 /// reaches this node in the meantime.
-const MISS_TIME: Duration = Duration::from_secs(1);
+const MISS_CACHE_TIME: Duration = Duration::from_secs(1);
 
 const NOSCRIPT: CommandError = CommandError::Text("NOSCRIPT No matching script. Please use EVAL.");
 
@@ -42,16 +42,17 @@ impl ScriptLookup {
     #[inline]
     pub(super) fn admit(&mut self, scripts: &Arc<Scripts>, call: Call<'_, '_>) -> Gate {
         let was_holding = std::mem::take(&mut self.is_holding);
-        let (first, count) = match call.command.run {
+        let (first_sha_index, sha_count_max) = match call.command.run {
             Some(Run::Eval { by_sha: true }) => (1, 1),
             Some(Run::Script) if call.command.own_name() == "exists" => (2, usize::MAX),
             _ => return Gate::Execute,
         };
-        let names = call.arguments.skip(first);
-        let shas = names.iter().take(count).filter_map(Sha::parse);
+        let names = call.arguments.skip(first_sha_index);
+        let shas = names.iter().take(sha_count_max).filter_map(Sha::parse);
         let missing: Vec<_> =
             shas.filter(|sha| scripts.get(sha).is_none()).take(LOOKUP_SHAS_MAX).collect();
-        self.is_holding = !missing.is_empty() && self.waits_for(scripts, missing, was_holding);
+        self.is_holding =
+            !missing.is_empty() && self.must_wait_for_lookup(scripts, missing, was_holding);
         if self.is_holding { Gate::Hold } else { Gate::Execute }
     }
 
@@ -62,7 +63,7 @@ impl ScriptLookup {
 
     /// Starts a lookup of the `missing` scripts, unless a running or recent one covers them. Returns whether the
     /// request must wait. `was_holding` says that this request was held before, so that the last lookup is its own.
-    fn waits_for(
+    fn must_wait_for_lookup(
         &mut self,
         scripts: &Arc<Scripts>,
         mut missing: Vec<Sha>,
@@ -74,7 +75,7 @@ impl ScriptLookup {
             // The lookup is still running.
             Some(None) => return true,
             // The lookup did not find the scripts, so execute the request without them.
-            Some(Some(ended)) if was_holding || ended.elapsed() < MISS_TIME => return false,
+            Some(Some(ended)) if was_holding || ended.elapsed() < MISS_CACHE_TIME => return false,
             // There is no peer to ask.
             _ if !scripts.are_shared() => return false,
             _ => {}
@@ -98,16 +99,16 @@ pub(super) fn script_of(
     call: Call<'_, '_>,
 ) -> Result<Option<Arc<Script>>, CommandError> {
     let Some(Run::Eval { by_sha }) = call.command.run else { return Ok(None) };
-    let (scripts, name) = (&shared.node().redis().scripts, call.arguments.at(1));
-    if by_sha && name.len() != Sha::LENGTH {
+    let (scripts, source_or_sha) = (&shared.node().redis().scripts, call.arguments.at(1));
+    if by_sha && source_or_sha.len() != Sha::LENGTH {
         return Err(NOSCRIPT);
     }
     // Report an invalid `numkeys` before a missing or invalid script.
     Invocation::key_count(call.arguments)?;
     if by_sha {
-        return find(scripts, name).ok_or(NOSCRIPT).map(Some);
+        return find_cached(scripts, source_or_sha).ok_or(NOSCRIPT).map(Some);
     }
-    let script = compile(scripts, name)?;
+    let script = compile(scripts, source_or_sha)?;
     scripts.insert(Arc::clone(&script), false);
     Ok(Some(script))
 }
@@ -146,7 +147,7 @@ fn execute_subcommand(
     rest: Arguments<'_>,
     replies: &mut Replies,
 ) -> Option<(Message, Answer)> {
-    let is_option = |argument: &[u8]| {
+    let is_flush_option = |argument: &[u8]| {
         argument.eq_ignore_ascii_case(b"sync") || argument.eq_ignore_ascii_case(b"async")
     };
     match command.own_name() {
@@ -159,9 +160,9 @@ fn execute_subcommand(
         },
         "exists" => {
             replies.array(rest.len());
-            rest.iter().for_each(|sha| replies.integer(find(scripts, sha).is_some().into()));
+            rest.iter().for_each(|sha| replies.integer(find_cached(scripts, sha).is_some().into()));
         }
-        "flush" if rest.len() <= 1 && rest.iter().all(is_option) => {
+        "flush" if rest.len() <= 1 && rest.iter().all(is_flush_option) => {
             return Some((scripts.flush(), Answer::Ok));
         }
         "flush" => replies.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
@@ -171,12 +172,12 @@ fn execute_subcommand(
     None
 }
 
-fn find(scripts: &Scripts, sha: &[u8]) -> Option<Arc<Script>> {
+fn find_cached(scripts: &Scripts, sha: &[u8]) -> Option<Arc<Script>> {
     scripts.get(&Sha::parse(sha)?)
 }
 
 /// Compiles `source`, unless the cache has the script.
 fn compile(scripts: &Scripts, source: &[u8]) -> Result<Arc<Script>, CommandError> {
-    let cached = find(scripts, sha1_hex(source).as_bytes());
+    let cached = find_cached(scripts, sha1_hex(source).as_bytes());
     cached.map_or_else(|| Script::compile(source).map(Arc::new), Ok)
 }

@@ -18,7 +18,7 @@ use crate::server::redis::topology::host_of;
 use crate::server::{MemberState, Node};
 
 /// The master name of Sentinel's sample configuration, accepted beside the cluster's name.
-const COMMON_NAME: &str = "mymaster";
+const DEFAULT_MASTER_NAME: &str = "mymaster";
 
 const NO_QUORUM: &[u8] =
     b"NOQUORUM no reachable node is ready: see `quorumor status`, and remove members that \
@@ -57,7 +57,7 @@ impl SentinelView {
 
 /// The names under which clients find the cluster.
 pub(super) fn master_names(node: &Node) -> Vec<String> {
-    let mut names = vec![node.config().cluster.clone(), COMMON_NAME.to_owned()];
+    let mut names = vec![node.config().cluster.clone(), DEFAULT_MASTER_NAME.to_owned()];
     names.dedup();
     names
 }
@@ -90,24 +90,26 @@ pub(super) fn answer(
             // Remember to disconnect the clients at this address if this node stops being the master.
             referrals.add(local);
         }
-        reply(&node, subcommand, &names, &view)
+        build_answer(&node, subcommand, &names, &view)
     });
 }
 
 /// Builds the reply to a subcommand. `names` are the master names that the client has asked for.
-fn reply(node: &Node, subcommand: &str, names: &[String], view: &SentinelView) -> Answer {
+fn build_answer(node: &Node, subcommand: &str, names: &[String], view: &SentinelView) -> Answer {
     let (this, peers, is_down) = (view.this, &view.peers, view.master().is_none());
     let master = view.master().unwrap_or(this);
     // Like Sentinel, count members that are down: clients compare this with `min_other_sentinels`.
     let is_active = |state| matches!(state, MemberState::Up | MemberState::Down);
-    let others = node.members().iter().filter(|it| !it.this && is_active(it.state)).count();
+    let other_member_count =
+        node.members().iter().filter(|it| !it.this && is_active(it.state)).count();
     let (host, port) = (host_of(master.address), master.address.port().to_string());
     let describe_master = |name: &String| {
-        let counts = ["num-slaves", "num-other-sentinels"].map(|it| (it, others.to_string()));
+        let counts =
+            ["num-slaves", "num-other-sentinels"].map(|it| (it, other_member_count.to_string()));
         let fixed = [("quorum", "1"), ("config-epoch", "0"), ("role-reported", "master")];
         let fixed = fixed.map(|(field, value)| (field, value.to_owned()));
         let flags = if is_down { "s_down,o_down,master" } else { "master" };
-        describe(name.clone(), master, flags, counts.into_iter().chain(fixed))
+        describe_instance(name.clone(), master, flags, counts.into_iter().chain(fixed))
     };
     let describe_replica = |replica: &PeerListener| {
         let (flags, link) =
@@ -120,7 +122,7 @@ fn reply(node: &Node, subcommand: &str, names: &[String], view: &SentinelView) -
             ("slave-priority", "100"),
         ];
         let extra_fields = extra_fields.map(|(field, value)| (field, value.to_owned()));
-        describe(replica.address.to_string(), *replica, flags, extra_fields)
+        describe_instance(replica.address.to_string(), *replica, flags, extra_fields)
     };
     match subcommand {
         "get-master-addr-by-name" if is_down => Answer::NilArray,
@@ -131,7 +133,7 @@ fn reply(node: &Node, subcommand: &str, names: &[String], view: &SentinelView) -
         "master" => names.first().map_or(Answer::NilArray, describe_master),
         "sentinels" => {
             let sentinel =
-                |peer: &PeerListener| describe(redis_id(peer.node), *peer, "sentinel", []);
+                |peer: &PeerListener| describe_instance(redis_id(peer.node), *peer, "sentinel", []);
             Answer::Array(peers.iter().map(sentinel).collect())
         }
         "ckquorum" if master.is_ready => Answer::Status(format!(
@@ -149,7 +151,7 @@ fn reply(node: &Node, subcommand: &str, names: &[String], view: &SentinelView) -
 }
 
 /// Builds the field map of one instance. As in Sentinel, all values are strings.
-fn describe(
+fn describe_instance(
     name: String,
     listener: PeerListener,
     flags: &str,

@@ -34,7 +34,7 @@ use super::command::{
 use super::completions::{ConnectionKey, WaitResult};
 use super::loading::{Gate, LoadingGate, loading_error};
 use super::parse::{Arguments, Requests, Trust, integer};
-use super::pubsub::{self, ClientSubscriptions, Topic};
+use super::pubsub::{self, ClientSubscriptions, SubscriptionKind};
 use super::recorder::{Recorder, RequestDisposition};
 use super::reply::{Protocol, Replies};
 use super::reply_window::ReplyWindow;
@@ -209,7 +209,7 @@ impl Session {
     /// Ends the client's subscriptions and monitoring, on a disconnect or `RESET`.
     pub(super) fn end(&mut self, shared: &Shared) {
         shared.subscriptions.remove_client(self.key, &self.handle, &mut self.subscribed);
-        shared.monitors.set(self.key, false);
+        shared.monitors.set_monitoring(self.key, false);
     }
 
     /// Whether the next request is held, and should be retried after a pause.
@@ -259,12 +259,12 @@ impl Session {
             };
             executed += 1;
             batch.count(1);
-            let next = self.request(shared, batch, arguments, replies, &mut last_command);
+            let flow = self.handle_request(shared, batch, arguments, replies, &mut last_command);
             if !self.published.is_empty() {
                 shared.outbox.add(&mut self.published);
                 self.has_published = true;
             }
-            match next {
+            match flow {
                 SessionFlow::Continue => {}
                 SessionFlow::Block | SessionFlow::AwaitReply => break Pause::Full,
                 SessionFlow::Wait(wait) => break Pause::Wait(wait),
@@ -279,7 +279,7 @@ impl Session {
         shared.thread.stats.counters.commands.add(executed);
         self.handle.set_queued_count(self.transaction.length());
         if let Some(command) = last_command {
-            self.handle.active(command, self.protocol, self.recorder.now());
+            self.handle.active(command, self.protocol, self.recorder.last_command_end());
         }
         pause
     }
@@ -295,7 +295,7 @@ impl Session {
         {
             return GROUP as u64;
         }
-        let group: SmallVec<[_; GROUP]> = requests.upcoming().take(GROUP).collect();
+        let group: SmallVec<[_; GROUP]> = requests.peek_upcoming().take(GROUP).collect();
         if group.len() >= GROUP_MIN {
             batch.prefetch(&group);
         }
@@ -338,7 +338,7 @@ impl Session {
     /// Executes one request, and suppresses its reply if `CLIENT REPLY` says so. Sets `last_command`, which `CLIENT
     /// LIST` shows, if the command is accepted.
     #[inline]
-    fn request(
+    fn handle_request(
         &mut self,
         shared: &Shared,
         batch: &mut Batch<'_>,
@@ -363,31 +363,31 @@ impl Session {
             Ok(command) | Err(Refusal::Arity(command)) => Some(command),
             Err(_) => None,
         });
-        let next = match lookup {
+        let flow = match lookup {
             _ if admission == Gate::Hold => SessionFlow::Retry,
             Ok(command) if admission == Gate::Refuse => {
-                self.transaction.abort(command);
+                self.transaction.on_not_served(command);
                 replies.error(loading_error());
                 SessionFlow::Continue
             }
             Ok(command)
                 if self.is_resp2_subscriber() && !command.verb.is_allowed_while_subscribed() =>
             {
-                replies.error(not_for_subscribers(command.name));
+                replies.error(subscriber_mode_error(command.name));
                 SessionFlow::Continue
             }
             Ok(command) if self.authenticated || command.flags.has(Flags::NO_AUTH) => {
                 *last_command = Some(command.name);
-                disposition = if self.queues(command) {
+                disposition = if self.should_queue(command) {
                     RequestDisposition::Queued(command)
                 } else {
                     RequestDisposition::Executed(command)
                 };
-                let next = self.execute(shared, batch, command, arguments, replies);
-                if !matches!(next, SessionFlow::Retry) {
+                let flow = self.execute(shared, batch, command, arguments, replies);
+                if !matches!(flow, SessionFlow::Retry) {
                     self.executed_class = self.executed_class.max(Some(timing::class_of(command)));
                 }
-                next
+                flow
             }
             Ok(_) => {
                 replies.error(NOAUTH);
@@ -395,7 +395,7 @@ impl Session {
             }
             Err(refusal) => self.on_refusal(shared, refusal, arguments, replies, last_command),
         };
-        if !matches!(next, SessionFlow::Retry) {
+        if !matches!(flow, SessionFlow::Retry) {
             self.recorder.record(shared, &self.handle, disposition, arguments, replies, start);
         }
         if self.reply_mode != ReplyMode::On {
@@ -403,11 +403,11 @@ impl Session {
                 replies.suppress(start);
             }
             // A command that waits or is retried has not used up a `CLIENT REPLY SKIP` yet.
-            if !matches!(next, SessionFlow::Wait(_) | SessionFlow::Block | SessionFlow::Retry) {
+            if !matches!(flow, SessionFlow::Wait(_) | SessionFlow::Block | SessionFlow::Retry) {
                 self.advance_reply_mode();
             }
         }
-        next
+        flow
     }
 
     /// Decides whether a command runs now. The node may be catching up, or may have to fetch the command's script.
@@ -434,7 +434,7 @@ impl Session {
                 if self.authenticated && is_cluster(shared) =>
             {
                 *last_command = Some(name);
-                self.cluster(shared, name, arguments, replies);
+                self.answer_cluster(shared, name, arguments, replies);
                 SessionFlow::Continue
             }
             Refusal::OtherProtocol => {
@@ -444,7 +444,7 @@ impl Session {
             }
             _ if self.authenticated || refusal.precedes_authentication() => {
                 refusal.write(arguments, replies);
-                self.transaction.refuse(refusal);
+                self.transaction.on_refused(refusal);
                 SessionFlow::Continue
             }
             _ => {
@@ -462,7 +462,7 @@ impl Session {
 
     /// Whether `command` is queued for `EXEC` instead of being executed now.
     #[inline]
-    fn queues(&self, command: &Command) -> bool {
+    fn should_queue(&self, command: &Command) -> bool {
         self.transaction.is_open() && !command.verb.bypasses_multi_queue()
     }
 
@@ -491,7 +491,7 @@ impl Session {
         arguments: Arguments<'_>,
         replies: &mut Replies,
     ) -> SessionFlow {
-        if self.queues(command) {
+        if self.should_queue(command) {
             let context = self.context(batch);
             self.transaction.queue(batch, context, command, arguments, replies);
             return SessionFlow::Continue;
@@ -575,9 +575,9 @@ impl Session {
     fn may_run_now(&mut self, shared: &Shared, call: Call<'_, '_>) -> bool {
         // Two kinds of command never wait: a blocking command, which joins the wait queue itself, and a stale read,
         // because serving the blocked clients may need a quorum.
-        let is_stale = self.handle.reads_locally() && call.command.flags.has(Flags::READONLY);
-        blocking::may_wait(call.command, call.arguments)
-            || is_stale
+        let is_stale_read = self.handle.reads_locally() && call.command.flags.has(Flags::READONLY);
+        blocking::may_block(call.command, call.arguments)
+            || is_stale_read
             || self.precedence.admit(
                 &shared.waiting,
                 self.key,
@@ -599,7 +599,7 @@ impl Session {
         self.handle.active(command.name, self.protocol, Instant::now());
         match command.verb {
             _ if command.variant == Variant::Monitor => {
-                shared.monitors.set(self.key, true);
+                shared.monitors.set_monitoring(self.key, true);
                 replies.ok();
             }
             _ if command.variant == Variant::Sentinel => {
@@ -639,7 +639,7 @@ impl Session {
             Verb::ClientInfo => shared.clients().reply_one(&self.handle, replies),
             // The target's blocking command may be waiting for this client's writes to be answered. So let those writes
             // finish before waiting for the target.
-            Verb::ClientKill | Verb::ClientUnblock if self.precedence.is_feeding() => {
+            Verb::ClientKill | Verb::ClientUnblock if self.precedence.has_feeding_writes() => {
                 return SessionFlow::Retry;
             }
             Verb::ClientKill => return self.kill(shared, rest, replies),
@@ -648,7 +648,7 @@ impl Session {
             Verb::ClientReply => self.client_reply(rest, replies),
             Verb::ClientSetinfo => self.client_setinfo(rest, replies),
             Verb::ClientSetname => {
-                if self.rename(arguments.at(2), replies) {
+                if self.set_name(arguments.at(2), replies) {
                     replies.ok();
                 }
             }
@@ -663,7 +663,7 @@ impl Session {
     }
 
     /// `CLUSTER` or `ASKING` in a partitioned cluster.
-    fn cluster(
+    fn answer_cluster(
         &mut self,
         shared: &Shared,
         name: &'static str,
@@ -671,10 +671,10 @@ impl Session {
         replies: &mut Replies,
     ) {
         if self.transaction.is_open() {
-            self.transaction.refuse(Refusal::NotYet(name));
-            replies.error(operate::not_in_transaction(&name.to_ascii_uppercase()));
+            self.transaction.on_refused(Refusal::NotYet(name));
+            replies.error(operate::not_in_transaction_error(&name.to_ascii_uppercase()));
         } else if self.is_resp2_subscriber() {
-            replies.error(not_for_subscribers(name));
+            replies.error(subscriber_mode_error(name));
         } else if let Some(topology) = shared.node().redis().topology(self.handle.local_address()) {
             cluster::answer(&topology, name, arguments, replies);
         }
@@ -691,7 +691,7 @@ impl Session {
             replies.error("ERR value is not an integer or out of range");
             return SessionFlow::Continue;
         };
-        let Some(timeout) = extensions::timeout(arguments.at(2), replies) else {
+        let Some(parse_timeout) = extensions::parse_timeout(arguments.at(2), replies) else {
             return SessionFlow::Continue;
         };
         let dot = self.writes.last().map(|write| write.dot);
@@ -707,9 +707,9 @@ impl Session {
 
     /// `AUTH [username] password`.
     fn auth(&mut self, shared: &Shared, arguments: Arguments<'_>, replies: &mut Replies) {
-        let protected = shared.settings().password.is_some();
+        let has_password = shared.settings().password.is_some();
         let (user, password) = match arguments.len() {
-            2 if !protected => return replies.error(NO_PASSWORD),
+            2 if !has_password => return replies.error(NO_PASSWORD),
             2 => (&b"default"[..], arguments.at(1)),
             3 => (arguments.at(1), arguments.at(2)),
             _ => return replies.error("ERR syntax error"),
@@ -752,13 +752,13 @@ impl Session {
                 return replies.error("ERR Protocol version is not an integer or out of range");
             }
         };
-        let mut login = None;
+        let mut credentials = None;
         let mut name = None;
         let mut options = arguments.skip(2);
         while let Some(option) = options.get(0) {
             let consumed = match (option.to_ascii_uppercase().as_slice(), options.len()) {
                 (b"AUTH", 3..) => {
-                    login = Some((options.at(1), options.at(2)));
+                    credentials = Some((options.at(1), options.at(2)));
                     3
                 }
                 (b"SETNAME", 2..) => {
@@ -775,7 +775,7 @@ impl Session {
         if let Some(name) = name.filter(|name| valid_name(name).is_none()) {
             return reply_bad_name("Client names", name, replies);
         }
-        if let Some((user, password)) = login
+        if let Some((user, password)) = credentials
             && !self.authenticate(shared, user, password, replies)
         {
             return;
@@ -848,15 +848,15 @@ impl Session {
         names: Arguments<'_>,
         replies: &mut Replies,
     ) {
-        let topic = match command.verb {
-            _ if command.variant == Variant::Sharded => Topic::Shard,
-            Verb::Psubscribe | Verb::Punsubscribe => Topic::Pattern,
-            _ => Topic::Channel,
+        let kind = match command.verb {
+            _ if command.variant == Variant::Sharded => SubscriptionKind::Shard,
+            Verb::Psubscribe | Verb::Punsubscribe => SubscriptionKind::Pattern,
+            _ => SubscriptionKind::Channel,
         };
         match command.verb {
             Verb::Subscribe | Verb::Psubscribe => {
                 shared.subscriptions.subscribe(
-                    topic,
+                    kind,
                     self.key,
                     &self.handle,
                     &mut self.subscribed,
@@ -864,14 +864,14 @@ impl Session {
                     replies,
                 );
                 // `quorumor watch` runs over reserved shard channels.
-                if topic == Topic::Shard
+                if kind == SubscriptionKind::Shard
                     && let Err(error) = names.iter().try_for_each(|name| watch::serve(shared, name))
                 {
                     replies.error(error);
                 }
             }
             _ => shared.subscriptions.unsubscribe(
-                topic,
+                kind,
                 self.key,
                 &self.handle,
                 &mut self.subscribed,
@@ -913,7 +913,7 @@ impl Session {
     }
 
     /// Sets the client's name. If the name is invalid, writes the error and returns `false`.
-    fn rename(&mut self, name: &[u8], replies: &mut Replies) -> bool {
+    fn set_name(&mut self, name: &[u8], replies: &mut Replies) -> bool {
         match valid_name(name) {
             Some(name) => self.handle.rename(name),
             None => reply_bad_name("Client names", name, replies),
@@ -922,7 +922,7 @@ impl Session {
     }
 }
 
-fn not_for_subscribers(name: &str) -> String {
+fn subscriber_mode_error(name: &str) -> String {
     format!(
         "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
          allowed in this context"

@@ -51,13 +51,13 @@ pub struct Shared {
     pub(super) address: SocketAddr,
     pub(super) clients: Arc<Clients>,
     /// Keeps the node's key changes, and the pub/sub messages that are published elsewhere, coming to this listener.
-    pub(super) listener: Arc<Listener>,
+    pub(super) node_events: Arc<Listener>,
     pub(super) subscriptions: Arc<Subscriptions>,
     /// The messages that this listener's clients have published, in sending order.
     pub(super) outbox: Arc<Outbox>,
     /// The settings of keyspace notifications.
     pub(super) notify: Arc<NotifyFlags>,
-    pub(super) watched: WatchChannels,
+    pub(super) watch_channels: WatchChannels,
     pub(super) clients_max: Arc<AtomicUsize>,
     /// The rate of commands, for `INFO`.
     pub(super) rate: Arc<Rate>,
@@ -108,7 +108,7 @@ impl Shared {
             }
             if !messages.is_empty() {
                 // Exclude this listener, whose subscribers have just been served.
-                self.node().requests().publish(&messages, Some(&self.listener));
+                self.node().requests().publish(&messages, Some(&self.node_events));
             }
         });
     }

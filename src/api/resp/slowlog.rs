@@ -39,8 +39,8 @@ impl Excerpt {
             match argument.split_at_checked(ARGUMENT_BYTES_MAX) {
                 Some((head, rest)) if !rest.is_empty() => {
                     let mut digits = itoa::Buffer::new();
-                    let more = digits.format(rest.len()).as_bytes();
-                    excerpt.push(&[head, b"... (", more, b" more bytes)"]);
+                    let omitted_bytes = digits.format(rest.len()).as_bytes();
+                    excerpt.push(&[head, b"... (", omitted_bytes, b" more bytes)"]);
                 }
                 _ => excerpt.push(&[argument]),
             }
@@ -122,7 +122,8 @@ impl SlowLog {
 
     #[inline]
     pub(super) fn is_slow(&self, took: Duration) -> bool {
-        u64::try_from(self.threshold_micros()).is_ok_and(|it| took >= Duration::from_micros(it))
+        u64::try_from(self.threshold_micros())
+            .is_ok_and(|micros| took >= Duration::from_micros(micros))
     }
 
     #[cold]

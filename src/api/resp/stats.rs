@@ -44,7 +44,7 @@ impl Counter {
 
 /// How a command's reply shows whether its keys exist, and so count as hits or misses.
 #[derive(Debug, Clone, Copy)]
-enum Lookup {
+enum HitRule {
     /// The command reads no key.
     None,
     /// The command reads one key. A null, an empty collection or the given reply counts as a miss.
@@ -59,7 +59,7 @@ enum Lookup {
 #[derive(Debug)]
 pub(super) struct CommandStats {
     name: &'static str,
-    lookup: Lookup,
+    hit_rule: HitRule,
     calls: Counter,
     pub(super) rejected: Counter,
     failed: Counter,
@@ -73,17 +73,19 @@ impl CommandStats {
 
     fn new(command: &Command) -> Self {
         let has_keys = command.keys.0 > 0 || command.flags.has(Flags::MOVABLE_KEYS);
-        let lookup = match command.name {
-            _ if !command.flags.has(Flags::READONLY) || !has_keys => Lookup::None,
-            "mget" => Lookup::Each,
-            "exists" | "touch" => Lookup::Count,
-            "ttl" | "pttl" | "expiretime" | "pexpiretime" => Lookup::One(Some(b":-2\r\n")),
-            "strlen" | "hlen" | "llen" | "scard" | "zcard" | "xlen" => Lookup::One(Some(b":0\r\n")),
-            "type" => Lookup::One(Some(b"+none\r\n")),
-            _ => Lookup::One(None),
+        let hit_rule = match command.name {
+            _ if !command.flags.has(Flags::READONLY) || !has_keys => HitRule::None,
+            "mget" => HitRule::Each,
+            "exists" | "touch" => HitRule::Count,
+            "ttl" | "pttl" | "expiretime" | "pexpiretime" => HitRule::One(Some(b":-2\r\n")),
+            "strlen" | "hlen" | "llen" | "scard" | "zcard" | "xlen" => {
+                HitRule::One(Some(b":0\r\n"))
+            }
+            "type" => HitRule::One(Some(b"+none\r\n")),
+            _ => HitRule::One(None),
         };
         let [calls, rejected, failed, nanos] = Default::default();
-        Self { name: command.name, lookup, calls, rejected, failed, nanos }
+        Self { name: command.name, hit_rule, calls, rejected, failed, nanos }
     }
 }
 
@@ -112,7 +114,8 @@ pub(super) struct AtomicCounters {
 impl Default for Stats {
     fn default() -> Self {
         let all = SERVED.iter().flat_map(|it| std::iter::once(it).chain(it.subcommands));
-        let commands = all.map(|command| (address(command), CommandStats::new(command))).collect();
+        let commands =
+            all.map(|command| (row_address(command), CommandStats::new(command))).collect();
         let [error_replies, hits, misses] = Default::default();
         Self {
             commands,
@@ -127,40 +130,42 @@ impl Default for Stats {
 
 impl Stats {
     #[inline]
-    pub(super) fn of(&self, command: &Command) -> Option<&CommandStats> {
-        self.commands.get(&address(command))
+    pub(super) fn command_stats(&self, command: &Command) -> Option<&CommandStats> {
+        self.commands.get(&row_address(command))
     }
 
     /// Counts a call once its reply is known. `argument_count` includes the command name.
     #[inline]
-    pub(super) fn finish(
+    pub(super) fn count_call(
         &self,
         command: &Command,
         argument_count: usize,
         took: Duration,
         reply: &[u8],
     ) {
-        let Some(stats) = self.of(command) else { return };
+        let Some(stats) = self.command_stats(command) else { return };
         stats.calls.add(1);
         stats.nanos.add(u64::try_from(took.as_nanos()).unwrap_or(0));
         if reply.first() == Some(&b'-') {
             stats.failed.add(1);
             return self.count_error(reply);
         }
-        let keys = argument_count.saturating_sub(1) as u64;
-        let (keys, hits) = match stats.lookup {
-            Lookup::None => return,
-            Lookup::One(miss) => (1, u64::from(!is_null_or_empty(reply) && miss != Some(reply))),
-            Lookup::Each => (keys, count_strings(reply)),
-            Lookup::Count => (keys, header(reply).map_or(0, |(count, _)| count.unsigned_abs())),
+        let key_count = argument_count.saturating_sub(1) as u64;
+        let (key_count, hits) = match stats.hit_rule {
+            HitRule::None => return,
+            HitRule::One(miss) => (1, u64::from(!is_null_or_empty(reply) && miss != Some(reply))),
+            HitRule::Each => (key_count, count_strings(reply)),
+            HitRule::Count => {
+                (key_count, parse_header(reply).map_or(0, |(count, _)| count.unsigned_abs()))
+            }
         };
         self.hits.add(hits);
-        self.misses.add(keys.saturating_sub(hits));
+        self.misses.add(key_count.saturating_sub(hits));
     }
 
     /// Counts a call inside a transaction, which has no time or reply of its own.
-    pub(super) fn finish_queued(&self, command: &Command) {
-        if let Some(stats) = self.of(command) {
+    pub(super) fn count_queued_call(&self, command: &Command) {
+        if let Some(stats) = self.command_stats(command) {
             stats.calls.add(1);
         }
     }
@@ -239,7 +244,7 @@ impl Stats {
 
 /// Returns the memory address of a command's row in the static command table, which identifies the command.
 #[inline]
-fn address(command: &Command) -> usize {
+fn row_address(command: &Command) -> usize {
     std::ptr::from_ref(command).addr()
 }
 
@@ -251,15 +256,15 @@ fn is_null_or_empty(reply: &[u8]) -> bool {
 }
 
 /// Returns the number on a reply's first line (-1 for a RESP3 null), and the bytes after that line.
-fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
+fn parse_header(reply: &[u8]) -> Option<(i64, &[u8])> {
     let end = memchr::memchr(b'\r', reply)?;
     Some((integer(reply.get(1..end)?).unwrap_or(-1), reply.get(end + 2..)?))
 }
 
 /// Counts the non-null elements of an encoded array of bulk strings.
 fn count_strings(reply: &[u8]) -> u64 {
-    let (mut strings, mut rest) = (0, header(reply).map_or(&[][..], |(_, rest)| rest));
-    while let Some((length, after)) = header(rest) {
+    let (mut strings, mut rest) = (0, parse_header(reply).map_or(&[][..], |(_, rest)| rest));
+    while let Some((length, after)) = parse_header(rest) {
         // A string is followed by its bytes and CRLF, and a null (length -1) by nothing.
         let skipped = usize::try_from(length).map_or(0, |length| length + 2);
         strings += u64::from(skipped > 0);

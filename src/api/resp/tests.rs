@@ -23,23 +23,23 @@ mod values_tests;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a node without a data directory, which dials `peers`.
-fn node(peers: Vec<SocketAddr>) -> Node {
+fn start_node(peers: Vec<SocketAddr>) -> Node {
     let mut config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
     config.peers = peers;
     task::block_on(Node::start(config)).unwrap()
 }
 
-fn open_at(node: &Node, settings: Settings) -> RespListener {
+fn start_listener_at(node: &Node, settings: Settings) -> RespListener {
     RespListener::open(node.clone(), SocketAddr::from(([127, 0, 0, 1], 0)), settings).unwrap()
 }
 
 /// Starts a listener on a new node of its own.
-fn open(settings: Settings) -> RespListener {
-    open_at(&node(Vec::new()), settings)
+fn start_listener(settings: Settings) -> RespListener {
+    start_listener_at(&start_node(Vec::new()), settings)
 }
 
-fn with_password() -> RespListener {
-    open(Settings { password: Some(Password::new(b"secret")), ..Settings::default() })
+fn start_listener_with_password() -> RespListener {
+    start_listener(Settings { password: Some(Password::new(b"secret")), ..Settings::default() })
 }
 
 /// A raw TCP client that compares replies byte for byte.
@@ -117,7 +117,7 @@ fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 /// Values can be set, read, counted and deleted, also within one pipeline.
 #[test]
 fn strings_are_set_read_and_deleted() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     Client::connect(&listener)
         .check("GET k", "$-1\r\n")
         .check("SET k v", "+OK\r\n")
@@ -146,9 +146,9 @@ fn strings_are_set_read_and_deleted() {
 
 /// `SET` parses its options as Redis does. In eventual mode it refuses those that need strong mode, and says why.
 #[test]
-fn set_has_options() {
-    let listener = open(Settings::default());
-    let strong = |command: &str| {
+fn set_parses_options_and_refuses_conditional_ones() {
+    let listener = start_listener(Settings::default());
+    let needs_strong_error = |command: &str| {
         format!(
             "-NEEDSSTRONG '{command}' depends on the key's current value, and two peers could decide \
              differently at the same time. It needs strong mode: run `quorumor mode \
@@ -158,11 +158,11 @@ fn set_has_options() {
     let syntax = "-ERR syntax error\r\n";
     Client::connect(&listener)
         .check("SET k v KEEPTTL", "+OK\r\n")
-        .check("SET k w NX", &strong("SET ... NX"))
-        .check("SET k w xx", &strong("SET ... XX"))
-        .check("SET k w GET", &strong("SET ... GET"))
-        .check("SET k w NX EX 10", &strong("SET ... NX"))
-        .check("SETNX k w", &strong("SETNX"))
+        .check("SET k w NX", &needs_strong_error("SET ... NX"))
+        .check("SET k w xx", &needs_strong_error("SET ... XX"))
+        .check("SET k w GET", &needs_strong_error("SET ... GET"))
+        .check("SET k w NX EX 10", &needs_strong_error("SET ... NX"))
+        .check("SETNX k w", &needs_strong_error("SETNX"))
         .check("SET e w EX 100", "+OK\r\n")
         .check("TTL e", ":100\r\n")
         .check("SET e w KEEPTTL\r\nTTL e", "+OK\r\n:100\r\n")
@@ -181,7 +181,7 @@ fn set_has_options() {
 /// `SCAN` and `KEYS` return each key once, apply their filters and reject invalid arguments.
 #[test]
 fn keys_are_scanned() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let (long, too_long) = ("x".repeat(4097), "-ERR pattern is longer than 4096 bytes\r\n");
     let mut client = Client::connect(&listener);
     for n in 0..25 {
@@ -211,7 +211,7 @@ fn keys_are_scanned() {
 
 #[test]
 fn basic_commands_reply_as_in_redis() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     Client::connect(&listener)
         .check("PING", "+PONG\r\n")
         .check("ping hello", "$5\r\nhello\r\n")
@@ -255,26 +255,27 @@ fn basic_commands_reply_as_in_redis() {
 /// `HELLO` selects the protocol version of all subsequent replies.
 #[test]
 fn hello_negotiates_the_protocol_version() {
-    let listener = open(Settings::default());
-    let rest = |id: &str| {
+    let listener = start_listener(Settings::default());
+    let hello_tail = |id: &str| {
         format!(
             "$2\r\nid\r\n:{id}\r\n$4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n\
              $7\r\nmodules\r\n*0\r\n"
         )
     };
-    let head = "$6\r\nserver\r\n$8\r\nquorumor\r\n$7\r\nversion\r\n$6\r\n7.0.15\r\n$5\r\nproto\r\n";
+    let hello_head =
+        "$6\r\nserver\r\n$8\r\nquorumor\r\n$7\r\nversion\r\n$6\r\n7.0.15\r\n$5\r\nproto\r\n";
     Client::connect(&listener)
-        .check("HELLO", &format!("*14\r\n{head}:2\r\n{}", rest("1")))
+        .check("HELLO", &format!("*14\r\n{hello_head}:2\r\n{}", hello_tail("1")))
         .check("HELLO 4", "-NOPROTO unsupported protocol version\r\n")
         .check("HELLO x", "-ERR Protocol version is not an integer or out of range\r\n")
         .check("HELLO 3 foo", "-ERR Syntax error in HELLO option 'foo'\r\n")
         .check("HELLO 3 SETNAME", "-ERR Syntax error in HELLO option 'SETNAME'\r\n")
         .check("GET nokey", "$-1\r\n")
-        .check("HELLO 3 SETNAME me", &format!("%7\r\n{head}:3\r\n{}", rest("1")))
+        .check("HELLO 3 SETNAME me", &format!("%7\r\n{hello_head}:3\r\n{}", hello_tail("1")))
         .check("GET nokey", "_\r\n")
         .check("CLIENT GETNAME", "$2\r\nme\r\n")
         .check("CONFIG GET save", "%1\r\n$4\r\nsave\r\n$0\r\n\r\n")
-        .check("HELLO", &format!("%7\r\n{head}:3\r\n{}", rest("1")))
+        .check("HELLO", &format!("%7\r\n{hello_head}:3\r\n{}", hello_tail("1")))
         .check("RESET", "+RESET\r\n")
         .check("GET nokey", "$-1\r\n")
         .check("CLIENT GETNAME", "$-1\r\n");
@@ -287,7 +288,7 @@ fn hello_negotiates_the_protocol_version() {
 /// Commands are refused until the client has sent the password.
 #[test]
 fn commands_require_authentication() {
-    let listener = with_password();
+    let listener = start_listener_with_password();
     let denied = "-NOAUTH Authentication required.\r\n";
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
     Client::connect(&listener)
@@ -323,7 +324,7 @@ fn commands_require_authentication() {
 /// An unauthenticated client gets a protocol error for a large request.
 #[test]
 fn unauthenticated_requests_are_size_limited() {
-    let listener = with_password();
+    let listener = start_listener_with_password();
     let mut client = Client::connect(&listener);
     client
         .send("*11\r\n")
@@ -344,7 +345,7 @@ fn unauthenticated_requests_are_size_limited() {
 /// Malformed input gets an error and closes only its own connection. Earlier requests are answered first.
 #[test]
 fn malformed_requests_end_the_connection() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let mut bystander = Client::connect(&listener);
     for (bytes, error) in [
         ("*4294967295\r\n".to_owned(), "invalid multibulk length"),
@@ -369,7 +370,7 @@ fn malformed_requests_end_the_connection() {
 /// `CLIENT LIST` shows the connected clients, and `CLIENT KILL` closes those that match.
 #[test]
 fn clients_are_listed_and_closed() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let (mut one, mut two) = (Client::connect(&listener), Client::connect(&listener));
     one.check("CLIENT SETNAME first", "+OK\r\n")
         .check(
@@ -423,7 +424,7 @@ fn clients_are_listed_and_closed() {
 /// `CLIENT REPLY` suppresses replies.
 #[test]
 fn replies_can_be_switched_off() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     Client::connect(&listener)
         .check("CLIENT REPLY SKIP\r\nPING\r\nPING again", "$5\r\nagain\r\n")
         .check(
@@ -438,7 +439,7 @@ fn replies_can_be_switched_off() {
 /// `INFO` returns the requested sections and identifies the server.
 #[test]
 fn info_returns_the_requested_sections() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let mut client = Client::connect(&listener);
     client.check("SET k v", "+OK\r\n");
     let all = client.query("INFO");
@@ -469,7 +470,7 @@ fn info_returns_the_requested_sections() {
 /// A client over the limit gets an error.
 #[test]
 fn clients_are_limited() {
-    let listener = open(Settings { clients_max: 2, ..Settings::default() });
+    let listener = start_listener(Settings { clients_max: 2, ..Settings::default() });
     let (mut one, mut two) = (Client::connect(&listener), Client::connect(&listener));
     one.check("PING", "+PONG\r\n");
     two.check("PING", "+PONG\r\n");
@@ -485,7 +486,7 @@ fn clients_are_limited() {
 /// Requests are answered in order, whether they arrive a byte at a time or thousands at once.
 #[test]
 fn fragmented_and_pipelined_requests_are_answered_in_order() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let mut client = Client::connect(&listener);
     for byte in b"*2\r\n$4\r\nECHO\r\n$2\r\nhi\r\nPING\r\n" {
         client.send([*byte]);
@@ -506,7 +507,7 @@ fn fragmented_and_pipelined_requests_are_answered_in_order() {
 /// its replies are unsent.
 #[test]
 fn a_client_that_never_reads_gets_backpressure() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let value = "v".repeat(1 << 20);
     let mut non_reader = Client::connect(&listener);
     non_reader
@@ -542,7 +543,7 @@ fn a_client_that_never_reads_gets_backpressure() {
 /// A closing listener answers what it has read, closes all connections including waiting ones, and accepts no new ones.
 #[test]
 fn the_listener_closes_gracefully() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let address = listener.address();
     let (mut idle, mut waiting) = (Client::connect(&listener), Client::connect(&listener));
     idle.check("PING", "+PONG\r\n");
@@ -556,7 +557,7 @@ fn the_listener_closes_gracefully() {
 /// A client in a `WAIT` without a timeout counts as blocked until it disconnects.
 #[test]
 fn disconnecting_ends_a_wait() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let (mut waiting, mut other) = (Client::connect(&listener), Client::connect(&listener));
     waiting.check("SET k v\r\nWAIT 1 0", "+OK\r\n");
     wait_until("the client is blocked", || {

@@ -26,7 +26,7 @@ pub(super) struct Thread {
 pub(super) struct Threads {
     all: Box<[Arc<Thread>]>,
     /// Held during a broadcast, so that all subscribers see the messages in one order.
-    order: Mutex<()>,
+    broadcast_order: Mutex<()>,
 }
 
 impl Threads {
@@ -38,7 +38,7 @@ impl Threads {
                 connections: 0.into(),
             })
         };
-        Self { all: queues.map(thread).collect(), order: Mutex::default() }
+        Self { all: queues.map(thread).collect(), broadcast_order: Mutex::default() }
     }
 
     pub(super) fn all(&self) -> &[Arc<Thread>] {
@@ -83,13 +83,13 @@ impl Threads {
     /// Sends a completion to every serving loop. Nothing is dropped, so the caller must bound the volume of pub/sub
     /// messages.
     pub(super) fn broadcast(&self, completion: impl Fn() -> Completion) {
-        let _order = self.order.lock();
-        self.serving().iter().for_each(|it| it.completions.publish(completion()));
+        let _order = self.broadcast_order.lock();
+        self.serving().iter().for_each(|it| it.completions.push_lossless(completion()));
     }
 
     /// Like `broadcast`, but a loop that is far behind drops the messages.
     pub(super) fn broadcast_lossy(&self, completion: impl Fn() -> Completion) {
-        let _order = self.order.lock();
+        let _order = self.broadcast_order.lock();
         self.serving().iter().for_each(|it| it.completions.push_lossy(completion()));
     }
 

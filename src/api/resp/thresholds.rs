@@ -16,11 +16,11 @@ enum Range {
     Between(i64, i64),
 }
 
-const COUNT: Range = Range::Between(0, i64::MAX);
+const ANY_COUNT: Range = Range::Between(0, i64::MAX);
 
 /// Each threshold's names, the current one first, with its default and range.
-const ALL: [(&[&str], i64, Range); 10] = [
-    (&["hash-max-listpack-entries", "hash-max-ziplist-entries"], 512, COUNT),
+const THRESHOLDS: [(&[&str], i64, Range); 10] = [
+    (&["hash-max-listpack-entries", "hash-max-ziplist-entries"], 512, ANY_COUNT),
     (&["hash-max-listpack-value", "hash-max-ziplist-value"], 64, Range::Bytes),
     (&["hll-sparse-max-bytes"], 3000, Range::Bytes),
     (&["list-compress-depth"], 0, Range::Between(0, i32::MAX as i64)),
@@ -29,27 +29,27 @@ const ALL: [(&[&str], i64, Range); 10] = [
         -2,
         Range::Between(i32::MIN as i64, i32::MAX as i64),
     ),
-    (&["set-max-intset-entries"], 512, COUNT),
+    (&["set-max-intset-entries"], 512, ANY_COUNT),
     (&["stream-node-max-bytes"], 4096, Range::Bytes),
-    (&["stream-node-max-entries"], 100, COUNT),
-    (&["zset-max-listpack-entries", "zset-max-ziplist-entries"], 128, COUNT),
+    (&["stream-node-max-entries"], 100, ANY_COUNT),
+    (&["zset-max-listpack-entries", "zset-max-ziplist-entries"], 128, ANY_COUNT),
     (&["zset-max-listpack-value", "zset-max-ziplist-value"], 64, Range::Bytes),
 ];
 
-/// The current values, in the order of [`ALL`].
+/// The current values, in the order of [`THRESHOLDS`].
 #[derive(Debug)]
-pub(super) struct Thresholds([AtomicI64; ALL.len()]);
+pub(super) struct Thresholds([AtomicI64; THRESHOLDS.len()]);
 
 impl Default for Thresholds {
     fn default() -> Self {
-        Self(ALL.map(|(_, default, _)| AtomicI64::new(default)))
+        Self(THRESHOLDS.map(|(_, default, _)| AtomicI64::new(default)))
     }
 }
 
 impl Thresholds {
     /// Every name, aliases included, with its value.
     pub(super) fn all(&self) -> impl Iterator<Item = (&'static str, String)> {
-        ALL.into_iter().zip(&self.0).flat_map(|((names, ..), value)| {
+        THRESHOLDS.into_iter().zip(&self.0).flat_map(|((names, ..), value)| {
             names.iter().map(move |name| (*name, value.load(Ordering::Relaxed).to_string()))
         })
     }
@@ -65,12 +65,12 @@ pub(super) struct Threshold(usize);
 
 impl Threshold {
     pub(super) fn named(name: &str) -> Option<Self> {
-        ALL.iter().position(|(names, ..)| names.contains(&name)).map(Self)
+        THRESHOLDS.iter().position(|(names, ..)| names.contains(&name)).map(Self)
     }
 
     /// Parses a new value, or returns Redis' error text.
     pub(super) fn parse(self, value: &[u8]) -> Result<i64, String> {
-        match ALL[self.0].2 {
+        match THRESHOLDS[self.0].2 {
             Range::Between(min, max) => parse_bounded(value, min, max),
             Range::Bytes => parse_memory(value)
                 .and_then(|bytes| i64::try_from(bytes).ok())

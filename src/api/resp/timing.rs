@@ -11,10 +11,10 @@ use crate::server::redis::latency::{CommandClass, CommandLatency};
 
 /// Times the commands of one tick at a time. Ticks that begin during a measurement are not measured.
 #[derive(Debug, Default)]
-pub(super) struct Stopwatch(Option<Running>);
+pub(super) struct Stopwatch(Option<Measurement>);
 
 #[derive(Debug)]
-struct Running {
+struct Measurement {
     began: Instant,
     class: CommandClass,
     /// How many waits for the journal or for outcomes must end before the last reply may be sent.
@@ -24,16 +24,16 @@ struct Running {
 impl Stopwatch {
     /// Starts a measurement, unless one is running. `waits` is the number of the connection's pending waits.
     pub(super) fn start(&mut self, began: Instant, class: CommandClass, waits: usize) {
-        self.0.get_or_insert(Running { began, class, waits });
+        self.0.get_or_insert(Measurement { began, class, waits });
     }
 
     /// Subtracts the waits that have just ended, which are always the oldest, and records the latency once none is
     /// left.
-    pub(super) fn advance(&mut self, ended: usize, latency: &CommandLatency) {
-        let Some(running) = &mut self.0 else { return };
-        running.waits = running.waits.saturating_sub(ended);
-        if running.waits == 0 {
-            latency.observe(running.class, running.began.elapsed());
+    pub(super) fn advance(&mut self, ended_waits: usize, latency: &CommandLatency) {
+        let Some(measurement) = &mut self.0 else { return };
+        measurement.waits = measurement.waits.saturating_sub(ended_waits);
+        if measurement.waits == 0 {
+            latency.observe(measurement.class, measurement.began.elapsed());
             self.0 = None;
         }
     }

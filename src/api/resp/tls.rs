@@ -54,7 +54,7 @@ impl Tls {
         key: &Path,
         client_ca: Option<&Path>,
     ) -> Result<Self, TlsError> {
-        let (chain, private) = (read_certificates("certificate", certificate)?, read_key(key)?);
+        let (chain, private_key) = (read_certificates("certificate", certificate)?, read_key(key)?);
         #[allow(deprecated, reason = "the only constructor of the ring provider")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = match client_ca {
@@ -73,7 +73,7 @@ impl Tls {
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
             .with_client_cert_verifier(verifier)
-            .with_single_cert(chain, private);
+            .with_single_cert(chain, private_key);
         config.map(|config| Self(Arc::new(RwLock::new(Arc::new(config))))).map_err(|error| {
             match error {
                 rustls::Error::InconsistentKeys(_) => {
@@ -92,16 +92,16 @@ impl Tls {
         })
     }
 
-    /// Makes new connections use the configuration of `fresh`.
-    pub(crate) fn replace(&self, fresh: &Self) {
-        let config = Arc::clone(&fresh.0.read());
+    /// Makes new connections use the configuration of `reloaded`.
+    pub(crate) fn replace(&self, reloaded: &Self) {
+        let config = Arc::clone(&reloaded.0.read());
         *self.0.write() = config;
     }
 
     /// Begins the server side of a connection.
     pub(super) fn accept(&self) -> Result<Box<TlsSession>, rustls::Error> {
         let connection = ServerConnection::new(Arc::clone(&self.0.read()))?;
-        Ok(Box::new(TlsSession { connection, has_begun: false, is_drained: false }))
+        Ok(Box::new(TlsSession { connection, has_seen_handshake: false, is_drained: false }))
     }
 }
 
@@ -134,7 +134,7 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> 
 pub(super) struct TlsSession {
     connection: ServerConnection,
     /// Whether the client has sent the first byte of a TLS handshake.
-    has_begun: bool,
+    has_seen_handshake: bool,
     is_drained: bool,
 }
 
@@ -142,9 +142,9 @@ impl TlsSession {
     /// Reads plaintext into `space`, with the semantics of a non-blocking socket. `Interrupted` means that the caller
     /// should read again in the event loop's next iteration.
     pub(super) fn read(&mut self, mut socket: &TcpStream, space: &mut [u8]) -> io::Result<usize> {
-        if !self.has_begun {
+        if !self.has_seen_handshake {
             expect_handshake(socket, space)?;
-            self.has_begun = true;
+            self.has_seen_handshake = true;
         }
         self.is_drained = false;
         let mut filled = 0;

@@ -60,7 +60,7 @@ pub(super) fn answer(
             replies.bulk("default");
         }
         Verb::AclWhoami => replies.bulk("default"),
-        Verb::ClientTracking => tracking(rest, replies),
+        Verb::ClientTracking => reply_tracking(rest, replies),
         Verb::ClientTrackinginfo => {
             replies.map(3);
             replies.bulk("flags");
@@ -72,21 +72,21 @@ pub(super) fn answer(
             replies.array(0);
         }
         Verb::ClientGetredir => replies.integer(-1),
-        Verb::ClientPause => pause(arguments, replies),
+        Verb::ClientPause => reply_pause(arguments, replies),
         Verb::ClientUnpause | Verb::MemoryPurge => replies.ok(),
-        Verb::MemoryDoctor => replies.verbatim(&doctor(&shared.node().status())),
+        Verb::MemoryDoctor => replies.verbatim(&memory_doctor_text(&shared.node().status())),
         // Redis sends this text when it has no statistics for its allocator.
         Verb::MemoryMallocStats => replies.bulk("Stats not supported for the current allocator"),
-        Verb::MemoryStats => memory(&shared.node().status(), replies),
-        Verb::Time => time(replies),
-        Verb::Swapdb => swap(arguments, replies),
+        Verb::MemoryStats => reply_memory_stats(&shared.node().status(), replies),
+        Verb::Time => reply_time(replies),
+        Verb::Swapdb => reply_swapdb(arguments, replies),
         // The only remaining verb is the `HELP` subcommand of a container such as `CLIENT`.
         _ => describe::reply_help(command.container(), replies),
     }
 }
 
 /// `TIME`.
-fn time(replies: &mut Replies) {
+fn reply_time(replies: &mut Replies) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     replies.array(2);
     replies.bulk_integer(now.as_secs());
@@ -94,7 +94,7 @@ fn time(replies: &mut Replies) {
 }
 
 /// `CLIENT PAUSE timeout [WRITE|ALL]`. Only a timeout of 0 is accepted.
-fn pause(arguments: Arguments<'_>, replies: &mut Replies) {
+fn reply_pause(arguments: Arguments<'_>, replies: &mut Replies) {
     let rest = arguments.skip(2);
     match (rest.len(), rest.at(1).to_ascii_lowercase().as_slice()) {
         (1, _) | (2, b"write" | b"all") => {}
@@ -114,7 +114,7 @@ fn pause(arguments: Arguments<'_>, replies: &mut Replies) {
 }
 
 /// `MEMORY DOCTOR`.
-fn doctor(status: &Status) -> String {
+fn memory_doctor_text(status: &Status) -> String {
     let bytes = status.memory_bytes;
     let caveat =
         "this counts keys, values and their metadata, and is not measured at the allocator";
@@ -130,23 +130,23 @@ fn doctor(status: &Status) -> String {
 }
 
 /// `MEMORY STATS`: the subset of Redis' fields that Quorumor tracks.
-fn memory(status: &Status, replies: &mut Replies) {
+fn reply_memory_stats(status: &Status, replies: &mut Replies) {
     let per_key = status.memory_bytes.checked_div(status.keys).unwrap_or(0);
-    let figures = [
+    let fields = [
         ("total.allocated", status.memory_bytes),
         ("keys.count", status.keys),
         ("keys.bytes-per-key", per_key),
         ("dataset.bytes", status.memory_bytes),
     ];
-    replies.map(figures.len());
-    for (name, figure) in figures {
+    replies.map(fields.len());
+    for (name, value) in fields {
         replies.bulk(name);
-        replies.count(figure);
+        replies.count(value);
     }
 }
 
 /// `CLIENT TRACKING ON|OFF`. `ON` is refused, because no invalidation messages are sent.
-fn tracking(rest: Arguments<'_>, replies: &mut Replies) {
+fn reply_tracking(rest: Arguments<'_>, replies: &mut Replies) {
     match rest.at(0).to_ascii_lowercase().as_slice() {
         b"off" => replies.ok(),
         b"on" => replies.error(
@@ -168,7 +168,7 @@ pub(super) fn parse_database(index: &[u8]) -> Result<Database, &'static str> {
 
 /// `SWAPDB index index`. Only equal indexes are accepted, because a real swap would have to rewrite every key of both
 /// databases.
-fn swap(arguments: Arguments<'_>, replies: &mut Replies) {
+fn reply_swapdb(arguments: Arguments<'_>, replies: &mut Replies) {
     match (integer(arguments.at(1)), integer(arguments.at(2))) {
         (None, _) => replies.error("ERR invalid first DB index"),
         (_, None) => replies.error("ERR invalid second DB index"),

@@ -55,12 +55,12 @@ pub(super) struct BlockedClients {
     node: Node,
     threads: Arc<Threads>,
     table: Mutex<WaitTable>,
-    count: AtomicUsize,
+    waiter_count: AtomicUsize,
     /// The index of the event loop whose current batch has commands on keys with waiters. It changes only while
     /// `awaiting_owner` is locked.
     owner: AtomicUsize,
     /// The connections of other loops that wait for the owner's batch to end.
-    excluded: Mutex<Vec<ConnectionKey>>,
+    awaiting_owner: Mutex<Vec<ConnectionKey>>,
     /// A counting filter: the number of waiters per bucket of key hashes, across all databases. A command whose keys
     /// all have empty buckets skips the table's lock.
     buckets: Box<[AtomicUsize]>,
@@ -82,7 +82,7 @@ pub(super) struct WaitQueueEntry {
     arrival: ArrivalNumber,
     /// The filter buckets in which this client is counted.
     buckets: Vec<usize>,
-    outcomes: Receiver<AttemptResult>,
+    results: Receiver<AttemptResult>,
 }
 
 /// Decides when one connection's commands may run, so that waiters take precedence over them.
@@ -100,14 +100,14 @@ pub(super) struct Precedence {
 impl BlockedClients {
     pub(super) fn new(node: Node, threads: Arc<Threads>) -> Arc<Self> {
         let buckets = (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect();
-        let (table, count, hasher, excluded) = Default::default();
+        let (table, waiter_count, hasher, awaiting_owner) = Default::default();
         Arc::new(Self {
             node,
             threads,
             owner: NO_OWNER.into(),
-            excluded,
+            awaiting_owner,
             table,
-            count,
+            waiter_count,
             buckets,
             hasher,
         })
@@ -115,26 +115,26 @@ impl BlockedClients {
 
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.count.load(Ordering::Relaxed) == 0
+        self.waiter_count.load(Ordering::Relaxed) == 0
     }
 
     /// Adds a client behind the other waiters and schedules its first attempt.
-    pub(super) fn join(self: &Arc<Self>, client: BlockingCommand) -> WaitQueueEntry {
+    pub(super) fn join(self: &Arc<Self>, command: BlockingCommand) -> WaitQueueEntry {
         let (arguments, database) =
-            (client.argument_list().to_owned_arguments(), client.database());
-        let mut wanted = Call::new(arguments.arguments()).map(awaited_keys).unwrap_or_default();
-        if wanted.is_empty() {
+            (command.argument_list().to_owned_arguments(), command.database());
+        let mut awaited = Call::new(arguments.arguments()).map(awaited_keys).unwrap_or_default();
+        if awaited.is_empty() {
             // The arguments are invalid. Queue the client under a dummy key, so that its attempt reports the error.
-            wanted.push((b"", WaiterClass::Reader));
+            awaited.push((b"", WaiterClass::Reader));
         }
-        let buckets: Vec<_> = wanted.iter().map(|(key, _)| self.bucket(key)).collect();
+        let buckets: Vec<_> = awaited.iter().map(|(key, _)| self.bucket(key)).collect();
         for count in buckets.iter().map(|index| &self.buckets[*index]).chain([&self.count]) {
             count.fetch_add(1, Ordering::Relaxed);
         }
-        let keys = wanted.into_iter().map(|(key, class)| (database.stored(key).into(), class));
-        let (sender, outcomes) = channel::unbounded();
-        let arrival = self.update(|table| table.join(Arc::new(client), keys.collect(), sender));
-        WaitQueueEntry { waiting: Arc::clone(self), arrival, buckets, outcomes }
+        let keys = awaited.into_iter().map(|(key, class)| (database.stored(key).into(), class));
+        let (sender, results) = channel::unbounded();
+        let arrival = self.update(|table| table.join(Arc::new(command), keys.collect(), sender));
+        WaitQueueEntry { waiting: Arc::clone(self), arrival, buckets, results }
     }
 
     #[inline]
@@ -145,12 +145,12 @@ impl BlockedClients {
     /// Tries to make the client's event loop the owner. If another loop is the owner, returns `false`, and the client
     /// is resumed when that loop's batch ends.
     fn try_become_owner(&self, client: ConnectionKey) -> bool {
-        let mut excluded = self.excluded.lock();
+        let mut awaiting_owner = self.awaiting_owner.lock();
         let is_free = [NO_OWNER, client.thread].contains(&self.owner.load(Ordering::Relaxed));
         if is_free {
             self.owner.store(client.thread, Ordering::Relaxed);
-        } else if !excluded.contains(&client) {
-            excluded.push(client);
+        } else if !awaiting_owner.contains(&client) {
+            awaiting_owner.push(client);
         }
         is_free
     }
@@ -159,9 +159,9 @@ impl BlockedClients {
     #[inline]
     pub(super) fn end_batch(&self, thread: usize) {
         if self.owner.load(Ordering::Relaxed) == thread {
-            let mut excluded = self.excluded.lock();
+            let mut awaiting_owner = self.awaiting_owner.lock();
             self.owner.store(NO_OWNER, Ordering::Relaxed);
-            self.threads.resume(&std::mem::take(&mut *excluded));
+            self.threads.resume(&std::mem::take(&mut *awaiting_owner));
         }
     }
 
@@ -172,21 +172,21 @@ impl BlockedClients {
         let result = change(&mut table);
         let (rounds, resumed) = (table.begin_rounds(), std::mem::take(&mut table.resumed));
         drop(table);
-        rounds.into_iter().for_each(|round| self.spawn(round));
+        rounds.into_iter().for_each(|round| self.spawn_round(round));
         self.threads.resume(&resumed);
         result
     }
 
     /// Submits a round's attempts together in a background task, and applies their outcomes to the table.
-    fn spawn(self: &Arc<Self>, mut round: AttemptRound) {
+    fn spawn_round(self: &Arc<Self>, mut round: AttemptRound) {
         let this = Arc::clone(self);
         task::spawn(async move {
             round.drop_disconnected();
-            let attempts: Vec<_> = round.clients().map(BlockingCommand::attempt).collect();
+            let attempts: Vec<_> = round.commands().map(BlockingCommand::attempt).collect();
             let tasks: Vec<_> = attempts.iter().map(|(client, task)| (*client, task)).collect();
-            let replies = this.node.requests().submit_all(&tasks).await;
+            let outcomes = this.node.requests().submit_all(&tasks).await;
             drop(attempts);
-            this.update(|table| table.end_round(round, replies));
+            this.update(|table| table.end_round(round, outcomes));
         });
     }
 }
@@ -194,8 +194,8 @@ impl BlockedClients {
 impl WaitQueueEntry {
     /// Waits for the next result for this client: that of an attempt which it requested, or of any attempt that ends
     /// its command. Returns `None` once the client has been removed.
-    pub(super) async fn outcome(&self) -> Option<AttemptResult> {
-        self.outcomes.recv().await.ok()
+    pub(super) async fn next_result(&self) -> Option<AttemptResult> {
+        self.results.recv().await.ok()
     }
 
     /// Requests another attempt.
@@ -207,8 +207,8 @@ impl WaitQueueEntry {
     pub(super) async fn leave(&self) -> Option<Outcome> {
         self.waiting.update(|table| table.leave(self.arrival));
         loop {
-            if let AttemptResult::Done(reply) = self.outcome().await? {
-                return Some(reply);
+            if let AttemptResult::Done(outcome) = self.next_result().await? {
+                return Some(outcome);
             }
         }
     }
@@ -249,7 +249,7 @@ impl Precedence {
         let databases = || Database::all().filter(|it| touched.spans_databases || *it == database);
         let stored = |key| databases().map(move |it| StoredKeyName::from(it.stored(key)));
         let names: Vec<StoredKeyName> = if touched.affects_all_keys {
-            table.names()
+            table.key_names()
         } else {
             touched.keys.iter().copied().flat_map(stored).collect()
         };
@@ -259,8 +259,8 @@ impl Precedence {
         if self.is_held {
             self.arrival = Some(arrival);
         } else if touched.may_feed {
-            let new = names.into_iter().filter(|name| !self.feeding.contains(name)).collect();
-            self.feeding.extend(table.begin_write(new));
+            let newly_fed = names.into_iter().filter(|name| !self.feeding.contains(name)).collect();
+            self.feeding.extend(table.begin_write(newly_fed));
         }
         !self.is_held
     }
@@ -275,14 +275,14 @@ impl Precedence {
 
     /// Whether the connection has unanswered writes that may feed a key with waiters.
     #[inline]
-    pub(super) fn is_feeding(&self) -> bool {
+    pub(super) fn has_feeding_writes(&self) -> bool {
         !self.feeding.is_empty()
     }
 
     /// Schedules rounds for the keys that the connection may have fed. Call it when its writes are answered or it
     /// closes.
     pub(super) fn end_writes(&mut self, waiting: &Arc<BlockedClients>) {
-        if self.is_feeding() {
+        if self.has_feeding_writes() {
             waiting.update(|table| table.end_write(std::mem::take(&mut self.feeding)));
         }
     }
@@ -303,13 +303,13 @@ struct TouchedKeys<'a> {
 impl<'a> TouchedKeys<'a> {
     #[inline]
     fn add(&mut self, waiting: &BlockedClients, call: Call<'_, 'a>) {
-        let (command, known) = (call.command, self.keys.len());
+        let (command, count_before) = (call.command, self.keys.len());
         for key in call.keys().into_iter().flatten() {
             if waiting.buckets[waiting.bucket(key)].load(Ordering::Relaxed) > 0 {
                 self.keys.push(key);
             }
         }
-        if self.keys.len() > known {
+        if self.keys.len() > count_before {
             self.may_feed |= may_feed(command);
             self.spans_databases |= matches!(command.name, "move" | "copy");
         }
@@ -347,7 +347,7 @@ fn append_of(call: Call<'_, '_>) -> Option<Append> {
 fn awaited_keys<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], WaiterClass)> {
     let Call { command, arguments } = call;
     let keys: Vec<_> = call.keys().into_iter().flatten().collect();
-    let end = |index| {
+    let list_end_named_at = |index| {
         if arguments.get(index).is_some_and(|it| it.eq_ignore_ascii_case(b"left")) {
             WaiterClass::ListHead
         } else {
@@ -358,11 +358,11 @@ fn awaited_keys<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], WaiterClass)> {
         "blpop" => WaiterClass::ListHead,
         "brpop" | "brpoplpush" => WaiterClass::ListTail,
         // `BLMOVE source destination LEFT|RIGHT …`
-        "blmove" => end(3),
+        "blmove" => list_end_named_at(3),
         // `BLMPOP timeout numkeys key… LEFT|RIGHT …`
-        "blmpop" => end(3 + keys.len()),
+        "blmpop" => list_end_named_at(3 + keys.len()),
         "xread" => WaiterClass::Reader,
-        "xreadgroup" => WaiterClass::Group(group_of(arguments).into()),
+        "xreadgroup" => WaiterClass::Group(consumer_group_of(arguments).into()),
         _ => WaiterClass::Sorted,
     };
     let moves = matches!(command.name, "blmove" | "brpoplpush");
@@ -371,6 +371,6 @@ fn awaited_keys<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], WaiterClass)> {
 }
 
 /// Returns the consumer group that an `XREADGROUP` names.
-fn group_of(arguments: Arguments<'_>) -> &[u8] {
+fn consumer_group_of(arguments: Arguments<'_>) -> &[u8] {
     arguments.iter().skip_while(|it| !it.eq_ignore_ascii_case(b"group")).nth(1).unwrap_or_default()
 }

@@ -55,7 +55,7 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
         (_, Some(prefix)) => (Query::new(prefix, Detail::Changes), true),
         _ => return Ok(()),
     };
-    let (channel, mut running) = ([SHARD_PREFIX, name].concat(), shared.watched.lock());
+    let (channel, mut running) = ([SHARD_PREFIX, name].concat(), shared.watch_channels.lock());
     if let Some(requests) = running.get(&channel) {
         // At most one request is pending; further ones are dropped.
         let _ = requests.try_send(());
@@ -63,20 +63,20 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
     }
     // End the watches whose clients have left, so that they do not count against the limit.
     running.retain(|channel, _| shared.subscriptions.may_have_subscribers(channel));
-    let has_same_prefix =
-        |it: &&Vec<u8>| it[SHARD_PREFIX.len()..].starts_with(CHANNEL_0_5) == is_0_5;
-    if running.keys().filter(has_same_prefix).count() >= WATCHES_MAX {
+    let is_same_protocol =
+        |channel: &&Vec<u8>| channel[SHARD_PREFIX.len()..].starts_with(CHANNEL_0_5) == is_0_5;
+    if running.keys().filter(is_same_protocol).count() >= WATCHES_MAX {
         return Err(format!(
             "ERR this node already serves {WATCHES_MAX} watches: end one, or use another node"
         ));
     }
     let (sender, requests) = channel::bounded(1);
     running.insert(channel.clone(), sender);
-    let (watched, subscriptions) =
-        (Arc::clone(&shared.watched), Arc::downgrade(&shared.subscriptions));
-    let abandoned = abandoned(watched, subscriptions, channel.clone());
+    let (watch_channels, subscriptions) =
+        (Arc::clone(&shared.watch_channels), Arc::downgrade(&shared.subscriptions));
+    let abandoned = abandoned(watch_channels, subscriptions, channel.clone());
     let (admin, threads) = (Arc::clone(shared.node().admin()), Arc::clone(&shared.threads));
-    task::spawn(future::or(abandoned, async move {
+    task::spawn(future::or(unsubscribed, async move {
         let publisher =
             Publisher { channel, events: watch::start(&admin, query), requests, threads };
         if is_0_5 { publisher.run_0_5().await } else { publisher.run().await }
@@ -85,11 +85,15 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
 }
 
 /// Completes once the channel has no subscriber, and removes it from `watch_channels`.
-async fn abandoned(watched: WatchChannels, subscriptions: Weak<Subscriptions>, channel: Vec<u8>) {
+async fn until_unsubscribed(
+    watch_channels: WatchChannels,
+    subscriptions: Weak<Subscriptions>,
+    channel: Vec<u8>,
+) {
     loop {
         task::sleep(HEARTBEAT_INTERVAL).await;
         // Lock before checking, so that a new subscriber either is seen here or starts a new task.
-        let mut running = watched.lock();
+        let mut running = watch_channels.lock();
         if !subscriptions.upgrade().is_some_and(|it| it.may_have_subscribers(&channel)) {
             running.remove(&channel);
             return;
@@ -100,12 +104,12 @@ async fn abandoned(watched: WatchChannels, subscriptions: Weak<Subscriptions>, c
 impl Publisher {
     /// Publishes one piece of the encoded events, and then waits for the client to request the next.
     async fn run(mut self) {
-        let mut outbox = Outbox::default();
+        let mut unsent = Outbox::default();
         loop {
-            if outbox.is_empty() {
-                outbox = Outbox::of(&self.next().await);
+            if unsent.is_empty() {
+                unsent = Outbox::of(&self.next_events().await);
             }
-            self.threads.broadcast(self.message(&outbox.take()));
+            self.threads.broadcast(self.to_completion(&unsent.take()));
             if self.requests.recv().await.is_err() {
                 return;
             }
@@ -118,7 +122,7 @@ impl Publisher {
         // `is_in_gap` says whether changes may currently be missed. It is `None` until the watch first reports either.
         let (mut number, mut is_in_gap) = (0_u64, None);
         loop {
-            let (mut update, events) = (Update::default(), self.next().await);
+            let (mut update, events) = (Update::default(), self.next_events().await);
             if self.requests.is_closed() {
                 return;
             }
@@ -134,10 +138,10 @@ impl Publisher {
                 continue;
             }
             // If a gap has both begun and ended within these events, follow up with an empty update that has no gap.
-            let resumed = (update.has_gap && is_in_gap == Some(false)).then(Update::default);
+            let gap_ended = (update.has_gap && is_in_gap == Some(false)).then(Update::default);
             update.has_gap |= is_in_gap == Some(true);
-            for update in [update].into_iter().chain(resumed) {
-                self.threads.broadcast_lossy(self.message(&(number, update)));
+            for update in [update].into_iter().chain(gap_ended) {
+                self.threads.broadcast_lossy(self.to_completion(&(number, update)));
                 number += 1;
             }
             future::yield_now().await;
@@ -146,14 +150,14 @@ impl Publisher {
 
     /// Waits for the next events. Returns an empty list when a heartbeat is due, another `SSUBSCRIBE` arrives, or the
     /// watch ends.
-    async fn next(&mut self) -> Vec<Event> {
+    async fn next_events(&mut self) -> Vec<Event> {
         let requested = async { self.requests.recv().await.ok().and(None) };
         let events = timeout(HEARTBEAT_INTERVAL, future::or(self.events.next(), requested)).await;
         events.ok().flatten().unwrap_or_default()
     }
 
     /// Encodes `content` as a message on the watch's channel. The result builds the completion for each event loop.
-    fn message(&self, content: &impl Serialize) -> impl Fn() -> Completion {
+    fn to_completion(&self, content: &impl Serialize) -> impl Fn() -> Completion {
         let message = msgpack::encode(content).into();
         let messages: Arc<[_]> =
             [Published { channel: self.channel.clone().into(), message }].into();

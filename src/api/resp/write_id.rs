@@ -74,15 +74,18 @@ mod tests {
     fn write_ids_round_trip() {
         let dot = Dot { origin: Origin(0x5f3a), seq: 12 };
         let stamp = Stamp { epoch: Epoch(3), lamport: Lamport(17), origin: dot.origin };
-        let shards = |count| Layout::new(count, 1).ok();
+        let layout_with = |count| Layout::new(count, 1).ok();
         let write = Written { shard: ShardId(3), stamp, dot };
-        let [plain, sharded] = [None, shards(4)].map(|it| WriteIdFormat(it).format(write));
+        let [plain, sharded] = [None, layout_with(4)].map(|it| WriteIdFormat(it).format(write));
         assert_eq!(plain, "3.17@0000000000005f3a#12");
         assert_eq!(WriteIdFormat(None).parse(plain.as_bytes()), Ok((ShardId(0), dot)));
         assert_eq!(WriteIdFormat(None).parse(dot.to_string().as_bytes()), Ok((ShardId(0), dot)));
-        assert_eq!(WriteIdFormat(shards(4)).parse(sharded.as_bytes()), Ok((ShardId(3), dot)));
-        assert_eq!(WriteIdFormat(shards(3)).parse(sharded.as_bytes()), Err(INVALID_PARTITIONED));
-        assert_eq!(WriteIdFormat(shards(4)).parse(plain.as_bytes()), Err(INVALID_PARTITIONED));
+        assert_eq!(WriteIdFormat(layout_with(4)).parse(sharded.as_bytes()), Ok((ShardId(3), dot)));
+        assert_eq!(
+            WriteIdFormat(layout_with(3)).parse(sharded.as_bytes()),
+            Err(INVALID_PARTITIONED)
+        );
+        assert_eq!(WriteIdFormat(layout_with(4)).parse(plain.as_bytes()), Err(INVALID_PARTITIONED));
         assert_eq!(WriteIdFormat(None).parse(sharded.as_bytes()), Err(INVALID));
     }
 

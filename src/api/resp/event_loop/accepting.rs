@@ -24,13 +24,13 @@ const ACCEPTED_MAX: usize = 16;
 
 /// The error for a remote client in protected mode. It follows Redis' text where that applies, and must be a single
 /// line.
-const DENIED: &str = "-DENIED Quorumor is running in protected mode because protected mode is \
+const PROTECTED_MODE_ERROR: &str = "-DENIED Quorumor is running in protected mode because protected mode is \
     enabled and no password is set. In this mode connections are only accepted from the loopback \
     interface. If you want to connect from other computers you may do one of the following: 1) Set a \
     password: start the node with '--requirepass-file FILE'. 2) If everybody who can reach this \
     address may read and change everything, start the node with '--protected-mode no'.\r\n";
 
-const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
+const TOO_MANY_CLIENTS_ERROR: &str = "-ERR max number of clients reached\r\n";
 
 impl EventLoop {
     /// Accepts pending connections.
@@ -77,7 +77,7 @@ impl EventLoop {
         let is_loopback = peer.ip().to_canonical().is_loopback();
         if settings.protected && settings.password.is_none() && !is_loopback {
             log::debug!("turned away {peer}: protected mode");
-            return reject(&self.shared, &stream, DENIED);
+            return reject(&self.shared, &stream, PROTECTED_MODE_ERROR);
         }
         // Send replies without delay, and detect dead clients by keepalive. The socket still works if these options
         // fail.
@@ -88,7 +88,7 @@ impl EventLoop {
 
         // Count the connection against the process's limit on open files.
         let Some(file) = ClientFile::take() else {
-            return reject(&self.shared, &stream, TOO_MANY);
+            return reject(&self.shared, &stream, TOO_MANY_CLIENTS_ERROR);
         };
         let loop_index = self.shared.threads.least_loaded();
         let thread = &self.shared.threads.all()[loop_index];
@@ -102,26 +102,26 @@ impl EventLoop {
 
     /// Starts serving a connection that was assigned to this loop.
     pub(super) fn add_connection(&mut self, stream: TcpStream, peer: SocketAddr, file: ClientFile) {
-        let index = self.free.pop().unwrap_or_else(|| {
+        let index = self.free_indexes.pop().unwrap_or_else(|| {
             self.connections.push(None);
             self.connections.len() - 1
         });
-        let connection = self.connect(stream, peer, file, index);
+        let connection = self.create_connection(stream, peer, file, index);
         self.connections[index] = connection
             .inspect_err(|error| log::warn!("cannot serve a Redis client: {error}"))
             .ok()
             .flatten();
         if self.connections[index].is_some() {
             self.shared.thread.stats.counters.connections.add(1);
-            self.queue(index);
+            self.enqueue_ready(index);
         } else {
             self.shared.thread.connections.fetch_sub(1, Ordering::Relaxed);
-            self.free.push(index);
+            self.free_indexes.push(index);
         }
     }
 
     /// Registers the socket and creates its connection. Returns `None` if there are too many clients.
-    fn connect(
+    fn create_connection(
         &self,
         mut stream: TcpStream,
         peer: SocketAddr,
@@ -140,7 +140,7 @@ impl EventLoop {
                 Ok(Some(Box::new(Connection::new(&self.shared, handle, index, file, tls))))
             }
             Err(mut stream) => {
-                reject(&self.shared, &stream, TOO_MANY);
+                reject(&self.shared, &stream, TOO_MANY_CLIENTS_ERROR);
                 // Ignore errors, because closing the socket deregisters it anyway.
                 let _ = self.registry.deregister(&mut stream);
                 Ok(None)

@@ -1,6 +1,6 @@
 //! Delivers messages to an event loop's subscribers and monitors.
 
-use super::{EventLoop, find};
+use super::{EventLoop, connection_by_key};
 use crate::api::resp::completions::{Completion, ConnectionKey};
 use crate::api::resp::pubsub;
 use crate::api::resp::reply::Replies;
@@ -10,14 +10,14 @@ impl EventLoop {
     /// Adds messages to the replies of their receivers, without sending them.
     pub(super) fn deliver(&mut self, messages: Completion) {
         match messages {
-            Completion::Published(messages) => self.deliver_to(&messages, |_| true),
+            Completion::Published(messages) => self.deliver_to_subscribers(&messages, |_| true),
             Completion::PublishedTo(keys, messages) => {
-                self.deliver_to(&messages, |key| keys.contains(&key))
+                self.deliver_to_subscribers(&messages, |key| keys.contains(&key))
             }
             Completion::Changed(changes, notify) => {
                 for (key, change) in changes.iter() {
                     let messages: Vec<_> = notify.messages(key, *change).collect();
-                    self.deliver_to(&messages, |_| true);
+                    self.deliver_to_subscribers(&messages, |_| true);
                 }
             }
             Completion::Monitored(keys, lines) => {
@@ -28,14 +28,18 @@ impl EventLoop {
     }
 
     /// Queues each message for the subscribers of its channel that are on this loop and that `is_recipient` selects.
-    fn deliver_to(&mut self, messages: &[Published], is_recipient: impl Fn(ConnectionKey) -> bool) {
+    fn deliver_to_subscribers(
+        &mut self,
+        messages: &[Published],
+        is_recipient: impl Fn(ConnectionKey) -> bool,
+    ) {
         for Published { channel, message } in messages {
             // Clients with the same pattern and protocol version get the same bytes, so reuse the last (pattern,
             // encoding).
             let mut last_encoded: Option<(Option<Box<[u8]>>, Replies)> = None;
             for (key, pattern) in self.shared.subscriptions.receivers(channel) {
                 let Some(connection) =
-                    find(&mut self.connections, key).filter(|_| is_recipient(key))
+                    connection_by_key(&mut self.connections, key).filter(|_| is_recipient(key))
                 else {
                     continue;
                 };
@@ -56,12 +60,12 @@ impl EventLoop {
     /// Queues an encoded message for one client, and disconnects the client if it exceeds its output buffer limits.
     /// `role` is for the log.
     fn deliver_to_client(&mut self, key: ConnectionKey, bytes: &Replies, role: &str) {
-        let Some(connection) = find(&mut self.connections, key) else { return };
-        if connection.deliver(bytes, &mut self.outputs) {
+        let Some(connection) = connection_by_key(&mut self.connections, key) else { return };
+        if connection.deliver(bytes, &mut self.reply_buffers) {
             log::warn!("disconnecting {role} {}: output buffer limit exceeded", key.id);
             self.drop_connection(key.index);
         } else {
-            self.has_unsent_messages.insert(key.index);
+            self.message_receivers.insert(key.index);
         }
     }
 }

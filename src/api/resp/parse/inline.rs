@@ -11,7 +11,7 @@ use super::ProtocolError;
 ///
 /// # Errors
 /// [`ProtocolError::QuotesUnbalanced`] when a quote never closes, or closes in the middle of an argument.
-pub(super) fn next<'a>(
+pub(super) fn next_argument<'a>(
     line: &'a [u8],
     scratch: &mut Vec<u8>,
 ) -> Result<Option<&'a [u8]>, ProtocolError> {

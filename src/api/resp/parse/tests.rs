@@ -96,24 +96,24 @@ proptest! {
         chunk_sizes in vec(1_usize..20, 1..6),
     ) {
         let bytes: Vec<u8> = requests.iter().flat_map(|request| encode(request)).collect();
-        let (decoded, error, rest) = decode(&bytes, &chunk_sizes, Trust::Authenticated);
+        let (decoded, error, decoder) = decode(&bytes, &chunk_sizes, Trust::Authenticated);
         prop_assert_eq!(decoded, requests);
         prop_assert_eq!(error, None);
-        prop_assert_eq!(rest.outstanding(), 0);
+        prop_assert_eq!(decoder.outstanding(), 0);
     }
 
     /// Look-ahead returns the keys of the complete requests and consumes nothing.
     #[test]
     fn lookahead_previews_the_next_requests(
         sent in vec(vec(vec(any::<u8>(), 0..40), 2..6), 1..8),
-        rest in protocol_fragments(),
+        trailing_bytes in protocol_fragments(),
     ) {
-        let bytes: Vec<u8> = sent.iter().flat_map(|request| encode(request)).chain(rest).collect();
+        let bytes: Vec<u8> = sent.iter().flat_map(|request| encode(request)).chain(trailing_bytes).collect();
         let mut requests = Requests::new(BULK_BYTES_MAX);
         requests.space(&Buffers::new()).unwrap()[..bytes.len()].copy_from_slice(&bytes);
         requests.filled(bytes.len());
         for done in 0..sent.len() {
-            let previewed: Vec<_> = requests.upcoming().map(|it| (it.key, it.last)).collect();
+            let previewed: Vec<_> = requests.peek_upcoming().map(|it| (it.key, it.last)).collect();
             let expected = sent[done..].iter().map(|it| (&it[1][..], &it[it.len() - 1][..]));
             prop_assert!(previewed.starts_with(&expected.collect::<Vec<_>>()));
             prop_assert_eq!(requests.next(Trust::Authenticated).unwrap().unwrap().at(1), &sent[done][1]);
@@ -243,7 +243,7 @@ fn declared_lengths_allocate_nothing() {
 /// Arguments that are valid individually but exceed the request limit together are refused at the length line, before
 /// their bytes arrive.
 #[test]
-fn requests_are_bounded() {
+fn the_total_size_of_a_request_is_limited() {
     let pool = Buffers::new();
     let mut requests = Requests::new(1 << 20);
     requests.request_bytes_max = 3 << 20;
@@ -272,7 +272,7 @@ fn requests_are_bounded() {
 
 /// When all clients together hold too much memory, a request that needs a larger buffer is refused.
 #[test]
-fn long_requests_share_a_bound() {
+fn all_connections_share_one_limit_on_buffer_growth() {
     let pool = Buffers::new();
     // Leave room for exactly one buffer to double once.
     assert!(pool.may_grow(crate::api::resp::buffers::GROWTH_BYTES_MAX - BUFFER_BYTES));

@@ -19,7 +19,7 @@ use crate::server::requests::batch::Batch;
 /// Whether a call may block. The commands whose names begin with `b` (`BLPOP`, `BZPOPMIN`) always may. `XREAD` and
 /// `XREADGROUP` block only with `BLOCK`, and are otherwise pipelined like any other command.
 #[inline]
-pub(super) fn may_wait(command: &Command, arguments: Arguments<'_>) -> bool {
+pub(super) fn may_block(command: &Command, arguments: Arguments<'_>) -> bool {
     command.flags.has(Flags::BLOCKING)
         && (command.name.starts_with('b')
             || arguments.iter().any(|argument| argument.eq_ignore_ascii_case(b"block")))
@@ -27,7 +27,7 @@ pub(super) fn may_wait(command: &Command, arguments: Arguments<'_>) -> bool {
 
 impl Session {
     /// Stores a blocking command for the event loop to run, or writes an error reply if the command is refused.
-    pub(super) fn block(
+    pub(super) fn prepare_blocking(
         &mut self,
         shared: &Shared,
         batch: &mut Batch<'_>,

@@ -80,7 +80,7 @@ impl Session {
 
 /// Parses a timeout in milliseconds as `WAIT` does. Returns `Some(None)` for 0, which means no timeout. If the text is
 /// invalid, writes the error and returns `None`.
-pub(super) fn timeout(text: &[u8], replies: &mut Replies) -> Option<Option<Duration>> {
+pub(super) fn parse_timeout(text: &[u8], replies: &mut Replies) -> Option<Option<Duration>> {
     let Some(milliseconds) = integer(text) else {
         replies.error("ERR timeout is not an integer or out of range");
         return None;

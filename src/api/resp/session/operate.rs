@@ -5,7 +5,7 @@
 
 use super::{Session, SessionFlow};
 use crate::api::resp::command::{Command, Flags, Verb};
-use crate::api::resp::outbox::published_by;
+use crate::api::resp::outbox::take_published;
 use crate::api::resp::reply::{Protocol, Replies};
 use crate::api::resp::shared::Shared;
 use crate::api::resp::{keys, scripts};
@@ -48,7 +48,7 @@ impl Session {
         let client = Client {
             id: self.handle.id(),
             accepts_stale,
-            is_writing: in_flight.is_writing(),
+            is_writing: in_flight_if_deferred.is_writing(),
             is_brief,
         };
         // The fast paths use keys as the client sent them, which are the stored names only in database 0.
@@ -138,12 +138,15 @@ impl Session {
             Verb::Set if arguments.len() == 3 => Access::of_set(arguments.at(1), arguments.at(2)),
             _ => return Ok(false),
         };
-        let Some(local) = batch.replica_of(arguments.at(1)) else { return Ok(false) };
-        match order::path(access, client.accepts_stale, local.replica.place()) {
-            Path::Read if command.verb == Verb::Get => keys::get(batch, local, arguments, replies)?,
-            Path::Read => keys::mget(batch, local, arguments, replies)?,
+        let Some(own_replica) = batch.replica_of(arguments.at(1)) else { return Ok(false) };
+        match order::path(access, client.accepts_stale, own_replica.replica.place()) {
+            Path::Read if command.verb == Verb::Get => {
+                keys::get(batch, own_replica, arguments, replies)?
+            }
+            Path::Read => keys::mget(batch, own_replica, arguments, replies)?,
             Path::Set => {
-                let Some(outcome) = batch.set(local, arguments.at(1), arguments.at(2))? else {
+                let Some(outcome) = batch.set(own_replica, arguments.at(1), arguments.at(2))?
+                else {
                     return Ok(false);
                 };
                 self.writes.record(&outcome);
@@ -176,7 +179,7 @@ impl Session {
             Submitted::Done(mut outcome) => {
                 self.writes.record(&outcome);
                 if outcome.effects.is_some() {
-                    self.published.extend(published_by(&mut outcome));
+                    self.published.extend(take_published(&mut outcome));
                 }
                 // Add the node's diagnosis to the error, if the task was refused.
                 diagnosis::explain(shared.node().admin(), outcome).write(replies);
@@ -204,7 +207,7 @@ pub(super) fn parse_step<'a>(
     replies: &mut Replies,
 ) -> Option<Result<Step<'a>, CommandError>> {
     let Some(parsed) = call.step(batch.now, script) else {
-        replies.error(not_in_transaction(&display_name(call.command)));
+        replies.error(not_in_transaction_error(&display_name(call.command)));
         return None;
     };
     if let Ok(step) = &parsed
@@ -220,7 +223,7 @@ pub(super) fn parse_step<'a>(
 }
 
 /// The error for a command that `MULTI` does not queue.
-pub(super) fn not_in_transaction(name: &str) -> String {
+pub(super) fn not_in_transaction_error(name: &str) -> String {
     format!("ERR '{name}' cannot be part of a transaction here: send it outside MULTI")
 }
 

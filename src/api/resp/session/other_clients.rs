@@ -63,14 +63,14 @@ impl Session {
     ) -> SessionFlow {
         let killed = shared.clients().close_matching(filters, &self.handle);
         let (answer, others) = (killed.answer, killed.others);
-        if others.is_empty() {
+        if targets.is_empty() {
             answer.write(replies);
         } else {
             shared.threads.broadcast(|| Completion::Killed);
             let caller = Arc::clone(&self.handle);
             shared.reply_later(replies, async move {
                 let all_closed = async {
-                    for handle in &others {
+                    for handle in &targets {
                         handle.unregistered().await;
                     }
                 };

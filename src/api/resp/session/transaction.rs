@@ -22,7 +22,7 @@ use super::Session;
 use super::operate::parse_step;
 use crate::api::resp::clients::ClientHandle;
 use crate::api::resp::command::{Command, Refusal, Verb, needs_strong};
-use crate::api::resp::outbox::published_by;
+use crate::api::resp::outbox::take_published;
 use crate::api::resp::parse::{Arguments, OwnedArguments};
 use crate::api::resp::reply::Replies;
 use crate::api::resp::shared::Shared;
@@ -128,7 +128,7 @@ impl Transaction {
     }
 
     /// Records that a command was refused before it could be queued. A refused `EXEC` ends the transaction.
-    pub(super) fn refuse(&mut self, refusal: Refusal) {
+    pub(super) fn on_refused(&mut self, refusal: Refusal) {
         match (refusal, &mut self.queued) {
             (Refusal::Arity(command), _) if command.verb == Verb::Exec => *self = Self::default(),
             (_, Some(queue)) => queue.is_aborted = true,
@@ -138,7 +138,7 @@ impl Transaction {
 
     /// Records that the node cannot serve a command now (`-LOADING`), so that its transaction fails. This ends the
     /// transaction if the command is `EXEC`.
-    pub(super) fn abort(&mut self, command: &Command) {
+    pub(super) fn on_not_served(&mut self, command: &Command) {
         if command.verb == Verb::Exec {
             *self = Self::default();
         } else if let Some(queue) = &mut self.queued {
@@ -178,7 +178,7 @@ impl Transaction {
         replies: &mut Replies,
     ) -> Result<bool, Busy> {
         if self.is_open() {
-            return refuse(replies, NESTED_WATCH);
+            return reply_error(replies, NESTED_WATCH);
         } else if batch.requests.router.mode() == Mode::Eventual && !context.decides_locally {
             self.watched.lock().failed = true;
             // `Together` is the reason "makes several commands atomic".
@@ -188,7 +188,7 @@ impl Transaction {
         let keys: Vec<_> = arguments.skip(1).iter().map(<[u8]>::to_vec).collect();
         if self.watched.lock().keys.len() + keys.len() > WATCHED_MAX {
             self.watched.lock().failed = true;
-            return refuse(replies, "ERR too many keys are watched");
+            return reply_error(replies, "ERR too many keys are watched");
         }
         let operation =
             Operation::Keys(Keys::Versions(keys.iter().map(|key| Argument(key)).collect()));
@@ -242,7 +242,7 @@ impl Transaction {
             return replies.error("ERR the transaction is too large");
         }
         let is_accepted = match command.verb {
-            Verb::Publish => pubsub::published(arguments, replies).is_some(),
+            Verb::Publish => pubsub::parse_publish(arguments, replies).is_some(),
             // A script is looked up and checked only by `EXEC`.
             _ if is_allowed_keyless(command) || matches!(command.run, Some(Run::Eval { .. })) => {
                 true
@@ -295,15 +295,15 @@ impl Session {
         replies: &mut Replies,
     ) -> Result<bool, Busy> {
         let Some(Queue { requests, is_aborted, bytes }) = self.transaction.queued.take() else {
-            return refuse(replies, "ERR EXEC without MULTI");
+            return reply_error(replies, "ERR EXEC without MULTI");
         };
         let watched = std::mem::take(&mut *self.transaction.watched.lock());
         if is_aborted || watched.failed {
-            return refuse(replies, if is_aborted { EXECABORT } else { WATCH_FAILED });
+            return reply_error(replies, if is_aborted { EXECABORT } else { WATCH_FAILED });
         }
         let context = self.context(batch);
-        let Some((plans, mut keyless)) = self.plan(shared, batch, &requests) else {
-            return refuse(
+        let Some((plans, mut keyless)) = self.plan_commands(shared, batch, &requests) else {
+            return reply_error(
                 replies,
                 "ERR the replies of the transaction are too large; nothing was changed",
             );
@@ -360,7 +360,7 @@ impl Session {
 
     /// Answers the keyless commands and looks up the scripts, in queue order. Returns a plan for each command and the
     /// keyless replies, or `None` if those replies are too large.
-    fn plan(
+    fn plan_commands(
         &mut self,
         shared: &Shared,
         batch: &mut Batch<'_>,
@@ -377,7 +377,7 @@ impl Session {
                 _ if command.is_operation() => {
                     scripts::script_of(shared, Call { command, arguments })
                         .map(Planned::Step)
-                        .map_err(|it| it.text(command.name))
+                        .map_err(|error| error.text(command.name))
                 }
                 _ => Ok(Planned::Keyless),
             };
@@ -422,7 +422,7 @@ impl KeylessResults {
 
     /// Writes the reply to `EXEC`. Returns the messages to publish, which are none if the transaction did not execute.
     fn write(mut self, mut outcome: Outcome, replies: &mut Replies) -> Vec<Published> {
-        self.published.extend(published_by(&mut outcome));
+        self.published.extend(take_published(&mut outcome));
         let Ok(Answer::Array(answers)) = outcome.answer else {
             self.undo_select.into_iter().for_each(|(handle, database)| handle.select(database));
             outcome.write(replies);
@@ -430,11 +430,11 @@ impl KeylessResults {
         };
         replies.array(answers.len() + self.replies.len());
         // Interleave: before each keyless reply come the task's answers to the commands since the previous one.
-        let (mut answers, mut next) = (answers.iter(), 0);
+        let (mut answers, mut next_index) = (answers.iter(), 0);
         for (index, reply) in &self.replies {
-            answers.by_ref().take(index - next).for_each(|answer| answer.write(replies));
+            answers.by_ref().take(index - next_index).for_each(|answer| answer.write(replies));
             replies.append(reply);
-            next = index + 1;
+            next_index = index + 1;
         }
         answers.for_each(|answer| answer.write(replies));
         self.published
@@ -442,7 +442,7 @@ impl KeylessResults {
 }
 
 /// Writes an error, and returns that the reply is not deferred.
-fn refuse(replies: &mut Replies, error: &str) -> Result<bool, Busy> {
+fn reply_error(replies: &mut Replies, error: &str) -> Result<bool, Busy> {
     replies.error(error);
     Ok(false)
 }

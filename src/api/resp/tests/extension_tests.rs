@@ -7,11 +7,14 @@ use crate::server::SwitchOptions;
 /// A client can take a write's id to another node, wait for the write there, and then read it.
 #[test]
 fn a_client_reads_its_writes_at_another_peer() {
-    let first = node(Vec::new());
-    let second = node(vec![first.address()]);
-    let (here, there) =
-        (open_at(&first, Settings::default()), open_at(&second, Settings::default()));
-    let (mut writer, mut reader) = (Client::connect(&here), Client::connect(&there));
+    let first = start_node(Vec::new());
+    let second = start_node(vec![first.address()]);
+    let (first_listener, second_listener) = (
+        start_listener_at(&first, Settings::default()),
+        start_listener_at(&second, Settings::default()),
+    );
+    let (mut writer, mut reader) =
+        (Client::connect(&first_listener), Client::connect(&second_listener));
     writer.check("QUORUMOR.STAMP", "$-1\r\n");
     reader.check(
         "QUORUMOR.TRACE",
@@ -36,7 +39,7 @@ fn a_client_reads_its_writes_at_another_peer() {
     // A client that disconnects during an endless wait is cleaned up.
     reader.send(format!("QUORUMOR.WAITFOR {unwritten_id} 0\r\n"));
     drop(reader);
-    wait_until("the client disconnects", || there.clients() == 0);
+    wait_until("the client disconnects", || second_listener.clients() == 0);
     // Both the queried node and its peer hold the write.
     let holder_reply = |node: &Node| {
         format!(
@@ -53,7 +56,7 @@ fn a_client_reads_its_writes_at_another_peer() {
 #[test]
 fn mode_digest_and_members_are_reported() {
     let node = node(Vec::new());
-    let listener = open_at(&node, Settings::default());
+    let listener = start_listener_at(&node, Settings::default());
     let (digest, fingerprint) = node.enter().shard().summary();
     let id = node.id();
     let mut client = Client::connect(&listener);
@@ -72,25 +75,25 @@ fn mode_digest_and_members_are_reported() {
 /// `INFO` shows whether a connection's reads are local or linearizable, and how far voters and peers lag.
 #[test]
 fn info_reports_read_consistency_and_lag() {
-    let (nodes, [listener, _other]) = pubsub_tests::pair();
+    let (nodes, [listener, _other]) = pubsub_tests::linked_pair();
     let mut client = Client::connect(&listener);
     // Returns the value of one field of an `INFO` reply.
-    let line = |text: &str, name: &str| {
+    let field = |text: &str, name: &str| {
         let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         found.unwrap_or_else(|| panic!("{name} is missing in {text}")).to_owned()
     };
-    assert_eq!(line(&client.query("INFO log"), "reads"), "local");
+    assert_eq!(field(&client.query("INFO log"), "reads"), "local");
     let options = SwitchOptions::default();
     let switched = task::block_on(nodes[0].switch_mode(Mode::Strong, &options)).unwrap();
     assert_eq!(switched.outcome, "done", "{}", switched.text);
     let log = client.query("INFO log");
-    assert_eq!((line(&log, "mode"), line(&log, "epoch")), ("strong".into(), "1".into()));
-    assert_eq!(line(&log, "reads"), "linearizable");
-    assert!(line(&log, "voter0").contains(",state=up,behind="));
+    assert_eq!((field(&log, "mode"), field(&log, "epoch")), ("strong".into(), "1".into()));
+    assert_eq!(field(&log, "reads"), "linearizable");
+    assert!(field(&log, "voter0").contains(",state=up,behind="));
     client.check("READONLY", "+OK\r\n");
-    assert_eq!(line(&client.query("INFO log"), "reads"), "local");
+    assert_eq!(field(&client.query("INFO log"), "reads"), "local");
     wait_until("the peer reports its writes", || {
-        line(&client.query("INFO gossip"), "peer0").contains(",behind=0,")
+        field(&client.query("INFO gossip"), "peer0").contains(",behind=0,")
     });
 }
 
@@ -98,7 +101,7 @@ fn info_reports_read_consistency_and_lag() {
 #[test]
 fn why_reports_the_winning_write() {
     let node = node(Vec::new());
-    let listener = open_at(&node, Settings::default());
+    let listener = start_listener_at(&node, Settings::default());
     let origin = node.enter().shard().config().origin;
     let id = node.id();
     let mut client = Client::connect(&listener);
@@ -119,17 +122,17 @@ fn why_reports_the_winning_write() {
         "*8\r\n$3\r\nkey\r\n$1\r\nk\r\n$4\r\nkind\r\n$4\r\nnone\r\n$6\r\nwinner\r\n$-1\r\n$6\r\nlosers\r\n*0\r\n",
     );
     client.check("HSET k a 1\r\nHSET k b 22", ":1\r\n:1\r\n");
-    let second = client.query("QUORUMOR.STAMP");
+    let second_write = client.query("QUORUMOR.STAMP");
     // The id of this origin's first write: epoch 0, Lamport counter 1, sequence number 1.
-    let first = format!("0.1@{origin}#1");
-    assert_why(&mut client, "QUORUMOR.WHY k", "hash", &second, ":2\r\n");
-    assert_why(&mut client, "quorumor.why k a", "hash", &first, ":1\r\n");
+    let first_write = format!("0.1@{origin}#1");
+    assert_why(&mut client, "QUORUMOR.WHY k", "hash", &second_write, ":2\r\n");
+    assert_why(&mut client, "quorumor.why k a", "hash", &first_write, ":1\r\n");
     // Setting a TTL does not change which write the value comes from.
     client.check("EXPIRE k 1000", ":1\r\n");
-    assert_why(&mut client, "QUORUMOR.WHY k", "hash", &second, ":2\r\n");
+    assert_why(&mut client, "QUORUMOR.WHY k", "hash", &second_write, ":2\r\n");
     client.check("DEL k", ":1\r\n");
-    let third = client.query("QUORUMOR.STAMP");
-    assert_why(&mut client, "QUORUMOR.WHY k a", "none", &third, "$-1\r\n");
+    let delete_write = client.query("QUORUMOR.STAMP");
+    assert_why(&mut client, "QUORUMOR.WHY k a", "none", &delete_write, "$-1\r\n");
     client
         .check(
             "QUORUMOR.WHY k a b",

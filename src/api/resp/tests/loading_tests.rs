@@ -7,8 +7,8 @@ use crate::server::{StorageConfig, race_with_resync};
 /// at a node where `k` is `5`, and starts the request and the resync in the given order.
 #[test]
 fn no_request_sees_a_partial_store() {
-    let mut wrong = Vec::new();
-    for (request, reply) in [
+    let mut wrong_replies = Vec::new();
+    for (request, expected_prefix) in [
         ("GET k", "$1"),
         ("STRLEN k", ":1"),
         ("DBSIZE", ":1"),
@@ -19,20 +19,20 @@ fn no_request_sees_a_partial_store() {
     ] {
         for is_request_first in [false, true] {
             let received = race_with_resync(is_request_first, |node| {
-                let listener = open_at(node, Settings::default());
+                let listener = start_listener_at(node, Settings::default());
                 let mut client = Client::connect(&listener);
                 client.check("CONFIG SET conditional-writes local", "+OK\r\n");
                 move || {
-                    let _open = listener;
+                    let _keep_listener_open = listener;
                     client.send(format!("{request}\r\n")).read_line()
                 }
             });
-            if !received.starts_with(reply) && !received.starts_with("-LOADING ") {
-                wrong.push((request, is_request_first, received));
+            if !received.starts_with(expected_prefix) && !received.starts_with("-LOADING ") {
+                wrong_replies.push((request, is_request_first, received));
             }
         }
     }
-    assert_eq!(wrong, []);
+    assert_eq!(wrong_replies, []);
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn a_full_journal_queue_holds_writes_but_not_reads_or_deletes() {
     config.storage = Some(StorageConfig::new(folder.path()));
     config.memory_bytes_max = Some(100 << 20);
     let node = task::block_on(Node::start(config)).unwrap();
-    let listener = open_at(&node, Settings::default());
+    let listener = start_listener_at(&node, Settings::default());
     let [mut writer, mut other] = [(); 2].map(|()| Client::connect(&listener));
 
     let stall = stall_disk(&node);

@@ -5,13 +5,16 @@ use crate::protocol::operation::Mode;
 use crate::server::SwitchOptions;
 
 /// A pair of linked nodes, with a listener each.
-pub(super) fn pair() -> ([Node; 2], [RespListener; 2]) {
-    let first = node(Vec::new());
-    let second = node(vec![first.address()]);
+pub(super) fn linked_pair() -> ([Node; 2], [RespListener; 2]) {
+    let first = start_node(Vec::new());
+    let second = start_node(vec![first.address()]);
     wait_until("the peers are linked", || {
         [&first, &second].iter().all(|node| node.enter().shard().peers().count() == 1)
     });
-    let listeners = [open_at(&first, Settings::default()), open_at(&second, Settings::default())];
+    let listeners = [
+        start_listener_at(&first, Settings::default()),
+        start_listener_at(&second, Settings::default()),
+    ];
     ([first, second], listeners)
 }
 
@@ -25,7 +28,7 @@ fn bulk_strings(type_byte: char, items: &[&str]) -> String {
 const HELLO: &str = "HELLO 3 SETNAME x";
 
 /// A client that speaks RESP3.
-fn resp3(listener: &RespListener) -> Client {
+fn connect_resp3(listener: &RespListener) -> Client {
     let mut client = Client::connect(listener);
     client.send(format!("{HELLO}\r\nECHO done\r\n"));
     // Skip the reply to `HELLO`.
@@ -37,9 +40,9 @@ fn resp3(listener: &RespListener) -> Client {
 /// protocol version, and in publishing order.
 #[test]
 fn messages_reach_subscribers_at_every_peer() {
-    let (_nodes, [here, there]) = pair();
+    let (_nodes, [here, there]) = linked_pair();
     let (mut local, mut remote, mut resp3_client) =
-        (Client::connect(&here), Client::connect(&there), resp3(&there));
+        (Client::connect(&here), Client::connect(&there), connect_resp3(&there));
     let mut publisher = Client::connect(&here);
     local.check("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
     remote.check(
@@ -84,7 +87,7 @@ fn messages_reach_subscribers_at_every_peer() {
 /// A subscribed RESP2 client is limited to the subscription commands, until it has dropped its last subscription.
 #[test]
 fn resp2_subscribers_are_limited_to_subscription_commands() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let mut client = Client::connect(&listener);
     let refused = |name: &str| {
         format!(
@@ -136,7 +139,7 @@ fn resp2_subscribers_are_limited_to_subscription_commands() {
 /// `PUBLISH` and other keyless commands keep their positions.
 #[test]
 fn messages_are_published_only_if_their_transaction_executes() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let (mut client, mut subscriber) = (Client::connect(&listener), Client::connect(&listener));
     subscriber.check("SUBSCRIBE c", "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
     let queued = |count: usize| format!("+OK\r\n{}", "+QUEUED\r\n".repeat(count));
@@ -167,7 +170,7 @@ fn messages_are_published_only_if_their_transaction_executes() {
 /// A subscriber that never reads is disconnected at the output buffer limit, while one that reads gets every message.
 #[test]
 fn a_subscriber_that_never_reads_is_disconnected() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let (mut non_reader, mut reader) = (Client::connect(&listener), Client::connect(&listener));
     for client in [&mut non_reader, &mut reader] {
         client.check("SUBSCRIBE c", "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
@@ -191,14 +194,14 @@ fn a_subscriber_that_never_reads_is_disconnected() {
 /// Subscribers get the same keyspace events at the node that makes a write and at the node that receives it.
 #[test]
 fn keyspace_events_reach_both_nodes() {
-    let (_nodes, listeners) = pair();
+    let (_nodes, listeners) = linked_pair();
     let extra_cases = [("INCRBY n 5", ":5\r\n", "n", &["incrby"][..])];
     assert_keyspace_events(&listeners, &extra_cases);
 }
 
-/// Like `pair`, in strong mode.
+/// Like `linked_pair`, in strong mode.
 pub(super) fn strong_pair() -> ([Node; 2], [RespListener; 2]) {
-    let (nodes, listeners) = pair();
+    let (nodes, listeners) = linked_pair();
     // Retry, because the nodes are linked but may not have exchanged their writes yet.
     wait_until("strong mode", || {
         let switched =
@@ -259,8 +262,8 @@ fn assert_keyspace_events(
     extra_cases: &[(&str, &str, &str, &[&str])],
 ) {
     let mut writer = Client::connect(here);
-    let mut setup = Client::connect(there);
-    for client in [&mut writer, &mut setup] {
+    let mut remote_admin = Client::connect(there);
+    for client in [&mut writer, &mut remote_admin] {
         client.check("CONFIG SET notify-keyspace-events KEA", "+OK\r\n").check(
             "CONFIG GET notify-keyspace-events",
             "*2\r\n$22\r\nnotify-keyspace-events\r\n$3\r\nAKE\r\n",

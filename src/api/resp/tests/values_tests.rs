@@ -6,9 +6,9 @@ use super::*;
 /// needs strong mode is refused when queued, and an invalid argument fails only its own command.
 #[test]
 fn transactions_are_one_write() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let abort = "-EXECABORT Transaction discarded because of previous errors.\r\n";
-    let strong = |command: &str, reason: &str| {
+    let needs_strong_error = |command: &str, reason: &str| {
         format!(
             "-NEEDSSTRONG '{command}' {reason}. It needs strong mode: run `quorumor mode \
              strong`, or accept that risk with `--conditional-writes local`\r\n"
@@ -23,22 +23,22 @@ fn transactions_are_one_write() {
         .check("MULTI\r\nSET k w\r\nDISCARD\r\nGET k", "+OK\r\n+QUEUED\r\n+OK\r\n$1\r\nv\r\n")
         .check("MULTI\r\nRESET\r\nGET k", "+OK\r\n+RESET\r\n$1\r\nv\r\n")
         .check("MULTI\r\nGET\r\nSET k w\r\nEXEC", &format!("+OK\r\n-ERR wrong number of arguments for 'get' command\r\n+QUEUED\r\n{abort}"))
-        .check("MULTI\r\nLPOP l\r\nEXEC\r\nGET k", &format!("+OK\r\n{}{abort}$1\r\nv\r\n", strong("LPOP", pop_reason)))
+        .check("MULTI\r\nLPOP l\r\nEXEC\r\nGET k", &format!("+OK\r\n{}{abort}$1\r\nv\r\n", needs_strong_error("LPOP", pop_reason)))
         .check("MULTI\r\nMULTI\r\nEXEC", "+OK\r\n-ERR MULTI calls can not be nested\r\n*0\r\n")
         .check("MULTI\r\nSUBSCRIBE c\r\nEXEC", &format!("+OK\r\n-ERR 'SUBSCRIBE' cannot be part of a transaction here: send it outside MULTI\r\n{abort}"))
         .check("MULTI\r\nSET y 1\r\nINCRBY y abc\r\nSET z 1 EX 0\r\nSELECT 16\r\nSET z 1\r\nEXEC", &format!("+OK\r\n{}*5\r\n+OK\r\n-ERR value is not an integer or out of range\r\n-ERR invalid expire time in 'set' command\r\n-ERR DB index is out of range\r\n+OK\r\n", "+QUEUED\r\n".repeat(5)))
         .check("MULTI\r\nEXPIRE y abc\r\nEXEC\r\nMGET y z", "+OK\r\n+QUEUED\r\n*1\r\n-ERR value is not an integer or out of range\r\n*2\r\n$1\r\n1\r\n$1\r\n1\r\n")
         .check("EXEC", "-ERR EXEC without MULTI\r\n")
         .check("DISCARD", "-ERR DISCARD without MULTI\r\n")
-        .check("WATCH k", &strong("WATCH", watch_reason));
+        .check("WATCH k", &needs_strong_error("WATCH", watch_reason));
 }
 
 /// The listener looks ahead in a pipeline of array requests, but not in one of inline commands. Random pipelines of
 /// pushes must give the same replies, lists and write ids in both forms, whatever commands come between the pushes.
 #[test]
 fn pushes_in_a_pipeline_are_answered_one_by_one() {
-    let listeners = [open(Settings::default()), open(Settings::default())];
-    let long = "x".repeat(1_025);
+    let listeners = [start_listener(Settings::default()), start_listener(Settings::default())];
+    let long_element = "x".repeat(1_025);
     let mut rng = fastrand::Rng::with_seed(7);
     for round in 0..60 {
         let (mut requests, mut last) = (vec!["SET s v".to_owned()], String::new());
@@ -57,7 +57,7 @@ fn pushes_in_a_pipeline_are_answered_one_by_one() {
         let inline_requests: String = requests.iter().map(|line| format!("{line}\r\n")).collect();
         let array_requests = requests
             .iter()
-            .flat_map(|it| crate::api::resp::random_tests::random_commands::request(it))
+            .flat_map(|line| crate::api::resp::random_tests::random_commands::request(line))
             .collect();
         let results = listeners.iter().zip([inline_requests.into_bytes(), array_requests]).map(
             |(listener, sent)| {
@@ -72,11 +72,12 @@ fn pushes_in_a_pipeline_are_answered_one_by_one() {
                 (lines, numbers.map(|it| it.unwrap().parse::<u64>().unwrap()))
             },
         );
-        let [(one, inline_counters), (other, array_counters)] = &results.collect::<Vec<_>>()[..]
+        let [(inline_replies, inline_counters), (array_replies, array_counters)] =
+            &results.collect::<Vec<_>>()[..]
         else {
             unreachable!()
         };
-        assert_eq!(one, other, "round {round}");
+        assert_eq!(inline_replies, array_replies, "round {round}");
         // Allow a difference of 1, because a node also makes a write of its own on a timer.
         assert!(
             inline_counters.iter().zip(array_counters).all(|(a, b)| a.abs_diff(*b) <= 1),
@@ -88,8 +89,8 @@ fn pushes_in_a_pipeline_are_answered_one_by_one() {
 /// Every data type can be written and deleted, and commands for another type get `WRONGTYPE`.
 #[test]
 fn every_data_type_is_stored_and_type_checked() {
-    let listener = open(Settings::default());
-    let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
+    let listener = start_listener(Settings::default());
+    let wrong_type_error = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
     Client::connect(&listener)
         .check(
             "HSET h a 1 b 2\r\nHSET h a 3\r\nHGETALL h",
@@ -105,13 +106,16 @@ fn every_data_type_is_stored_and_type_checked() {
             ":2\r\n*4\r\n$1\r\na\r\n$1\r\n1\r\n$1\r\nb\r\n$1\r\n2\r\n",
         )
         .check("SET n 5\r\nINCRBY n 10\r\nDECR n\r\nGET n", "+OK\r\n:15\r\n:14\r\n$2\r\n14\r\n")
-        .check("GET h", wrong)
-        .check("INCR h", wrong)
-        .check("LPUSH h x", wrong)
-        .check("HGET s x", wrong)
+        .check("GET h", wrong_type_error)
+        .check("INCR h", wrong_type_error)
+        .check("LPUSH h x", wrong_type_error)
+        .check("HGET s x", wrong_type_error)
         .check("TYPE h\r\nTYPE s\r\nTYPE l\r\nTYPE z", "+hash\r\n+set\r\n+list\r\n+zset\r\n")
         .check("SCAN 0 TYPE list", "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nl\r\n")
-        .check("SET h now\r\nGET h\r\nHGETALL h", &format!("+OK\r\n$3\r\nnow\r\n{wrong}"))
+        .check(
+            "SET h now\r\nGET h\r\nHGETALL h",
+            &format!("+OK\r\n$3\r\nnow\r\n{wrong_type_error}"),
+        )
         .check("EXPIRE l 100\r\nTTL l\r\nPERSIST l\r\nTTL l", ":1\r\n:100\r\n:1\r\n:-1\r\n")
         .check("EXPIRE l -1\r\nEXISTS l", ":1\r\n:0\r\n")
         .check(
@@ -124,7 +128,7 @@ fn every_data_type_is_stored_and_type_checked() {
 /// A write at one node is readable at another once `WAIT` returns.
 #[test]
 fn writes_reach_the_peer() {
-    let (nodes, [here, there]) = pubsub_tests::pair();
+    let (nodes, [here, there]) = pubsub_tests::linked_pair();
     let (mut writer, mut reader) = (Client::connect(&here), Client::connect(&there));
     wait_until("the peers find each other", || {
         nodes.iter().all(|node| node.status().peers.len() == 1)
@@ -146,7 +150,7 @@ fn writes_reach_the_peer() {
 /// A write that is too large to replicate is refused by the node that receives it.
 #[test]
 fn writes_are_bounded() {
-    let listener = open(Settings::default());
+    let listener = start_listener(Settings::default());
     let long = "k".repeat(KEY_BYTES_MAX + 1);
     let refused = format!(
         "-ERR too large: the limit is {KEY_BYTES_MAX} bytes for a key, {VALUE_BYTES_MAX} for a \
@@ -162,8 +166,8 @@ fn writes_are_bounded() {
     client.check("EXISTS a", ":0\r\n");
     client.send(set(&long[1..])).expect_reply("+OK\r\n", "the longest key");
     // Each value is valid alone, but two of them exceed the limit for one write.
-    let half = "v".repeat(VALUE_BYTES_MAX / 2 + (3 << 20));
-    let pair = |key: &str| format!("$1\r\n{key}\r\n${}\r\n{half}\r\n", half.len());
+    let large_value = "v".repeat(VALUE_BYTES_MAX / 2 + (3 << 20));
+    let pair = |key: &str| format!("$1\r\n{key}\r\n${}\r\n{large_value}\r\n", large_value.len());
     client.send(format!("*5\r\n$4\r\nMSET\r\n{}{}", pair("a"), pair("b")));
     client.expect_reply(&refused, "two values");
     client.check("EXISTS a b", ":0\r\n");
@@ -174,7 +178,7 @@ fn writes_are_bounded() {
 fn a_get_never_sees_half_of_a_write() {
     const WRITES: usize = 40_000;
     let node = node(Vec::new());
-    let listener = open_at(&node, Settings::default());
+    let listener = start_listener_at(&node, Settings::default());
     let writer = std::thread::spawn(move || {
         for _ in 0..WRITES {
             node.enter().set(b"key", b"v");
@@ -184,8 +188,8 @@ fn a_get_never_sees_half_of_a_write() {
     let mut client = Client::connect(&listener);
     while !writer.is_finished() {
         client.send("GET key\r\n".repeat(100));
-        let mut lines = 0;
-        while lines < 100 {
+        let mut replies_read = 0;
+        while replies_read < 100 {
             // Five bytes are a whole null reply, or the string's reply without its final CRLF.
             let mut head = [0; 5];
             client.0.read_exact(&mut head).unwrap();
@@ -194,7 +198,7 @@ fn a_get_never_sees_half_of_a_write() {
                 b"$1\r\nv" => client.0.read_exact(&mut head[..2]).unwrap(),
                 other => panic!("{:?}", other.escape_ascii().to_string()),
             }
-            lines += 1;
+            replies_read += 1;
         }
     }
     writer.join().unwrap();

@@ -62,17 +62,17 @@ impl BlockingCommand {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let queue_entry = waiting.join(self);
         Box::pin(async move {
-            let mut is_error = false;
-            let stopped = async { is_error = interruptions.next().await };
+            let mut ends_with_error = false;
+            let stopped = async { ends_with_error = interruptions.next().await };
             if let Some(outcome) =
-                finish(&node, &queue_entry, since.as_micros() as u64, stopped).await
+                run_to_completion(&node, &queue_entry, since.as_micros() as u64, stopped).await
             {
                 drop(interruptions);
                 return outcome;
             }
             interruptions.confirm();
             // `Misread` is an error reply, and `NilArray` the reply to a timeout.
-            Outcome::answered(if is_error {
+            Outcome::answered(if ends_with_error {
                 Answer::Misread(UNBLOCKED.into())
             } else {
                 Answer::NilArray
@@ -106,7 +106,12 @@ impl BlockingCommand {
 
     /// Keeps the client parked until another attempt may succeed. Returns `false` at the deadline. `since` is as for
     /// `park`.
-    pub(super) async fn wait(&self, node: &Node, since: u64, deadline: Option<Instant>) -> bool {
+    pub(super) async fn wait_until_woken(
+        &self,
+        node: &Node,
+        since: u64,
+        deadline: Option<Instant>,
+    ) -> bool {
         loop {
             let lease = time_left(deadline);
             if lease.is_zero() {
@@ -153,27 +158,27 @@ pub(super) enum ParkOutcome {
 
 /// Runs the command to completion, parking the client after each attempt that finds nothing. `interrupted` completes on
 /// `CLIENT UNBLOCK` or a closed connection. Returns `None` if the wait ends without a result.
-pub(super) async fn finish(
+pub(super) async fn run_to_completion(
     node: &Node,
     queue_entry: &WaitQueueEntry,
     since: u64,
-    unblocked: impl Future<Output = ()>,
+    interrupted: impl Future<Output = ()>,
 ) -> Option<Outcome> {
-    let (began, mut unblocked, mut woke_quickly) = (Instant::now(), pin!(unblocked), false);
+    let (began, mut interrupted, mut woke_quickly) = (Instant::now(), pin!(interrupted), false);
     let mut outcome = queue_entry.outcome().await;
     loop {
-        let (client, timeout) = match outcome? {
+        let (command, timeout) = match result? {
             AttemptResult::Done(outcome) => return Some(outcome),
-            AttemptResult::Blocked(client, timeout) => (client, timeout),
+            AttemptResult::Blocked(command, timeout) => (command, timeout),
         };
         // Report the client as blocked only after its first attempt. Otherwise another client could see the report in
         // `CLIENT LIST` or `INFO`, and send a command that overtakes that attempt.
-        client.handle.set_blocked(true);
+        command.handle.set_blocked(true);
         // A timeout of 0 means no deadline.
         let deadline = began.checked_add(timeout).filter(|_| !timeout.is_zero());
-        let waiting = async {
+        let parked = async {
             let (parked_at, woke_quickly_before) = (Instant::now(), woke_quickly);
-            let is_woken = client.wait(node, since, deadline).await;
+            let is_woken = command.wait_until_woken(node, since, deadline).await;
             woke_quickly = parked_at.elapsed() < RETRY_PAUSE;
             if is_woken && woke_quickly && woke_quickly_before {
                 task::sleep(RETRY_PAUSE).await;
@@ -182,20 +187,20 @@ pub(super) async fn finish(
         };
         let served = async { ParkOutcome::Attempt(queue_entry.outcome().await) };
         let stopped = async {
-            unblocked.as_mut().await;
+            interrupted.as_mut().await;
             ParkOutcome::Stopped
         };
-        outcome = match future::or(served, future::or(stopped, waiting)).await {
-            ParkOutcome::Attempt(outcome) => {
+        result = match future::or(served, future::or(stopped, parked)).await {
+            ParkOutcome::Attempt(result) => {
                 // Cancel the lease. Otherwise the replica would wake this client for the next element, instead of the
                 // next client in the queue.
                 let node = node.clone();
-                task::spawn(async move { client.park(&node, since, Duration::ZERO).await });
-                outcome
+                task::spawn(async move { command.park(&node, since, Duration::ZERO).await });
+                result
             }
             ParkOutcome::Woken => {
                 queue_entry.wake();
-                queue_entry.outcome().await
+                queue_entry.next_result().await
             }
             ParkOutcome::Stopped => return queue_entry.leave().await,
         };

@@ -66,9 +66,9 @@ pub(super) enum Append {
 /// One blocked client.
 #[derive(Debug)]
 struct Waiter {
-    client: Arc<BlockingCommand>,
+    command: Arc<BlockingCommand>,
     keys: Vec<(StoredKeyName, WaiterClass)>,
-    outcomes: Sender<AttemptResult>,
+    results: Sender<AttemptResult>,
     /// Whether the waiter expects the result of an attempt, because it is new or was woken.
     is_due: bool,
     /// Whether the waiter has not had an attempt yet.
@@ -85,7 +85,7 @@ struct WaitQueue {
     classes: BTreeMap<WaiterClass, BTreeSet<ArrivalNumber>>,
     due: BTreeSet<ArrivalNumber>,
     /// The number of unanswered writes that may feed the key.
-    writes: usize,
+    unanswered_writes: usize,
     /// Whether the key has been fed since the last round began.
     is_fed: bool,
     /// `Some` while a round is in flight, with whether the key had been fed when it began.
@@ -93,9 +93,9 @@ struct WaitQueue {
     /// Whether the key is in `WaitTable::pending`.
     is_pending: bool,
     /// How often the width has doubled: once for each consecutive round that has served every waiter that it tried.
-    doublings: u32,
+    width_doublings: u32,
     /// How many consecutive rounds have passed over a due waiter.
-    passed_over: u8,
+    rounds_passed_over: u8,
     /// Whether the round in flight skips waiters. That is fair only while the key is not written, so all commands on
     /// the key are held meanwhile.
     is_skipping: bool,
@@ -109,15 +109,15 @@ pub(super) struct AttemptRound {
     /// Each waiter's command, and whether the waiter was due.
     attempts: BTreeMap<ArrivalNumber, (Arc<BlockingCommand>, bool)>,
     /// The waiters that have not had an attempt before.
-    new: BTreeSet<ArrivalNumber>,
+    first_attempts: BTreeSet<ArrivalNumber>,
     /// The waiters whose attempts were dropped because they have disconnected.
     disconnected: Vec<ArrivalNumber>,
     /// All keys of the round's waiters. No other round may include them until this one has ended.
     keys: BTreeSet<StoredKeyName>,
     /// For each class with more waiters than the round's width: the key, and the last waiter within the width.
-    last_taken: Vec<(StoredKeyName, ArrivalNumber)>,
+    last_tried: Vec<(StoredKeyName, ArrivalNumber)>,
     /// The keys at which the round tries a due waiter while skipping some earlier waiters.
-    skipping: BTreeSet<StoredKeyName>,
+    skipping_keys: BTreeSet<StoredKeyName>,
 }
 
 /// All waiters of one listener, and the queue of each key that they use.
@@ -127,7 +127,7 @@ pub(super) struct WaitTable {
     queues: foldhash::HashMap<StoredKeyName, WaitQueue>,
     /// The keys that need a round, in FIFO order.
     pending: VecDeque<StoredKeyName>,
-    next: ArrivalNumber,
+    next_arrival: ArrivalNumber,
     /// Connections that should try their command again.
     pub(super) resumed: Vec<ConnectionKey>,
 }
@@ -136,14 +136,14 @@ impl AttemptRound {
     /// Drops the attempts of disconnected clients, which would pop elements that nobody receives. A first attempt is
     /// always made, like any other command that has been received.
     pub(super) fn drop_disconnected(&mut self) {
-        let disconnected = self.attempts.extract_if(.., |number, (client, _)| {
-            !self.new.contains(number) && client.handle.is_disconnected()
+        let disconnected = self.attempts.extract_if(.., |number, (command, _)| {
+            !self.first_attempts.contains(number) && command.handle.is_disconnected()
         });
         self.disconnected.extend(disconnected.map(|(number, _)| number));
     }
 
-    pub(super) fn clients(&self) -> impl Iterator<Item = &BlockingCommand> {
-        self.attempts.values().map(|(client, _)| &**client)
+    pub(super) fn commands(&self) -> impl Iterator<Item = &BlockingCommand> {
+        self.attempts.values().map(|(command, _)| &**command)
     }
 }
 
@@ -159,7 +159,7 @@ impl Waiter {
 
 impl WaitQueue {
     /// Returns the waiters that pop from or read the key, by class.
-    fn sources(&self) -> impl Iterator<Item = (&WaiterClass, &BTreeSet<ArrivalNumber>)> {
+    fn source_waiters(&self) -> impl Iterator<Item = (&WaiterClass, &BTreeSet<ArrivalNumber>)> {
         self.classes.iter().filter(|(class, _)| **class != WaiterClass::Destination)
     }
 
@@ -167,7 +167,7 @@ impl WaitQueue {
     /// command appends, if that is all it does.
     fn holds_back(&self, arrival: ArrivalNumber, append: Option<Append>) -> bool {
         // An append does not change what a waiter gets if that waiter takes from the other end.
-        let commutes = |class: &WaiterClass| {
+        let commutes_with = |class: &WaiterClass| {
             matches!(
                 (append, class),
                 (Some(Append::ListTail), WaiterClass::ListHead)
@@ -177,42 +177,44 @@ impl WaitQueue {
         };
         // Even such an append must wait if commands are held or a due waiter keeps being passed over. A steady stream
         // of appends would otherwise starve them.
-        let may_pass = self.held.is_empty()
+        let may_overtake = self.held.is_empty()
             && !self.is_skipping
-            && self.passed_over < PASSED_OVER_MAX
-            && self.classes.keys().all(commutes);
-        let is_serving_waiters =
-            self.writes > 0 || self.is_fed || self.round == Some(true) || self.is_skipping;
+            && self.rounds_passed_over < PASSED_OVER_MAX
+            && self.classes.keys().all(commutes_with);
+        let is_serving_waiters = self.unanswered_writes > 0
+            || self.is_fed
+            || self.round == Some(true)
+            || self.is_skipping;
         let mut oldest_per_class = self.classes.values().filter_map(BTreeSet::first);
-        is_serving_waiters && oldest_per_class.any(|number| *number < arrival) && !may_pass
+        is_serving_waiters && oldest_per_class.any(|number| *number < arrival) && !may_overtake
     }
 }
 
 impl WaitTable {
     /// Returns the arrival number that the next waiter will get.
     pub(super) fn next_arrival(&self) -> ArrivalNumber {
-        self.next
+        self.next_arrival
     }
 
-    pub(super) fn names(&self) -> Vec<StoredKeyName> {
+    pub(super) fn key_names(&self) -> Vec<StoredKeyName> {
         self.queues.keys().cloned().collect()
     }
 
     /// Adds a waiter, whose first attempt is due.
     pub(super) fn join(
         &mut self,
-        client: Arc<BlockingCommand>,
+        command: Arc<BlockingCommand>,
         keys: Vec<(StoredKeyName, WaiterClass)>,
-        outcomes: Sender<AttemptResult>,
+        results: Sender<AttemptResult>,
     ) -> ArrivalNumber {
-        let number = self.next;
-        self.next.0 += 1;
+        let number = self.next_arrival;
+        self.next_arrival.0 += 1;
         for (name, class) in &keys {
             let queue = self.queues.entry(name.clone()).or_default();
             queue.classes.entry(class.clone()).or_default().insert(number);
         }
         let (is_due, is_new, is_in_flight, is_leaving) = (false, true, false, false);
-        let waiter = Waiter { client, keys, outcomes, is_due, is_new, is_in_flight, is_leaving };
+        let waiter = Waiter { command, keys, results, is_due, is_new, is_in_flight, is_leaving };
         self.waiters.insert(number, waiter);
         self.make_due(number);
         number
@@ -221,7 +223,7 @@ impl WaitTable {
     /// Schedules an attempt, because a replica has reported that this waiter's command would succeed.
     pub(super) fn wake(&mut self, number: ArrivalNumber) {
         let names = self.make_due(number);
-        self.feed(names);
+        self.mark_fed(names);
     }
 
     /// Removes a waiter, or marks it for removal if its attempt is in flight.
@@ -234,7 +236,7 @@ impl WaitTable {
 
     /// Holds a command on this key if it has to wait for waiters from before `arrival`. Returns whether it is held, in
     /// which case `client` is resumed later.
-    pub(super) fn hold(
+    pub(super) fn hold_if_needed(
         &mut self,
         name: &[u8],
         arrival: ArrivalNumber,
@@ -248,10 +250,12 @@ impl WaitTable {
     /// Records a write that may feed these keys, so that later commands on them are held. Returns the keys to pass to
     /// [`Self::end_write`]: those with waiters, and the destinations of those waiters.
     pub(super) fn begin_write(&mut self, mut names: Vec<StoredKeyName>) -> Vec<StoredKeyName> {
-        names.retain(|name| self.queues.get(name).is_some_and(|it| it.sources().next().is_some()));
+        names.retain(|name| {
+            self.queues.get(name).is_some_and(|it| it.source_waiters().next().is_some())
+        });
         let names = self.with_destinations(names);
         for name in &names {
-            self.queues.entry(name.clone()).or_default().writes += 1;
+            self.queues.entry(name.clone()).or_default().unanswered_writes += 1;
         }
         names
     }
@@ -259,9 +263,9 @@ impl WaitTable {
     /// Records that a write has been answered, and schedules rounds for the keys that it may have fed.
     pub(super) fn end_write(&mut self, names: Vec<StoredKeyName>) {
         for name in &names {
-            self.queues.entry(name.clone()).and_modify(|queue| queue.writes -= 1);
+            self.queues.entry(name.clone()).and_modify(|queue| queue.unanswered_writes -= 1);
         }
-        self.feed(names);
+        self.mark_fed(names);
     }
 
     /// Starts and returns all rounds that are ready. A key is in at most one round at a time.
@@ -272,7 +276,8 @@ impl WaitTable {
         while let Some(name) = self.pending.pop_front() {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
             // Due waiters do not start a round during a write, because the end of the write starts one anyway.
-            let needs_round = queue.is_fed || (!queue.due.is_empty() && queue.writes == 0);
+            let needs_round =
+                queue.is_fed || (!queue.due.is_empty() && queue.unanswered_writes == 0);
             // Drop the key from `pending`. It is scheduled again when its current round or write ends.
             if queue.round.is_some() || !needs_round {
                 queue.is_pending = false;
@@ -282,7 +287,7 @@ impl WaitTable {
                 postponed.push_back(name);
                 continue;
             }
-            let round = self.plan(&name);
+            let round = self.plan_round(&name);
             let is_taken = |name| reserved.contains(name) || self.queues[name].round.is_some();
             if round.keys.iter().any(is_taken) {
                 reserved.extend(round.keys);
@@ -290,7 +295,7 @@ impl WaitTable {
                 continue;
             }
             self.queues.entry(name).and_modify(|queue| queue.is_pending = false);
-            let round = self.begin(round);
+            let round = self.begin_round(round);
             if round.attempts.is_empty() {
                 self.end_round(round, Vec::new())
             } else {
@@ -302,25 +307,26 @@ impl WaitTable {
     }
 
     /// Applies the outcomes of a round's attempts, and resumes the connections held at its keys.
-    pub(super) fn end_round(&mut self, round: AttemptRound, replies: Vec<Outcome>) {
+    pub(super) fn end_round(&mut self, round: AttemptRound, outcomes: Vec<Outcome>) {
         round.disconnected.into_iter().for_each(|number| self.remove(number));
         let mut fed = Vec::new();
-        for ((number, (_, was_due)), reply) in round.attempts.into_iter().zip(replies) {
-            fed.extend(self.end_attempt(number, was_due, reply));
+        for ((number, (_, was_due)), outcome) in round.attempts.into_iter().zip(outcomes) {
+            fed.extend(self.end_attempt(number, was_due, outcome));
         }
         let served =
-            round.last_taken.into_iter().filter(|(_, number)| !self.waiters.contains_key(number));
+            round.last_tried.into_iter().filter(|(_, number)| !self.waiters.contains_key(number));
         let unfinished: BTreeSet<StoredKeyName> = served.map(|(name, _)| name).collect();
         for name in round.keys {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
-            let may_have_more = unfinished.contains(&name);
+            let may_have_more = keys_with_more.contains(&name);
             (queue.round, queue.is_skipping) = (None, false);
-            queue.doublings = if may_have_more { queue.doublings.saturating_add(1) } else { 0 };
+            queue.width_doublings =
+                if may_have_more { queue.width_doublings.saturating_add(1) } else { 0 };
             self.resumed.extend(std::mem::take(&mut queue.held).into_values());
             self.schedule_or_remove(&name);
         }
-        fed.extend(unfinished);
-        self.feed(fed);
+        fed.extend(keys_with_more);
+        self.mark_fed(fed);
     }
 
     /// Applies the outcome of one attempt. Returns the keys that the attempt may have pushed to.
@@ -328,29 +334,31 @@ impl WaitTable {
         &mut self,
         number: ArrivalNumber,
         was_due: bool,
-        mut reply: Outcome,
+        mut outcome: Outcome,
     ) -> Vec<StoredKeyName> {
         let Some(waiter) = self.waiters.get_mut(&number) else { return Vec::new() };
         waiter.is_in_flight = false;
         // `blocked` is set if the attempt found nothing.
-        let blocked = reply.effects.take().and_then(|effects| effects.blocked);
-        let may_have_found_element = |reply: &Outcome| {
-            !reply.is_error() || reply.may_have_written() || reply.answer == Ok(wrong_destination())
+        let blocked = outcome.effects.take().and_then(|effects| effects.blocked);
+        let may_have_found_element = |outcome: &Outcome| {
+            !outcome.is_error()
+                || outcome.may_have_written()
+                || outcome.answer == Ok(wrong_destination())
         };
         // The sends below fail only if the client has disconnected.
         match blocked {
             // Only a due waiter is told that nothing was found. Any other is still parked at its replica.
             Some(blocked) if was_due => {
                 let timeout = blocked.timeout;
-                waiter.client = Arc::new(waiter.client.resolved(blocked));
+                waiter.command = Arc::new(waiter.command.resolved(blocked));
                 let _ = waiter
-                    .outcomes
-                    .try_send(AttemptResult::Blocked(waiter.client.clone(), timeout));
+                    .results
+                    .try_send(AttemptResult::Blocked(waiter.command.clone(), timeout));
             }
             // An error ends the wait only if the waiter was due, or if there may have been an element for it.
             // Otherwise, as when the key has been set to another type, the waiter keeps waiting.
-            None if was_due || may_have_found_element(&reply) => {
-                let _ = waiter.outcomes.try_send(AttemptResult::Done(reply));
+            None if was_due || may_have_found_element(&outcome) => {
+                let _ = waiter.results.try_send(AttemptResult::Done(outcome));
                 let destinations = waiter.keys(true).cloned().collect();
                 self.remove(number);
                 return destinations;
@@ -365,39 +373,43 @@ impl WaitTable {
 
     /// Plans the round for the key `first`: its oldest waiters and its due waiters. A waiter may use several keys, so
     /// the round grows transitively to those keys and their waiters.
-    fn plan(&self, first: &StoredKeyName) -> AttemptRound {
+    fn plan_round(&self, first: &StoredKeyName) -> AttemptRound {
         let (mut round, mut worklist) = (AttemptRound::default(), vec![first.clone()]);
         while let Some(name) = worklist.pop() {
             if !round.keys.insert(name.clone()) {
                 continue;
             }
             let (queue, mut numbers) = (&self.queues[&name], Vec::<ArrivalNumber>::new());
-            for (class, all) in queue.sources() {
+            for (class, class_waiters) in queue.source_waiters() {
                 let width = match class {
                     // Readers consume nothing, so a write may serve all of them. Without a write, only the due ones are
                     // tried.
                     WaiterClass::Reader if queue.is_fed => usize::MAX,
                     WaiterClass::Reader => continue,
-                    _ => WIDTH_MIN.saturating_mul(2_usize.saturating_pow(queue.doublings)),
+                    _ => WIDTH_MIN.saturating_mul(2_usize.saturating_pow(queue.width_doublings)),
                 };
-                numbers.extend(all.iter().take(width));
-                round.last_taken.extend(
-                    numbers.last().filter(|_| all.len() > width).map(|it| (name.clone(), *it)),
+                numbers.extend(class_waiters.iter().take(width));
+                round.last_tried.extend(
+                    numbers
+                        .last()
+                        .filter(|_| class_waiters.len() > width)
+                        .map(|it| (name.clone(), *it)),
                 );
             }
             // Include due waiters from further back only if the key is not being fed. Otherwise they could take
             // elements that belong to the waiters before them.
-            if !queue.is_fed && queue.writes == 0 {
-                let mut last_taken =
-                    round.last_taken.iter().rev().take_while(|(key, _)| *key == name);
-                if last_taken.any(|(_, last)| queue.due.last() > Some(last)) {
-                    round.skipping.insert(name.clone());
+            if !queue.is_fed && queue.unanswered_writes == 0 {
+                let mut last_tried =
+                    round.last_tried.iter().rev().take_while(|(key, _)| *key == name);
+                if last_tried.any(|(_, last)| queue.due.last() > Some(last)) {
+                    round.skipping_keys.insert(name.clone());
                 }
                 numbers.extend(&queue.due);
             }
             for number in numbers {
                 let waiter = &self.waiters[&number];
-                if round.attempts.insert(number, (waiter.client.clone(), waiter.is_due)).is_none() {
+                if round.attempts.insert(number, (waiter.command.clone(), waiter.is_due)).is_none()
+                {
                     worklist.extend(waiter.keys.iter().map(|(name, _)| name.clone()));
                 }
             }
@@ -406,11 +418,11 @@ impl WaitTable {
     }
 
     /// Marks a planned round as in flight.
-    fn begin(&mut self, mut round: AttemptRound) -> AttemptRound {
+    fn begin_round(&mut self, mut round: AttemptRound) -> AttemptRound {
         for number in round.attempts.keys() {
             let Some(waiter) = self.waiters.get_mut(number) else { continue };
             if waiter.is_new {
-                round.new.insert(*number);
+                round.first_attempts.insert(*number);
             }
             (waiter.is_due, waiter.is_new, waiter.is_in_flight) = (false, false, true);
             for name in waiter.keys(false) {
@@ -420,9 +432,9 @@ impl WaitTable {
         for name in &round.keys {
             let Some(queue) = self.queues.get_mut(name) else { continue };
             queue.round = Some(std::mem::take(&mut queue.is_fed));
-            queue.is_skipping = round.skipping.contains(name);
-            queue.passed_over =
-                if queue.due.is_empty() { 0 } else { queue.passed_over.saturating_add(1) };
+            queue.is_skipping = round.skipping_keys.contains(name);
+            queue.rounds_passed_over =
+                if queue.due.is_empty() { 0 } else { queue.rounds_passed_over.saturating_add(1) };
         }
         round
     }
@@ -440,7 +452,7 @@ impl WaitTable {
     }
 
     /// Marks these keys and their waiters' destinations as fed, and schedules rounds for them.
-    fn feed(&mut self, names: Vec<StoredKeyName>) {
+    fn mark_fed(&mut self, names: Vec<StoredKeyName>) {
         for name in self.with_destinations(names) {
             self.queues.entry(name.clone()).and_modify(|queue| queue.is_fed = true);
             self.schedule_or_remove(&name);
@@ -455,7 +467,8 @@ impl WaitTable {
             let Some(queue) = self.queues.get(&name).filter(|_| all.insert(name.clone())) else {
                 continue;
             };
-            let first = queue.sources().flat_map(|(_, numbers)| numbers.iter().take(WIDTH_MIN));
+            let first =
+                queue.source_waiters().flat_map(|(_, numbers)| numbers.iter().take(WIDTH_MIN));
             worklist.extend(first.flat_map(|number| self.waiters[number].keys(true)).cloned());
         }
         all.into_iter().collect()
@@ -479,7 +492,7 @@ impl WaitTable {
         let Some(queue) = self.queues.get_mut(name) else { return };
         if queue.classes.is_empty() {
             self.resumed.extend(std::mem::take(&mut queue.held).into_values());
-            if queue.writes == 0 && queue.round.is_none() {
+            if queue.unanswered_writes == 0 && queue.round.is_none() {
                 self.queues.remove(name);
             }
         } else if (queue.is_fed || !queue.due.is_empty())
