@@ -177,7 +177,7 @@ impl ClientHandle {
 
     /// Records the number of queued commands, or `None` outside a transaction.
     pub(super) fn set_queued_count(&self, queued: Option<usize>) {
-        self.queued.store(queued.map_or(0, |queued| queued + 1), Ordering::Relaxed);
+        self.queued_plus_one.store(queued.map_or(0, |count| count + 1), Ordering::Relaxed);
     }
 
     /// Routes `CLIENT UNBLOCK` requests to `sender`. If the connection is already closing, drops `sender` instead,
@@ -194,7 +194,8 @@ impl ClientHandle {
 
     /// Passes a `CLIENT UNBLOCK` request to the client's waiting command. Returns `false` if no command is waiting.
     pub(super) fn unblock(&self, request: Unblock) -> bool {
-        self.unblock_sender.lock().as_ref().is_some_and(|it| it.try_send(request).is_ok())
+        let unblock_sender = self.unblock_sender.lock();
+        unblock_sender.as_ref().is_some_and(|sender| sender.try_send(request).is_ok())
     }
 
     /// Whether the client is blocked. A client that has hung up stays registered briefly, but does not count as
@@ -480,7 +481,7 @@ impl<'a> KillFilter<'a> {
                     let id = integer(value).filter(|&id| id > 0);
                     filter.id = Some(id.ok_or("ERR client-id should be greater than 0")?);
                 }
-                b"type" => filter.client_type = Some(client_type(value)?),
+                b"type" => filter.client_type = Some(parse_client_type(value)?),
                 b"addr" => filter.address = Some(value),
                 b"laddr" => filter.local_address = Some(value),
                 b"user" if value == b"default" => {}

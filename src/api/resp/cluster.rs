@@ -49,6 +49,9 @@ const MANUAL_PLACEMENT_SUBCOMMANDS: &[&str] = &[
     "setslot",
 ];
 
+/// How many bytes of a subcommand are compared: more than any known name has.
+const SUBCOMMAND_BYTES_MAX: usize = 32;
+
 /// Answers `CLUSTER` or `ASKING`; `name` says which.
 pub(super) fn answer(
     topology: &Topology,
@@ -64,7 +67,8 @@ pub(super) fn answer(
         _ => {}
     }
     let subcommand = arguments.at(1);
-    let subcommand = String::from_utf8_lossy(&subcommand[..subcommand.len().min(32)]);
+    let subcommand =
+        String::from_utf8_lossy(&subcommand[..subcommand.len().min(SUBCOMMAND_BYTES_MAX)]);
     match (subcommand.to_ascii_lowercase().as_str(), arguments.len()) {
         ("help", 2) => replies.help(HELP),
         ("info", 2) => replies.verbatim(&info_text(topology)),

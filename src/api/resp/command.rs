@@ -21,6 +21,9 @@ pub(super) use crate::protocol::command::parse::{Variant, served};
 /// How many bytes of a client's arguments an error quotes, as in Redis.
 const QUOTED_BYTES_MAX: usize = 128;
 
+/// How many bytes of an argument `shown` keeps.
+const SHOWN_BYTES_MAX: usize = 64;
+
 impl Verb {
     /// Whether a RESP2 client may call this command while it is subscribed.
     pub(super) fn is_allowed_while_subscribed(self) -> bool {
@@ -68,7 +71,7 @@ impl Command {
         let is_dangerous = affects_whole_database || ["info", "keys", "role"].contains(&self.name);
         let is_sort = matches!(self.name, "sort" | "sort_ro");
         // A container is a command with subcommands, such as `CLIENT`. `group_name` overrides `group`.
-        let group = match self.group {
+        let group_category = match self.group {
             _ if !self.subcommands.is_empty() && self.container() != "command" => None,
             _ if self.group_name == Some("stream") => Some("@stream"),
             _ if self.group_name == Some("scripting") => Some("@scripting"),
@@ -188,7 +191,7 @@ pub fn needs_strong(replies: &mut Replies, command_name: &str, why: Why) {
 
 /// Returns the start of a client's argument as text, for an error message.
 pub(super) fn shown(argument: &[u8]) -> Cow<'_, str> {
-    String::from_utf8_lossy(&argument[..argument.len().min(64)])
+    String::from_utf8_lossy(&argument[..argument.len().min(SHOWN_BYTES_MAX)])
 }
 
 /// Appends the start of a client's argument, in quotes, to an error message.
@@ -297,7 +300,7 @@ mod tests {
         }
         assert_eq!(refusal_reply("get a"), None);
         assert_eq!(refusal_reply("Client Id"), None);
-        assert_eq!(refusal_reply("PING a b"), None, "its handler knows the upper bound");
+        assert_eq!(refusal_reply("PING a b"), None, "`PING` checks its own maximum arity");
     }
 
     /// An error quotes at most 128 bytes of a client's arguments, as in Redis.

@@ -78,12 +78,17 @@ pub(super) enum Completion {
     },
 }
 
+/// The approximate memory of one key change in a `Completion::Changed`, beyond the key itself.
+const CHANGE_OVERHEAD_BYTES: usize = 64;
+
 impl Completion {
     /// Returns the size of the messages that this completion broadcasts to subscribers or monitors; 0 if it has none.
     fn bytes(&self) -> usize {
         match self {
             Self::Published(messages) => messages.iter().map(Published::bytes).sum(),
-            Self::Changed(changes, _) => changes.iter().map(|(key, _)| key.len() + 64).sum(),
+            Self::Changed(changes, _) => {
+                changes.iter().map(|(key, _)| key.len() + CHANGE_OVERHEAD_BYTES).sum()
+            }
             Self::Monitored(_, lines) => lines.len(),
             _ => 0,
         }
@@ -300,7 +305,8 @@ mod tests {
         });
         let (mut events, mut taken, mut next) = (Events::with_capacity(4), Vec::new(), 0);
         while next < count {
-            if completions.prepare_to_park(true) {
+            let wakes_on_sync = true;
+            if completions.prepare_to_park(wakes_on_sync) {
                 // A lost wake-up makes this poll time out.
                 poll.poll(&mut events, Some(Duration::from_secs(20))).unwrap();
                 assert!(!events.is_empty(), "slept although {next} of {count} came");

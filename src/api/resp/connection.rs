@@ -287,9 +287,10 @@ impl Connection {
     pub(super) fn on_outcome(&mut self, shared: &Shared, token: Token, outcome: Outcome) {
         self.session.writes.record(&outcome);
         // Add the node's diagnosis to the error, if the request was refused.
-        let bytes = self.outgoing.fill_deferred(token, shared.node().redis().explain(outcome));
-        self.session.reply_window.record(bytes.len());
-        self.session.recorder.answered(shared, &self.handle, token, bytes);
+        let outcome = shared.node().redis().explain(outcome);
+        let reply = self.outgoing.fill_deferred(token, outcome);
+        self.session.reply_window.record(reply.len());
+        self.session.recorder.record_deferred(shared, &self.handle, token, reply);
     }
 
     /// Executes the buffered requests as part of `batch`, and calls `on_deferred` with the token of each deferred reply.
@@ -313,12 +314,14 @@ impl Connection {
         let is_throttled =
             (has_published || shared.monitors.is_active()) && shared.threads.is_behind();
 
-        self.replies_start =
-            (batch.possible_writes() != possible_writes_before).then_some(replies_start);
+        let may_have_written = batch.possible_writes() != possible_writes_before;
+        self.replies_start = may_have_written.then_some(replies_start);
+        // `Pause::Full` means that the session stopped early, whether for a full buffer or for a request that must
+        // wait.
         let has_more = pause == Pause::Full && self.session.blocking.is_none();
-        let is_held = self.session.precedence.end_tick(has_more);
+        let waits_for_blocked_clients = self.session.precedence.end_tick(has_more);
         self.state = match pause {
-            Pause::Full if is_held => ConnectionState::Held,
+            Pause::Full if waits_for_blocked_clients => ConnectionState::Held,
             Pause::Drained if is_throttled => ConnectionState::Held,
             Pause::Drained => ConnectionState::Read,
             Pause::Full if self.session.blocking.is_some() => ConnectionState::Block,
@@ -428,19 +431,21 @@ impl Connection {
         shared: &Shared,
         reply_buffers: &mut Vec<Vec<u8>>,
     ) -> NextAction {
-        if self.session.precedence.is_feeding() && !self.outgoing.has_deferred() {
+        // Once this client's writes are answered, serve the clients that are blocked on the written keys.
+        if self.session.precedence.has_feeding_writes() && !self.outgoing.has_deferred() {
             self.session.precedence.end_writes(&shared.waiting);
         }
         if self.handle.is_closing() {
             return NextAction::Drop;
         }
-        let (inputs, barriers) = (&shared.inputs, self.outgoing.barrier_count());
+        let barriers_before = self.outgoing.barrier_count();
         self.outgoing.release(durable);
+        // `|` does not short-circuit, so both flags are cleared.
         let has_effect =
             self.session.writes.take_effect() | std::mem::take(&mut self.has_published);
-        self.outgoing.guard_retries(has_effect, self.unexecuted());
-        self.stopwatch
-            .advance(barriers - self.outgoing.barrier_count(), &shared.node().redis().latency);
+        self.outgoing.guard_retries(has_effect, self.pipeline_remainder());
+        let ended_barriers = barriers_before - self.outgoing.barrier_count();
+        self.stopwatch.advance(ended_barriers, &shared.node().redis().latency);
         match self.send() {
             Ok(Sent::All) => {}
             Ok(Sent::Part { progress }) => return NextAction::WriteBlocked(progress),
@@ -459,7 +464,8 @@ impl Connection {
             self.outgoing.recycle_buffers(reply_buffers, REPLY_BUFFERS_KEPT_MAX);
         }
         if self.state == ConnectionState::Read {
-            self.requests.rest(inputs);
+            // Give the read buffer back to the pool while the connection waits for input.
+            self.requests.rest(&shared.inputs);
         }
         if self.is_ready() {
             return NextAction::Serve;
@@ -474,7 +480,7 @@ impl Connection {
             ConnectionState::Block => NextAction::Block,
             ConnectionState::Close => match self.shut_down() {
                 Ok(()) => {
-                    self.requests.release(inputs);
+                    self.requests.release(&shared.inputs);
                     self.state = ConnectionState::Linger(LINGER_BYTES_MAX);
                     self.readable = true;
                     NextAction::Linger
@@ -512,10 +518,11 @@ impl Connection {
     /// Whether requests have arrived that are not executed yet. It peeks at the socket, because `readable` may still be
     /// set when the socket is empty. Trusting the flag would treat the client's next pipeline as part of this one.
     fn has_input(&self) -> bool {
-        self.requests.outstanding() > 0
-            || self.readable
-                && (self.tls.as_ref().is_some_and(|tls| !tls.is_drained())
-                    || self.handle.stream().peek(&mut [0]).is_ok_and(|count| count > 0))
+        let has_unread_input = || {
+            self.tls.as_ref().is_some_and(|tls| !tls.is_drained())
+                || self.handle.stream().peek(&mut [0]).is_ok_and(|count| count > 0)
+        };
+        self.requests.outstanding() > 0 || (self.readable && has_unread_input())
     }
 
     /// Sends the replies that no barrier holds back, and flushes the TLS buffer.
@@ -557,13 +564,12 @@ impl Connection {
 
     /// Releases the connection's subscriptions, buffer and task.
     pub(super) fn end(&mut self, shared: &Shared) {
-        let inputs = &shared.inputs;
         self.session.end(shared);
         self.session.precedence.end_writes(&shared.waiting);
         if let Some(tls) = &mut self.tls {
             tls.close(self.handle.stream());
         }
-        self.requests.release(inputs);
+        self.requests.release(&shared.inputs);
         if let Some(wait_task) = self.wait_task.take() {
             // Cancel in the background, because the event loop must not wait.
             task::spawn(wait_task.cancel());

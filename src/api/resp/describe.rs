@@ -58,6 +58,7 @@ pub fn reply_list(arguments: Arguments<'_>, replies: &mut Replies) {
     match filter.as_slice() {
         b"module" => reply_names(|_| false, replies),
         b"aclcat" => {
+            // Skip the `@` that begins each category.
             let wanted = |category: &str| category.as_bytes()[1..].eq_ignore_ascii_case(value);
             reply_names(|command| command.categories().any(wanted), replies);
         }
@@ -129,8 +130,9 @@ pub fn reply_categories(wanted: Arguments<'_>, replies: &mut Replies) {
     };
     match categories.into_iter().find(|it| it.as_bytes().eq_ignore_ascii_case(name)) {
         Some(known) => {
-            let is_in_category =
-                |it: &Command| it.categories().any(|it| it.trim_start_matches('@') == known);
+            let is_in_category = |command: &Command| {
+                command.categories().any(|category| category.trim_start_matches('@') == known)
+            };
             reply_names(is_in_category, replies);
         }
         None => replies.error(error_with_argument("ERR Unknown category", name)),

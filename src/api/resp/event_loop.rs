@@ -140,10 +140,10 @@ impl EventLoop {
         }
         let completions = Arc::clone(&shared.thread.completions);
         let journaled = shared.node().home().when_journaled(move || completions.notify_synced());
-        let failover = || task::spawn(Box::pin(failover::run(Arc::clone(&shared))));
+        let spawn_failover = || task::spawn(Box::pin(failover::run(Arc::clone(&shared))));
         let waker = Arc::clone(&shared.thread.completions).into();
         Ok(Self {
-            failover: listener.is_some().then(failover),
+            failover: listener.is_some().then(spawn_failover),
             thread: EventThread { waker, has_siblings: shared.threads.all().len() > 1 },
             shared,
             registry,
@@ -177,24 +177,28 @@ impl EventLoop {
         self.handle_timers();
         self.accept();
         self.serve();
-        // The local replicas of a partitioned node have answered by now.
-        !self.handle_completions() && !self.poll_shutdown()
+        // Drain the queue again, because a partitioned node's own replicas have answered this tick's requests by now.
+        let closes_immediately = self.handle_completions();
+        !closes_immediately && !self.poll_shutdown()
     }
 
     /// Prepares to park and returns the poll's timeout, which is zero if work is pending.
     fn prepare_to_park(&mut self) -> Option<Duration> {
+        // Wait for the sync alone. If it is slow, stop doing so until a later tick is mostly writes again.
         if self.mostly_awaits_sync && self.sync_waiters.len() >= SYNC_WAITERS_MIN {
             self.mostly_awaits_sync = self.shared.thread.completions.await_sync(SYNC_WAIT_MAX);
         }
-        let pushes_due = self.shared.node().home().flush_pushes_if_due();
-        let busy = self.accept_pending || !self.ready_queue.is_empty();
-        if busy || !self.shared.thread.completions.prepare_to_park(!self.sync_waiters.is_empty()) {
+        // A batch may leave its pushes to the peers for the next batch to send. Send them if no batch came in time.
+        let pushes_due_at = self.shared.node().home().flush_pushes_if_due();
+        let has_work = self.accept_pending || !self.ready_queue.is_empty();
+        let wakes_on_sync = !self.sync_waiters.is_empty();
+        if has_work || !self.shared.thread.completions.prepare_to_park(wakes_on_sync) {
             Some(Duration::ZERO)
         } else {
-            let timer = self.timers.peek().map(|Reverse((at, ..))| *at);
-            let next = [timer, self.accept_retry_at, self.close_deadline, pushes_due];
-            let next = next.into_iter().flatten().min();
-            next.map(|at| at.saturating_duration_since(Instant::now()))
+            let timer_at = self.timers.peek().map(|Reverse((at, ..))| *at);
+            let deadlines = [timer_at, self.accept_retry_at, self.close_deadline, pushes_due_at];
+            let earliest = deadlines.into_iter().flatten().min();
+            earliest.map(|at| at.saturating_duration_since(Instant::now()))
         }
     }
 
@@ -290,10 +294,11 @@ impl EventLoop {
         while let Some((position, key)) = self.sync_waiters.front().copied() {
             if position > durable {
                 match self.shared.node().home().is_durable(position) {
+                    // The sync is still pending, and so is that of every later waiter.
                     None => break,
                     Some(Ok(())) => {}
                     Some(Err(stopped)) => {
-                        // The write may or may not be durable, so disconnect instead of replying.
+                        // The journal has stopped, so the write may or may not be durable. Disconnect instead of replying.
                         if connection_by_key(&mut self.connections, key).is_some() {
                             log::warn!("closing a client whose write may be lost: {stopped}");
                             self.drop_connection(key.index);
@@ -314,11 +319,8 @@ impl EventLoop {
                 LISTENER => self.accept_pending = true,
                 COMPLETIONS => {}
                 Source(index) => {
-                    self.on_socket_event(
-                        index,
-                        event.is_readable(),
-                        event.is_read_closed() || event.is_error(),
-                    );
+                    let hung_up = event.is_read_closed() || event.is_error();
+                    self.on_socket_event(index, event.is_readable(), hung_up);
                     if event.is_writable() {
                         self.advance(index);
                     }
@@ -536,7 +538,8 @@ impl EventLoop {
                 |deadline| Box::pin(target.wait(node.requests(), wait.until, deadline));
             // Completes when the wait is interrupted. Without an error, the reply is the wait's result so far.
             let unblocked = async {
-                if interruptions.next().await {
+                let ends_with_error = interruptions.next().await;
+                if ends_with_error {
                     Found::Unblocked.into()
                 } else {
                     wait_until(Instant::now().checked_add(FINAL_QUERY_TIMEOUT)).await
@@ -639,9 +642,11 @@ impl EventLoop {
 
 impl Drop for EventLoop {
     fn drop(&mut self) {
-        // This loop has failed. Close the others too, or new connections would still be assigned to it.
+        // Without a graceful shutdown, this loop has failed or was closed abruptly. Close the other loops too, or new
+        // connections would still be assigned to this one.
         if self.close_deadline.is_none() {
-            self.shared.threads.close(true);
+            let immediately = true;
+            self.shared.threads.close(immediately);
         }
         if let Some(failover) = self.failover.take() {
             task::spawn(failover.cancel());

@@ -40,8 +40,10 @@ enum Health {
 
 /// The failover state last announced to the clients at one address of the listener.
 struct FailoverState {
-    /// The last stable master, and since when the reported master has differed from it.
-    stable_master: (PeerListener, Option<Instant>),
+    /// The master that clients were last told of, or this node at first.
+    stable_master: PeerListener,
+    /// Since when this node has reported another master than `stable_master`, or none.
+    master_differs_since: Option<Instant>,
     peers: BTreeMap<NodeId, Peer>,
 }
 
@@ -66,7 +68,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
         let subscribers_by_address = subscribers_by_address(&shared);
         states.retain(|local, _| subscribers_by_address.contains_key(local));
         for (local, subscribers) in subscribers_by_address {
-            let view = SentinelView::collect(node, local, !subscribers.is_empty()).await;
+            let needs_peers = !subscribers.is_empty();
+            let view = SentinelView::collect(node, local, needs_peers).await;
             let state = states
                 .entry(local)
                 .or_insert_with(|| FailoverState::new(view.this, node.redis().recent_listeners()));
@@ -77,10 +80,11 @@ pub(super) async fn run(shared: Arc<Shared>) {
             if state.is_demoted(now, &view) {
                 disconnect_clients(&shared, local, &subscribers);
             }
-            if let Some(new) = view.master().filter(|_| !old_masters.is_empty()) {
-                let messages =
-                    old_masters.iter().flat_map(|old| messages(&shared, *old, new.address));
-                let messages: Vec<_> = messages.collect();
+            if let Some(new_master) = view.master().filter(|_| !old_masters.is_empty()) {
+                let messages: Vec<_> = old_masters
+                    .iter()
+                    .flat_map(|old| switch_master_messages(&shared, *old, new_master.address))
+                    .collect();
                 shared
                     .threads
                     .broadcast(|| Completion::PublishedTo(subscribers.clone(), messages.clone()));
@@ -126,7 +130,9 @@ fn switch_master_messages(
 /// Closes the connections at `local`, except `subscribers`, if Sentinel clients were sent there since the last call.
 /// Ordinary clients are closed too, because they cannot be told apart from Sentinel clients.
 fn disconnect_clients(shared: &Shared, local: SocketAddr, subscribers: &[ConnectionKey]) {
-    if !shared.clients().referrals.0.lock().get_mut(&local).is_some_and(std::mem::take) {
+    let had_referrals =
+        shared.clients().referrals.0.lock().get_mut(&local).is_some_and(std::mem::take);
+    if !had_referrals {
         return;
     }
     let spared: BTreeSet<u64> = subscribers.iter().map(|key| key.id).collect();
@@ -158,7 +164,8 @@ impl FailoverState {
     fn new(this: PeerListener, recent: Vec<(NodeId, SocketAddr)>) -> Self {
         let peer =
             |(node, address)| (node, Peer { address, health: Health::Unready, worse_since: None });
-        Self { stable_master: (this, None), peers: recent.into_iter().map(peer).collect() }
+        let peers = recent.into_iter().map(peer).collect();
+        Self { stable_master: this, master_differs_since: None, peers }
     }
 
     /// Returns the addresses of the peers whose health has dropped, and stayed below the master's for `DOWN_AFTER`.
@@ -175,8 +182,8 @@ impl FailoverState {
             self.peers.entry(*node).or_insert(new).address = *address;
             reported.insert(*node, Health::of(listener));
         }
-        let (master_health, mut failed) =
-            (view.master().as_ref().map_or(Health::Gone, Health::of), BTreeSet::new());
+        let master_health = view.master().as_ref().map_or(Health::Gone, Health::of);
+        let mut failed = BTreeSet::new();
         for (node, peer) in &mut self.peers {
             // A linked peer that did not respond may be on the majority side, so keep its health until the failure
             // detector declares it down.
@@ -195,21 +202,22 @@ impl FailoverState {
 
     /// Returns the previous master's address, once this node has reported another master for long enough.
     fn replaced_master(&mut self, now: Instant, view: &SentinelView) -> Option<SocketAddr> {
-        let (stable_master, since) = &mut self.stable_master;
-        if view.master().is_some_and(|it| it.node == stable_master.node) {
-            *since = None;
+        if view.master().is_some_and(|master| master.node == self.stable_master.node) {
+            self.master_differs_since = None;
             return None;
         }
-        let is_settled = has_lasted(since, now);
-        let new = view.master().filter(|_| is_settled)?;
-        Some(std::mem::replace(&mut self.stable_master, (new, None)).0.address)
+        let is_settled = has_lasted(&mut self.master_differs_since, now);
+        let new_master = view.master().filter(|_| is_settled)?;
+        self.master_differs_since = None;
+        Some(std::mem::replace(&mut self.stable_master, new_master).address)
     }
 
     /// Whether this node does not report itself as the master. If clients were last told that it is the master, the
     /// change must also have lasted for `DOWN_AFTER`.
     fn is_demoted(&self, now: Instant, view: &SentinelView) -> bool {
-        let (stable_master, mut since) = self.stable_master;
-        view.master().is_none_or(|it| it.node != view.this.node)
-            && (stable_master.node != view.this.node || has_lasted(&mut since, now))
+        let is_master = view.master().is_some_and(|master| master.node == view.this.node);
+        let was_master = self.stable_master.node == view.this.node;
+        let mut differs_since = self.master_differs_since;
+        !is_master && (!was_master || has_lasted(&mut differs_since, now))
     }
 }

@@ -40,10 +40,11 @@ const SECTIONS: [&str; 13] = [
 pub(super) fn text(shared: &Shared, handle: &ClientHandle, wanted: Arguments<'_>) -> String {
     let is_named =
         |section: &str| wanted.iter().any(|name| section.as_bytes().eq_ignore_ascii_case(name));
-    let (everything, default) =
-        (is_named("all") || is_named("everything"), wanted.is_empty() || is_named("default"));
-    let is_requested =
-        |section: &str| everything || is_named(section) || default && section != "commandstats";
+    let wants_everything = is_named("all") || is_named("everything");
+    let wants_default = wanted.is_empty() || is_named("default");
+    let is_requested = |section: &str| {
+        wants_everything || is_named(section) || (wants_default && section != "commandstats")
+    };
     let status = shared.node().status();
     let is_partitioned = is_cluster(shared);
     let mut lines = Lines::default();
@@ -63,8 +64,8 @@ pub(super) fn text(shared: &Shared, handle: &ClientHandle, wanted: Arguments<'_>
             "cluster" => lines.line("cluster_enabled", u8::from(is_partitioned)),
             "keyspace" => write_keyspace(&mut lines, shared),
             "gossip" => write_gossip(&mut lines, &status),
-            // Each shard has a log of its own; `quorumor shards` shows them.
-            _ if is_partitioned => mode(&mut lines, handle, mode_name(shared.node())),
+            // The remaining section is `log`. A partitioned cluster has a log per shard, which `quorumor shards` shows.
+            _ if is_partitioned => write_mode(&mut lines, handle, mode_name(shared.node())),
             _ => write_log(&mut lines, handle, &status),
         }
     }
@@ -207,7 +208,8 @@ fn write_keyspace(lines: &mut Lines, shared: &Shared) {
     }
 }
 
-fn mode(lines: &mut Lines, handle: &ClientHandle, mode: &str) {
+/// Writes the consistency mode, and the guarantee that this connection's reads have in it.
+fn write_mode(lines: &mut Lines, handle: &ClientHandle, mode: &str) {
     lines.line("mode", mode);
     // `reads` describes this connection. Local reads may return older data than other clients have seen.
     let is_local = handle.reads_locally() || mode != "strong";
@@ -217,7 +219,7 @@ fn mode(lines: &mut Lines, handle: &ClientHandle, mode: &str) {
 /// Writes the section on the replicated log and the mode.
 fn write_log(lines: &mut Lines, handle: &ClientHandle, status: &Status) {
     let strong = &status.strong;
-    write_mode(lines, handle, &strong.write_mode);
+    write_mode(lines, handle, &strong.mode);
     lines.line("epoch", strong.epoch);
     lines.line("posture", strong.posture);
     lines.line("switching", u8::from(strong.switching));

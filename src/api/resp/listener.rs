@@ -93,9 +93,8 @@ impl RespListener {
         serving_count: usize,
     ) -> io::Result<Self> {
         let address = socket.local_addr()?;
-        let polls = (0..count + usize::from(count > 1))
-            .map(|_| Poll::new())
-            .collect::<io::Result<Vec<_>>>()?;
+        let loop_count = serving_count + usize::from(serving_count > 1);
+        let polls = (0..loop_count).map(|_| Poll::new()).collect::<io::Result<Vec<_>>>()?;
         // The process's reserve of file descriptors already covers one loop.
         let files = Arc::new(ExtraFiles::take(FILES_PER_LOOP * (polls.len() - 1)));
         let queues = polls.iter().map(|poll| Completions::new(poll.registry(), COMPLETIONS));
@@ -105,7 +104,8 @@ impl RespListener {
         let (exit_guard, ended) = channel::bounded(1);
 
         // If a thread fails to start, dropping `this` stops the others.
-        let this = Self { shared: Arc::clone(&loops[0].0), ended };
+        let (first_shared, _) = &loops[0];
+        let this = Self { shared: Arc::clone(first_shared), ended };
         let mut socket = Some(socket);
         node.router().register_redis(address);
         node.redis().scripts.open();
@@ -140,14 +140,16 @@ impl RespListener {
 
     /// Stops accepting, answers the requests already read, and closes all connections.
     pub async fn close(self) {
-        self.shared.threads.close(false);
+        let immediately = false;
+        self.shared.threads.close(immediately);
         let _ = self.ended.recv().await;
     }
 }
 
 impl Drop for RespListener {
     fn drop(&mut self) {
-        self.shared.threads.close(true);
+        let immediately = true;
+        self.shared.threads.close(immediately);
     }
 }
 

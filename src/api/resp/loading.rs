@@ -61,9 +61,11 @@ impl LoadingGate {
             return Gate::Execute;
         }
         let reads = command.flags.has(Flags::READONLY);
-        let overwrites = command.verb == Verb::Set && argument_count == 3;
-        let updates = command.may_write() && !overwrites || command.verb == Verb::Exec;
-        let need = match (reads, updates) {
+        // A plain `SET key value` does not depend on the current value, so it need not wait. Any other write may.
+        let is_plain_set = command.verb == Verb::Set && argument_count == 3;
+        let may_read_and_write =
+            (command.may_write() && !is_plain_set) || command.verb == Verb::Exec;
+        let need = match (reads, may_read_and_write) {
             (false, false) => Need::Nothing,
             (true, _) if client.reads_locally() => Need::StaleValue,
             _ => Need::Value,

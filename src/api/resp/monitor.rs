@@ -18,11 +18,19 @@ use crate::lock::Mutex;
 /// A command is cut off after about this many bytes, so that one large value does not disconnect every monitor.
 const COMMAND_BYTES_MAX: usize = 1 << 20;
 
-/// The monitoring clients, and the lines that they have not been sent.
+/// The clients of a listener that run `MONITOR`.
 #[derive(Debug, Default)]
 pub(super) struct Monitors {
+    /// Whether there is any such client. It can be read without the lock.
     is_active: AtomicBool,
-    state: Mutex<(Vec<ConnectionKey>, Replies)>,
+    state: Mutex<MonitorState>,
+}
+
+#[derive(Debug, Default)]
+struct MonitorState {
+    clients: Vec<ConnectionKey>,
+    /// The encoded lines that the clients have not been sent yet.
+    lines: Replies,
 }
 
 impl Monitors {
@@ -33,7 +41,7 @@ impl Monitors {
 
     /// Starts or stops monitoring by a client.
     pub(super) fn set_monitoring(&self, client: ConnectionKey, is_monitoring: bool) {
-        let (clients, lines) = &mut *self.state.lock();
+        let MonitorState { clients, lines } = &mut *self.state.lock();
         clients.retain(|it| *it != client);
         clients.extend(is_monitoring.then_some(client));
         if clients.is_empty() {
@@ -47,21 +55,19 @@ impl Monitors {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (seconds, micros) = (now.as_secs(), now.subsec_micros());
         let (database, address) = (client.database(), client.peer_address());
-        self.state
-            .lock()
-            .1
-            .simple(&format!("{seconds}.{micros:06} [{database} {address}]{quoted}"));
+        let mut state = self.state.lock();
+        state.lines.simple(&format!("{seconds}.{micros:06} [{database} {address}]{quoted}"));
     }
 
     /// Passes the gathered lines to the event loops.
     pub(super) fn send(&self, threads: &Threads) {
         let Some(mut state) = self.is_active().then(|| self.state.lock()) else { return };
-        let lines = std::mem::take(&mut state.1);
+        let lines = std::mem::take(&mut state.lines);
         if !lines.is_empty() {
             threads.broadcast(|| {
                 let mut copy = Box::<Replies>::default();
                 copy.append(&lines);
-                Completion::Monitored(state.0.clone(), copy)
+                Completion::Monitored(state.clients.clone(), copy)
             });
         }
     }

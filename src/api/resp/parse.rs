@@ -72,6 +72,9 @@ const SCRATCH_KEPT_BYTES_MAX: usize = 512;
 /// Look-ahead for prefetching stops at a request with more arguments, which is not worth parsing twice.
 const LOOKAHEAD_ARGUMENTS_MAX: u32 = 32;
 
+/// The most digits of a count or length that the fast path parses. Any such number fits a `u32`.
+const SHORT_NUMBER_DIGITS_MAX: usize = 9;
+
 /// Why a client's bytes are not a valid request. The texts match Redis'.
 ///
 /// All variants but the last are the client's fault, and all end the connection.
@@ -495,15 +498,17 @@ fn parse_short_number_line(input: &[u8], offset: usize) -> Option<(u32, usize)> 
 /// The general case of `parse_short_number_line`. `rest` is the input from `offset` on.
 fn parse_longer_number_line(rest: &[u8], offset: usize) -> Option<(u32, usize)> {
     let mut number = 0_u32;
-    for (index, &byte) in rest.iter().take(10).enumerate() {
+    // Look at one byte more than the longest number, which must be the CR.
+    for (index, &byte) in rest.iter().take(SHORT_NUMBER_DIGITS_MAX + 1).enumerate() {
         let digit = byte.wrapping_sub(b'0');
-        if digit <= 9 && index < 9 {
+        if digit <= 9 && index < SHORT_NUMBER_DIGITS_MAX {
             number = number * 10 + u32::from(digit);
             continue;
         }
-        let ended = byte == b'\r' && rest.get(index + 1) == Some(&b'\n');
-        let canonical = index == 1 || (index > 1 && rest[0] != b'0');
-        return (ended && canonical).then_some((number, offset + index + 2));
+        let ends_line = byte == b'\r' && rest.get(index + 1) == Some(&b'\n');
+        // There is at least one digit, and no leading zero.
+        let is_canonical = index == 1 || (index > 1 && rest[0] != b'0');
+        return (ends_line && is_canonical).then_some((number, offset + index + 2));
     }
     None
 }

@@ -62,7 +62,7 @@ pub(super) fn publish(
     arguments: Arguments<'_>,
     replies: &mut Replies,
 ) {
-    if let Some(published) = published(arguments, replies) {
+    if let Some(published) = parse_publish(arguments, replies) {
         replies.count(subscriptions.receivers(&published.channel).len());
         messages.push(published);
     }
@@ -80,12 +80,21 @@ pub(super) enum SubscriptionKind {
 }
 
 impl SubscriptionKind {
-    /// Returns the first elements of the subscribe and unsubscribe confirmations.
-    fn confirmations(self) -> (&'static str, &'static str) {
+    /// Returns the first element of the reply that confirms a subscription.
+    fn subscribe_reply_name(self) -> &'static str {
         match self {
-            Self::Channel => ("subscribe", "unsubscribe"),
-            Self::Pattern => ("psubscribe", "punsubscribe"),
-            Self::Shard => ("ssubscribe", "sunsubscribe"),
+            Self::Channel => "subscribe",
+            Self::Pattern => "psubscribe",
+            Self::Shard => "ssubscribe",
+        }
+    }
+
+    /// Returns the first element of the reply that confirms the end of a subscription.
+    fn unsubscribe_reply_name(self) -> &'static str {
+        match self {
+            Self::Channel => "unsubscribe",
+            Self::Pattern => "punsubscribe",
+            Self::Shard => "sunsubscribe",
         }
     }
 }
@@ -239,7 +248,7 @@ impl Subscriptions {
                 subscribed.names_mut(kind).insert(name.clone());
             }
             replies.push(3);
-            replies.bulk(kind.confirmations().0);
+            replies.bulk(kind.subscribe_reply_name());
             replies.bulk(&name);
             replies.count(subscribed.confirmation_count(kind));
         }
@@ -257,7 +266,7 @@ impl Subscriptions {
         names: Arguments<'_>,
         replies: &mut Replies,
     ) {
-        let confirmation = kind.confirmations().1;
+        let confirmation = kind.unsubscribe_reply_name();
         let mut table = self.0.lock();
         let mut unsubscribe_from = |name: &[u8], subscribed: &mut ClientSubscriptions| {
             if subscribed.names_mut(kind).remove(name) {
@@ -378,7 +387,8 @@ mod tests {
             }
             let bytes = model.iter().map(|(_, name, _)| SUBSCRIPTION_BYTES + 2 * name.len());
             assert_eq!(table.bytes, bytes.sum::<usize>());
-            let names: BTreeSet<_> = model.iter().map(|(is, name, _)| (*is, name)).collect();
+            let names: BTreeSet<_> =
+                model.iter().map(|(is_channel, name, _)| (*is_channel, name)).collect();
             assert_eq!(table.channels.len() + table.patterns.len(), names.len());
         }
         for (is_channel, name, id) in model {

@@ -36,9 +36,12 @@ impl SequentialStore {
                 match call.step(WallTime(now), None).unwrap() {
                     Err(error) => replies.error(error.text(command.name)),
                     Ok(step) => {
-                        let is_faulty =
+                        // The `DENYOOM` flag must agree with the step, except for a command with invalid arguments,
+                        // which writes nothing.
+                        let has_invalid_arguments =
                             matches!(step, Step::Operation(Operation::Keys(Keys::Faulty { .. })));
-                        let may_grow = command.flags.has(command::Flags::DENYOOM) && !is_faulty;
+                        let may_grow =
+                            command.flags.has(command::Flags::DENYOOM) && !has_invalid_arguments;
                         assert_eq!(step.may_grow(), may_grow, "{step:?}");
                         self.apply(&Task::new(Context::default(), step), now, &mut replies);
                     }
@@ -50,10 +53,12 @@ impl SequentialStore {
 
     /// Executes a task after a round trip through the log's encoding, checks the cells that it writes, and merges them.
     fn apply(&mut self, task: &Task<'_>, now: u64, replies: &mut Replies) {
-        let bytes = task.encode(false);
+        let is_memory_full = false;
+        let bytes = task.encode(is_memory_full);
         let task = Task::decode(&bytes).unwrap();
+        // `dice` is the seed for the command's random choices.
         let moment = Moment { wall: WallTime(now), dice: self.lamport };
-        let executed = task.execute(&self.store, moment, Mode::Strong, Origin(1), false);
+        let executed = task.execute(&self.store, moment, Mode::Strong, Origin(1), is_memory_full);
         assert!(task.step.is_write() || executed.cells.is_empty(), "{task:?}");
         let first_seq = self.lamport + 1;
         self.lamport += executed.cells.len() as u64;

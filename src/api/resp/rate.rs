@@ -44,7 +44,7 @@ mod tests {
     fn the_rate_covers_the_time_since_the_last_sample() {
         let start = Instant::now();
         let rate = Rate::new(start);
-        let at = |millis, count| rate.per_second(start + Duration::from_millis(millis), count);
+        let rate_at = |millis, count| rate.per_second(start + Duration::from_millis(millis), count);
         assert_eq!(
             [rate_at(500, 100), rate_at(2_000, 400), rate_at(2_100, 9_000), rate_at(4_000, 400)],
             [0, 200, 200, 0]

@@ -79,12 +79,12 @@ impl Recorder {
         disposition: RequestDisposition,
         arguments: Arguments<'_>,
         replies: &Replies,
-        start: (usize, usize),
+        (reply_offset, deferred_index): (usize, usize),
     ) {
         let began = std::mem::replace(&mut self.began, Instant::now());
-        let reply = replies.as_bytes().get(start.0..).unwrap_or_default();
+        let reply = replies.as_bytes().get(reply_offset..).unwrap_or_default();
         let is_error = reply.first() == Some(&b'-');
-        let quoted = |command| {
+        let monitor_text = |command| {
             shared.monitors.is_active().then(|| monitor::quote(command, arguments)).flatten()
         };
         let command = match disposition {
@@ -93,7 +93,7 @@ impl Recorder {
                 return record_rejected(shared, Some(command), reply);
             }
             RequestDisposition::Queued(command) => {
-                return self.queued.push((command, quoted(command)));
+                return self.queued.push((command, monitor_text(command)));
             }
             RequestDisposition::Rejected(command) => {
                 return record_rejected(shared, command, reply);
@@ -102,17 +102,16 @@ impl Recorder {
         if !self.queued.is_empty() {
             self.end_transaction(shared, client, command.verb, is_error);
         }
-        if let Some(quoted) = quoted(command) {
-            shared.monitors.feed(client, &quoted);
+        if let Some(quoted) = monitor_text(command) {
+            shared.monitors.add_line(client, &quoted);
         }
-        if let Some(token) = replies.deferred_token(start.1) {
-            let is_logged = shared.slowlog.threshold_micros() >= 0;
-            let excerpt = is_logged.then(|| Excerpt::of(command, arguments));
-            let arguments = arguments.len();
+        if let Some(token) = replies.deferred_token(deferred_index) {
+            let is_slowlog_on = shared.slowlog.threshold_micros() >= 0;
+            let excerpt = is_slowlog_on.then(|| Excerpt::of(command, arguments));
             return self.pending.push_back(Pending {
                 token,
                 command,
-                argument_count: arguments,
+                argument_count: arguments.len(),
                 began,
                 excerpt,
             });

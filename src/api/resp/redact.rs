@@ -19,9 +19,10 @@ pub(super) fn redacted<'a>(
         // misplaced password stays hidden too.
         Verb::Hello => {
             let is_credential =
-                (1..=2).any(|back| index > back && argument_is(index - back, b"auth"));
+                (1..=2).any(|distance| index > distance && argument_is(index - distance, b"auth"));
+            let is_version = index == 1 && arguments.at(1).len() == 1;
             let is_harmless = index == 0
-                || index == 1 && arguments.at(1).len() == 1
+                || is_version
                 || argument_is(index, b"auth")
                 || argument_is(index, b"setname")
                 || argument_is(index - 1, b"setname");

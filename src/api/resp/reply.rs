@@ -15,6 +15,9 @@ use crate::protocol::boundary::Reply;
 use crate::protocol::operation::{Answer, score};
 use crate::protocol::wire::outcome::{Outcome, Token};
 
+/// Enough bytes for a bulk string's length line and its final CRLF.
+const BULK_FRAMING_BYTES: usize = 24;
+
 /// The version of the protocol that a connection has agreed on with `HELLO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
@@ -221,8 +224,8 @@ impl Replies {
     #[inline]
     pub fn bulk(&mut self, bytes: impl AsRef<[u8]>) {
         let bytes = bytes.as_ref();
-        // Reserve space for the length line and CRLF too, so that the buffer grows at most once.
-        self.bytes.reserve(bytes.len() + 24);
+        // Reserve space for the framing too, so that the buffer grows at most once.
+        self.bytes.reserve(bytes.len() + BULK_FRAMING_BYTES);
         self.length_header(b'$', bytes.len());
         self.bytes.extend_from_slice(bytes);
         self.bytes.extend_from_slice(b"\r\n");
@@ -257,14 +260,14 @@ impl Replies {
     /// Writes the header of an array of `length` elements.
     #[inline]
     pub fn array(&mut self, length: usize) {
-        self.length(b'*', length);
+        self.length_header(b'*', length);
     }
 
     /// Writes the header of a map of `pairs` entries; in RESP2, of a flat array of keys and values.
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {
             Protocol::Resp2 => self.array(pairs * 2),
-            Protocol::Resp3 => self.length(b'%', pairs),
+            Protocol::Resp3 => self.length_header(b'%', pairs),
         }
     }
 
@@ -287,7 +290,7 @@ impl Replies {
     pub fn set(&mut self, length: usize) {
         match self.protocol {
             Protocol::Resp2 => self.array(length),
-            Protocol::Resp3 => self.length(b'~', length),
+            Protocol::Resp3 => self.length_header(b'~', length),
         }
     }
 
@@ -295,7 +298,7 @@ impl Replies {
     pub fn push(&mut self, length: usize) {
         match self.protocol {
             Protocol::Resp2 => self.array(length),
-            Protocol::Resp3 => self.length(b'>', length),
+            Protocol::Resp3 => self.length_header(b'>', length),
         }
     }
 
@@ -364,8 +367,8 @@ impl Replies {
     }
 
     #[inline]
-    fn length(&mut self, kind: u8, length: usize) {
-        self.header(kind, i64::try_from(length).unwrap_or(i64::MAX));
+    fn length_header(&mut self, type_byte: u8, length: usize) {
+        self.header(type_byte, i64::try_from(length).unwrap_or(i64::MAX));
     }
 
     /// Writes a line with a type byte and a number, such as `*3` or `:-1`.

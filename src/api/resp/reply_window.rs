@@ -9,6 +9,12 @@ const DEFERRED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The approximate memory overhead of a deferred reply, beyond its own bytes.
 const DEFERRED_OVERHEAD_BYTES: usize = 256;
 
+/// How many replies a new client may have in flight.
+const INITIAL_LIMIT: usize = 16;
+
+/// Each reply lowers the estimated size by this fraction of it (one eighth), unless the reply itself is longer.
+const DECAY_DIVISOR: usize = 8;
+
 /// Estimates the size of a client's deferred replies, and from that how many may be in flight. All of them can be in
 /// memory before the client reads the first.
 #[derive(Debug)]
@@ -19,15 +25,15 @@ pub(super) struct ReplyWindow {
 
 impl Default for ReplyWindow {
     fn default() -> Self {
-        Self { estimated_reply_bytes: DEFERRED_BYTES_MAX / 16 }
+        Self { estimated_reply_bytes: DEFERRED_BYTES_MAX / INITIAL_LIMIT }
     }
 }
 
 impl ReplyWindow {
     /// Records the length of a reply.
     pub(super) fn record(&mut self, bytes: usize) {
-        self.estimated_reply_bytes =
-            bytes.max(self.estimated_reply_bytes - self.estimated_reply_bytes / 8);
+        let decayed = self.estimated_reply_bytes - self.estimated_reply_bytes / DECAY_DIVISOR;
+        self.estimated_reply_bytes = bytes.max(decayed);
     }
 
     /// Returns how many deferred replies may be in flight at once.

@@ -43,9 +43,9 @@ impl RetryGuard {
         remainder: PipelineRemainder,
     ) {
         self.has_effect |= has_effect;
-        if !self.withheld.is_empty()
-            || !self.has_replied && RETRYABLE_CODES.iter().any(|code| replies.starts_with(code))
-        {
+        let starts_with_retryable_error =
+            !self.has_replied && RETRYABLE_CODES.iter().any(|code| replies.starts_with(code));
+        if !self.withheld.is_empty() || starts_with_retryable_error {
             self.withhold(replies, remainder);
         }
         self.has_replied |= !replies.is_empty();

@@ -109,7 +109,8 @@ pub(super) fn script_of(
         return find_cached(scripts, source_or_sha).ok_or(NOSCRIPT).map(Some);
     }
     let script = compile(scripts, source_or_sha)?;
-    scripts.insert(Arc::clone(&script), false);
+    let is_from_script_load = false;
+    scripts.insert(Arc::clone(&script), is_from_script_load);
     Ok(Some(script))
 }
 
@@ -154,7 +155,8 @@ fn execute_subcommand(
         "load" => match compile(scripts, rest.at(0)) {
             Ok(script) => {
                 let sha = Answer::bulk(script.sha());
-                return Some((scripts.insert(script, true), sha));
+                let is_from_script_load = true;
+                return Some((scripts.insert(script, is_from_script_load), sha));
             }
             Err(error) => replies.error(error.text(command.name)),
         },

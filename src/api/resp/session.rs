@@ -496,29 +496,37 @@ impl Session {
             self.transaction.queue(batch, context, command, arguments, replies);
             return SessionFlow::Continue;
         }
-        if !shared.waiting.is_empty() && !self.may_run_now(shared, Call { command, arguments }) {
+        let call = Call { command, arguments };
+        let has_blocked_clients = !shared.waiting.is_empty();
+        if has_blocked_clients && !self.may_run_now(shared, call) {
             return SessionFlow::Retry;
         }
-        let call = Call { command, arguments };
-        let may_wait = blocking::may_wait(command, arguments)
-            || call.is_async_flush() && batch.requests.router.mode() == Mode::Eventual;
-        if self.in_flight.has_select && (may_wait || command.verb == Verb::Select) {
+        // An asynchronous flush in eventual mode runs in the background, like a blocking command.
+        let may_block = blocking::may_block(command, arguments)
+            || (call.is_async_flush() && batch.requests.router.mode() == Mode::Eventual);
+        // If a transaction in flight has selected a database, the selection is undone if it aborts. These commands
+        // depend on the selection, so they wait for its outcome.
+        if self.in_flight.has_select && (may_block || command.verb == Verb::Select) {
             return SessionFlow::Retry;
-        } else if may_wait {
-            self.block(shared, batch, call, replies);
+        }
+        if may_block {
+            self.prepare_blocking(shared, batch, call, replies);
             return if self.blocking.is_some() {
                 SessionFlow::Block
             } else {
                 SessionFlow::Continue
             };
-        } else if command.is_operation() || matches!(command.verb, Verb::Exec | Verb::Watch) {
+        }
+        if command.is_operation() || matches!(command.verb, Verb::Exec | Verb::Watch) {
             return self
                 .submit(shared, batch, call, replies)
                 .unwrap_or_else(|Busy| self.wait_for_lock());
-        } else if !self.in_flight.is_empty() && command.waits_for_earlier_commands() {
+        }
+        if !self.in_flight.is_empty() && command.waits_for_earlier_commands() {
             return SessionFlow::Retry;
-        } else if matches!(command.verb, Verb::Publish | Verb::Info) && batch.ensure_free().is_err()
-        {
+        }
+        // These commands lock the shard later on. If the lock is taken, hold them instead of blocking the event loop.
+        if matches!(command.verb, Verb::Publish | Verb::Info) && batch.ensure_free().is_err() {
             return self.wait_for_lock();
         }
         self.execute_in_batch(shared, batch, command, arguments, replies)
@@ -614,7 +622,8 @@ impl Session {
             Verb::Reset => self.reset(shared, replies),
             Verb::Info => replies.verbatim(&info::text(shared, &self.handle, arguments.skip(1))),
             _ if matches!(command.run, Some(Run::Script)) => {
-                scripts::answer(shared, Call { command, arguments }, false, replies)
+                let is_in_transaction = false;
+                scripts::answer(shared, Call { command, arguments }, is_in_transaction, replies)
             }
             Verb::Role => extensions::role(replies),
             Verb::Subscribe | Verb::Psubscribe | Verb::Unsubscribe | Verb::Punsubscribe => {
@@ -691,7 +700,7 @@ impl Session {
             replies.error("ERR value is not an integer or out of range");
             return SessionFlow::Continue;
         };
-        let Some(parse_timeout) = extensions::parse_timeout(arguments.at(2), replies) else {
+        let Some(timeout) = extensions::parse_timeout(arguments.at(2), replies) else {
             return SessionFlow::Continue;
         };
         let dot = self.writes.last().map(|write| write.dot);

@@ -72,7 +72,8 @@ impl CommandStats {
     }
 
     fn new(command: &Command) -> Self {
-        let has_keys = command.keys.0 > 0 || command.flags.has(Flags::MOVABLE_KEYS);
+        let (first_key, _, _) = command.keys;
+        let has_keys = first_key > 0 || command.flags.has(Flags::MOVABLE_KEYS);
         let hit_rule = match command.name {
             _ if !command.flags.has(Flags::READONLY) || !has_keys => HitRule::None,
             "mget" => HitRule::Each,
@@ -214,7 +215,7 @@ impl Stats {
     pub(super) fn add(&self, other: &Self) {
         for (address, own) in &self.commands {
             let pairs = own.counters().into_iter().zip(other.commands[address].counters());
-            pairs.for_each(|(own, other)| own.add(other.get()));
+            pairs.for_each(|(sum, addend)| sum.add(addend.get()));
         }
         for (code, count) in other.errors.lock().iter() {
             *self.errors.lock().entry(code.clone()).or_default() += count;

@@ -314,8 +314,8 @@ fn commands_require_authentication() {
     let mut client = Client::connect(&listener);
     client.send("HELLO 3 AUTH default secret\r\n").expect_reply("%7\r\n", "HELLO with AUTH");
     assert_eq!(listener.counters().authentication_failures, 4);
-    let open = open(Settings::default());
-    Client::connect(&open)
+    let without_password = start_listener(Settings::default());
+    Client::connect(&without_password)
         .check("AUTH x", "-ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?\r\n")
         .check("AUTH default x", "+OK\r\n")
         .check("AUTH other x", wrong);

@@ -58,7 +58,8 @@ impl Threads {
     /// Returns the index of the serving loop with the fewest connections.
     pub(super) fn least_loaded(&self) -> usize {
         let load = |index: &usize| self.all[*index].connections.load(Ordering::Relaxed);
-        (self.all.len() - self.serving().len()..self.all.len()).min_by_key(load).unwrap_or_default()
+        let first_serving = self.all.len() - self.serving().len();
+        (first_serving..self.all.len()).min_by_key(load).unwrap_or_default()
     }
 
     /// The sum of a counter over all loops.
@@ -75,8 +76,9 @@ impl Threads {
 
     /// Makes these connections retry the commands that had to wait until blocked clients were served.
     pub(super) fn resume(&self, keys: &[ConnectionKey]) {
-        for keys in keys.chunk_by(|one, next| one.thread == next.thread) {
-            self.all[keys[0].thread].completions.push(Completion::Resumed(keys.to_vec()));
+        for same_loop in keys.chunk_by(|one, next| one.thread == next.thread) {
+            let thread = &self.all[same_loop[0].thread];
+            thread.completions.push(Completion::Resumed(same_loop.to_vec()));
         }
     }
 

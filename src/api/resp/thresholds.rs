@@ -70,7 +70,8 @@ impl Threshold {
 
     /// Parses a new value, or returns Redis' error text.
     pub(super) fn parse(self, value: &[u8]) -> Result<i64, String> {
-        match THRESHOLDS[self.0].2 {
+        let (_, _, range) = THRESHOLDS[self.0];
+        match range {
             Range::Between(min, max) => parse_bounded(value, min, max),
             Range::Bytes => parse_memory(value)
                 .and_then(|bytes| i64::try_from(bytes).ok())

@@ -128,8 +128,9 @@ impl BlockedClients {
             awaited.push((b"", WaiterClass::Reader));
         }
         let buckets: Vec<_> = awaited.iter().map(|(key, _)| self.bucket(key)).collect();
-        for count in buckets.iter().map(|index| &self.buckets[*index]).chain([&self.count]) {
-            count.fetch_add(1, Ordering::Relaxed);
+        for counter in buckets.iter().map(|index| &self.buckets[*index]).chain([&self.waiter_count])
+        {
+            counter.fetch_add(1, Ordering::Relaxed);
         }
         let keys = awaited.into_iter().map(|(key, class)| (database.stored(key).into(), class));
         let (sender, results) = channel::unbounded();
@@ -218,10 +219,9 @@ impl Drop for WaitQueueEntry {
     fn drop(&mut self) {
         let waiting = &self.waiting;
         waiting.update(|table| table.leave(self.arrival));
-        for count in
-            self.buckets.iter().map(|index| &waiting.buckets[*index]).chain([&waiting.count])
-        {
-            count.fetch_sub(1, Ordering::Relaxed);
+        let bucket_counters = self.buckets.iter().map(|index| &waiting.buckets[*index]);
+        for counter in bucket_counters.chain([&waiting.waiter_count]) {
+            counter.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -246,16 +246,18 @@ impl Precedence {
             return true;
         }
         let mut table = waiting.table.lock();
-        let databases = || Database::all().filter(|it| touched.spans_databases || *it == database);
-        let stored = |key| databases().map(move |it| StoredKeyName::from(it.stored(key)));
+        let databases = || {
+            Database::all().filter(|candidate| touched.spans_databases || *candidate == database)
+        };
+        let stored_names = |key| databases().map(move |it| StoredKeyName::from(it.stored(key)));
         let names: Vec<StoredKeyName> = if touched.affects_all_keys {
             table.key_names()
         } else {
-            touched.keys.iter().copied().flat_map(stored).collect()
+            touched.keys.iter().copied().flat_map(stored_names).collect()
         };
         let (arrival, append) = (self.arrival.unwrap_or(table.next_arrival()), append_of(call));
         self.is_held = !waiting.try_become_owner(client)
-            || names.iter().any(|name| table.hold(name, arrival, client, append));
+            || names.iter().any(|name| table.hold_if_needed(name, arrival, client, append));
         if self.is_held {
             self.arrival = Some(arrival);
         } else if touched.may_feed {
@@ -365,9 +367,11 @@ fn awaited_keys<'a>(call: Call<'_, 'a>) -> Vec<(&'a [u8], WaiterClass)> {
         "xreadgroup" => WaiterClass::Group(consumer_group_of(arguments).into()),
         _ => WaiterClass::Sorted,
     };
-    let moves = matches!(command.name, "blmove" | "brpoplpush");
-    let class = |index| if moves && index == 1 { WaiterClass::Destination } else { class.clone() };
-    keys.into_iter().enumerate().map(|(index, key)| (key, class(index))).collect()
+    let has_destination = matches!(command.name, "blmove" | "brpoplpush");
+    let class_of_key = |index| {
+        if has_destination && index == 1 { WaiterClass::Destination } else { class.clone() }
+    };
+    keys.into_iter().enumerate().map(|(index, key)| (key, class_of_key(index))).collect()
 }
 
 /// Returns the consumer group that an `XREADGROUP` names.

@@ -74,7 +74,7 @@ pub(super) fn serve(shared: &Shared, name: &[u8]) -> Result<(), String> {
     running.insert(channel.clone(), sender);
     let (watch_channels, subscriptions) =
         (Arc::clone(&shared.watch_channels), Arc::downgrade(&shared.subscriptions));
-    let abandoned = abandoned(watch_channels, subscriptions, channel.clone());
+    let unsubscribed = until_unsubscribed(watch_channels, subscriptions, channel.clone());
     let (admin, threads) = (Arc::clone(shared.node().admin()), Arc::clone(&shared.threads));
     task::spawn(future::or(unsubscribed, async move {
         let publisher =

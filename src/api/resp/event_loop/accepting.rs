@@ -22,6 +22,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// is admitted or rejected.
 const ACCEPTED_MAX: usize = 16;
 
+/// How many unanswered keepalive probes close a connection. As in Redis, they are spread over one more `KEEPALIVE`.
+const KEEPALIVE_PROBES: u32 = 3;
+
 /// The error for a remote client in protected mode. It follows Redis' text where that applies, and must be a single
 /// line.
 const PROTECTED_MODE_ERROR: &str = "-DENIED Quorumor is running in protected mode because protected mode is \
@@ -82,8 +85,10 @@ impl EventLoop {
         // Send replies without delay, and detect dead clients by keepalive. The socket still works if these options
         // fail.
         let _ = stream.set_nodelay(true);
-        let keepalive =
-            TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
+        let keepalive = TcpKeepalive::new()
+            .with_time(KEEPALIVE)
+            .with_interval(KEEPALIVE / KEEPALIVE_PROBES)
+            .with_retries(KEEPALIVE_PROBES);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
 
         // Count the connection against the process's limit on open files.

@@ -101,6 +101,6 @@ fn end_of_quotes(rest: &[u8]) -> Result<&[u8], ProtocolError> {
 fn hex_digit(digit: u8) -> u8 {
     match digit {
         b'0'..=b'9' => digit - b'0',
-        _ => (digit | 0x20).wrapping_sub(b'a') + 10,
+        _ => digit.to_ascii_lowercase().wrapping_sub(b'a') + 10,
     }
 }

@@ -113,8 +113,8 @@ proptest! {
         requests.space(&Buffers::new()).unwrap()[..bytes.len()].copy_from_slice(&bytes);
         requests.filled(bytes.len());
         for done in 0..sent.len() {
-            let previewed: Vec<_> = requests.peek_upcoming().map(|it| (it.key, it.last)).collect();
-            let expected = sent[done..].iter().map(|it| (&it[1][..], &it[it.len() - 1][..]));
+            let previewed: Vec<_> = requests.peek_upcoming().map(|hint| (hint.key, hint.last)).collect();
+            let expected = sent[done..].iter().map(|request| (&request[1][..], &request[request.len() - 1][..]));
             prop_assert!(previewed.starts_with(&expected.collect::<Vec<_>>()));
             prop_assert_eq!(requests.next(Trust::Authenticated).unwrap().unwrap().at(1), &sent[done][1]);
         }
@@ -237,7 +237,7 @@ fn declared_lengths_allocate_nothing() {
     let (decoded, error, requests) = decode(bytes, &[], Trust::Authenticated);
     assert_eq!((decoded, error), (vec![], None));
     assert_eq!(requests.outstanding(), bytes.len());
-    assert!(requests.memory_bytes() < 256, "parked at its own size");
+    assert!(requests.memory_bytes() < 256, "the partial request has a buffer of its own size");
 }
 
 /// Arguments that are valid individually but exceed the request limit together are refused at the length line, before

@@ -49,7 +49,9 @@ impl Session {
         let Ok((shard, dot)) = write.map_err(|error| replies.error(error)) else {
             return SessionFlow::Continue;
         };
-        let Some(timeout) = timeout(arguments.at(2), replies) else { return SessionFlow::Continue };
+        let Some(timeout) = parse_timeout(arguments.at(2), replies) else {
+            return SessionFlow::Continue;
+        };
         self.wait_target.shard = Some(shard);
         SessionFlow::Wait(Wait { until: Until::Here(dot), timeout })
     }
@@ -99,7 +101,7 @@ pub(super) fn reply_holders(
     replies: &mut Replies,
 ) {
     replies.array(holders.len());
-    for (at, holder) in holders.iter().enumerate() {
+    for (index, holder) in holders.iter().enumerate() {
         replies.map(5);
         replies.bulk("node");
         replies.bulk(holder.node.to_string());
@@ -111,8 +113,9 @@ pub(super) fn reply_holders(
             Some(false) => "lacks",
             None => "silent",
         });
-        let ago = arrivals.get(at).copied().flatten().map(|at| at.elapsed());
-        for (name, time) in [("answered-after-us", holder.after), ("arrived-us-ago", ago)] {
+        let since_arrival = arrivals.get(index).copied().flatten().map(|arrival| arrival.elapsed());
+        for (name, time) in [("answered-after-us", holder.after), ("arrived-us-ago", since_arrival)]
+        {
             replies.bulk(name);
             match time {
                 Some(time) => replies.integer(i64::try_from(time.as_micros()).unwrap_or(i64::MAX)),
@@ -133,14 +136,14 @@ pub(super) fn why(
     if arguments.len() > 3 {
         return replies.error("ERR wrong number of arguments for 'quorumor.why' command");
     }
-    let (key, name, wall) = (arguments.at(1), arguments.get(2), batch.now);
-    let stored = handle.database().stored(key);
+    let (key, field, wall) = (arguments.at(1), arguments.get(2), batch.now);
+    let stored_key = handle.database().stored(key);
     let (node, shard) = (shared.node(), shared.node().host().shards().shard_of(key));
     batch.unlock();
     let Some(replica) = node.router().serving_replica(shard) else {
         let topology = node.redis().topology(handle.local_address());
-        let holder =
-            topology.and_then(|it| it.shards.get(usize::from(shard.0))?.reachable().next());
+        let holder = topology
+            .and_then(|topology| topology.shards.get(usize::from(shard.0))?.reachable().next());
         let advice = match holder.and_then(|holder| holder.address) {
             Some(address) => format!("ask the node at {address}"),
             None => "ask a node that `quorumor shards` lists for it".to_owned(),
@@ -149,7 +152,7 @@ pub(super) fn why(
             "ERR the key is in shard {shard}, which this node does not hold: {advice}"
         ));
     };
-    let why = replica.lock().shard().why(node.now(), wall, &stored, name);
+    let why = replica.lock().shard().why(node.now(), wall, &stored_key, field);
     reply_why(key, shard, WriteIdFormat::of(node), &why, replies);
 }
 

@@ -39,7 +39,8 @@ impl Session {
         let access = Access::of_command(call.command);
         let accepts_stale = access == Access::Read && self.handle.reads_locally();
         let path = order::path(access, accepts_stale, batch.place());
-        let Some(in_flight) = self.in_flight.admit(access, path, batch.lock_number()) else {
+        let Some(in_flight_if_deferred) = self.in_flight.admit(access, path, batch.lock_number())
+        else {
             return Ok(SessionFlow::Retry);
         };
         let database = self.handle.database();
@@ -73,7 +74,7 @@ impl Session {
         };
         // Only a deferred task counts as in flight. A refused write therefore does not delay the reads that follow it.
         if is_deferred? {
-            self.in_flight = in_flight;
+            self.in_flight = in_flight_if_deferred;
             // Only an `EXEC` that contains a `SELECT` can have changed the database.
             self.in_flight.has_select = self.handle.database() != database;
         }

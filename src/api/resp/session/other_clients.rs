@@ -62,7 +62,7 @@ impl Session {
         replies: &mut Replies,
     ) -> SessionFlow {
         let killed = shared.clients().close_matching(filters, &self.handle);
-        let (answer, others) = (killed.answer, killed.others);
+        let (answer, targets) = (killed.answer, killed.others);
         if targets.is_empty() {
             answer.write(replies);
         } else {

@@ -346,7 +346,9 @@ impl Session {
         match submitted {
             Submitted::Later(token) => {
                 shared.outbox.defer(token, std::mem::take(&mut keyless.published));
-                replies.reserve(token, move |it, replies| drop(keyless.write(it, replies)));
+                // The outbox publishes the messages when the outcome arrives, so drop those that `write` returns.
+                replies
+                    .reserve(token, move |outcome, replies| drop(keyless.write(outcome, replies)));
                 Ok(true)
             }
             Submitted::Done(outcome) => {
@@ -389,13 +391,19 @@ impl Session {
                     (_, Verb::Ping) => self.ping(arguments, &mut reply),
                     (_, Verb::Echo) => reply.bulk(arguments.at(1)),
                     (_, Verb::Publish) => {
-                        let published = pubsub::published(arguments, &mut reply)?;
+                        let published = pubsub::parse_publish(arguments, &mut reply)?;
                         reply.count(shared.subscriptions.receivers(&published.channel).len());
                         keyless.published.push(published);
                     }
                     _ if matches!(command.run, Some(Run::Script)) => {
                         batch.unlock();
-                        scripts::answer(shared, Call { command, arguments }, true, &mut reply);
+                        let is_in_transaction = true;
+                        scripts::answer(
+                            shared,
+                            Call { command, arguments },
+                            is_in_transaction,
+                            &mut reply,
+                        );
                     }
                     _ => {
                         batch.unlock();
@@ -417,7 +425,9 @@ impl Session {
 impl KeylessResults {
     /// Adds an empty reply buffer for the command at this index.
     fn add(&mut self, index: usize, session: &Session) -> &mut Replies {
-        &mut self.replies.push_mut((index, Replies::new(Vec::new(), session.protocol()))).1
+        let (_, reply) =
+            self.replies.push_mut((index, Replies::new(Vec::new(), session.protocol())));
+        reply
     }
 
     /// Writes the reply to `EXEC`. Returns the messages to publish, which are none if the transaction did not execute.

@@ -55,7 +55,7 @@ fn a_client_reads_its_writes_at_another_peer() {
 /// A node reports its mode, its digest and the members.
 #[test]
 fn mode_digest_and_members_are_reported() {
-    let node = node(Vec::new());
+    let node = start_node(Vec::new());
     let listener = start_listener_at(&node, Settings::default());
     let (digest, fingerprint) = node.enter().shard().summary();
     let id = node.id();
@@ -100,7 +100,7 @@ fn info_reports_read_consistency_and_lag() {
 /// `QUORUMOR.WHY` reports a key's winning write and its writer, or that the key does not exist.
 #[test]
 fn why_reports_the_winning_write() {
-    let node = node(Vec::new());
+    let node = start_node(Vec::new());
     let listener = start_listener_at(&node, Settings::default());
     let origin = node.enter().shard().config().origin;
     let id = node.id();

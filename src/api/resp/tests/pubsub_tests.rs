@@ -66,11 +66,11 @@ fn messages_reach_subscribers_at_every_peer() {
     }
     // `PUBLISH` counts only the one local subscriber.
     publisher.send(sent).expect_reply(&":1\r\n".repeat(100), "replies");
-    local.expect_reply(&expected_local, "near");
+    local.expect_reply(&expected_local, "the local subscriber");
     // A message without local subscribers still reaches remote ones.
     publisher.check("PUBLISH other last", ":0\r\n");
     expected_remote += &bulk_strings('*', &["message", "other", "last"]);
-    remote.expect_reply(&expected_remote, "far");
+    remote.expect_reply(&expected_remote, "the remote subscriber");
     resp3_client.expect_reply(&expected_resp3, "RESP3").check("GET k", "_\r\n");
     remote.check("UNSUBSCRIBE news", "*3\r\n$11\r\nunsubscribe\r\n$4\r\nnews\r\n:2\r\n");
     publisher.check("PUBLISH news end", ":1\r\n");

@@ -41,15 +41,16 @@ fn pushes_in_a_pipeline_are_answered_one_by_one() {
     let long_element = "x".repeat(1_025);
     let mut rng = fastrand::Rng::with_seed(7);
     for round in 0..60 {
-        let (mut requests, mut last) = (vec!["SET s v".to_owned()], String::new());
+        let (mut requests, mut push) = (vec!["SET s v".to_owned()], String::new());
         for number in 0..rng.usize(1..200) {
-            let push = ["RPUSH l", "LPUSH l", "rpush l", "RPUSH m", "RPUSH l y", "LPUSH s"];
-            let same = rng.u8(..) < 220 && !last.is_empty();
-            last = if same { last } else { rng.choice(push).unwrap().to_owned() };
-            let element = if rng.u8(..) < 3 { &long } else { &format!("{round}.{number}") };
-            requests.push(format!("{last} {element}"));
-            let other = ["LLEN l", "CLIENT REPLY SKIP", "DEL l", "SET l v", "RPUSH", "GET s"];
-            requests.extend((rng.u8(..) < 9).then(|| rng.choice(other).unwrap().to_owned()));
+            // Mostly repeat the last push. Rarely use a long element, or add another command. All chances are out of 256.
+            let pushes = ["RPUSH l", "LPUSH l", "rpush l", "RPUSH m", "RPUSH l y", "LPUSH s"];
+            let repeats = rng.u8(..) < 220 && !push.is_empty();
+            push = if repeats { push } else { rng.choice(pushes).unwrap().to_owned() };
+            let element = if rng.u8(..) < 3 { &long_element } else { &format!("{round}.{number}") };
+            requests.push(format!("{push} {element}"));
+            let others = ["LLEN l", "CLIENT REPLY SKIP", "DEL l", "SET l v", "RPUSH", "GET s"];
+            requests.extend((rng.u8(..) < 9).then(|| rng.choice(others).unwrap().to_owned()));
         }
         let final_commands =
             ["LRANGE l 0 -1", "LRANGE m 0 -1", "QUORUMOR.STAMP", "FLUSHALL", "PING"];
@@ -67,9 +68,11 @@ fn pushes_in_a_pipeline_are_answered_one_by_one() {
                 while lines.last().is_some_and(|line| line != "+PONG") {
                     lines.push(client.read_line());
                 }
-                let stamp = lines.drain(lines.len() - 4..).nth(1).unwrap();
-                let numbers = [stamp.split(['.', '@']).nth(1), stamp.rsplit('#').next()];
-                (lines, numbers.map(|it| it.unwrap().parse::<u64>().unwrap()))
+                // The last four lines are the write id's length, the id, `+OK` and `+PONG`. The id names the node's own
+                // origin, so compare only its Lamport counter and sequence number.
+                let write_id = lines.drain(lines.len() - 4..).nth(1).unwrap();
+                let counters = [write_id.split(['.', '@']).nth(1), write_id.rsplit('#').next()];
+                (lines, counters.map(|counter| counter.unwrap().parse::<u64>().unwrap()))
             },
         );
         let [(inline_replies, inline_counters), (array_replies, array_counters)] =
@@ -177,7 +180,7 @@ fn writes_are_bounded() {
 #[test]
 fn a_get_never_sees_half_of_a_write() {
     const WRITES: usize = 40_000;
-    let node = node(Vec::new());
+    let node = start_node(Vec::new());
     let listener = start_listener_at(&node, Settings::default());
     let writer = std::thread::spawn(move || {
         for _ in 0..WRITES {

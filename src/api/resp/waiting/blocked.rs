@@ -165,7 +165,7 @@ pub(super) async fn run_to_completion(
     interrupted: impl Future<Output = ()>,
 ) -> Option<Outcome> {
     let (began, mut interrupted, mut woke_quickly) = (Instant::now(), pin!(interrupted), false);
-    let mut outcome = queue_entry.outcome().await;
+    let mut result = queue_entry.next_result().await;
     loop {
         let (command, timeout) = match result? {
             AttemptResult::Done(outcome) => return Some(outcome),
@@ -185,7 +185,7 @@ pub(super) async fn run_to_completion(
             }
             if is_woken && !node.is_closed() { ParkOutcome::Woken } else { ParkOutcome::Stopped }
         };
-        let served = async { ParkOutcome::Attempt(queue_entry.outcome().await) };
+        let served = async { ParkOutcome::Attempt(queue_entry.next_result().await) };
         let stopped = async {
             interrupted.as_mut().await;
             ParkOutcome::Stopped

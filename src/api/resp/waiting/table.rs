@@ -88,8 +88,8 @@ struct WaitQueue {
     unanswered_writes: usize,
     /// Whether the key has been fed since the last round began.
     is_fed: bool,
-    /// `Some` while a round is in flight, with whether the key had been fed when it began.
-    round: Option<bool>,
+    /// The round in flight that includes this key.
+    round: Option<RoundInFlight>,
     /// Whether the key is in `WaitTable::pending`.
     is_pending: bool,
     /// How often the width has doubled: once for each consecutive round that has served every waiter that it tried.
@@ -101,6 +101,13 @@ struct WaitQueue {
     is_skipping: bool,
     /// The connections whose next command is held, by arrival number and client id.
     held: BTreeMap<(ArrivalNumber, u64), ConnectionKey>,
+}
+
+/// What a key's queue remembers of its round in flight.
+#[derive(Clone, Copy, Debug)]
+struct RoundInFlight {
+    /// Whether the key had been fed when the round began.
+    was_fed: bool,
 }
 
 /// Attempts that are executed together, oldest first.
@@ -148,12 +155,16 @@ impl AttemptRound {
 }
 
 impl Waiter {
-    /// Returns the waiter's `BLMOVE` destinations, or else the keys that it waits on.
-    fn keys(&self, is_destination: bool) -> impl Iterator<Item = &StoredKeyName> {
-        let fits = move |(_, class): &&(StoredKeyName, WaiterClass)| {
-            (*class == WaiterClass::Destination) == is_destination
-        };
-        self.keys.iter().filter(fits).map(|(name, _)| name)
+    /// Returns the keys that the waiter pops from or reads.
+    fn source_keys(&self) -> impl Iterator<Item = &StoredKeyName> {
+        let sources = self.keys.iter().filter(|(_, class)| *class != WaiterClass::Destination);
+        sources.map(|(name, _)| name)
+    }
+
+    /// Returns the key that the waiter's `BLMOVE` pushes to, if any.
+    fn destination_keys(&self) -> impl Iterator<Item = &StoredKeyName> {
+        let destinations = self.keys.iter().filter(|(_, class)| *class == WaiterClass::Destination);
+        destinations.map(|(name, _)| name)
     }
 }
 
@@ -183,7 +194,7 @@ impl WaitQueue {
             && self.classes.keys().all(commutes_with);
         let is_serving_waiters = self.unanswered_writes > 0
             || self.is_fed
-            || self.round == Some(true)
+            || self.round.is_some_and(|round| round.was_fed)
             || self.is_skipping;
         let mut oldest_per_class = self.classes.values().filter_map(BTreeSet::first);
         is_serving_waiters && oldest_per_class.any(|number| *number < arrival) && !may_overtake
@@ -213,8 +224,15 @@ impl WaitTable {
             let queue = self.queues.entry(name.clone()).or_default();
             queue.classes.entry(class.clone()).or_default().insert(number);
         }
-        let (is_due, is_new, is_in_flight, is_leaving) = (false, true, false, false);
-        let waiter = Waiter { command, keys, results, is_due, is_new, is_in_flight, is_leaving };
+        let waiter = Waiter {
+            command,
+            keys,
+            results,
+            is_due: false,
+            is_new: true,
+            is_in_flight: false,
+            is_leaving: false,
+        };
         self.waiters.insert(number, waiter);
         self.make_due(number);
         number
@@ -313,9 +331,11 @@ impl WaitTable {
         for ((number, (_, was_due)), outcome) in round.attempts.into_iter().zip(outcomes) {
             fed.extend(self.end_attempt(number, was_due, outcome));
         }
-        let served =
+        // If the last waiter within the width was served, the key may have elements for more waiters. It then counts as
+        // fed, and gets a wider round.
+        let fully_served =
             round.last_tried.into_iter().filter(|(_, number)| !self.waiters.contains_key(number));
-        let unfinished: BTreeSet<StoredKeyName> = served.map(|(name, _)| name).collect();
+        let keys_with_more: BTreeSet<StoredKeyName> = fully_served.map(|(name, _)| name).collect();
         for name in round.keys {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
             let may_have_more = keys_with_more.contains(&name);
@@ -359,7 +379,7 @@ impl WaitTable {
             // Otherwise, as when the key has been set to another type, the waiter keeps waiting.
             None if was_due || may_have_found_element(&outcome) => {
                 let _ = waiter.results.try_send(AttemptResult::Done(outcome));
-                let destinations = waiter.keys(true).cloned().collect();
+                let destinations = waiter.destination_keys().cloned().collect();
                 self.remove(number);
                 return destinations;
             }
@@ -389,19 +409,19 @@ impl WaitTable {
                     _ => WIDTH_MIN.saturating_mul(2_usize.saturating_pow(queue.width_doublings)),
                 };
                 numbers.extend(class_waiters.iter().take(width));
-                round.last_tried.extend(
-                    numbers
-                        .last()
-                        .filter(|_| class_waiters.len() > width)
-                        .map(|it| (name.clone(), *it)),
-                );
+                if let Some(last) = numbers.last().filter(|_| class_waiters.len() > width) {
+                    round.last_tried.push((name.clone(), *last));
+                }
             }
             // Include due waiters from further back only if the key is not being fed. Otherwise they could take
             // elements that belong to the waiters before them.
             if !queue.is_fed && queue.unanswered_writes == 0 {
-                let mut last_tried =
+                // This key's entries are the most recently added.
+                let mut last_tried_here =
                     round.last_tried.iter().rev().take_while(|(key, _)| *key == name);
-                if last_tried.any(|(_, last)| queue.due.last() > Some(last)) {
+                let has_due_beyond_width =
+                    last_tried_here.any(|(_, last)| queue.due.last() > Some(last));
+                if has_due_beyond_width {
                     round.skipping_keys.insert(name.clone());
                 }
                 numbers.extend(&queue.due);
@@ -425,13 +445,13 @@ impl WaitTable {
                 round.first_attempts.insert(*number);
             }
             (waiter.is_due, waiter.is_new, waiter.is_in_flight) = (false, false, true);
-            for name in waiter.keys(false) {
+            for name in waiter.source_keys() {
                 self.queues.get_mut(name).map(|queue| queue.due.remove(number));
             }
         }
         for name in &round.keys {
             let Some(queue) = self.queues.get_mut(name) else { continue };
-            queue.round = Some(std::mem::take(&mut queue.is_fed));
+            queue.round = Some(RoundInFlight { was_fed: std::mem::take(&mut queue.is_fed) });
             queue.is_skipping = round.skipping_keys.contains(name);
             queue.rounds_passed_over =
                 if queue.due.is_empty() { 0 } else { queue.rounds_passed_over.saturating_add(1) };
@@ -443,7 +463,7 @@ impl WaitTable {
     fn make_due(&mut self, number: ArrivalNumber) -> Vec<StoredKeyName> {
         let Some(waiter) = self.waiters.get_mut(&number) else { return Vec::new() };
         waiter.is_due = true;
-        let names: Vec<StoredKeyName> = waiter.keys(false).cloned().collect();
+        let names: Vec<StoredKeyName> = waiter.source_keys().cloned().collect();
         for name in &names {
             self.queues.get_mut(name).map(|queue| queue.due.insert(number));
             self.schedule_or_remove(name);
@@ -467,9 +487,10 @@ impl WaitTable {
             let Some(queue) = self.queues.get(&name).filter(|_| all.insert(name.clone())) else {
                 continue;
             };
-            let first =
+            let oldest =
                 queue.source_waiters().flat_map(|(_, numbers)| numbers.iter().take(WIDTH_MIN));
-            worklist.extend(first.flat_map(|number| self.waiters[number].keys(true)).cloned());
+            worklist
+                .extend(oldest.flat_map(|number| self.waiters[number].destination_keys()).cloned());
         }
         all.into_iter().collect()
     }
@@ -479,7 +500,11 @@ impl WaitTable {
         for (name, class) in &waiter.keys {
             let Some(queue) = self.queues.get_mut(name) else { continue };
             queue.due.remove(&number);
-            if queue.classes.get_mut(class).is_some_and(|it| it.remove(&number) && it.is_empty()) {
+            let has_emptied_class = queue
+                .classes
+                .get_mut(class)
+                .is_some_and(|waiters| waiters.remove(&number) && waiters.is_empty());
+            if has_emptied_class {
                 queue.classes.remove(class);
             }
             self.schedule_or_remove(name);
