@@ -220,8 +220,8 @@ impl Completions {
         }
     }
 
-    /// Marks the event loop as about to park; `wakes_on_sync` says whether a journal sync should wake it. Returns `false` if
-    /// work has already arrived, in which case the loop must not park.
+    /// Marks the event loop as about to park; `wakes_on_sync` says whether a journal sync should wake it. Returns
+    /// `false` if work has already arrived, in which case the loop must not park.
     pub(super) fn prepare_to_park(&self, wakes_on_sync: bool) -> bool {
         self.wakes_on_sync.store(wakes_on_sync, Ordering::SeqCst);
         self.is_parked.store(true, Ordering::SeqCst);

@@ -293,8 +293,8 @@ impl Connection {
         self.session.recorder.record_deferred(shared, &self.handle, token, reply);
     }
 
-    /// Executes the buffered requests as part of `batch`, and calls `on_deferred` with the token of each deferred reply.
-    /// Returns whether the client published a message.
+    /// Executes the buffered requests as part of `batch`, and calls `on_deferred` with the token of each deferred
+    /// reply. Returns whether the client published a message.
     pub(super) fn execute(
         &mut self,
         shared: &Shared,
@@ -348,7 +348,8 @@ impl Connection {
         }
     }
 
-    /// Starts timing the commands of the tick that started at `began`. Call it after [`Connection::hold_until_durable`].
+    /// Starts timing the commands of the tick that started at `began`. Call it after
+    /// [`Connection::hold_until_durable`].
     pub(super) fn start_timing(&mut self, began: Instant) {
         if let Some(class) = self.session.executed_class.take() {
             self.stopwatch.start(began, class, self.outgoing.barrier_count());

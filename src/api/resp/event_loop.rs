@@ -298,7 +298,8 @@ impl EventLoop {
                     None => break,
                     Some(Ok(())) => {}
                     Some(Err(stopped)) => {
-                        // The journal has stopped, so the write may or may not be durable. Disconnect instead of replying.
+                        // The journal has stopped, so the write may or may not be durable. Disconnect instead of
+                        // replying.
                         if connection_by_key(&mut self.connections, key).is_some() {
                             log::warn!("closing a client whose write may be lost: {stopped}");
                             self.drop_connection(key.index);

@@ -46,7 +46,8 @@ pub(super) struct Outgoing {
     /// The released bytes, of which the first `sent_bytes` have been sent.
     released: Vec<u8>,
     sent_bytes: usize,
-    /// The encoded replies, except deferred ones. The first `copied_bytes` bytes have already been copied to `released`.
+    /// The encoded replies, except deferred ones. The first `copied_bytes` bytes have already been copied to
+    /// `released`.
     held: Replies,
     copied_bytes: usize,
     barriers: VecDeque<ReplyBarrier>,

@@ -43,7 +43,8 @@ fn pushes_in_a_pipeline_are_answered_one_by_one() {
     for round in 0..60 {
         let (mut requests, mut push) = (vec!["SET s v".to_owned()], String::new());
         for number in 0..rng.usize(1..200) {
-            // Mostly repeat the last push. Rarely use a long element, or add another command. All chances are out of 256.
+            // Mostly repeat the last push. Rarely use a long element, or add another command. All chances are out of
+            // 256.
             let pushes = ["RPUSH l", "LPUSH l", "rpush l", "RPUSH m", "RPUSH l y", "LPUSH s"];
             let repeats = rng.u8(..) < 220 && !push.is_empty();
             push = if repeats { push } else { rng.choice(pushes).unwrap().to_owned() };
