@@ -1,16 +1,17 @@
-//! Access rules of the HTTP API.
+//! Decides who may use which routes of the HTTP API.
 //!
 //! | routes | `Host` check | allowed callers |
 //! |---|---|---|
 //! | probes: `/health`, `/ready`, `/metrics` | no | all |
-//! | status: `/`, `/status`, `/members`, `/agreement`, the dashboard's files, events, timeline and report | yes | all |
+//! | status: `/`, `/status`, `/members`, `/shards`, `/agreement` | yes | all |
+//! | status: the dashboard's files, events, timeline and report | yes | all |
 //! | admin: every other route, so a new one is closed by default | yes | this machine |
 //!
-//! The right password (Basic, RFC 7617, or Bearer, RFC 6750) passes every check. If no password is
-//! set and protected mode is off, admin routes are open to all.
+//! The right password (Basic, RFC 7617, or Bearer, RFC 6750) passes every check. If no password is set and protected
+//! mode is off, admin routes are open to all.
 //!
-//! The `Host` check defeats DNS rebinding, in which a web page points its own domain at the node.
-//! Probes skip it because monitors use host names, and probes reveal no keys or values.
+//! The `Host` check accepts only an IP address or `localhost`. It defeats DNS rebinding, in which a web page points its
+//! own domain at the node. Probes skip the check because monitors use host names, and probes reveal no keys or values.
 
 use std::net::IpAddr;
 
@@ -54,7 +55,8 @@ pub(super) enum Denial {
 }
 
 impl HttpAccess {
-    /// Checks a request. `is_local` may be slow and is called only when its result matters.
+    /// Checks a request against the rules for its path. `is_local` returns whether the caller is on this machine; it
+    /// may be slow, so it is called only when its result matters.
     pub(super) fn check<B>(
         &self,
         request: &Request<B>,
@@ -77,6 +79,7 @@ impl HttpAccess {
         self.check_as(request, true, is_local).is_ok()
     }
 
+    /// Applies the rules for admin routes or those for status routes, whatever the request's path.
     fn check_as<B>(
         &self,
         request: &Request<B>,
@@ -109,7 +112,7 @@ impl HttpAccess {
 pub(super) fn is_own_address(source: IpAddr) -> bool {
     match source.to_canonical() {
         source if source.is_loopback() => true,
-        // A machine on another link may have the same link-local address.
+        // A machine on another network link may have the same link-local address, so such a source proves nothing.
         IpAddr::V6(source) if source.is_unicast_link_local() => false,
         source => interfaces().is_ok_and(|all| all.iter().any(|it| it.addresses.contains(&source))),
     }
@@ -160,6 +163,7 @@ mod tests {
     #[test]
     fn without_credentials_admin_routes_depend_on_the_caller() {
         let missing = Err(Denial::MissingPassword);
+        // Each row has the rules, and the results for a local and for a remote caller.
         for (access, local, remote) in [
             (access(None, true, false), Ok(()), Err(Denial::Remote)),
             (access(None, false, false), Ok(()), Ok(())),

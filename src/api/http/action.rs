@@ -15,8 +15,10 @@ use crate::server::{Exact, PeerError};
 /// The largest request body: enough for what a person types or pastes into a form.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
+/// The timeout for receiving a request's body.
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(10);
 
+/// The result of a route's handler. The caller turns a `Failure` into a response.
 pub(super) type ActionResult = Result<Response<Body>, Failure>;
 
 /// An error response: a status and one sentence.
@@ -61,7 +63,7 @@ pub(super) async fn read_json<T: DeserializeOwned>(body: Incoming) -> Result<T, 
     })
 }
 
-/// Decodes a key given in a request.
+/// Returns the bytes of a key given in a request. In JSON, an `Exact` is either text or an object with base64.
 pub(super) fn key(key: Exact) -> Result<Vec<u8>, Failure> {
     key.into_bytes().ok_or_else(|| Failure::new(StatusCode::BAD_REQUEST, "the key is not base64"))
 }

@@ -1,4 +1,4 @@
-//! The routes that stream large bodies in bounded memory: backup, restore and the orphans.
+//! The routes that stream large bodies in bounded memory: `/backup`, `/restore`, `/orphans` and `/orphans/apply`.
 //!
 //! A response produces its next chunk only after the previous one has been written to the socket. A restore reads its
 //! request only as fast as the cells are restored. A slow client therefore delays only its own transfer.
@@ -27,7 +27,8 @@ use crate::server::{Node, OrphanStatus, RestoreError, Restored};
 /// How long a failed restore keeps draining the request body, so that the client receives the error response.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// A response body that is produced chunk by chunk. Each poll renews the connection's lease.
+/// A response body that is produced chunk by chunk. Each poll renews the connection's lease, which postpones the
+/// deadline at which the connection is closed.
 pub(super) struct StreamingBody {
     node: Node,
     chunks: stream::Boxed<io::Result<Vec<u8>>>,
@@ -67,12 +68,14 @@ impl HttpBody for StreamingBody {
     }
 }
 
-/// Streams a backup. Aborts the connection if the backup cannot be completed.
+/// Streams a backup. With `?local`, it covers this node's replicas, even if they are damaged or stale. Aborts the
+/// connection if the backup cannot be completed.
 pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
     let is_local = query.is_some_and(|query| query.split('&').any(|part| part == "local"));
     let Some(permit) = caller.shared.download_permit() else { return too_many_downloads() };
     match node.begin_backup(is_local) {
         Ok(backup) => {
+            // Fail with a status code while that is still possible, if a shard is already known to be unreadable.
             if let Err(error) = backup.check_shards() {
                 return text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"));
             }
@@ -112,7 +115,8 @@ pub(super) fn orphans(node: &Node, caller: &Caller) -> Response<Body> {
     StreamingBody::respond(node, caller, permit, "application/json", chunks)
 }
 
-/// Applies the orphans. The response has one line of JSON for each skipped key, and a summary as its last line.
+/// Applies the orphans; with `?overwrite`, also over newer writes. The response has one line of JSON for each skipped
+/// key, and a summary as its last line.
 pub(super) fn apply_orphans(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
     let overwrites = match query.unwrap_or_default() {
         "" => false,
@@ -188,6 +192,7 @@ pub(super) async fn restore(node: &Node, caller: &Caller, mut body: Incoming) ->
     }
 }
 
+/// Feeds the request body to `restore` as it arrives. An error has the status and the text for the response.
 async fn restore_from_body(
     restore: &mut crate::server::Restore,
     caller: &Caller,

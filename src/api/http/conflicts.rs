@@ -22,12 +22,14 @@ use crate::server::{Conflict, ConflictWrite, Exact, Node, Omitted, PeerError};
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Selection {
+    /// The key whose records are listed or cleared; `None` for all keys.
     key: Option<Exact>,
     database: i64,
     /// Whether to return only the start of each value.
     shorten: bool,
 }
 
+/// Lists the selected records as a stream of JSON with one conflict per line, or clears them. A GET lists all records.
 pub(super) async fn answer(
     node: &Node,
     caller: &Caller,
@@ -47,6 +49,7 @@ pub(super) async fn answer(
     let database = Database::try_from(database).ok().filter(|_| database == 0 || key.is_some());
     let database = database.ok_or_else(|| Failure::new(StatusCode::BAD_REQUEST, reason))?;
     let key = key.map(action::key).transpose()?;
+    // Records hold a key's stored name, which encodes its database.
     let key = key.map(|name| Key::from(&*database.stored(&name)));
     if clears {
         let unanswered = unanswered(cluster.clear_conflicts(key).await);

@@ -1,8 +1,8 @@
 //! Accepts and serves HTTP connections, and limits their number and lifetime.
 //!
-//! Each connection has a *lease*, a deadline at which it is closed whatever it is doing. A backup transfer renews the
-//! lease with every chunk. Closing the listener ends all connections within a second, so that a client that stays
-//! connected cannot keep a closed node in memory.
+//! Each connection has a *lease*, a deadline at which it is closed whatever it is doing. A streamed download, an upload
+//! of a backup and a dashboard's event stream renew the lease with every chunk. Closing the listener ends all
+//! connections within a second, so that a client that stays connected cannot keep a closed node in memory.
 //!
 //! At the connection limit, a new connection evicts the one that has been idle longest. Idle connections therefore
 //! cannot lock other clients out.
@@ -115,6 +115,7 @@ async fn refuse(mut stream: TcpStream, limit: usize) {
     while stream.read(&mut request).await.is_ok_and(|count| count > 0) {}
 }
 
+/// Serves one connection until the client ends it, its lease ends or the listener closes.
 async fn serve(
     node: Node,
     stream: TcpStream,
@@ -156,6 +157,7 @@ async fn serve(
         Some(Ok(()))
     };
     let served = async { Some(connection.as_mut().await) };
+    // `None` means that the listener is closing. A response in flight then gets `CLOSE_TIME_MAX` to finish.
     let ended = future::or(listener_closing, future::or(lease_expired, served)).await;
     let ended = match ended {
         Some(ended) => ended,

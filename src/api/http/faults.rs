@@ -15,7 +15,8 @@ use super::response::{Body, json};
 use crate::protocol::id::NodeId;
 use crate::server::{Cluster, LinkFault, Peer, Presence};
 
-/// Changes the given properties of one link, of all links of `a`, or of all links.
+/// The body of `POST /links`. It changes the given properties of the link between the members `a` and `b`. If only one
+/// member is named, it changes all links of that member, and if none is, all links.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Change {
@@ -26,6 +27,7 @@ struct Change {
     loss: Option<f64>,
 }
 
+/// The body of `/peers/stop` and `/peers/start`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Target {
@@ -40,6 +42,7 @@ pub(super) async fn answer(cluster: &Cluster, request: Request<Incoming>) -> Res
     act(cluster, request).await.unwrap_or_else(Into::into)
 }
 
+/// Makes the change that a POST asks for, and lists the faults. A GET only lists them.
 async fn act(cluster: &Cluster, request: Request<Incoming>) -> ActionResult {
     let (head, body) = request.into_parts();
     match head.uri.path() {
@@ -65,6 +68,7 @@ async fn change(cluster: &Cluster, change: Change) -> Result<(), Failure> {
         fault.loss = change.loss.unwrap_or(fault.loss);
         fault
     };
+    // Fails unless this cluster allows fault injection.
     cluster.check_faults()?;
 
     let find = |name: &Option<String>| name.as_deref().map(|it| cluster.find(it)).transpose();

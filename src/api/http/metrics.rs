@@ -1,6 +1,7 @@
 //! `GET /metrics`: the status and the latency histograms, as Prometheus text or OpenMetrics.
 //!
-//! Names follow the status, with the unit last. Released names and labels do not change.
+//! A metric is named after its field in the status, with the unit last. Released names and labels do not change, so
+//! some keep an old word; the help text has the plain meaning.
 
 mod format;
 
@@ -48,6 +49,7 @@ struct Scrape {
     status: Status,
     packet_loss: std::collections::BTreeMap<String, f32>,
     backlog: BacklogStatus,
+    /// The number of orphans at each member.
     set_aside: Vec<MemberOrphans>,
     shards: ShardCounts,
     convergence: ConvergenceMetrics,

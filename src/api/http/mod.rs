@@ -10,7 +10,7 @@
 //! | `/status` | the node's status as JSON |
 //! | `/members` | the cluster's members |
 //! | `/shards?within=5s` | where the shards are, waiting up to the given time for moves to end |
-//! | `/orphans` | writes that a mode switch has left out |
+//! | `/orphans` | this node's writes that conflicted with the cluster's on its return, and are set aside |
 //! | `/conflicts`, POST `/conflicts/list`, `/conflicts/clear` | the members' records of writes that lost a conflict |
 //! | `/agreement?within=5s` | whether all live peers hold the same data, waiting up to the given time |
 //! | `/metrics` | Prometheus text or OpenMetrics, by `Accept` |
@@ -23,6 +23,9 @@
 //! | POST `/mode?to=strong` | switches the consistency mode |
 //! | POST `/orphans/apply` | applies the writes in `/orphans` |
 //! | POST `/dismiss?count=…` | discards the writes in `/orphans` |
+//! | POST `/recover` | continues with the surviving members after the majority is lost |
+//! | POST `/probe` | relays the commands of `compare --attach` |
+//! | `/invitation`, POST `/invitation` | describes the node to `quorumor invite`; ends the invitation of `--create` |
 //!
 //! # Access control
 //! `access` has the rules for passwords, other machines and the `Host` header. To keep other sites out of a browser's
@@ -93,7 +96,7 @@ pub struct HttpListener {
     accept_task: task::JoinHandle<()>,
 }
 
-// Part of the released API. The handle only reads its address and asks the listener to close, so a
+// These two traits are part of the released API. The handle only reads its address and asks the listener to close, so a
 // caller's panic cannot leave it half changed.
 impl std::panic::UnwindSafe for HttpListener {}
 impl std::panic::RefUnwindSafe for HttpListener {}
@@ -159,7 +162,8 @@ impl HttpListener {
         self.shared.invitation.get_or_init(|| member);
     }
 
-    /// Completes when `quorumor invite` asks the node to end its own invitation.
+    /// Completes when `quorumor invite` asks the node to end the invitation that `--create` opened, to free its TCP
+    /// port.
     pub(crate) fn invitation_replaced(&self) -> impl Future<Output = ()> + use<> {
         self.shared.invitation_replaced.listen()
     }

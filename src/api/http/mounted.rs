@@ -24,7 +24,8 @@ impl MountedDashboard {
         Self(Arc::new(Shared::new(HttpAccess { settings, ..HttpAccess::default() }, cluster)))
     }
 
-    /// Handles a request whose mount point has been stripped from its path.
+    /// Handles a request whose mount point has been stripped from its path. One of the nodes in this process answers
+    /// it.
     pub(crate) async fn answer(
         &self,
         source: IpAddr,
@@ -32,16 +33,18 @@ impl MountedDashboard {
     ) -> Response<Body> {
         let (nodes, path) = (self.0.dashboard.cluster.nodes(), request.uri().path());
         let node = match path {
-            // The page's timestamps all come from the first node's clock, even while that node is stopped.
+            // The page's timestamps must all come from one clock, so the first node answers even while it is stopped.
             _ if path == "/" || path.starts_with("/dashboard/") || faults::is_route(path) => {
                 nodes.first()
             }
             "/mode" | "/status" | "/members" | "/metrics" => {
+                // Prefer a node that is not stopped.
                 nodes.iter().min_by_key(|node| node.net().is_offline())
             }
             _ => None,
         };
         let Some(node) = node else { return text(StatusCode::NOT_FOUND, "no such page\n") };
+        // The mounting server owns the connection, so this lease (a connection's deadline) is only a placeholder.
         let (shared, lease) = (Arc::clone(&self.0), Arc::new(Lease::new()));
         routes::answer(node, &Caller { source, destination: None, shared, lease }, request).await
     }

@@ -1,6 +1,6 @@
-//! `POST /probe`: relays the commands of `compare --attach` to the members.
+//! `POST /probe`: relays the measurement commands of `compare --attach` to the members, and returns their results.
 //!
-//! Both bodies are MessagePack and private to one version of the program.
+//! The request and the response are MessagePack, and private to one version of the program.
 
 use std::time::Duration;
 

@@ -18,10 +18,10 @@ use crate::server::{
     SwitchOptions, SwitchReport,
 };
 
-/// The header that a POST needs, with any value.
+/// The header that a POST needs, with any value. A page of another site cannot make a browser send it.
 pub const HEADER: &str = "x-quorumor";
 
-/// The longest time that `/agreement` waits.
+/// The longest time that `/agreement` and `/shards` wait.
 pub const WITHIN_MAX: Duration = Duration::from_secs(120);
 
 /// How long a leaving node waits for a peer to hold all of its writes.
@@ -33,6 +33,7 @@ const MODE_QUERY: &str =
 
 const NO_INVITATION: &str = "this node has no secret to share: restart it with --create, or with its cluster's --secret-file\n";
 
+/// The list of routes that a client other than a browser gets at `/`.
 const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /ready       ok if clients should ask this node, 503 and the reason otherwise\n/status      status as JSON\n\
     /members     the cluster's members\n\
@@ -76,6 +77,7 @@ fn rejection(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Optio
         return Some(text(StatusCode::SERVICE_UNAVAILABLE, "the node has been closed\n"));
     }
     let path = request.uri().path();
+    // An offline node is one that `quorumor link stop` has stopped: it still runs, but has no links.
     if node.net().is_offline() && !is_served_while_stopped(path) {
         let reason = format!(
             "this peer is stopped: start it with `quorumor link start {}`, or use another peer\n",
@@ -111,8 +113,7 @@ fn rejection(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Optio
     None
 }
 
-/// Whether a stopped `dev` peer still serves `path`. It keeps the routes needed to view the cluster and to restart the
-/// peer.
+/// Whether a stopped peer still serves `path`. It keeps the routes needed to view the cluster and to restart the peer.
 fn is_served_while_stopped(path: &str) -> bool {
     let is_dashboard = path == "/" || path.starts_with("/dashboard/");
     (is_dashboard && path != "/dashboard/compare") || faults::is_route(path) || path == "/inspect"
@@ -157,6 +158,7 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
         "/invitation" if request.method() == Method::POST => {
+            // Asks the invitation of `--create` to end. If it is still open, its task is listening.
             let ended = caller.shared.invitation_replaced.notify(usize::MAX) > 0;
             json(StatusCode::OK, &serde_json::json!({ "ended": ended }))
         }
@@ -205,6 +207,7 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
 /// Handles `/ready`. A node that is waiting for more nodes counts as ready, because some deployments start a node only
 /// once the previous one is ready.
 async fn ready(node: &Node) -> Response<Body> {
+    // `unready` is the reason why the node is not ready, if there is one.
     let (unready, diagnosis) = (node.unready().await, diagnosis::of(node.admin()));
     match unready {
         None if node.waits_to_begin().is_none() => text(StatusCode::OK, "ok\n"),
@@ -223,7 +226,7 @@ struct Retired {
     member: MemberStatus,
     /// A warning about the voters or the redundancy of shards.
     warning: Option<String>,
-    /// Whether strong mode cannot serve any request without the votes of members that are gone.
+    /// Whether the member's vote is still missed: strong mode cannot serve any request without members that are gone.
     is_missed: bool,
     /// Set if this node was in a minority, which can now become a separate cluster.
     caution: Option<&'static str>,

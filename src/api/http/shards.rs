@@ -18,6 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long `/leave` waits before it answers 202. The drain goes on either way.
 const LEAVE_TIME: Duration = Duration::from_secs(60);
 
+/// The response of `/shards`. A cluster that is not partitioned has no `status`.
 #[derive(Serialize)]
 struct Report {
     partitioned: bool,
@@ -25,7 +26,7 @@ struct Report {
     status: Option<ShardsStatus>,
 }
 
-/// Answers as soon as the cluster is settled, or after `within`.
+/// Handles `/shards`. Answers as soon as all shards are available with no move or switch pending, or after `within`.
 pub(super) async fn answer(node: &Node, within: Duration) -> Response<Body> {
     let deadline = Instant::now() + within;
     loop {
@@ -48,6 +49,7 @@ pub(super) async fn leave(
     shards: &Partitioned,
     query: Option<&str>,
 ) -> Response<Body> {
+    // `begun` has the version of the placement table that marks this node as draining. 0 waits for no version.
     let begun = match query.unwrap_or_default() {
         "" => shards.begin_leave().await,
         "wait" => Ok(0),

@@ -43,11 +43,13 @@ pub(super) struct Shared {
     pub(super) dashboard: Dashboard,
     /// The response body of `/invitation`.
     pub(super) invitation: OnceLock<serde_json::Value>,
-    /// Notified when `quorumor invite` needs the port of the node's own invitation.
+    /// Notified when `quorumor invite` asks the invitation that `--create` opened to release its TCP port.
     pub(super) invitation_replaced: Signal,
     /// The number of open connections. This counter and the next four are incremented by taking a `HttpPermit`.
     pub(super) open: Arc<AtomicUsize>,
+    /// The dashboards' event streams and timeline requests.
     viewers: Arc<AtomicUsize>,
+    /// The connections over the limit that are being sent a 503.
     pub(super) refusals: Arc<AtomicUsize>,
     downloads: Arc<AtomicUsize>,
     restores: Arc<AtomicUsize>,
@@ -82,6 +84,7 @@ impl Lease {
         self.revoked.notify(usize::MAX);
     }
 
+    /// Completes when the deadline has passed or the lease is revoked.
     pub(super) async fn expired(&self) {
         loop {
             let revoked = self.revoked.listen();
@@ -167,10 +170,12 @@ impl Shared {
     }
 }
 
-/// How long a connection may last, idle or not. A client that needs longer must reconnect.
+/// A connection's first deadline, whether it is idle or not. Only streamed responses and restores extend it, by
+/// `Lease::renew`; any other client must reconnect.
 pub(super) const CONNECTION_TIME_MAX: Duration = Duration::from_secs(300);
 
-/// How long a transfer may go without progress.
+/// How far ahead `Lease::renew` sets the deadline. A transfer that has outlasted the first deadline may stall for this
+/// long.
 pub(super) const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum number of concurrent bulk downloads (backups, lists of orphans). Each holds one chunk in memory.

@@ -14,16 +14,20 @@ use crate::server::{Layout, Node, Status, WireStatus};
 /// The body of `/status`. The released [`Status`] is exhaustive and cannot gain fields, so newer fields are added here.
 #[derive(serde::Serialize)]
 struct FullStatus {
+    /// The diagnosis: whether the node serves, and what to do.
     verdict: DiagnosisStatus,
     #[serde(flatten)]
     status: Status,
     wire: WireStatus,
+    /// The peers that this node cannot link with, and why.
     unlinked: Vec<UnlinkedPeer>,
     relayed: Vec<RelayedPeer>,
     /// The share of lost packets by peer id, where it is known.
     packet_loss: BTreeMap<String, f32>,
     backlog: BacklogStatus,
+    /// The number of orphans at each member.
     set_aside: Vec<MemberOrphans>,
+    /// The reasons for which requests are being held.
     holding: Vec<Holding>,
     conflict_records: usize,
     /// Set if this node is in a minority that would become a separate cluster by continuing without the others.
@@ -40,6 +44,7 @@ struct RespStatus {
     tls: bool,
 }
 
+/// Returns the share of lost packets by peer id, for the links where it is known.
 pub(super) fn packet_loss(node: &Node) -> BTreeMap<String, f32> {
     let links = node.host().transfers.qualities().into_iter();
     links.filter_map(|(peer, it)| Some((peer.to_string(), it.loss?))).collect()

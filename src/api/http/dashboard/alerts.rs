@@ -1,4 +1,7 @@
-//! The conditions that the dashboard warns of, each with its remedy.
+//! Computes the dashboard's alerts: the conditions that it warns of, each with its remedy.
+//!
+//! Most alerts come from the members' *snapshots*, the reports of their state that the dashboard polls.
+//! `ObservedMember::live` returns a member's last snapshot if the member is up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,8 +26,10 @@ const DIVERGENCE_TIME: Duration = Duration::from_secs(3);
 /// The most members or shards that an alert names.
 const NAMES_MAX: usize = 5;
 
+/// One warning on the page.
 #[derive(Debug, Serialize)]
 pub(super) struct Alert {
+    /// A fixed name for the condition, such as `no-quorum`.
     pub(super) kind: &'static str,
     pub(super) text: String,
     pub(super) remedy: String,
@@ -33,6 +38,7 @@ pub(super) struct Alert {
 /// Tracks members that hold the same writes but different data.
 #[derive(Debug, Default)]
 pub(super) struct Divergence {
+    /// Since when some members have diverged without interruption, as this node's uptime.
     since: Option<Duration>,
 }
 
@@ -111,6 +117,7 @@ pub(super) fn collect(
         );
         add("collection-blocked", text, remedy);
     }
+    // `waits` describes what a member holds requests for. Members that wait for the same thing share an alert.
     for awaited in live().filter_map(|it| it.waits.as_ref()).collect::<BTreeSet<_>>() {
         let member_names =
             names_where(&|it| it.waits.as_ref() == Some(awaited)).unwrap_or_default();
@@ -128,7 +135,8 @@ pub(super) fn diagnosis(node: &Node) -> Option<Alert> {
     Some(Alert { kind: "verdict", text, remedy: diagnosis.advice })
 }
 
-/// Returns the alert for orphans. Members below wire level 23 report their orphans only in their snapshots.
+/// Returns the alert for orphans, if any member has some. `set_aside` has the counts that this node knows of. Members
+/// below wire level 23 report their orphans only in their snapshots, so both sources are used.
 pub(super) fn orphans(members: &[ObservedMember], set_aside: Vec<MemberOrphans>) -> Option<Alert> {
     let live = members.iter().filter(|it| it.live().is_some_and(|it| it.orphans > 0));
     let live = live.map(|it| it.peer.name.clone());
@@ -236,6 +244,7 @@ mod tests {
     #[test]
     fn only_lasting_divergence_is_reported() {
         let mut other = linked(&[1]);
+        // Give the second member another fingerprint under the same digest.
         other.summary.1 = rmp_serde::from_slice(&rmp_serde::to_vec(&7_u128).unwrap()).unwrap();
         let (diverged, agreeing) = (
             [observed(1, linked(&[2])), observed(2, other)],

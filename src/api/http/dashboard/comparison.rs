@@ -1,6 +1,7 @@
 //! Runs `compare --attach` for the dashboard, one run at a time, and keeps the last report.
 //!
-//! The comparison belongs to `lab`, which is above this layer, so the command line supplies it.
+//! The code that compares the modes belongs to `lab`, which is above this layer, so the command line supplies it as a
+//! `Comparer`.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,7 +16,7 @@ use crate::lock::Mutex;
 use crate::server::Node;
 use crate::task;
 
-/// The report has one inline style sheet and no script.
+/// The Content Security Policy of the report, which has one inline style sheet and no script.
 const REPORT_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; img-src data:; frame-ancestors 'none'";
 
@@ -25,6 +26,7 @@ pub(crate) type Progress = Box<dyn Fn(String) + Send + Sync>;
 /// Compares the consistency modes through a node. Returns the HTML report or an error message.
 pub(crate) type Comparer = fn(Node, Progress) -> Boxed<Result<String, String>>;
 
+/// The state of the current or last comparison at one listener.
 #[derive(Debug, Default)]
 pub(in crate::api::http) struct Comparison {
     comparer: OnceLock<Comparer>,
@@ -34,7 +36,9 @@ pub(in crate::api::http) struct Comparison {
 #[derive(Debug, Default)]
 struct State {
     phase: Phase,
+    /// The latest progress message, or the final result or error.
     text: String,
+    /// The HTML of the last successful run.
     report: Option<Bytes>,
 }
 
@@ -48,6 +52,7 @@ enum Phase {
     Failed,
 }
 
+/// The comparison's state, as the page receives it.
 #[derive(Serialize)]
 pub(super) struct ComparisonView {
     state: Phase,
@@ -56,6 +61,7 @@ pub(super) struct ComparisonView {
 }
 
 impl Comparison {
+    /// Enables comparisons. Only the first call has an effect.
     pub(in crate::api::http) fn offer(&self, comparer: Comparer) {
         self.comparer.get_or_init(|| comparer);
     }
@@ -73,6 +79,7 @@ impl Comparison {
         }
     }
 
+    /// Starts a comparison in the background, unless one is running.
     pub(super) fn start(self: &Arc<Self>, node: &Node) -> ActionResult {
         let Some(comparer) = self.comparer.get() else {
             let reason = "this program does not run comparisons: use `quorumor compare --attach`";

@@ -19,6 +19,7 @@ use crate::server::Node;
 /// reconnects.
 const STREAM_TIME_MAX: Duration = Duration::from_secs(110);
 
+/// Responds with the event stream, or with 503 if too many dashboards are open.
 pub(super) fn stream(node: &Node, caller: &Caller) -> Response<Body> {
     let Some(permit) = caller.shared.viewer_permit() else {
         let reason = "too many dashboards are open at this node: close some, or use another node\n";
@@ -26,6 +27,7 @@ pub(super) fn stream(node: &Node, caller: &Caller) -> Response<Body> {
     };
     let viewer = Arc::new((node.clone(), caller.clone(), permit));
     let started = Instant::now();
+    // The stream's state is the pause before the next view. The first view is sent at once.
     let events = stream::unfold(Duration::ZERO, move |pause| {
         let viewer = Arc::clone(&viewer);
         async move {
@@ -35,6 +37,7 @@ pub(super) fn stream(node: &Node, caller: &Caller) -> Response<Body> {
             {
                 return None;
             }
+            // Keep the connection from being closed for its age.
             caller.lease.renew();
             let dashboard = &caller.shared.dashboard;
             let (event, interval) = dashboard.watch.event(dashboard, node).await;

@@ -1,6 +1,7 @@
 //! The dashboard's routes that expose keys and values: write, list, inspect and conflicts.
 //!
-//! After a write, the dashboard shows its *spread*: the time at which the write reached each member.
+//! After a write, the dashboard shows its *spread*: the time at which the write reached each member. In this file, "the
+//! page" is the dashboard's web page.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -35,18 +36,23 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, Default)]
 pub(super) struct SpreadTracker(Mutex<Option<Spread>>);
 
+/// The progress of one write.
 #[derive(Debug)]
 struct Spread {
+    /// Numbers the dashboard's writes from 1.
     id: u64,
+    /// The member that was asked to write.
     from: NodeId,
     shard: Option<ShardId>,
     /// The members that the write should reach.
     holders: Vec<NodeId>,
     issued: Instant,
+    /// How long after `issued` the write reached each member.
     arrived: BTreeMap<NodeId, Duration>,
     has_failed: bool,
 }
 
+/// A `Spread`, as the page receives it.
 #[derive(Serialize)]
 pub(super) struct SpreadView {
     id: u64,
@@ -128,6 +134,7 @@ impl SpreadTracker {
     }
 }
 
+/// Executes a `SET` at the requested member, and starts tracking its spread.
 pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -153,6 +160,7 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
     };
     let executed = cluster.execute_timed(peer, &Operation::Text(set)).await;
     let (outcome, served) = executed.map_err(|error| fail(error.into()))?;
+    // `Misread` is an error reply, as the text that Redis clients get.
     if let Answer::Misread(error) = &outcome.answer {
         let reason = String::from_utf8_lossy(error);
         return Err(fail(Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)));
@@ -189,7 +197,7 @@ pub(super) async fn list(cluster: &Cluster, body: Incoming) -> ActionResult {
     let Page { keys, next } = Page::of(outcome.answer).ok_or_else(|| {
         Failure::new(StatusCode::SERVICE_UNAVAILABLE, "this peer cannot list keys now; try another")
     })?;
-    // The page can inspect only keys that are valid UTF-8.
+    // The web page can inspect only keys that are valid UTF-8, so `is_text` marks those.
     let keys = keys.iter().map(|key| match str::from_utf8(key) {
         Ok(name) => json!({ "name": name, "is_text": true }),
         Err(_) => json!({ "name": key.escape_ascii().to_string(), "is_text": false }),
@@ -227,6 +235,7 @@ pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> 
     Ok(json(StatusCode::OK, &json!({ "agree": agree, "shard": shard, "peers": peers })))
 }
 
+/// Returns the latest conflicts that the members have recorded, with shortened values.
 pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
     let text = |bytes: &[u8]| crate::text::lossless(bytes);
     let write = |write: &ConflictWrite| {

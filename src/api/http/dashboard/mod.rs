@@ -1,10 +1,14 @@
 //! The dashboard: a web page in `assets/`, a stream of views, and the actions behind the page's controls.
 //!
-//! A *view* is the JSON state of the cluster that the page draws. `watch` polls the members for snapshots while a
-//! dashboard is open. `view` and `alerts` turn the snapshots into a view (with `shards` and `shard_alerts` for a
-//! partitioned cluster), and `events` streams the views. A view holds no keys or values, so it is open like `/status`;
-//! `keys` has the routes that expose them. `timeline` serves the replicas' messages and logs. The JSON here is private
-//! to the page of the same build.
+//! A *snapshot* is one member's report of its state. A *view* is the state of the whole cluster, as the JSON that the
+//! page draws. That JSON is private to the page of the same build.
+//!
+//! - `watch` polls the members for snapshots while a dashboard is open.
+//! - `view` and `alerts` turn the snapshots into a view, with `shards` and `shard_alerts` for a partitioned cluster.
+//! - `events` streams the views. A view holds no keys or values, so anyone who may read `/status` may read it.
+//! - `keys` has the routes that expose keys and values.
+//! - `timeline` serves the replicas' messages and logs.
+//! - `comparison` runs `compare --attach` from the page.
 
 mod alerts;
 #[cfg(feature = "cli")]
@@ -30,6 +34,7 @@ use crate::server::{Cluster, Node};
 pub(crate) use comparison::{Comparer, Progress};
 pub(super) use keys::inspect;
 
+/// The page's Content Security Policy.
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'self'";
 
@@ -38,6 +43,7 @@ const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'sel
 pub(super) struct Dashboard {
     pub(super) cluster: Cluster,
     pub(super) comparison: Arc<comparison::Comparison>,
+    /// Tracks when the last write made from the page reaches each member.
     spreads: Arc<keys::SpreadTracker>,
     watch: watch::SnapshotPoller,
 }

@@ -78,6 +78,7 @@ pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool
             remedy,
         );
     }
+    // A replica is draining if its node is leaving the cluster.
     let must_move =
         |shard: &ShardView| shard.moving || shard.replicas.iter().any(|it| it.is_draining);
     let is_blocked = |shard: &ShardView| must_move(shard) && shard.replicas.iter().any(is_down);
@@ -93,6 +94,7 @@ pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool
         let remedy = "Add a node, or run `quorumor leave --cancel` there.".to_owned();
         add("move-blocked", format!("No node can take over {shards} from {member_names}."), remedy);
     }
+    // In a partitioned cluster, a member's `has_quorum` says whether it can change the placement table.
     let live = || members.iter().filter_map(ObservedMember::live);
     let has_formed = map.list.iter().any(|it| it.health != Health::Forming);
     if has_formed && live().next().is_some() && live().all(|it| !it.has_quorum) {

@@ -1,6 +1,8 @@
-//! The shard map of a partitioned cluster: the placement table joined with the members' snapshots.
+//! Builds the dashboard's map of the shards of a partitioned cluster, from the placement table and the members'
+//! snapshots (their reports of their state).
 //!
-//! Only the serving replicas of one shard are compared. A joining or leaving one differs by design.
+//! The map shows which replicas lag or differ. It compares only the serving replicas of one shard, because a joining or
+//! leaving replica is expected to differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +17,7 @@ use crate::protocol::version::VersionVector;
 use crate::server::Presence;
 use crate::server::rpc::member::ReplicaSnapshot;
 
+/// All shards, as the page receives them.
 #[derive(Serialize)]
 pub(super) struct ShardMap {
     /// How many replicas each shard should have.
@@ -31,6 +34,7 @@ pub(super) struct ShardMap {
 #[derive(Serialize)]
 pub(super) struct ShardView {
     pub(super) id: u16,
+    /// The first and the last hash slot.
     slots: (u16, u16),
     pub(super) health: Health,
     pub(super) moving: bool,
@@ -46,7 +50,9 @@ pub(super) struct ShardView {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Health {
+    /// The shard's replicas are still connecting, and it takes no requests yet.
     Forming,
+    /// No serving replica is up.
     Unavailable,
     NoQuorum,
     UnderReplicated,
@@ -63,9 +69,11 @@ pub(super) struct ReplicaView {
     differs: bool,
     /// The number of cell writes that this replica lacks, including writes held only by replicas that are down.
     lag: u64,
+    /// How much of a long transfer to this replica has arrived, while there is one.
     copied_percent: Option<u8>,
     #[serde(skip)]
     pub(super) lacks_quorum: bool,
+    /// Whether the replica's node is leaving the cluster.
     #[serde(skip)]
     pub(super) is_draining: bool,
 }
@@ -84,6 +92,7 @@ struct Sources<'a> {
     layout: Layout,
     table: &'a Table,
     peers: BTreeMap<NodeId, &'a ObservedMember>,
+    /// The members whose fingerprints have differed under equal digests for some time.
     diverged: &'a BTreeSet<NodeId>,
 }
 
@@ -183,7 +192,8 @@ impl Sources<'_> {
 }
 
 /// Whether `own` lacks writes of a live replica, or has the same digest but another fingerprint. Fingerprints are
-/// compared only after a lasting divergence (`has_diverged`), because keys expire at slightly different times.
+/// compared only after a lasting divergence (`has_diverged`), because replicas purge expired keys at slightly different
+/// times.
 fn differs(own: &ReplicaSnapshot, live: &[&ReplicaSnapshot], has_diverged: bool) -> bool {
     live.iter().any(|other| {
         !own.vector.covers(&other.vector)

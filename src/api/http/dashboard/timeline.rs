@@ -1,8 +1,10 @@
-//! `GET /dashboard/timeline?shard=N&NODE=CURSOR…`: the messages and log positions that a shard's replicas have recorded
-//! since the given cursors.
+//! `GET /dashboard/timeline?shard=N&NODE=CURSOR…`: the data behind the dashboard's diagram of messages.
 //!
-//! All times are milliseconds of this node's uptime, as in the dashboard's views. Commands are sent only to a caller
-//! that may read values.
+//! Each replica of the shard records *notes*: a message that it sent or received, or a position in the log that it
+//! reached. The response has each replica's notes since the given cursor, and the cursor for the next request.
+//!
+//! All times are milliseconds of this node's uptime, as in the dashboard's views. The clients' commands in a message or
+//! slot are included only for a caller that may read values.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -62,6 +64,7 @@ fn parse(query: Option<&str>) -> Option<(Option<ShardId>, BTreeMap<NodeId, u64>)
     Some((shard, cursors))
 }
 
+/// Converts a note without its time. `identity` lets the page match a sent message with its receipt.
 fn to_json(note: Note, shows_commands: bool) -> Value {
     match note {
         Note::Sent { to, identity, narration: Narration { kind, text, commands, slot } } => json!({

@@ -1,5 +1,8 @@
-//! The *view*: the state of the cluster that the dashboard's page draws, computed from the members' snapshots. The
-//! *observer* is the node that serves the page.
+//! Computes the *view*: the state of the cluster that the dashboard's page draws.
+//!
+//! Its input is the members' *snapshots*, their reports of their state. The *observer* is the node that serves the
+//! page. A *local* cluster runs all its members in this process. The structs' fields are the keys of the JSON that the
+//! page reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,6 +41,7 @@ pub(super) struct View {
     observer: String,
     /// `process` if all members are observed directly, `links` if through the observer.
     scope: &'static str,
+    /// The observer's uptime.
     at_ms: f64,
     /// `eventual`, `strong`, or `mixed` while the shards of a partitioned cluster switch.
     mode: String,
@@ -50,12 +54,15 @@ pub(super) struct View {
     links: Vec<LinkView>,
     shards: Option<ShardMap>,
     convergence: Option<Percentiles>,
+    /// The number of conflicts that the members have counted, added up.
     conflicts: u64,
     alerts: Vec<Alert>,
+    /// When the last write made from the page reached each member.
     spread: Option<SpreadView>,
     comparison: ComparisonView,
 }
 
+/// The controls that the page may offer: injecting link faults, stopping a peer, and running a comparison.
 #[derive(Serialize)]
 struct Abilities {
     faults: bool,
@@ -87,9 +94,10 @@ struct LinkView {
     up: bool,
     /// Whether `a` and `b` gossip with each other in the cluster's topology.
     edge: bool,
-    /// UDP bytes per second in each direction.
+    /// UDP bytes per second from `a` to `b`, and from `b` to `a`.
     ab: u64,
     ba: u64,
+    /// This field and the next two are the injected fault.
     cut: bool,
     latency_ms: f64,
     loss: f64,
@@ -130,6 +138,7 @@ impl ObservedMember {
 }
 
 impl View {
+    /// Builds the view that the observer `node` has of `members`, and updates `divergence`.
     pub(super) fn of(
         dashboard: &Dashboard,
         node: &Node,
@@ -142,7 +151,7 @@ impl View {
         }
         let live = || all.iter().filter_map(ObservedMember::live);
         let unknown = Snapshot::default();
-        // A minority may not know the current mode or primary.
+        // A minority may not know the current mode or primary, so take them from the member that is most up to date.
         let best = live().max_by_key(|it| (it.epoch, it.has_quorum, it.vector.dots()));
         let best = best.unwrap_or(&unknown);
         let uptime = node.host().uptime();
@@ -171,7 +180,7 @@ impl View {
             links: links(&all, &faults, &node.host().overlay),
             shards: None,
             convergence: Percentiles::of(
-                // A peer that has missed a switch still has the times of the other mode.
+                // A peer that has missed a switch still has the times of the other mode, so leave it out.
                 live()
                     .filter(|it| it.mode == best.mode)
                     .flat_map(|it| &it.convergence)
@@ -255,13 +264,14 @@ fn shard_map(
     let layout = node.layout()?;
     let stored = dashboard.cluster.placement();
     let mut map = ShardMap::of(layout, &stored.table, members, diverged);
-    // The table learns of `--consistency` only when the cluster forms.
+    // The table learns of `--consistency` only when the cluster forms. Until then, show this node's setting.
     if stored.table.shards.is_empty() && node.config().consistency == Mode::Strong {
         map.mode = Some(Mode::Strong);
     }
     Some(map)
 }
 
+/// Builds the row of each member. `best_informed` supplies the voters, and the mode of a member without a snapshot.
 fn peers(
     members: &[ObservedMember],
     best: &Snapshot,
@@ -301,6 +311,7 @@ fn peers(
     members.iter().map(view).collect()
 }
 
+/// Builds the view of each pair of members that has a fault, or of which at least one is up.
 fn links(
     members: &[ObservedMember],
     faults: &BTreeMap<(NodeId, NodeId), LinkFault>,
@@ -394,6 +405,7 @@ pub(super) mod tests {
     #[test]
     fn diverged_members_do_not_share_a_digest() {
         let mut damaged = Snapshot::default();
+        // Give this member another fingerprint under the same digest.
         damaged.summary.1 = rmp_serde::from_slice(&rmp_serde::to_vec(&7_u128).unwrap()).unwrap();
         let sound = Snapshot::default;
         let all = [observed(1, sound()), observed(2, damaged), observed(3, sound())];

@@ -1,4 +1,5 @@
-//! Polls the members for snapshots, and shares the resulting view among all viewers.
+//! Polls the members for snapshots (reports of their state), builds the dashboard's view from them, and shares that
+//! view among all viewers.
 //!
 //! Viewers drive the polling, so an unwatched node does nothing. Each member is polled by its own task:
 //! a slow or cut link delays only that member's snapshot.
@@ -32,6 +33,7 @@ const POLL_WAIT: Duration = Duration::from_millis(50);
 /// trip.
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 
+/// Keeps the members' snapshots and the latest view of one dashboard.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotPoller {
     /// Held while a view is made, so that concurrent viewers share it.
@@ -41,6 +43,7 @@ pub(super) struct SnapshotPoller {
 
 #[derive(Debug, Default)]
 struct Latest {
+    /// When the view was made, and the view as a server-sent event.
     event: Option<(Instant, Bytes)>,
     divergence: Divergence,
 }
@@ -51,7 +54,7 @@ struct Samples {
     /// The last snapshot, and when it was requested.
     last: Option<(Instant, Arc<Snapshot>)>,
     previous: Option<Arc<Snapshot>>,
-    /// When the first poll since the last response was sent.
+    /// When the oldest poll that the member has not answered was sent.
     silent_since: Option<Instant>,
 }
 
@@ -77,6 +80,7 @@ impl SnapshotPoller {
         (event, interval)
     }
 
+    /// Requests a snapshot from each of `peers`, and waits up to `POLL_WAIT` for the answers.
     async fn poll(&self, cluster: &Cluster, peers: &[Peer]) {
         self.samples.lock().retain(|id, _| peers.iter().any(|peer| peer.id == *id));
         let requested_at = Instant::now();
@@ -99,6 +103,7 @@ impl SnapshotPoller {
         let _ = timeout(POLL_WAIT, all).await;
     }
 
+    /// Pairs each peer with its snapshots, and marks a peer that has been silent for too long as unreachable.
     fn observed(&self, peers: Vec<Peer>) -> Vec<ObservedMember> {
         let all = self.samples.lock();
         let observe = |mut peer: Peer| {
@@ -122,6 +127,7 @@ impl SnapshotPoller {
 }
 
 impl Samples {
+    /// Records a response. Polls overlap, so the snapshot is kept only if it was requested after the last one.
     fn add(&mut self, requested_at: Instant, snapshot: Snapshot) {
         self.silent_since = None;
         if self.last.as_ref().is_none_or(|(at, _)| *at < requested_at) {

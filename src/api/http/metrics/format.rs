@@ -12,7 +12,7 @@ pub(super) enum Format {
     OpenMetrics,
 }
 
-/// How closely a media range names a format.
+/// How closely a media range names a format, from `*/*` over `text/*` and `text/plain` to `text/plain; version=0.0.4`.
 #[derive(Clone, Copy, Default, PartialEq, PartialOrd)]
 enum Specificity {
     #[default]
@@ -23,8 +23,8 @@ enum Specificity {
 }
 
 impl Format {
-    /// The format with the higher weight. Text is the fallback, and wins a tie unless the request names
-    /// OpenMetrics.
+    /// Returns the format to which the request gives the higher weight (`q`). Text is the fallback, and wins a tie
+    /// unless the request names OpenMetrics.
     pub(super) fn negotiate(headers: &HeaderMap) -> Self {
         let (_, text) = Self::Text.preference(headers);
         let (specificity, open) = Self::OpenMetrics.preference(headers);
@@ -49,7 +49,8 @@ impl Format {
         body
     }
 
-    /// The most specific media range that matches, with its weight; weight 0 if none does.
+    /// Returns the specificity and the weight of the most specific media range that matches this format. The weight is
+    /// 0 if none does.
     fn preference(self, headers: &HeaderMap) -> (Specificity, f32) {
         let lines = headers.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok());
         let ranges = lines.flat_map(|line| line.split(','));
@@ -57,7 +58,8 @@ impl Format {
         matches.fold(Default::default(), |best, next| if next > best { next } else { best })
     }
 
-    /// Matches one lower-case media range. A range with an invalid weight matches nothing.
+    /// Returns the specificity and the weight of one lower-case media range, if it matches this format. A range with an
+    /// invalid weight matches nothing.
     fn matches(self, range: &str) -> Option<(Specificity, f32)> {
         let (kind, subtype, versions): (_, _, &[_]) = match self {
             Self::Text => ("text", "plain", &["0.0.4"]),
