@@ -2,7 +2,8 @@
 //! *room* with its own cluster.
 //!
 //! - `site`: one cluster's FaceTwit page and dashboard.
-//! - `room`: a site with an access code and resource limits. `rooms`: the list of open rooms.
+//! - `room`: a site with an access code and resource limits.
+//! - `rooms`: the list of open rooms.
 //! - `routes`: the lobby, the teacher's page, and the routing to each room.
 
 mod room;

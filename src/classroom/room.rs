@@ -24,7 +24,8 @@ const DATA_BYTES_MAX: usize = 4 << 20;
 /// The largest request body. The page shrinks a larger picture.
 const UPLOAD_BYTES_MAX: u64 = 512 << 10;
 
-/// The total size of a room's uploads, which needs its own limit because the log keeps overwritten values too.
+/// The maximum total size of a room's uploads. `DATA_BYTES_MAX` does not bound it, because the log keeps overwritten
+/// values too.
 const UPLOADS_BYTES_MAX: u64 = 8 << 20;
 /// Bodies up to this size, such as comments and controls, do not count as uploads.
 const UNCOUNTED_BYTES_MAX: u64 = 1 << 10;
@@ -48,6 +49,7 @@ pub(super) struct Label {
 pub(super) struct Room {
     pub(super) label: Label,
     site: Site,
+    /// Limits the concurrent requests to `REQUESTS_MAX`.
     requests: Permits,
     uploaded_bytes: AtomicU64,
     idle_max: Duration,
@@ -72,6 +74,7 @@ impl Room {
         })
     }
 
+    /// Passes a request to the room's site, if it is within the room's limits.
     pub(super) async fn respond(&self, source: IpAddr, request: Request<Incoming>) -> Response {
         *self.idle_deadline.lock() = Deadline::after(self.idle_max);
         let Some(permit) = self.requests.try_acquire() else {
@@ -79,7 +82,8 @@ impl Room {
             return message(StatusCode::TOO_MANY_REQUESTS, reason);
         };
         if let Err(reason) = self.admit(request.body().size_hint().exact()) {
-            // Closing a connection with unread data resets it, and the sender would miss the reason.
+            // Closing a connection with unread data resets it, and the sender would miss the reason. So read the body
+            // first.
             let mut body = request.into_body();
             let drain = async { while let Some(Ok(_)) = body.frame().await {} };
             let _ = timeout(DRAIN_TIME_MAX, drain).await;
@@ -96,7 +100,8 @@ impl Room {
         })
     }
 
-    /// Counts a request's body against the room's limits.
+    /// Counts a request body of `length` bytes against the room's limits, or returns why it is refused. A body of
+    /// unknown length is refused.
     fn admit(&self, length: Option<u64>) -> Result<(), String> {
         let add = |bytes| move |sum: u64| Some(sum + bytes).filter(|sum| *sum <= UPLOADS_BYTES_MAX);
         match length {

@@ -66,6 +66,7 @@ impl Rooms {
         if let Some(entry) = self.open.lock().iter_mut().find(|it| it.label.code == code) {
             std::mem::swap(entry, &mut room);
         }
+        // `room` is the old room after the swap, or the unused new one if the code was closed meanwhile.
         task::spawn(async move { room.close().await });
         Ok(())
     }

@@ -1,12 +1,14 @@
-//! The HTTP routes of a class.
+//! The HTTP routes of a class. Students open a *room* (a FaceTwit cluster for one group) from the lobby, and enter it
+//! by its code. The teacher's token protects the routes that manage the rooms.
 //!
 //! | Request | Response |
 //! |---|---|
 //! | `GET /`, `GET /teacher`, `GET /FILE` | The lobby, the teacher's page, and their assets |
 //! | `POST /rooms` | Opens a room, named by the body |
 //! | `/room/CODE/…` | That room's [`Site`](super::Site) |
-//! | `GET /teacher/rooms` | All rooms; needs the token as a bearer token |
-//! | `POST /teacher/reset/CODE`, `POST /teacher/close/CODE` | Likewise |
+//! | `GET /qr.svg` | The lobby's address as a QR code |
+//! | `GET /teacher/rooms` | Lists all rooms; needs the teacher's token as a bearer token |
+//! | `POST /teacher/reset/CODE`, `POST /teacher/close/CODE` | Resets or closes a room; needs the token too |
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -92,10 +94,12 @@ impl Class {
                 Some(room) if strip_path_prefix(&mut request, &format!("/room/{code}")) => {
                     Box::pin(room.respond(source, request)).await
                 }
+                // The room is closed. Send its page to the lobby, and give any other request an error.
                 _ if rest == [""] => redirect("/?closed"),
                 _ => message(StatusCode::NOT_FOUND, "This room is closed. Reload the page."),
             },
-            // Changes to rooms run as spawned tasks, because a request's future is dropped when its client disconnects.
+            // A request's future is dropped when its client disconnects. Changes to rooms run as spawned tasks, so that
+            // they are never left half done.
             (Method::POST, ["rooms"]) => task::spawn(self.open(request.into_body())).await,
             (_, ["teacher", _, ..]) if !self.is_teacher(&request) => message(
                 StatusCode::FORBIDDEN,

@@ -16,9 +16,10 @@ use crate::facetwit::http::Response;
 use crate::facetwit::{App, listener, routes};
 use crate::server::{Cluster, LocalOptions, StartError};
 
-/// Enough for a class of browsers that watch one cluster.
+/// The connection limit of a site that is served alone: enough for a class of browsers that watch one cluster.
 const CONNECTIONS_MAX: usize = 256;
 
+/// FaceTwit and the dashboard of one cluster.
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(super) app: Arc<App>,
