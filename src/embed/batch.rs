@@ -1,4 +1,4 @@
-//! Several sets and deletes as one write.
+//! `Batch`: several sets and deletes that are applied as one write.
 
 use std::collections::BTreeMap;
 

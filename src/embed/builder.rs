@@ -41,6 +41,7 @@ pub struct Builder {
     syncs_every_write: bool,
     merges: bool,
     secret_file: Option<PathBuf>,
+    /// Set by `create` or `join`, which obtain the secret without a secret file.
     enrollment: Option<Enrollment>,
     clock: Option<Clock>,
     is_eager: bool,
@@ -255,6 +256,7 @@ impl Builder {
         self.discovery.unwrap_or(!self.listen_address().ip().is_loopback())
     }
 
+    /// Returns an error message for the first invalid setting or combination of settings.
     fn check(&self) -> Result<(), String> {
         self.parsed_peers()?;
         for (what, name) in [("node", Some(&self.name)), ("cluster", self.cluster.as_ref())] {
@@ -326,6 +328,7 @@ impl Builder {
         Ok(config)
     }
 
+    /// Opens the requested listeners. After a failure, `listeners` has those that are open, for the caller to close.
     async fn open(&self, node: &Node, listeners: &mut Listeners) -> Result<(), Error> {
         let failed = |what: &str, address: SocketAddr, cause: std::io::Error| {
             let text = format!("cannot listen for {what} on {address}: {cause}");
@@ -346,6 +349,7 @@ impl Builder {
     }
 }
 
+/// Parses `HOST` or `HOST:PORT`. A port without a host is refused, and so is port 0.
 fn parse_peer(address: &str) -> Result<(String, u16), String> {
     match (text::port_only(address)?, text::host_and_port(address, PEER_PORT)?) {
         (None, (host, port @ 1..)) => Ok((host, port)),

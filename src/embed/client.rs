@@ -1,4 +1,7 @@
-//! Typed commands on strings, counters, hashes, lists and sets.
+//! `Client`: typed commands on strings, counters, hashes, lists and sets.
+//!
+//! Each method builds an `Operation`, has one member execute it, and converts the `Answer`, which has the shape of a
+//! Redis reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +23,7 @@ use crate::protocol::operation::{
 use crate::protocol::stamp::Stamp;
 use crate::server::{Cluster, PeerError};
 
-/// How often compare-and-set starts over because the key was written after the comparison.
+/// How many attempts compare-and-set makes. It starts over if the key was written after the comparison.
 const COMPARE_ATTEMPTS_MAX: usize = 32;
 
 /// Reads and writes data at one member. A [`Db`](super::Db) dereferences to its client.
@@ -150,6 +153,7 @@ impl Client {
             let operations = vec![Operation::set(key, value, Expiry::None)];
             let guarded = Operation::Batch { watched: vec![(key, version)], operations };
             match self.execute(&guarded).await? {
+                // As with `WATCH`, a null array means that the key has changed since it was read. Compare again.
                 Answer::NilArray => {}
                 answer => return tuple::<1>(answer).map(|_| true),
             }
@@ -211,6 +215,7 @@ impl Client {
         key: impl AsRef<[u8]>,
     ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
         let answer = self.execute(&Operation::Hash(Hash::All(argument(&key)))).await?;
+        // Fields and values alternate in the answer.
         let mut flat = strings(answer)?.into_iter();
         Ok(std::iter::from_fn(|| flat.next().zip(flat.next())).collect())
     }
@@ -347,6 +352,7 @@ fn strings(answer: Answer) -> Result<Vec<Vec<u8>>, Error> {
     }
 }
 
+/// Unpacks an array of exactly `N` answers.
 fn tuple<const N: usize>(answer: Answer) -> Result<[Answer; N], Error> {
     answers(answer)?.try_into().map_err(|_| Error::malformed())
 }

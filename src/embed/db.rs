@@ -39,6 +39,7 @@ const AGREEMENT_TIME: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Db {
     client: Client,
+    /// Requests the node's shutdown, and signals its end.
     lifetime: Lifetime,
     inviter: Arc<Inviter>,
     redis: Option<SocketAddr>,
@@ -85,7 +86,7 @@ impl Db {
         self.http
     }
 
-    /// The underlying node, for status, membership and backups. Its own reads may be stale.
+    /// The underlying node, for status, membership and backups. Reads made directly on it may be stale.
     pub fn node(&self) -> &Node {
         &self.client.0.node
     }
@@ -180,7 +181,7 @@ impl Db {
     /// Waits until the node has caught up and, in strong mode, reaches a quorum. In a partitioned cluster
     /// every shard must answer.
     ///
-    /// A new node without links first waits to be found: 3 s with a data directory, 8 s without.
+    /// A new node without links first waits for peers to discover it: 3 s with a data directory, 8 s without.
     ///
     /// # Errors
     /// [`Error::Timeout`] with the reason why the node is not ready.
@@ -203,6 +204,7 @@ impl Db {
     /// Waits until this node has links to at least `count` peers.
     pub async fn wait_peers(&self, count: usize, within: Duration) -> Result<(), Error> {
         let linked = async {
+            // `meet` waits for `count` live peers until the deadline, and returns how many there are.
             while self.node().meet(count, Some(Instant::now() + POLL_INTERVAL)).await < count {}
         };
         let outcome = self.with_timeout(within, linked).await?;
@@ -252,7 +254,7 @@ impl Db {
         self.stop_reason.get().cloned()
     }
 
-    /// Takes over a started node and its listeners.
+    /// Takes over a started node and its listeners, and spawns the task that shuts them down.
     pub(super) fn run(node: Node, listeners: Listeners, inviter: Inviter) -> Self {
         let ((stop, stop_requested), (done, stopped)) =
             (channel::bounded(1), channel::bounded::<()>(1));
@@ -267,6 +269,7 @@ impl Db {
         };
         let (stop_reason, inviter) = (Arc::clone(&db.stop_reason), Arc::clone(&db.inviter));
         task::spawn(async move {
+            // `reason` is `None` if the program has requested the stop, by `close` or by dropping the last handle.
             let requested = async { stop_requested.recv().await.ok().and(None) };
             let reason = requested.or(async { Some(stops_by_itself(&node).await) }).await;
             stop_requested.close();
@@ -326,6 +329,8 @@ impl Deref for Db {
     }
 }
 
+/// Waits until the node has to stop by itself, and returns the reason: it has left the cluster, an older node has its
+/// identity (`gave_way`), or it cannot read the replicated log (`halted`).
 async fn stops_by_itself(node: &Node) -> String {
     let left = async {
         node.left().await;

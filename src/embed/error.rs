@@ -57,6 +57,7 @@ impl Error {
         Self::Start(cause.into())
     }
 
+    /// Converts the failure of a task at a node in this process.
     pub(super) fn of_failure(failure: impl Into<Failure>) -> Self {
         match failure.into() {
             failure @ Failure::Exhausted => Self::Unavailable(failure.to_string()),
@@ -75,7 +76,7 @@ impl Error {
         }
     }
 
-    /// A remote member sends its refusal as a Redis error.
+    /// Converts the error of a call to a cluster's member. A refusal arrives as the text of a Redis error.
     pub(super) fn of_peer(error: PeerError) -> Self {
         let text = error.to_string();
         match error {

@@ -15,6 +15,7 @@ use crate::task::{self, JoinHandle};
 pub(super) struct Inviter {
     /// The settings that all members must share, as TOML.
     settings: String,
+    /// The task that serves the latest invitation.
     serving: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -23,6 +24,7 @@ impl Inviter {
         Self { settings, serving: Mutex::default() }
     }
 
+    /// Replaces the open invitation by one for up to `machines` machines, and returns its code.
     pub(super) async fn invite(
         &self,
         member: &Replica,

@@ -1,7 +1,7 @@
 //! Redeems an invitation code for a cluster's secret and settings, and stores them in the data directory. `Builder` and
 //! the command line share this code, so each can join the other's cluster and start from the other's directory.
 //!
-//! The secret is written last, so a directory that has it has the settings too.
+//! The secret file is written last, so a directory that has a secret has the settings too.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -90,6 +90,7 @@ impl JoinFiles {
             .map_err(|error| error.to_string())
     }
 
+    /// Whether the settings file contains `line`.
     pub(crate) fn has_line(self, data: &Path, line: &str) -> bool {
         text::read(&self.settings_file(data), SMALL_FILE_BYTES_MAX)
             .is_ok_and(|it| it.contains(line.trim_end()))
@@ -103,8 +104,11 @@ impl InvitationPayload {
     }
 }
 
-/// Redeems `code` at the inviter. It tries `addresses` and the speculative addresses in `likely_addresses`, and then searches
-/// the LAN of a node that listens at `lan`. The error mentions a speculative address only if an inviter answered there.
+/// Exchanges `code` for the cluster's secret and settings, at the inviter. `name` is this node's name.
+///
+/// The first attempt tries `likely_addresses`, which are guesses, and `addresses`. If no inviter is found and `lan` has
+/// the node's listen address, searches the LAN up to `SEARCHES` times. The error mentions a guessed address only if an
+/// inviter answered there.
 pub(crate) async fn redeem(
     code: Code,
     name: &str,
@@ -127,6 +131,7 @@ pub(crate) async fn redeem(
             }
         }
         let Some(listen) = searches.next() else {
+            // The operating system may deny this program access to the LAN, which has its own remedy.
             let is_denied = !failures.0.values().any(InviterFailure::reached_inviter)
                 && lan.is_some_and(is_lan_denied);
             return Err(if is_denied { JoinError::Denied } else { JoinError::NoInviter(failures) });
@@ -135,6 +140,7 @@ pub(crate) async fn redeem(
     };
     let InvitationPayload { secret, mut settings } =
         crate::msgpack::decode_named(&payload).map_err(|_| JoinError::Unreadable)?;
+    // Name the inviter as a peer, unless its address is IPv6 link-local: that needs a zone, which is not stored.
     if inviter.is_ipv4() || !is_link_local(inviter.ip()) {
         settings =
             format!("peer = [\"{}\"]\n{settings}", SocketAddr::new(inviter.ip(), inviter.port()));

@@ -5,7 +5,7 @@
 //!
 //! - `builder`: settings and start-up. `joined`, `inviter`: creating, joining and inviting with a code.
 //! - `db`: the running node: waiting, the mode switch, closing.
-//! - `client`: typed commands. `batch`: several as one write. `value`: whole values, and serde types.
+//! - `client`: typed commands. `batch`: several sets and deletes as one write. `value`: whole values, and serde types.
 //! - `replica`: sends an operation to a member, and holds it while that member loads.
 //! - `scan`, `watch`: the streams of keys and of changes, built on `items`.
 //! - `error`: the error type, and how the server's refusals map to it.

@@ -1,4 +1,7 @@
-//! Sends operations to one member, and holds them while that member loads.
+//! Sends a `Client`'s operations to one member, and holds them while that member *loads*: while it is still fetching
+//! data from its peers, so that a read could miss keys.
+//!
+//! `Replica` here is a handle to a whole member, not the server's replica of one shard.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -31,21 +34,23 @@ pub(super) struct Replica {
     /// The member, or for a remote one the node whose links reach it.
     pub(super) node: Node,
     route: Route,
-    /// Set once start-up has caught up. From then on, admission takes no lock.
+    /// Set once the node has caught up after its start. From then on, `is_catching_up` takes no lock.
     has_caught_up: AtomicBool,
-    /// Whether the node started without keys. Such a node may not answer reads before it has linked with a peer, even
-    /// after writes of its own.
+    /// Whether the node started without keys. If such a node expects peers, it must not answer reads before it has
+    /// linked with one, even if it has keys from its own writes.
     began_empty: bool,
-    /// The writes through this handle.
+    /// The writes made through this handle, for `Db::wait_replicated`.
     pub(super) writes: Mutex<Writes>,
 }
 
+/// Where the member runs.
 #[derive(Debug)]
 pub(super) enum Route {
     /// The node of a [`Db`](super::Db).
     Owned(Lifetime),
     /// A member of a [`Cluster`] in this process.
     Local,
+    /// A member of a `Cluster` in another process.
     Remote(Cluster, NodeId),
 }
 
@@ -59,7 +64,7 @@ pub(super) struct Lifetime {
 }
 
 impl Lifetime {
-    /// Runs `work`, unless the node stops first.
+    /// Runs `work`. Returns `None` if the node stops first.
     pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         future::or(async { Some(work.await) }, async { self.stopped.recv().await.ok().and(None) })
             .await
@@ -86,7 +91,8 @@ impl Replica {
         let result = match &self.route {
             Route::Remote(cluster, peer) => match cluster.execute_at(*peer, operation).await {
                 Ok(outcome) => Ok((outcome.answer, outcome.written)),
-                // The size limit may have refused the reply rather than the request, so the write may have happened.
+                // A write that needs a total order, such as a pop, can return a large value. The size limit may then
+                // have refused the reply rather than the request, so the write may have happened.
                 Err(PeerError::Invalid(why)) if operation.needs_order().is_some() => {
                     Err(Error::OutcomeUnknown(why))
                 }
@@ -94,6 +100,7 @@ impl Replica {
             },
             Route::Owned(_) | Route::Local => self.execute_here(operation).await,
         };
+        // A read changes nothing, so the caller may retry it even if its outcome is unknown.
         match result {
             Err(Error::OutcomeUnknown(_)) if !operation.is_write() => Err(Error::Unavailable(
                 "the member does not respond: it is down or cut off".to_owned(),
@@ -111,6 +118,7 @@ impl Replica {
         }
     }
 
+    /// Executes an operation at the node in this process, after holding it for up to `HOLD_MAX` while the node loads.
     async fn execute_here(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
         let mut held_since = None;
         loop {
@@ -131,9 +139,11 @@ impl Replica {
             return Err(Error::Unavailable(node.halted().await));
         }
         let perform = async {
+            // Apply backpressure to writes that add data while the disk is behind.
             if operation.may_grow() {
                 node.home().disk_caught_up().await;
             }
+            // `explain` replaces the fixed text of a refusal by the node's diagnosis.
             let outcome =
                 diagnosis::explain(node.admin(), node.requests().execute(operation.clone()).await);
             self.writes.lock().record(&outcome);
@@ -150,7 +160,7 @@ impl Replica {
         })
     }
 
-    /// Whether the node's data is complete enough for the operation.
+    /// Whether the node's data is complete enough for the operation. A plain `SET` reads nothing, so it never waits.
     fn admits(&self, operation: &Operation<'_>) -> bool {
         matches!(operation, Operation::Text(Text::Set { when: When::Always, get: false, .. }))
             || self.is_loaded()
@@ -160,6 +170,7 @@ impl Replica {
     pub(super) fn is_loaded(&self) -> bool {
         match self.node.router().state().admit(Need::Value) {
             ServiceState::Wait(Wait::UnknownMode | Wait::CatchUp) => false,
+            // `is_local` means that the replica answers from its own copy. Only then can a small lag hide keys.
             _ => !self.node.home().is_local() || !self.is_catching_up(),
         }
     }
@@ -172,6 +183,8 @@ impl Replica {
         }
         let (now, expects_peers) = (self.node.now(), self.node.config().expects_peers);
         let guard = self.node.enter();
+        // `Alone`: the node has met no peer yet. `Linking`: it is connecting to the other members. `Behind`: it is
+        // catching up on their writes.
         match guard.shard().unready(now) {
             Some(Unready::Behind) => true,
             Some(Unready::Alone) if self.began_empty => expects_peers,
@@ -192,6 +205,7 @@ mod tests {
     use crate::protocol::operation::{Argument, Keys};
     use crate::server::race_with_resync;
 
+    /// Races each operation against a resync, at a node with one key. Each must still find that key.
     #[test]
     fn no_operation_sees_a_partial_store() {
         let keys = || vec![Argument(b"k")];

@@ -16,7 +16,7 @@ use crate::server::requests::listing::{self, Page};
 /// How many values are read at once. In strong mode they share a round trip.
 const READS_AHEAD: usize = 16;
 
-/// How often a read starts over because the key has changed its type.
+/// How many attempts a read makes. It starts over if the key has another type than assumed.
 const READ_ATTEMPTS_MAX: usize = 8;
 
 /// A [`Stream`] of the keys that begin with a prefix, in no particular order. Returned by [`Client::scan`].
@@ -29,6 +29,7 @@ pub struct Scan {
     pages: Items<Result<Vec<Vec<u8>>, Error>>,
     /// The keys of the current page that have not been returned yet.
     keys: Vec<Vec<u8>>,
+    /// Set after an error, which ends the stream of keys.
     has_failed: bool,
 }
 
@@ -87,7 +88,7 @@ impl Stream for Entries {
     }
 }
 
-/// The next page that has keys. `cursor` is `None` after the last.
+/// Returns the next page that has keys, and advances `cursor`, which becomes `None` after the last page.
 async fn next_page(
     client: &Client,
     pattern: &[u8],
@@ -100,12 +101,13 @@ async fn next_page(
         if !page.keys.is_empty() {
             return Ok(Some(page.keys));
         }
-        // A local page is ready at once, and a rare prefix would block the caller's executor.
+        // A local page is ready at once, so a rare prefix would make this loop block the caller's executor. Yield.
         future::yield_now().await;
     }
     Ok(None)
 }
 
+/// Reads a key's whole value, assuming at first that it is a string. Returns `None` if the key does not exist.
 async fn read(client: Client, key: Result<Vec<u8>, Error>) -> Result<Option<Entry>, Error> {
     let (key, mut kind) = (key?, Kind::Text);
     for _ in 0..READ_ATTEMPTS_MAX {

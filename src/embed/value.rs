@@ -67,11 +67,13 @@ impl Entry {
 }
 
 impl Value {
-    /// Converts the answer to `listing::read_whole`. `None` if the key does not exist.
+    /// Converts the answer to `listing::read_whole`, the operation that reads a whole value of this `kind`. Returns
+    /// `None` if the key does not exist.
     pub(crate) fn of(kind: Kind, answer: Answer) -> Option<Self> {
         let all = match answer {
             Answer::Refused(Refused::TooMuch) => return Some(Self::Oversized),
             Answer::Bulk(bytes) => return Some(Self::String(bytes)),
+            // For a stream, that operation reads only the name of the type.
             Answer::Status(name) => return (name == kind.name()).then_some(Self::Stream),
             Answer::Array(all) | Answer::Map(all) | Answer::Pairs(all) | Answer::Set(all)
                 if !all.is_empty() =>
@@ -86,6 +88,7 @@ impl Value {
             Answer::Double(score) => Some(score),
             text => str::from_utf8(&bytes(text)?).ok()?.parse().ok(),
         };
+        // In a hash and a sorted set, each field or member is followed by its value or score.
         let pairs = std::iter::from_fn(|| bytes(all.next()?).zip(all.next()));
         match kind {
             Kind::Hash => pairs

@@ -1,4 +1,6 @@
-//! The public forms of `server::watch`: changed keys, and a mirror with values.
+//! The public streams of changes: `Watch` names the keys that change, and `Mirror` reports their values too.
+//!
+//! Both convert the events of `server::watch`, whose types are imported as `inner`.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,7 +31,7 @@ pub enum Change {
     Lagged,
 }
 
-/// An item of a [`Mirror`]. A map that applies them in order ends with the store's data.
+/// An item of a [`Mirror`]. A map to which these events are applied in order ends up with the store's data.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
@@ -75,8 +77,9 @@ impl Watch {
 impl Mirror {
     pub(super) fn start(replica: &Arc<Replica>, lifetime: &Lifetime, prefix: &[u8]) -> Self {
         let events = watch::start(replica.node.admin(), Query::new(prefix, Detail::Mirror));
-        // A strong reference would keep the node running.
+        // Hold the replica weakly, because a strong reference would keep the node running.
         let replica = Arc::downgrade(replica);
+        // Delay the first event until the node has loaded its data, by starting with an empty batch of events.
         let loaded = async move {
             while replica.upgrade().is_some_and(|it| !it.is_loaded()) {
                 task::sleep(POLL_INTERVAL).await;
@@ -111,6 +114,7 @@ impl Stream for Mirror {
 
 impl Change {
     fn of(event: inner::Event) -> Option<Self> {
+        // `remains` is set if the key still exists, because the delete lost to a concurrent write.
         let inner::Event::Change { change, remains } = event else {
             return matches!(event, inner::Event::Lost).then_some(Self::Lagged);
         };

@@ -1,5 +1,8 @@
 //! Obtains a node's secret and its cluster's settings: from a secret file, from the data directory, from an inviter, or
 //! by creating a new cluster.
+//!
+//! A node that creates or joins a cluster stores both in its data directory, as the two files of `JoinFiles::JOINED`.
+//! Later starts resume from those files.
 
 use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,8 +22,9 @@ use crate::server::admin::cluster_file::ClusterRecord;
 use crate::storage::Directory;
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
-/// Marks a settings file that a `Builder` has written. A file written by the command line is used only after `create`
-/// or `join`, because a program that just opens such a directory must not begin to listen on the LAN.
+/// The line that marks a settings file as written by a `Builder`. A file without it comes from the command line, and is
+/// used only if the program calls `create` or `join`: a program that just opens such a directory must not begin to
+/// listen on the LAN.
 const BUILDER_MARKER: &str = "# A program that embeds a node starts as this member.\n";
 
 /// How a node without a secret file gets its secret. `Join` holds the code, or its parse error for `start` to report.
@@ -31,8 +35,8 @@ pub(super) enum Enrollment {
 }
 
 impl Builder {
-    /// Returns `Create` if an earlier start through a `Builder` has stored a secret, so that the node resumes that
-    /// cluster.
+    /// Returns `Create` if an earlier start through a `Builder` has stored a secret. `Create` reuses a stored secret,
+    /// so the node resumes that cluster.
     pub(super) fn stored_enrollment(&self) -> Option<Enrollment> {
         let data = self.data_dir.as_deref().filter(|_| self.secret_file.is_none())?;
         let is_stored = JoinFiles::JOINED.secret_file(data).exists()
@@ -68,7 +72,8 @@ impl Builder {
             Some(code) => self.redeem(code).await.map(|it| (it.secret, it.settings))?,
             None => {
                 let layout = self.requested_layout().map_err(Error::Invalid)?;
-                // A directory that has been used keeps its own layout.
+                // A directory that has been used keeps its own layout, so store the requested one only in a new
+                // directory.
                 let is_new = directory.as_ref().is_none_or(|it| !it.has_journal().unwrap_or(true));
                 (
                     Secret::generate().map_err(Error::start)?,
@@ -101,17 +106,19 @@ impl Builder {
         )
     }
 
+    /// Adopts the settings that are stored in the data directory, and returns the stored secret.
     fn resume(&mut self, data: &Path) -> Result<Secret, Error> {
         let file = JoinFiles::JOINED.settings_file(data);
         let text = text::read(&file, SMALL_FILE_BYTES_MAX).map_err(|why| why.to_string());
-        // The inviter is needed as a peer only until the first link. Before that the node knows no other member, and
-        // would start a cluster of its own.
+        // The stored settings name the inviter as a peer. It is needed only until the first link: before that the node
+        // knows no other member, and would start a cluster of its own.
         let adopted = text.and_then(|text| self.adopt(&text, !joined::knows_members(data)));
         adopted.map_err(|why| Error::start(format!("{}: {why}", file.display())))?;
         Secret::read(&JoinFiles::JOINED.secret_file(data)).map_err(Error::start)
     }
 
-    /// Opens the data directory, and checks that a new secret may be stored in it.
+    /// Opens the data directory, and checks that a new secret may be stored in it. `joins` is false when the node
+    /// creates a cluster.
     fn open_unused(&self, data: &Path, joins: bool) -> Result<Directory, Error> {
         let directory = Directory::open(data).map_err(Error::start)?;
         let is_used = joined::is_used(data);
@@ -129,6 +136,8 @@ impl Builder {
         Err(Error::Invalid(format!("{} {problem}", data.display())))
     }
 
+    /// Exchanges the code for the secret and the settings. Looks for the inviter among the named peers, or else on this
+    /// machine and, with discovery, on the LAN.
     async fn redeem(&self, code: Code) -> Result<Admission, Error> {
         let mut named = Vec::new();
         for (host, port) in self.parsed_peers().map_err(Error::Invalid)? {
@@ -145,7 +154,7 @@ impl Builder {
             .map_err(Error::start)
     }
 
-    /// Fills the settings that the program has not set from `toml`.
+    /// Fills the settings that the program has not set from `toml`. With `needs_peers`, that includes the peers.
     fn adopt(&mut self, toml: &str, needs_peers: bool) -> Result<(), String> {
         let table: Table = toml::from_str(toml).map_err(|why| why.to_string())?;
         set_if_unset(&mut self.cluster, &table, "cluster")?;
