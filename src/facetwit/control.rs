@@ -1,4 +1,6 @@
-//! Changes the cluster's links and mode, and reports their state.
+//! Changes the links and the mode of FaceTwit's cluster, and reports their state.
+//!
+//! A *local* cluster runs all its peers in this process. Otherwise each peer runs on a laptop of its own, on a LAN.
 
 use std::time::Duration;
 
@@ -55,6 +57,7 @@ pub(super) async fn switch(
     let options = SwitchOptions { without, ..SwitchOptions::default() };
     let report = node.switch_mode(mode, &options).await;
     let report = report.map_err(|error| unavailable(&error.to_string()))?;
+    // `absent` has the members that are down, if leaving them out would let the switch succeed.
     let absent = node.absent_members(&options, &report);
     match report.outcome {
         "done" | "already" => Ok(()),
@@ -85,7 +88,7 @@ pub(super) fn node(cluster: &Cluster, peer: NodeId) -> Option<&Node> {
     cluster.nodes().iter().find(|node| node.id() == peer)
 }
 
-/// A running node, if possible one that is not cut off.
+/// Returns a running node in this process, if possible one that is not cut off and so knows the cluster's state.
 fn best_informed<'a>(cluster: &'a Cluster, links: &[Link]) -> Option<&'a Node> {
     let running = cluster.peers().into_iter().filter(|peer| peer.presence == Presence::Up);
     let nodes = running.filter_map(|peer| node(cluster, peer.id));

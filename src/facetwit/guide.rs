@@ -1,5 +1,7 @@
-//! The state of the latest guided step (a scripted demonstration), which all viewers share: its report so far, and the
-//! prompt that it is waiting at.
+//! Holds the state of the latest *guided step* (a scripted demonstration), which all viewers share.
+//!
+//! Each *run* of a step adds lines to its report, and may wait at a *prompt* for a viewer's answer. A run passes its id
+//! to each method, so that a run that has been replaced changes nothing.
 
 use async_std::channel::{self, Receiver, Sender};
 use parking_lot::Mutex;
@@ -18,11 +20,12 @@ struct State {
     report: Option<Report>,
     /// The steps that have reached their end.
     finished: Vec<Step>,
-    /// The ids of the latest step and of the latest prompt.
+    /// The ids of the latest run and of the latest prompt.
     last_run_id: u32,
     last_prompt_id: u32,
 }
 
+/// What one run has shown so far.
 #[derive(Debug, Serialize)]
 struct Report {
     id: u32,
@@ -45,6 +48,7 @@ struct Prompt {
 /// The index of the chosen answer, and the permit that lets the step change the cluster again.
 pub(super) type Reply = (Option<usize>, Permit);
 
+/// One line of a report.
 #[derive(Debug, Serialize)]
 #[serde(tag = "kind", content = "text", rename_all = "kebab-case")]
 pub(super) enum Line {
@@ -71,6 +75,7 @@ impl Guide {
         id
     }
 
+    /// Drops the report, which cancels a step that is waiting at a prompt.
     pub(super) fn clear(&self) {
         self.0.lock().report = None;
     }
@@ -97,7 +102,7 @@ impl Guide {
     }
 
     /// Answers the prompt whose id is `turn`, so that the step continues. Does nothing if another viewer has answered
-    /// it.
+    /// it. `permit` acquires the permit to change the cluster, which is passed to the step.
     pub(super) fn answer(
         &self,
         turn: u32,
@@ -113,12 +118,13 @@ impl Guide {
         if choice.map_or(!choices.is_empty(), |choice| choice >= choices.len()) {
             return Err(Error::Invalid("Choose one of the answers.".into()));
         }
-        // The channel has room, and its step is waiting.
+        // The send can be ignored: the channel has room for this one reply, and its step is waiting for it.
         let _ = reply.try_send((choice, permit()?));
         *prompt = None;
         Ok(())
     }
 
+    /// Ends a run. Without a `failure`, its step counts as finished.
     pub(super) fn finish(&self, id: u32, failure: Option<String>) {
         let state = &mut *self.0.lock();
         let Some(report) = state.report.as_mut().filter(|it| it.id == id) else { return };

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 pub(crate) type Body = Either<Full<Bytes>, UnsyncBoxBody<Bytes, io::Error>>;
 pub(crate) type Response = hyper::Response<Body>;
 
+/// The Content Security Policy of all pages.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; frame-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -52,7 +53,7 @@ pub(super) fn secured(mut response: Response) -> Response {
     response
 }
 
-/// The file of this name, if `files` has it.
+/// Responds with the file of this name, if `files` has it.
 pub(crate) fn file(files: &[(&str, &'static [u8])], name: &str) -> Option<Response> {
     let (_, bytes) = files.iter().find(|(known, _)| *known == name)?;
     let media_type = match name.rsplit_once('.') {
@@ -75,10 +76,12 @@ pub(crate) fn json(status: StatusCode, body: &Value) -> Response {
     response
 }
 
+/// Returns a 200 response with a complete body.
 pub(crate) fn full(media_type: &'static str, bytes: Bytes) -> Response {
     typed(media_type, Either::Left(Full::new(bytes)))
 }
 
+/// Returns a 200 response with a complete or streamed body.
 pub(super) fn typed(media_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));

@@ -1,5 +1,7 @@
-//! The guided steps that need more than FaceTwit's own cluster. One starts a second, partitioned cluster, and the other
-//! compares the real log with a non-deterministic model.
+//! The guided steps (scripted demonstrations) that need more than FaceTwit's own cluster. `layouts` starts a second,
+//! partitioned cluster, and `determinism` compares the real log with a non-deterministic model.
+//!
+//! `Script::conclude` takes the index of the choice that came true, and compares it with the class's prediction.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +31,8 @@ pub(super) async fn layouts(script: &Script) -> Result<(), Error> {
         "Start a second real cluster, which splits the profiles: one copy of each.".into(),
     ));
     let partitioned = start(Layout::new(3, 1).ok()).await?;
-    // On a LAN the page cannot stop another laptop, so it starts a local cluster instead.
+    // The replicated cluster is FaceTwit's own if that is local. On a LAN the page cannot stop another laptop, so the
+    // step starts a local cluster instead.
     let replicated = if script.cluster().is_local() {
         script.prepare(Mode::Eventual).await.map(|()| script.cluster().clone())
     } else {
@@ -49,6 +52,7 @@ pub(super) async fn layouts(script: &Script) -> Result<(), Error> {
     result
 }
 
+/// Starts three peers in this process. Without a layout, each holds all keys.
 async fn start(layout: Option<Layout>) -> Result<Cluster, Error> {
     let mut options = LocalOptions::default();
     (options.names, options.layout) = (["A", "B", "C"].map(str::to_owned).into(), layout);
@@ -56,6 +60,7 @@ async fn start(layout: Option<Layout>) -> Result<Cluster, Error> {
     started.map_err(|error| Error::Unavailable(format!("Cannot start a cluster: {error}.")))
 }
 
+/// Writes the same comments to both clusters, stops one peer in each, and reports which comments can still be read.
 async fn compare(
     script: &Script,
     partitioned: &Cluster,
@@ -113,6 +118,7 @@ async fn compare(
 /// Picks profiles that are spread evenly over the peers, as (profile, name of the peer that holds it). Returns `None`
 /// until every peer holds enough.
 async fn pick_profiles(cluster: &Cluster) -> Option<Vec<(String, String)>> {
+    // Wait until the cluster has formed and no shard is moving.
     cluster.nodes().first()?.shards_status().await.filter(|status| status.at_rest)?;
     let (mut found, peers) = (Vec::<(String, String)>::new(), cluster.peers());
     for profile in (1..=CANDIDATES).map(|number| format!("user{number}")) {

@@ -26,10 +26,10 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// After this time a connection takes no further request.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// How long its last response may then take. This also disconnects a client that does not read.
+/// How long the connection's last response may then take. This also disconnects a client that does not read.
 const LAST_RESPONSE_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// A semaphore.
+/// A semaphore, built on a bounded channel: acquiring a permit sends a message, and dropping the permit receives one.
 #[derive(Debug)]
 pub(crate) struct Permits(Sender<()>, Receiver<()>);
 
@@ -86,6 +86,7 @@ pub(crate) async fn accept<F: Future<Output = Response> + Send>(
     }
 }
 
+/// Serves one connection. Refuses cross-site requests, and adds the security headers to every response.
 async fn serve<F: Future<Output = Response>>(
     stream: TcpStream,
     respond: impl Fn(Request<Incoming>) -> F,

@@ -1,6 +1,6 @@
-//! The server-sent events that keep a page up to date.
+//! Streams the server-sent events that keep a FaceTwit page up to date.
 //!
-//! Each replica is read by its own task, so one that waits for a quorum does not delay the others.
+//! Each replica is read by its own task, so a replica that waits for a quorum does not delay the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,6 +37,7 @@ pub(super) fn watch(app: Arc<App>, profile: String) -> UnsyncBoxBody<Bytes, io::
     StreamBody::new(receiver.map(|event| Ok(Frame::data(event)))).boxed_unsync()
 }
 
+/// One open page, shared by the tasks that feed its stream.
 struct Viewer {
     app: Arc<App>,
     profile: String,
@@ -46,6 +47,7 @@ struct Viewer {
 }
 
 impl Viewer {
+    /// Sends overviews, and starts the tasks that send the other events. Closing `events` at the end stops them all.
     async fn run(self: Arc<Self>) {
         if let Err(reason) = text::check_name("profile name", &self.profile) {
             self.send("invalid", json!(reason)).await;
@@ -70,6 +72,7 @@ impl Viewer {
         self.events.close();
     }
 
+    /// Keeps reading the profile at one replica, and sends each result with its latency.
     async fn follow_replica(self: Arc<Self>, peer: NodeId) {
         while !self.events.is_closed() {
             let started = Instant::now();
@@ -85,10 +88,12 @@ impl Viewer {
         }
     }
 
+    /// Keeps sending the stamps of the replicas' comments, by comment id: the Lamport counter as a `sequences` event,
+    /// and the whole stamp as a `stamps` event.
     async fn follow_sequences(self: Arc<Self>) {
         while !self.events.is_closed() {
             let stamps = store::stamps(&self.app.cluster, &self.profile).await;
-            // As strings: a hybrid clock's counter does not fit a JavaScript number.
+            // The counters are strings, because a hybrid clock's value does not fit a JavaScript number.
             let sequences = stamps.iter().map(|(id, it)| (id, it.stamp.lamport.0.to_string()));
             let texts = stamps.iter().map(|(id, it)| (id, it.to_string()));
             let (sequences, texts) = (BTreeMap::from_iter(sequences), BTreeMap::from_iter(texts));
@@ -115,7 +120,7 @@ impl Viewer {
     }
 }
 
-/// The mode, the peers and the latest step.
+/// Returns the *overview* that the page shows: the mode, the peers, the guided steps and the report of the latest one.
 pub(super) fn overview(App { cluster, page_config, guide, .. }: &App, links: &[Link]) -> Value {
     let status = control::status(cluster, links);
     let mode = status.as_ref().map(|status| status.mode.as_str());

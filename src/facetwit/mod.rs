@@ -44,7 +44,7 @@ pub(crate) struct App {
     /// Added to every overview: where the dashboard is, and which room of a class this is.
     page_config: Value,
     guide: guide::Guide,
-    /// Held by the one step or control that may change the cluster at a time.
+    /// One permit, held by the guided step or page control that is changing the cluster.
     control: Permits,
     uploads: Permits,
     downloads: Permits,
@@ -63,7 +63,7 @@ pub(crate) enum Error {
     Store(#[from] quorumor::Error),
     #[error("{0}")]
     Unavailable(String),
-    /// A switch needs these members, or must leave them out.
+    /// A switch to strong mode cannot proceed until these members return or are left out.
     #[error(
         "Cannot switch to strong: some replicas are down or cut off. Reconnect and start them first."
     )]

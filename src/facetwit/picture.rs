@@ -1,14 +1,17 @@
 //! Checks an uploaded picture by its content, without decoding the pixels.
 //!
-//! Pictures are stored as they come. The browser applies the EXIF orientation, and data after the
-//! end of the image (motion photos, gain maps) is kept.
+//! Pictures are stored unchanged. The browser applies the EXIF orientation, and data after the end of the image (motion
+//! photos, gain maps) is kept.
+//!
+//! To detect a truncated file, each format has a function that returns the offset at which the image ends, or `None` if
+//! its structure is invalid.
 
 use imagesize::ImageType;
 
 /// The largest picture. With its note, it must fit the 16 MiB that a strong-mode request may have.
 pub(crate) const BYTES_MAX: usize = 15 << 20;
 
-/// Enough for a 64-megapixel camera. Browsers need 4 bytes a pixel, however small the file is.
+/// Enough for a 64-megapixel camera. The limit protects browsers, which need 4 bytes a pixel however small the file is.
 const MEGAPIXELS_MAX: usize = 65;
 
 /// Why a picture is refused.
@@ -57,6 +60,7 @@ pub(crate) fn check(bytes: &[u8]) -> Result<&'static str, PictureError> {
     Ok(media_type)
 }
 
+/// Recognizes common unsupported formats, to give specific advice.
 fn unsupported(bytes: &[u8]) -> PictureError {
     match bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes).trim_ascii_start() {
         [b'<', ..] => PictureError::Markup,
@@ -85,7 +89,8 @@ fn png_end(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-/// Finds the end marker after the first scan. An EXIF thumbnail before it has an end marker too.
+/// Finds the end marker after the first scan. The segments before the scan are skipped by their lengths, because an
+/// EXIF thumbnail in them has an end marker too.
 fn jpeg_end(bytes: &[u8]) -> Option<usize> {
     const START_OF_SCAN: u8 = 0xDA;
     let mut at = 2;
@@ -98,7 +103,7 @@ fn jpeg_end(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-/// The RIFF header states the length.
+/// The RIFF header is a tag of 4 bytes, and then 4 bytes with the length of everything after these 8.
 fn webp_end(bytes: &[u8]) -> Option<usize> {
     (u32::from_le_bytes(*bytes.get(4..)?.first_chunk()?) as usize).checked_add(8)
 }

@@ -1,4 +1,4 @@
-//! Answers HTTP requests.
+//! Answers the HTTP requests of the FaceTwit page.
 //!
 //! | Request | Response |
 //! |---|---|
@@ -68,7 +68,7 @@ enum Command {
         author: String,
         text: String,
     },
-    /// With `paced`, the step stops for a prediction and before each action.
+    /// Starts a guided step (a scripted demonstration). With `paced`, it stops for a prediction and before each action.
     Step {
         step: steps::Step,
         profile: String,
@@ -79,13 +79,16 @@ enum Command {
         turn: u32,
         choice: Option<usize>,
     },
+    /// Switches the mode, leaving out the members in `without`.
     Mode {
         mode: Mode,
         without: Option<Vec<String>>,
     },
+    /// Sets the one-way delay of the links.
     Delay {
         ms: u64,
     },
+    /// Cuts or restores all links of a peer.
     Cut {
         peer: String,
         cut: bool,
@@ -139,7 +142,7 @@ async fn route(app: Arc<App>, request: Request<Incoming>) -> Result<Response, Er
     Ok(found.unwrap_or_else(|| message(StatusCode::NOT_FOUND, "Not found. The page is at /.")))
 }
 
-/// Reads a body. One that may hold a picture takes an upload permit.
+/// Reads a body. A body that is large enough to hold a picture takes an upload permit, which bounds the memory.
 async fn receive(app: &App, body: Incoming) -> Result<(Bytes, Option<Permit>), Error> {
     let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= COMMAND_BYTES_MAX as u64);
     let permit = if is_small { None } else { Some(app.uploads.acquire().await) };
@@ -150,6 +153,7 @@ async fn receive(app: &App, body: Incoming) -> Result<(Bytes, Option<Permit>), E
     }
 }
 
+/// Executes the command in `body`, and returns the text for the page to show.
 async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
     let (line, picture) = store::split_line(body);
     if line.len() > COMMAND_BYTES_MAX {
@@ -215,7 +219,7 @@ async fn download(
     let _permit = app.downloads.acquire().await;
     let read = store::read_picture(&app.cluster, peer, profile).await?;
     let Some((_, bytes)) = read.filter(|(post, _)| post.picture == hash) else { return Ok(None) };
-    // Other clients of the store can write anything, so the type comes from the content again.
+    // Other clients of the store can write anything, so check the content again and take the media type from it.
     let mut response =
         full(picture::check(&bytes)?, Bytes::from_owner(Download { bytes, _permit }));
     let forever = HeaderValue::from_static("private, max-age=86400, immutable");

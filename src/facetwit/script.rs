@@ -1,4 +1,8 @@
-//! Runs a guided step. Its actions go to the real cluster, and each reports what it observed.
+//! Runs a *guided step*, a scripted demonstration for a class. `steps` and `lessons` write the steps with the methods
+//! of `Script`.
+//!
+//! Each action goes to the real cluster, and adds what it observed to the step's report. A *paced* step also stops at
+//! *prompts*: it asks the class for a prediction, or waits for the Next button before an action.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +18,7 @@ use super::listener::Permit;
 use super::steps::{self, Step};
 use super::{App, Error, control, store, text};
 
-/// How long a step waits for a condition. The slowest, a new primary, can take 20 s.
+/// How long a step waits for a condition. The slowest one, the choice of a new primary, can take 20 s.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -32,7 +36,7 @@ pub(super) struct Script {
     permit: Mutex<Option<Permit>>,
 }
 
-/// The answer that the class expects, if it was asked.
+/// The index of the choice that the class has predicted, if it was asked.
 #[must_use]
 pub(super) struct Prediction(Option<usize>);
 
@@ -85,14 +89,15 @@ impl Script {
         Ok(Prediction(choice))
     }
 
-    /// Announces an action, and waits for Next.
+    /// Announces an action, and waits for the Next button. The caller then performs the action.
     pub(super) async fn next(&self, action: String) -> Result<(), Error> {
         self.prompt(&action, &[]).await?;
         self.add_line(Line::Action(action));
         Ok(())
     }
 
-    /// States the conclusion. `observed` is the choice that came true, if one did.
+    /// States the conclusion, and whether the prediction was right. `observed` is the index of the choice that came
+    /// true, if one did.
     pub(super) fn conclude(&self, prediction: Prediction, observed: Option<usize>, text: &str) {
         let feedback = match prediction.0.zip(observed) {
             Some((predicted, observed)) if predicted == observed => "As you predicted. ",
@@ -102,6 +107,7 @@ impl Script {
         self.add_line(Line::Conclusion(format!("{feedback}{text}")));
     }
 
+    /// Shows a prompt and returns the index of the chosen answer. A step that is not paced gets `None` at once.
     async fn prompt(&self, text: &str, choices: &[&str]) -> Result<Option<usize>, Error> {
         if !self.is_paced {
             return Ok(None);
@@ -132,6 +138,7 @@ impl Script {
         self.add_line(Line::Action(format!("Start from a healthy cluster in {mode} mode.")));
         self.repair().await?;
         let nodes = self.cluster().nodes();
+        // Each node in this process must have the same data as all the other reachable peers.
         let agree = || async {
             for node in nodes {
                 let agreement = node.agreement(Instant::now() + Duration::from_secs(1)).await;
@@ -149,6 +156,7 @@ impl Script {
     /// Switches the mode and waits until every replica serves in it.
     pub(super) async fn switch(&self, mode: Mode) -> Result<(), Error> {
         control::switch(self.cluster(), mode, Vec::new()).await?;
+        // In a local strong cluster every node is a voter, so also wait until it follows the log.
         let is_ready = |status: StrongStatus| {
             status.mode == mode.to_string()
                 && !status.switching
@@ -195,11 +203,12 @@ impl Script {
         Ok(Written { text: text.to_owned(), stamp, took })
     }
 
+    /// Reads the profile's comment at a replica.
     pub(super) async fn read(&self, at: &Peer) -> Result<Option<store::Comment>, Error> {
         Ok(store::read(self.cluster(), at.id, &self.profile).await?.comment)
     }
 
-    /// Reports the first answer that a replica gives, and returns whether it is `written`.
+    /// Reads at a replica until it answers, reports the answer, and returns whether that is `written`.
     pub(super) async fn shows(&self, at: &Peer, written: &Written) -> Result<bool, Error> {
         let what = format!("an answer from {}", at.name);
         let read = self.until(&what, || async { self.read(at).await.ok() }).await?;
@@ -220,7 +229,8 @@ impl Script {
         }
     }
 
-    /// Polls until `check` returns a value.
+    /// Polls until `check` returns a value. Fails after `WAIT_MAX`, naming `what` it waited for, or when the cluster
+    /// closes.
     pub(super) async fn until<T, F: Future<Output = Option<T>>>(
         &self,
         what: &str,
@@ -240,7 +250,7 @@ impl Script {
 /// Formats an error as one short sentence for the page.
 pub(super) fn explain(error: &Error) -> String {
     match error {
-        // The rest of the store's text is advice for operators.
+        // Keep the store's text up to the first semicolon. The rest is advice for operators.
         Error::Store(error) => {
             let why = error.to_string();
             format!("{}.", why.split_once(';').map_or(why.as_str(), |(first, _)| first))

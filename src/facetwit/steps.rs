@@ -1,5 +1,11 @@
 //! The guided steps: scripted demonstrations on the real cluster. A step reports every write, and states its conclusion
 //! only if its observations support it.
+//!
+//! A step asks the class with `predict`, and `announce`s each action before performing it. It ends with `conclude`,
+//! which takes the index of the choice that came true.
+//!
+//! A *local* cluster runs all its peers in this process. On a LAN each peer is a laptop, and this process can neither
+//! stop the others nor read them across a cut.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +33,7 @@ pub(super) enum Step {
     Reset,
 }
 
-/// The steps with their titles, in the order of the lab.
+/// The steps with their titles, in the order of the lesson.
 pub(super) const ALL: [(Step, &str); 11] = [
     (Step::Stale, "1. A stale read"),
     (Step::Concurrent, "2. Across a cut"),
@@ -96,11 +102,13 @@ fn manual_instructions(script: &Script, step: Step) -> Option<&'static str> {
     }
 }
 
+/// Shows a stale read: a replica behind a slow link answers before a new comment has reached it.
 async fn stale(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
     let [a, b, _] = script.pick_three_peers()?;
     script.add_line(Action(format!("Delay the links of {} by {}.", b.name, duration(SLOW_DELAY))));
-    // On a LAN the read itself travels over this laptop's link, which must stay fast.
+    // On a LAN the read itself travels over this laptop's link to `b`, which must stay fast. So delay only the link
+    // between `a` and `b` there.
     let is_slow = |x, y| {
         if script.cluster().is_local() {
             [x, y].contains(&b.id)
@@ -134,6 +142,7 @@ async fn stale(script: &Script) -> Result<(), Error> {
     Ok(())
 }
 
+/// Shows that both sides of a cut accept comments in eventual mode, and then differ.
 async fn concurrent(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
     let [a, _, c] = script.pick_three_peers()?;
@@ -167,6 +176,7 @@ async fn concurrent(script: &Script) -> Result<(), Error> {
     Ok(())
 }
 
+/// Heals the cut, and explains which of the competing comments has won.
 async fn heal(script: &Script) -> Result<(), Error> {
     let cluster = script.cluster();
     if !cluster.links().await.iter().any(|link| link.fault.cut) {
@@ -180,6 +190,7 @@ async fn heal(script: &Script) -> Result<(), Error> {
         ["The one written last", "The one with the higher number", "Each side keeps its own"];
     let prediction = script.predict("Which comment remains after healing?", &choices).await?;
     script.next("Heal all links. Watch the gaps in the version vectors.".to_owned()).await?;
+    // Collect the stamps before healing, while a replica still holds the comment that will lose.
     let mut stamps = store::stamps(cluster, &script.profile).await;
     let started = Instant::now();
     script.repair().await?;
@@ -199,6 +210,7 @@ async fn heal(script: &Script) -> Result<(), Error> {
     let winner = comment.and_then(|comment| stamps.remove(&comment.id));
     let mut observed = None;
     let reason = match (winner, stamps.into_values().max_by_key(|it| it.stamp)) {
+        // Odd epochs are strong. Comments from a strong epoch, or from two different epochs, did not compete.
         (Some(won), Some(lost))
             if won.stamp.epoch != lost.stamp.epoch || won.stamp.epoch.0 % 2 == 1 =>
         {
@@ -217,6 +229,7 @@ async fn heal(script: &Script) -> Result<(), Error> {
     Ok(())
 }
 
+/// Times a comment in both modes, and shows that in strong mode a replica that is cut off refuses comments.
 async fn strong(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
     let ([a, b, c], cluster) = (script.pick_three_peers()?, script.cluster());
@@ -263,7 +276,7 @@ async fn strong(script: &Script) -> Result<(), Error> {
     control::cut(cluster, c.id, false).await?;
     match missed {
         Some(missed) => script.must_show(&c, &missed).await?,
-        // Another laptop may have commented meanwhile.
+        // Another laptop may have commented meanwhile, so report the read without requiring a value.
         None => drop(script.shows(&c, &strong).await?),
     }
     script.conclude(
@@ -280,6 +293,7 @@ async fn strong(script: &Script) -> Result<(), Error> {
     Ok(())
 }
 
+/// Slows the links so that the class can follow one log entry, and counts the round trips until the reply.
 async fn log(script: &Script) -> Result<(), Error> {
     let [primary, ..] = prepare_strong(script).await?;
     script.add_line(Action(format!("Delay the links by {}.", duration(SLOW_DELAY))));
@@ -301,10 +315,12 @@ async fn log(script: &Script) -> Result<(), Error> {
         "Round trips until the reply: {round_trips}. The primary proposes the comment for a slot, a \
          majority's votes commit it, and the decision lets the backups apply it. Replay it with ◀."
     );
+    // The choices are for 0, 1, and 2 or more round trips, so the count is also the index.
     script.conclude(prediction, Some((round_trips as usize).min(2)), &conclusion);
     Ok(())
 }
 
+/// Stops the primary, and shows that the other two replicas keep its comment and go on serving.
 async fn primary(script: &Script) -> Result<(), Error> {
     let [old, b, c] = prepare_strong(script).await?;
     let before = script.comment(&old, "Before the failure").await?;
@@ -334,6 +350,7 @@ async fn primary(script: &Script) -> Result<(), Error> {
     Ok(())
 }
 
+/// Stops a backup, and shows that on its return it applies every log slot that it missed.
 async fn catch_up(script: &Script) -> Result<(), Error> {
     let [primary, _, backup] = prepare_strong(script).await?;
     let applied = |peer| script.status(peer).map(|status| status.applied.unwrap_or(0));
@@ -375,6 +392,7 @@ async fn catch_up(script: &Script) -> Result<(), Error> {
     Ok(())
 }
 
+/// Stops two replicas in turn, and shows that each reads the other's comment, because all majorities overlap.
 async fn flip_flop(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Strong).await?;
     let [a, b, c] = script.pick_three_peers()?;
@@ -432,11 +450,13 @@ async fn prepare_strong(script: &Script) -> Result<[Peer; 3], Error> {
     Ok(peers)
 }
 
+/// Announces and stops a peer. `role` describes it to the class.
 async fn stop(script: &Script, peer: &Peer, role: &str) -> Result<(), Error> {
     script.next(format!("Stop {}, {role}.", peer.name)).await?;
     Ok(script.cluster().stop(peer.id)?)
 }
 
+/// Returns the error for an observation that does not support the step's conclusion.
 pub(super) fn unexpected(what: &str) -> Error {
     Error::Unavailable(format!("{what} Run the step again."))
 }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Error, picture, text};
 
-/// Covers a post's JSON line even if every byte of the note is escaped.
+/// How much of a post is read to get its JSON line. It is enough even if every byte of the note is escaped.
 const POST_LINE_BYTES_MAX: i64 = 2 * text::MESSAGE_BYTES_MAX as i64 + 256;
 
 /// A post without its picture's bytes.
@@ -34,7 +34,7 @@ pub(crate) struct Post {
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Comment {
-    /// Random, and first in the JSON; see [`stamps`].
+    /// A random id. It must be first in the JSON, because `stamps` reads it from the start of the value.
     pub(crate) id: u32,
     pub(crate) author: String,
     pub(crate) text: String,
@@ -47,7 +47,7 @@ pub(crate) struct Profile {
     pub(crate) comment: Option<Comment>,
 }
 
-/// Replaces the picture and the note, at the replica `at`.
+/// Replaces the picture and the note, at `replica`.
 pub(crate) async fn post(
     cluster: &Cluster,
     at: NodeId,
@@ -128,13 +128,15 @@ pub(crate) async fn read_picture(
     Ok(serde_json::from_slice(line).ok().map(|post| (post, picture.to_vec())))
 }
 
-/// The stamps of the comments that the replicas hold, by comment id. A read returns no stamp, and the
-/// comment may change before the inspection, so the id says which comment a stamp belongs to.
+/// Returns the stamps of the comments that the replicas hold, by comment id. A read returns no stamp, so this inspects
+/// the replicas. The comment may change between a read and the inspection, so the id says which comment a stamp belongs
+/// to.
 pub(crate) async fn stamps(cluster: &Cluster, profile: &str) -> BTreeMap<u32, Version> {
     let Ok(key) = key("comment", profile) else { return BTreeMap::new() };
     let inspections = cluster.inspect(&key, None).await.into_iter();
     let stamps = inspections.filter_map(|(_, inspection)| {
         let inspection = inspection.ok()?;
+        // `preview` is the start of the value, and `winner` is the version that the replica holds.
         let (id, _) = inspection.preview.strip_prefix(r#"{"id":"#)?.split_once(',')?;
         Some((id.parse().ok()?, inspection.winner?))
     });
