@@ -1,7 +1,7 @@
 //! The backup format: a shard's records as one stream whose integrity and completeness can be verified.
 //!
-//! A backup passes through pipes and is kept in users' files, so it needs no directory or other file. It is a header of
-//! 64 bytes followed by frames, as in a snapshot (`frame`):
+//! A backup passes through pipes and is kept in users' files, so it must be self-contained. It is a header of 64 bytes
+//! followed by *frames*, the checksummed blocks that snapshots use too (see `frame`):
 //!
 //! | part | frame kind | payload |
 //! |---|---|---|
@@ -9,9 +9,9 @@
 //! | pieces | data | concatenated records |
 //! | end | footer | the numbers of pieces, cells and bytes before it |
 //!
-//! The header has a random id in place of the directory's. Every frame's checksum covers that id and the frame's
-//! offset, so a frame from another backup or offset is invalid. A stream that ends before its footer is reported as
-//! truncated.
+//! Where a snapshot's header has the data directory's id, a backup's has a random id. Every frame's checksum covers
+//! that id and the frame's offset, so a frame from another backup or offset is invalid. A stream that ends before its
+//! footer is reported as truncated. Error messages call a frame a "chunk", and the footer the "trailer".
 //!
 //! [`BackupWriter`] encodes the stream, and [`BackupReader`] parses it from chunks of any size. Neither does I/O or
 //! buffers more than one frame.
@@ -26,7 +26,7 @@ use super::frame::{
 /// The maximum size of a backup's metadata.
 const ABOUT_BYTES_MAX: usize = 64 * 1024;
 
-/// The length of the footer's payload.
+/// The length of the footer's payload: three numbers of 8 bytes.
 const FOOTER_BYTES: usize = 24;
 
 /// Why a stream is not a valid backup.
@@ -35,7 +35,7 @@ pub enum BackupError {
     /// The stream does not start with a backup's magic bytes.
     #[error("this is not a backup of quorumor")]
     Foreign,
-    /// A newer version of this program has made it.
+    /// A newer version of this program has made the backup.
     #[error(
         "the backup has format {found}, this program knows formats up to {known}: use the newer \
          program that made it"
@@ -54,7 +54,7 @@ pub enum BackupError {
         /// What is wrong there.
         what: &'static str,
     },
-    /// It ends before its footer.
+    /// The backup ends before its footer.
     #[error("the backup is truncated after {bytes} bytes: its end is missing; use another copy")]
     Truncated {
         /// How many bytes there are.
@@ -93,6 +93,7 @@ pub enum BackupPart {
 /// Encodes a backup.
 #[derive(Debug)]
 pub struct BackupWriter {
+    /// Ties the frames' checksums to this backup's id.
     salt: Salt,
     summary: BackupSummary,
 }
@@ -151,8 +152,10 @@ pub struct BackupReader {
     buffer: Vec<u8>,
     /// Where the buffer begins in the backup.
     offset: u64,
+    /// Ties the frames' checksums to this backup's id. `None` until the header has been read.
     salt: Option<Salt>,
     has_about: bool,
+    /// Counts the pieces so far, to check the footer.
     seen: BackupSummary,
     ended: bool,
 }
@@ -243,6 +246,7 @@ impl BackupReader {
         self.salt.is_some() || self.buffer.get(..length) == magic.get(..length)
     }
 
+    /// Parses the file header. Returns `false` if it has not arrived completely.
     fn read_header(&mut self) -> Result<bool, BackupError> {
         if !self.matches_magic() {
             return Err(BackupError::Foreign);
@@ -262,6 +266,7 @@ impl BackupReader {
         Ok(true)
     }
 
+    /// Converts a verified frame to a part. Checks the order of the parts, and the footer's totals.
     fn part(&mut self, header: FrameHeader, payload: Vec<u8>) -> Result<BackupPart, BackupError> {
         let damaged = |what| BackupError::Damaged { offset: self.offset, what };
         match (header.kind, self.has_about) {
@@ -311,7 +316,7 @@ mod tests {
         (bytes, offsets)
     }
 
-    /// Parses a backup in chunks of `portion` bytes.
+    /// Parses a backup in chunks of `chunk_bytes` bytes.
     fn read(bytes: &[u8], portion: usize) -> Result<Vec<BackupPart>, BackupError> {
         let mut reader = BackupReader::new();
         let mut parts = Vec::new();

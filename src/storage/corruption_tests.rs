@@ -4,7 +4,9 @@
 //! each byte, each file removed, and each subset of unsynced sectors lost. Recovery must return an exact prefix of the
 //! records, or an error with the location.
 //!
-//! A frame *vouches* for the earlier records that its header reports as synced.
+//! Each record is stored in a *frame*, whose header says up to which offset the file was synced when the frame was
+//! written. A frame thereby *vouches* for the earlier records: if one of them is unreadable, that is damage, and not a
+//! write that a power failure has torn.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,10 +31,12 @@ struct Sample {
     records: Records,
 }
 
+/// Returns options with segments so short that a few records fill one.
 fn options() -> JournalOptions {
     JournalOptions { segment_bytes: 220, ..JournalOptions::new(Sync::Always) }
 }
 
+/// Returns a distinct record whose length varies with `number`.
 fn record(number: usize) -> Vec<u8> {
     format!("record {number} {}", "x".repeat(number * 7 % 40)).into_bytes()
 }
@@ -78,6 +82,7 @@ fn sample(with_snapshot: bool, closed: bool) -> Sample {
     Sample { directory, _folder: folder, files, records }
 }
 
+/// Runs recovery without changing the directory. Returns the records that it visited, even if it then failed.
 fn read(directory: &Directory, salvage: bool) -> (Records, Result<Recovery, StorageError>) {
     let mut records = Vec::new();
     let mut visit = |frame: RecoveredFrame<'_>| {
@@ -95,12 +100,14 @@ fn is_segment(path: &Path) -> bool {
 /// Returns the offset of the record that contains `byte` in an intact file, or 0 within the file header.
 fn record_at(sample: &Sample, path: &Path, byte: usize) -> u64 {
     let file = &sample.files[path];
+    // A file with an extension is a blob, whose damage is always reported at offset 0.
     if byte < FILE_HEADER_BYTES || path.extension().is_some() {
         return 0;
     }
     let mut at = FILE_HEADER_BYTES;
     while at < file.len() {
         let next = at + frame::pushed_bytes(&file[at..]);
+        // A frame header that starts with four zeros is the unused rest of the segment.
         if byte < next || file[at..].iter().take(4).all(|it| *it == 0) {
             break;
         }
@@ -115,6 +122,7 @@ fn last_record(sample: &Sample) -> (PathBuf, usize) {
     for (path, file) in sample.files.iter().filter(|(path, _)| is_segment(path)) {
         let mut at = FILE_HEADER_BYTES;
         while at < file.len() && file[at..].iter().take(4).any(|it| *it != 0) {
+            // The kind is in the upper 4 bits of the frame header's first little-endian word.
             if file[at + 3] >> 4 == Kind::Data as u8 {
                 last = Some((path.clone(), at));
             }
@@ -183,6 +191,7 @@ fn every_bit_flipped_of_a_killed_journal() {
     flip_every_bit(&sample(false, false), false);
 }
 
+/// Whether `some` is `all`, or `all` without one record.
 fn is_all_but_one(some: &Records, all: &Records) -> bool {
     let same = some.iter().zip(all).take_while(|(a, b)| a == b).count();
     some == all || (some.len() + 1 == all.len() && some[same..] == all[same + 1..])
@@ -242,7 +251,7 @@ fn a_missing_file_is_detected() {
         }
         let (_, recovery) = read(&sample.directory, false);
         assert!(matches!(recovery, Err(StorageError::Incomplete { .. })));
-        // Only the missing mark (`journal.blob`) now distinguishes the directory from a new one.
+        // Even with all other files gone, the directory is not taken for a new one, which would have `journal.blob`.
         for path in sample.files.keys().filter(|path| path.exists()) {
             fs::remove_file(path).unwrap();
         }
@@ -296,7 +305,6 @@ fn a_foreign_segment_is_refused() {
     assert!(matches!(read(&one.directory, false).1, Err(StorageError::Mixed { .. })));
 }
 
-/// A newer version's segment is not taken for damage.
 #[test]
 fn newer_segment() {
     let sample = sample(false, true);
@@ -316,6 +324,7 @@ fn framed(records: &[Vec<u8>]) -> Vec<u8> {
     buffer
 }
 
+/// Scans `file` as the content of `segment`.
 fn scanned(file: &[u8], segment: &Segment) -> (Records, Scan) {
     let mut records = Vec::new();
     let scan = scan(file, segment.salt(), |_, bytes| {
@@ -344,6 +353,7 @@ fn every_combination_of_sectors() {
     let changed: Vec<usize> = (0..8192 / SECTOR)
         .filter(|it| before[it * SECTOR..][..SECTOR] != after[it * SECTOR..][..SECTOR])
         .collect();
+    // Enough sectors to be interesting, and few enough to try every subset.
     assert!((7..14).contains(&changed.len()), "{}", changed.len());
     let mut torn = 0;
     for subset in 0..1 << changed.len() {

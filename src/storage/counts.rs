@@ -33,6 +33,7 @@ pub(super) struct Counters {
     files: Mutex<Files>,
 }
 
+/// The length of each file, by its number.
 #[derive(Debug, Default)]
 struct Files {
     segments: BTreeMap<u64, u64>,
@@ -58,6 +59,7 @@ impl Counters {
         *self.sync_time.lock() += took;
     }
 
+    /// Returns the number of syncs and their total time.
     pub(super) fn syncs(&self) -> (u64, Duration) {
         let counts = self.counts.lock();
         (counts.syncs, *self.sync_time.lock())

@@ -1,13 +1,15 @@
 //! The data directory: its lock, its format version, and *blobs*, which are small named files with a checksum.
 //!
 //! One process owns a directory at a time. It holds a lock on the file `lock`, which the operating system releases
-//! however the process ends. The file `format` has the format version and the directory's random id. Every segment and
-//! snapshot repeats the id, so that a file from another directory is detected. The *mark*, `journal.blob`, has the
-//! number of a segment that must exist, or 0 before the first one.
+//! however the process ends. The file `format` has the format version and the directory's random id. Every segment (a
+//! file of the journal) and snapshot repeats the id, so that a file from another directory is detected. `journal.blob`
+//! has the number of the *required segment*: that segment or a later one must exist, so a copy that lacks the journal
+//! is detected. The number is 0 before the first segment.
 //!
-//! A directory is initialized in this order: the mark with 0, `format`, the caller's blobs, the first segment, and the
-//! mark with that segment's number. After a crash between any two steps, initialization resumes. A partial copy is
-//! distinguished from that because it has files without those that precede them.
+//! A directory is initialized in this order: `journal.blob` with 0, `format`, the caller's blobs, the first segment,
+//! and `journal.blob` with that segment's number. After a crash between any two steps, initialization resumes. A
+//! partial copy is refused instead. It can be told from a crash because it has files without those that precede them in
+//! this order.
 //!
 //! What must stay true: a foreign, incomplete or newer directory is refused before anything in it is changed, unless it
 //! is to be salvaged; see `salvage`. A blob is replaced atomically, even across a crash.
@@ -31,7 +33,7 @@ pub const FORMAT_VERSION: u32 = 1;
 /// The maximum size of a blob. Identities and rosters take kilobytes; data belongs in the journal.
 pub const BLOB_BYTES_MAX: usize = 1 << 20;
 
-/// The prefix of the files in which the CLI keeps a secret and its settings.
+/// The prefix of the files in which a node keeps the secret and the settings of the cluster that it has joined.
 const JOINED_PREFIX: &str = "joined.";
 
 pub(super) const FORMAT_FILE: &str = "format";
@@ -40,13 +42,13 @@ const FORMAT_MAGIC: &[u8; 8] = b"QRMRdir\n";
 const BLOB_MAGIC: &[u8; 8] = b"QRMRblob";
 const BLOB_SUFFIX: &str = ".blob";
 const BLOB_NAME_MAX: usize = 32;
-/// The name of the mark: the blob with the number of a segment that must exist, or 0 before the first one.
+/// The name of the blob with the number of the required segment.
 const MARK_BLOB: &str = "journal";
 /// The prefix of the numbered folders into which damaged files are moved.
 const DAMAGED_PREFIX: &str = "damaged-";
 /// The suffix of a file that is still being written, and is useless after a crash.
 pub(super) const NEW_SUFFIX: &str = ".new";
-/// Longer than any process id.
+/// How much of the lock file is read: more than any process id takes.
 const HOLDER_BYTES_MAX: u64 = 32;
 
 /// A data directory that this process has locked. Clones share the lock, which is released when the last one is
@@ -269,7 +271,7 @@ pub(super) fn check_contents(path: &Path) -> Result<bool, StorageError> {
     }
 }
 
-/// Whether this is the name of one of our data files.
+/// Whether this is the name of a blob, segment, snapshot or other data file of this program, complete or temporary.
 fn is_ours(name: &str) -> bool {
     let name = name.strip_suffix(NEW_SUFFIX).unwrap_or(name);
     name.ends_with(BLOB_SUFFIX)
@@ -293,7 +295,7 @@ pub fn has_journal(path: &Path) -> Result<bool, StorageError> {
     Ok(file_names(path)?.iter().any(is_file) || !matches!(read_mark(path), Ok(Some(0))))
 }
 
-/// Reads the mark: the number of a segment that must exist, or 0 before the first one. Returns `None` if the mark is
+/// Reads the number of the required segment, which is 0 before the first segment. Returns `None` if `journal.blob` is
 /// missing.
 pub(super) fn read_mark(path: &Path) -> Result<Option<u64>, StorageError> {
     let Some(bytes) = read_blob(path, MARK_BLOB)? else { return Ok(None) };
@@ -325,6 +327,8 @@ pub(super) fn file_names(path: &Path) -> Result<Vec<String>, StorageError> {
     Ok(names)
 }
 
+/// Locks the directory, and writes this process's id into the lock file for error messages. Closing the returned file
+/// releases the lock.
 pub(super) fn lock(path: &Path) -> Result<File, StorageError> {
     let lock_path = path.join(LOCK_FILE);
     let mut options = OpenOptions::new();
@@ -355,7 +359,7 @@ fn holder(lock: File) -> Option<u32> {
     io::read_to_string(lock.take(HOLDER_BYTES_MAX)).ok()?.trim().parse().ok()
 }
 
-/// Whether a node has the directory open, with its process id if that is known.
+/// Returns `Some` if a node has the directory open. The inner value is its process id, if that is known.
 pub(crate) fn lock_holder(path: &Path) -> Option<Option<u32>> {
     let lock = File::open(path.join(LOCK_FILE)).ok()?;
     matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)).then(|| holder(lock))
@@ -373,7 +377,7 @@ pub(super) fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Writes the mark and the `format` file of a new directory, and returns its random id.
+/// Writes `journal.blob` and the `format` file of a new directory, and returns its random id.
 fn initialize(path: &Path) -> Result<[u8; 16], StorageError> {
     write_mark(path, 0)?;
     let id = random_id(path)?;
@@ -388,12 +392,14 @@ pub(super) fn random_id(path: &Path) -> Result<[u8; 16], StorageError> {
     Ok(id)
 }
 
+/// Writes the `format` file: the magic bytes, the version, the id, and a checksum of them all.
 pub(super) fn write_format(path: &Path, id: [u8; 16]) -> Result<(), StorageError> {
     let mut bytes = [FORMAT_MAGIC.as_slice(), &FORMAT_VERSION.to_le_bytes(), &id].concat();
     bytes.extend(crc32c(&bytes).to_le_bytes());
     write_atomically(&path.join(FORMAT_FILE), &bytes)
 }
 
+/// Verifies the `format` file, and returns the directory's id.
 pub(super) fn read_format(path: &Path) -> Result<[u8; 16], StorageError> {
     let path = path.join(FORMAT_FILE);
     let mut bytes = Vec::new();
@@ -638,7 +644,7 @@ mod tests {
         drop(directory);
         let names = ["format", "journal.blob", "lock"];
         assert_eq!(file_names(folder.path()).unwrap(), names);
-        // A crash between writing the mark and the `format` file.
+        // A crash between writing `journal.blob` and the `format` file.
         fs::remove_file(folder.path().join("format")).unwrap();
         drop(Directory::open(folder.path()).unwrap());
         assert_eq!(file_names(folder.path()).unwrap(), names);

@@ -37,6 +37,7 @@ pub fn examine(path: &Path) -> Result<Examined, StorageError> {
     let names = file_names(path)?;
     for name in names.iter().filter(|name| is_known(name)) {
         let path = path.join(name);
+        // Open each file for writing, to check the permissions. A file that has vanished is no error.
         if path.is_dir() {
             continue;
         }

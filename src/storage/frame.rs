@@ -1,6 +1,7 @@
 //! Frames: the on-disk encoding of records, which distinguishes a torn write from corruption.
 //!
-//! A file is a header followed by frames. A frame is a header of 16 bytes followed by its payload:
+//! A segment of the journal, a snapshot and a backup each consist of a file header followed by frames. A frame is a
+//! header of 16 bytes followed by its payload:
 //!
 //! | bytes | field |
 //! |---|---|
@@ -12,7 +13,7 @@
 //! Numbers are little-endian. A kind of zero ends the file, because files are preallocated with zeros.
 //!
 //! The frame header has its own checksum, so the search for the next frame after a bad one takes constant time per
-//! byte, whatever lengths the bytes suggest. The checksum covers the frame's location. A frame from another file,
+//! byte, whatever lengths the bytes suggest. That checksum covers the frame's location. A frame from another file,
 //! offset or directory is therefore invalid, such as one in the blocks of a deleted file or inside a user's value.
 //!
 //! The synced offset distinguishes damage from a torn tail. After a power loss, any subset of the pages written since
@@ -70,6 +71,7 @@ pub(super) struct FrameHeader {
     pub(super) kind: Kind,
     pub(super) length: usize,
     pub(super) payload_crc: u32,
+    /// The offset up to which the file was synced when this frame was written.
     pub(super) synced: u32,
 }
 
@@ -109,6 +111,7 @@ fn encode_fields(kind: Kind, length: u32, payload_crc: u32, synced: u32) -> [u8;
 pub(super) fn push(buffer: &mut Vec<u8>, kind: Kind, payload: &[u8], payload_crc: u32) {
     assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a record of {} bytes", payload.len());
     buffer.reserve(FRAME_HEADER_BYTES + payload.len());
+    // The synced offset and the header's checksum are zero until then.
     buffer.extend(encode_fields(kind, payload.len() as u32, payload_crc, 0));
     buffer.extend([0; 4]);
     buffer.extend_from_slice(payload);
@@ -132,7 +135,7 @@ pub(super) fn pushed_bytes(buffer: &[u8]) -> usize {
     FRAME_HEADER_BYTES + (word & LENGTH_MASK) as usize
 }
 
-/// Completes a frame's header for its offset in a file.
+/// Completes a frame's header for its offset in a file: fills in the `synced` offset and the header's checksum.
 pub(super) fn finish_header(frame: &mut [u8], salt: Salt, offset: u64, synced: u32) {
     let (header, _) = frame.split_first_chunk_mut::<16>().expect("push has made a whole header");
     let (fields, crc) = header.split_first_chunk_mut::<12>().expect("12 of 16 bytes");
@@ -235,6 +238,7 @@ impl FileKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FileHeader {
     pub(super) kind: FileKind,
+    /// The id of the data directory, or a backup's random id.
     pub(super) directory: [u8; 16],
     pub(super) number: u64,
     /// Whether records were discarded before this segment. It is then useless until a later snapshot is complete.
@@ -252,6 +256,7 @@ pub(super) enum BadHeader {
     Mixed,
 }
 
+/// The bit of `after_gap` in the file header's flags.
 const AFTER_GAP: u32 = 1;
 
 impl FileHeader {
@@ -273,8 +278,7 @@ impl FileHeader {
         bytes.try_into().expect("resized to it")
     }
 
-    /// Decodes a file header, and checks its kind, directory and number. The fields after the version may differ
-    /// between versions, but the checksum's position is fixed.
+    /// Decodes a file header, and checks its kind, directory and number.
     pub(super) fn decode(
         file: &[u8],
         kind: FileKind,
@@ -289,7 +293,9 @@ impl FileHeader {
         }
     }
 
-    /// Reads the header of a file of this kind, whatever directory and number it has.
+    /// Decodes the header of a file of this kind, whatever directory and number it has. The fields after the version
+    /// may differ between versions, but the checksum's position is fixed, so a newer header can be told from a damaged
+    /// one.
     pub(super) fn decode_any(file: &[u8], kind: FileKind) -> Result<Self, BadHeader> {
         let header = file.first_chunk::<FILE_HEADER_BYTES>().ok_or(BadHeader::Damaged)?;
         let (body, crc) = header.split_last_chunk::<4>().ok_or(BadHeader::Damaged)?;

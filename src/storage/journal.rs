@@ -22,7 +22,9 @@
 //! In `Full`, `Failed` and `Closed`, appended records are discarded and counted. A run of discarded records is a *gap*,
 //! and recovery cannot use the records after it. So in `CatchingUp` records are written, but none counts as durable
 //! until a snapshot covers the gap. Then all do, including the discarded ones, because the snapshot contains their
-//! effects.
+//! effects. A journal that was opened on a full disk and has discarded nothing goes from `Full` straight to `Open`.
+//!
+//! A snapshot notes the *gap count* at its start. If the count has changed by its end, it does not cover the last gap.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -45,11 +47,12 @@ use crate::lock::{Condvar, Mutex};
 use super::segment::SEGMENT_BYTES;
 
 /// The number of pending bytes at which callers should apply backpressure, so that a slow disk cannot exhaust the
-/// memory. A caller's current batch may exceed it.
+/// memory (see `Journal::is_crowded`). A caller's current batch may exceed it.
 pub const PENDING_BYTES_CROWDED: usize = 64 << 20;
-/// Records up to this length share a buffer; a longer one is copied outside the lock into its own.
+/// Records up to this length share a *chunk*, a buffer in the queue. A longer record is copied into a chunk of its own,
+/// outside the lock.
 const SHARED_RECORD_BYTES_MAX: usize = 64 << 10;
-/// A shared buffer takes more records up to this length.
+/// A shared chunk takes more records up to this length.
 const CHUNK_BYTES: usize = 1 << 20;
 /// With [`Sync::Interval`], the number of pending bytes that are written without further batching.
 pub(super) const WRITE_BATCH_BYTES: usize = 1 << 20;
@@ -154,7 +157,7 @@ pub(super) struct Shared {
     pub(super) segment_begun: Event,
     /// [`Journal::durable`].
     pub(super) durable: AtomicU64,
-    /// The position up to which records are on disk, even if they follow a gap.
+    /// The position up to which records are synced. Unlike `durable`, it also advances after a gap.
     pub(super) written: AtomicU64,
     pub(super) counters: Counters,
 }
@@ -163,24 +166,28 @@ pub(super) struct Shared {
 pub(super) struct Queue {
     /// The pending frames, as [`frame::push`] encodes them.
     pub(super) chunks: Vec<Vec<u8>>,
+    /// The bytes that wait to be written, including those of the batch that the syncing thread has taken.
     pub(super) bytes: usize,
     /// How many records were appended.
     pub(super) appended: u64,
-    /// A buffer to use again.
+    /// An empty buffer, to be reused for the next shared chunk.
     pub(super) spare: Vec<u8>,
     pub(super) waiting: Waiting,
     pub(super) state: State,
     /// The number of gaps: how often the journal started to discard records.
     pub(super) gaps: u64,
+    /// Whether a caller has requested a sync ahead of the interval.
     pub(super) sync_now: bool,
+    /// Whether the journal is to be closed.
     pub(super) stop: bool,
     /// Whether a snapshot has requested a new segment.
     pub(super) rotate: bool,
     /// The response to `rotate`: the new segment's number, and the gap count at that time.
     pub(super) rotated: Option<Result<(u64, u64), Stopped>>,
-    /// Set when a snapshot is complete, to the gap count at its start.
+    /// Set when a snapshot is complete, to the gap count at its start. The syncing thread clears it.
     pub(super) covered: Option<u64>,
     snapshot_running: bool,
+    /// Whether the journal was opened by a salvage, and no snapshot has replaced the damaged files yet.
     pub(super) salvaged: bool,
 }
 
@@ -195,6 +202,7 @@ pub(super) enum Waiting {
     ForBatch,
 }
 
+/// Stops and joins the syncing thread when it is dropped.
 struct Guard {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -204,7 +212,7 @@ impl Guard {
     fn close(&self) {
         self.shared.request(|queue| queue.stop = true);
         let thread = self.thread.lock().take();
-        // The callback may drop the last handle, and the syncing thread cannot join itself.
+        // The `on_durable` callback may drop the last handle on the syncing thread, which cannot join itself.
         if let Some(thread) = thread.filter(|it| it.thread().id() != thread::current().id()) {
             // If the thread failed, it has already reported why.
             let _ = thread.join();
@@ -299,6 +307,8 @@ impl Journal {
         let bytes = record.len();
         assert!(bytes <= PAYLOAD_BYTES_MAX, "a record of {bytes} bytes");
         let crc = crc32c(&record);
+        // An owned or long record becomes a chunk of its own, before the lock is taken. Any other is copied into the
+        // shared chunk under the lock.
         let (shared, own) = match record {
             Cow::Owned(record) => (&[][..], Some(frame::frame_in_place(record, Kind::Data, crc))),
             Cow::Borrowed(record) if bytes > SHARED_RECORD_BYTES_MAX => {
@@ -489,6 +499,7 @@ impl Journal {
         Self { shared: Arc::clone(&self.shared), guard: None }
     }
 
+    /// Fails if a snapshot is running already.
     pub(super) fn snapshot_begun(&self) -> Result<(), StorageError> {
         let mut queue = self.shared.queue.lock();
         if std::mem::replace(&mut queue.snapshot_running, true) {
@@ -510,13 +521,15 @@ impl Journal {
             queue.rotate = true;
         });
         self.wait_for(|queue| {
+            // On a full disk the syncing thread still answers. Once failed or closed it may have ended, so do not wait
+            // for it.
             let stopped = matches!(queue.state, State::Failed { .. } | State::Closed);
             let stopped = if stopped { queue.state.stopped() } else { None };
             queue.rotated.take().or(stopped.map(Err))
         })
     }
 
-    /// Waits until the records up to `position` are on disk, even if they follow a gap. Returns the gap count at that
+    /// Waits until the records up to `position` are synced, even if they follow a gap. Returns the gap count at that
     /// time.
     pub(super) fn wait_until_written(&self, position: Position) -> Result<u64, Stopped> {
         self.wait_for(|queue| {
@@ -527,8 +540,8 @@ impl Journal {
         })
     }
 
-    /// Reports a durable snapshot that started at this gap count, and waits until the syncing thread has processed
-    /// that.
+    /// Reports a durable snapshot that started at this gap count, and waits until the syncing thread has processed the
+    /// report. A journal that was catching up is then open again, unless another gap has occurred.
     pub(super) fn reopen(&self, gaps: u64) {
         self.shared.request(|queue| queue.covered = Some(gaps));
         self.wait_for(|queue| {
@@ -537,6 +550,7 @@ impl Journal {
         });
     }
 
+    /// Blocks until `ready` returns a value.
     fn wait_for<T>(&self, mut ready: impl FnMut(&mut Queue) -> Option<T>) -> T {
         loop {
             let changed = self.shared.changed.listen();

@@ -29,8 +29,9 @@
 //! of a record. From then on records are discarded and counted, and the [`State`] says so. When space is free again, no
 //! record is durable until a new snapshot is complete. `journal` has the state diagram.
 //!
-//! The disk counts as full while it still has space for a snapshot, by the caller's estimate ([`Directory::reserve`]).
-//! `reserve` defines these limits, and the earlier one at which the caller should stop adding data.
+//! The journal treats the disk as full while the disk still has space for a snapshot, by the caller's estimate
+//! ([`Directory::reserve`]), because only a snapshot can free the journal's space. `reserve` defines these limits, and
+//! the earlier one at which the caller should stop adding data.
 //!
 //! # The modules
 //!

@@ -1,4 +1,4 @@
-//! Preallocates the journal's next segment in the background.
+//! Preallocates the journal's next segment (the next file of records) in the background.
 //!
 //! Filling a segment with zeros takes tens of milliseconds, during which the syncing thread could make nothing durable.
 //! So a separate thread does it while the current segment is still in use. If that thread is late, the syncing thread
@@ -19,6 +19,7 @@ use crate::lock::{Condvar, Mutex};
 pub(super) struct Preparer {
     shared: Arc<Shared>,
     directory: Directory,
+    /// The usual length of a segment.
     bytes: usize,
     thread: Option<JoinHandle<()>>,
 }
@@ -29,11 +30,13 @@ struct Shared {
     changed: Condvar,
 }
 
+/// The progress of the preallocation.
 #[derive(Debug, Default)]
 enum Slot {
     /// No segment was requested, or its creation failed.
     #[default]
     Empty,
+    /// The segment with this number is to be created.
     Requested(u64),
     Working,
     Ready(Segment),
@@ -118,7 +121,8 @@ impl Drop for Preparer {
     }
 }
 
-/// The length of a new segment. Fails, as on a full disk, if it would take the space of the next snapshot.
+/// Returns the length of a new segment: at least `bytes_min`, and `usual` while space is ample. Fails, as on a full
+/// disk, if the segment would take the space of the next snapshot.
 pub(super) fn segment_length(
     directory: &Directory,
     number: u64,
@@ -132,6 +136,7 @@ pub(super) fn segment_length(
     })
 }
 
+/// The loop of the preallocating thread.
 fn run(shared: &Shared, directory: &Directory, bytes: usize) {
     let mut slot = shared.slot.lock();
     loop {

@@ -1,13 +1,15 @@
 //! Recovery: replays a data directory, and cleans up after a crash.
 //!
-//! [`read`] changes nothing. It visits the newest snapshot and the segments from its number on, in order, and returns a
-//! [`RepairPlan`] of the repairs that must precede any append: where to truncate a torn tail, which files are leftovers, and
-//! which segment comes next. [`RepairPlan::apply`] performs them. After a crash in between, the next start arrives at the
-//! same plan.
+//! [`read`] changes nothing. It visits the newest snapshot and the segments (the journal's files) from its number on,
+//! in order. It returns a [`RepairPlan`] of the repairs that must precede any append: where to truncate a *torn tail*
+//! (a write that a power failure interrupted), which files are leftovers, and which segment comes next.
+//! [`RepairPlan::apply`] performs them. After a crash in between, the next start arrives at the same plan. A *salvage*
+//! reads all files instead, skips what is unreadable, and repairs nothing.
 //!
 //! What must stay true: the visited records are an exact prefix of those appended since the snapshot, and include all
 //! acknowledged ones; otherwise an error gives the location. To that end, segment numbers must be consecutive and start
-//! at 1 or at the snapshot's number, and the *mark*, `journal.blob`, names a segment that must exist.
+//! at 1 or at the snapshot's number. A finished segment has an *end marker*, which says whether the next one exists.
+//! And `journal.blob` has the number of the *required segment*: that segment or a later one must exist.
 //!
 //! Segments that were started after a *gap* of discarded records are ignored until a snapshot covers that gap.
 
@@ -115,6 +117,7 @@ pub(super) struct RepairPlan {
     end: Option<(u64, usize)>,
     /// Obsolete files, in a safe order of removal.
     leftovers: Vec<String>,
+    /// Damaged snapshots, which are moved aside.
     damaged: Vec<String>,
     /// Segments and snapshots that stay, with their lengths.
     pub(super) segments: BTreeMap<u64, u64>,
@@ -149,6 +152,7 @@ pub(super) fn read(
     Ok(reader.plan)
 }
 
+/// Returns the length of each numbered file.
 fn lengths(
     numbers: &BTreeSet<u64>,
     path: impl Fn(u64) -> PathBuf,
@@ -168,9 +172,9 @@ pub(super) fn check_mark(
     snapshots: &BTreeSet<u64>,
 ) -> Result<(), StorageError> {
     match read_mark(path)? {
-        // The mark is the first file that a directory gets.
+        // `journal.blob` is the first file that a directory gets, so a crash cannot explain its absence.
         None => Err(StorageError::Incomplete { path: mark_path(path) }),
-        // The very first start may have crashed between creating its segment and updating the mark.
+        // The very first start may have crashed between creating its segment and updating `journal.blob`.
         Some(0) if snapshots.is_empty() && segments.iter().all(|number| *number == 1) => Ok(()),
         Some(0) => {
             let what = "it records no segments, but segments exist";
@@ -196,16 +200,19 @@ fn first_hole(segments: &BTreeSet<u64>, start: u64) -> Option<u64> {
     (start..=last).find(|number| !segments.contains(number))
 }
 
+/// Reads the files of a directory, and builds the plan.
 struct Reader<'a> {
     directory: &'a Directory,
     visit: Visit<'a>,
     progress: &'a mut dyn FnMut(Progress),
+    /// The bytes read so far, and the bytes to read in all, for `progress`.
     done: u64,
     total: u64,
     plan: RepairPlan,
 }
 
 impl Reader<'_> {
+    /// Replays the chosen snapshot and the segments after it, and plans the removal of the files before it.
     fn read(
         &mut self,
         segments: &BTreeSet<u64>,
@@ -310,12 +317,13 @@ impl Reader<'_> {
         (self.progress)(Progress { bytes_read: self.done, bytes_total: self.total });
     }
 
+    /// Replays the segments from `first` on, and plans where the journal continues.
     fn read_segments(&mut self, segments: &BTreeSet<u64>, first: u64) -> Result<(), StorageError> {
         let path = self.directory.path().to_owned();
         let last = segments.last().copied().unwrap_or(0);
         let mut file = Vec::new();
-        // `used` is the last segment with a record. `tail` is the segment and offset where records stop without an end
-        // marker.
+        // `last_used` is the last segment with a record. `tail` is the segment and offset where records stop without an
+        // end marker; no later segment may have records then.
         let mut used = None;
         let mut tail: Option<(u64, usize)> = None;
         let mut end = last;
@@ -325,6 +333,7 @@ impl Reader<'_> {
             let kind = FileKind::Segment;
             let header = FileHeader::decode(&file, kind, self.directory.id(), number)
                 .map_err(|bad| header_error(&segment, bad))?;
+            // The gap before the first segment is covered by the snapshot. Any later gap ends the replay.
             if header.after_gap && number != first {
                 self.plan.recovery.segments_after_gap = last - number + 1;
                 end = number - 1;
@@ -353,6 +362,7 @@ impl Reader<'_> {
                 return Err(StorageError::Damaged { path: segment, offset, what: TRUNCATED });
             }
             match scan.ending {
+                // This end marker says that the next segment exists.
                 Ending::Ended(Kind::Rotated) if number == last => {
                     return Err(StorageError::Incomplete { path: segment_path(&path, last + 1) });
                 }
@@ -361,6 +371,7 @@ impl Reader<'_> {
                 Ending::Torn => {
                     tail = Some((number, scan.at));
                     let rest = file.get(scan.at..).unwrap_or_default();
+                    // The torn bytes reach up to the last byte that is not zero.
                     let bytes = rest.iter().rposition(|byte| *byte != 0).map_or(0, |it| it + 1);
                     let bytes = bytes as u64;
                     self.plan.recovery.cut = Some(Cut { path: segment, offset, bytes });
@@ -375,13 +386,15 @@ impl Reader<'_> {
         // A segment without records is replaced, and needs no end marker.
         self.plan.end = tail.filter(|(number, _)| *number < self.plan.next);
         debug_assert!(end + 1 >= self.plan.next, "no hole is left behind");
-        // Remove from the last one backwards, so that a crash leaves no hole. Segment `next` is overwritten instead.
+        // Remove the later segments from the last one backwards, so that a crash leaves no hole. Segment `next` is
+        // overwritten instead.
         let surplus = segments.range(self.plan.next + 1..).rev();
         self.plan.leftovers.extend(surplus.map(|number| format!("segment-{number:012}")));
         Ok(())
     }
 
-    /// Checks that a segment is unused, as it must be if segment `earlier` has no end marker.
+    /// Checks that the segment in `file` is unused, as it must be because the records of the earlier `tail_segment`
+    /// stop at `tail_offset` without an end marker.
     fn check_unused(
         &self,
         file: &[u8],
@@ -403,6 +416,7 @@ impl Reader<'_> {
         Err(StorageError::Damaged { path, offset, what })
     }
 
+    /// Visits everything that is readable in all snapshots and segments, and records what is damaged or missing.
     fn salvage(
         &mut self,
         segments: &BTreeSet<u64>,
@@ -447,6 +461,8 @@ impl Reader<'_> {
             }
             let end = self.salvage_segment(&segment, &file, number);
             self.advance(file.len() as u64);
+            // If the last segment's end marker says that another follows, that one is missing too. Report it unless
+            // `salvage_required_segment` has.
             if end == Some(Kind::Rotated) && segments.last() == Some(&number) {
                 required = required.max(number + 1);
                 if required > mark {
@@ -460,7 +476,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Returns the mark's segment number, or 0 if the mark is unreadable. Records a missing mark or segment as skipped.
+    /// Returns the number of the required segment, or 0 if `journal.blob` is unreadable. Records a missing or
+    /// unreadable `journal.blob`, or a missing required segment, as skipped.
     fn salvage_mark(&mut self, segments: &BTreeSet<u64>) -> u64 {
         let path = self.directory.path();
         let skipped = &mut self.plan.recovery.skipped;
@@ -514,6 +531,8 @@ impl Reader<'_> {
                 }
                 FrameAtOffset::Frame(kind, _) => return Some(kind),
                 bad => {
+                    // Resume at the next valid frame header. Zeros up to the end of the file are unused space, not
+                    // damage.
                     let next = frame::find_header(file, salt, at + 1, |_| true);
                     let what = match bad {
                         FrameAtOffset::Bad(what) => what,
@@ -579,8 +598,8 @@ impl RepairPlan {
     }
 }
 
-/// Writes an end marker at `at`, truncates the segment after it, and returns the new length. The records are synced
-/// first, because the marker declares them synced.
+/// Writes an end marker at the offset `records_end`, truncates the segment after it, and returns the new length. The
+/// records are synced first, because the marker declares them synced.
 fn end_segment(directory: &Directory, number: u64, at: usize) -> Result<u64, StorageError> {
     let path = segment_path(directory.path(), number);
     let salt = Salt::new(FileKind::Segment, directory.id(), number);

@@ -1,16 +1,18 @@
-//! The disk space that is kept for the next snapshot.
+//! Decides how far the journal may grow, so that disk space remains for the next snapshot.
 //!
-//! Only a snapshot frees the journal's space, and it needs its own space first. Free space is therefore spent in this
-//! order, so that deleting data still works when adding data no longer does:
+//! Only a snapshot frees the journal's space, and it needs its own space first. So the journal keeps a *reserve*: the
+//! snapshot's estimated size plus an eighth. A *margin* is a further sixteenth of the disk, at most 32 MiB. As free
+//! space shrinks, the following limits apply, so that deleting data still works when adding data no longer does:
 //!
 //! | Free space | What happens |
 //! |---|---|
-//! | Below the snapshot and 2 margins | [`Reserve::shortfall`] is positive, and the caller stops adding data |
-//! | Below the snapshot and 1 margin | The journal stops until a snapshot has replaced it |
-//! | Below the snapshot | Nothing is left to protect, so the journal goes on and records the deletes that shrink the snapshot |
-//! | Below 1 margin | The journal stops. The margin takes the snapshot of an emptied store. |
+//! | Below the reserve plus 2 margins | [`Reserve::shortfall`] is positive, and the caller stops adding data |
+//! | Below the reserve plus 1 margin | The journal stops until a snapshot has replaced it |
+//! | Below the reserve | No snapshot fits anyway, so the journal goes on, and records the deletes that shrink the snapshot |
+//! | Below 1 margin | The journal stops. The margin has room for the snapshot of an emptied store. |
 //!
-//! Segments are short near these limits, so that the journal can use the space between them.
+//! The journal grows by whole preallocated files, its *segments*. They are short near these limits, so that the journal
+//! can use the space between two limits.
 
 use std::io;
 use std::path::Path;
@@ -40,7 +42,7 @@ pub(super) enum Purpose {
     Records,
     /// Records after a gap of discarded ones. They are useless unless a snapshot fits.
     CatchingUp,
-    /// The start of a snapshot.
+    /// The rotation with which a snapshot starts. It is never refused, because the snapshot frees space.
     Snapshot,
 }
 
@@ -56,10 +58,11 @@ pub(super) struct Reserve {
     is_running: AtomicBool,
     /// The bytes of all appended records.
     appended: AtomicU64,
-    /// The limit on the sum of `appended` and the snapshot's size, by the last measurement.
+    /// The limit on the sum of `appended` and the reserve, by the last measurement.
     budget: Budget,
 }
 
+/// A number of bytes that may be negative. It is unlimited until the first measurement.
 #[derive(Debug)]
 struct Budget(AtomicI64);
 
@@ -178,7 +181,7 @@ impl Reserve {
         }
     }
 
-    /// The space for a snapshot: an eighth more than its estimate.
+    /// Returns the size of the reserve: an eighth more than the snapshot's estimate.
     #[inline]
     fn reserved_bytes(&self) -> u64 {
         let estimate = self.estimate.load(Relaxed);
@@ -202,7 +205,7 @@ mod tests {
 
     use super::*;
 
-    /// A reserve that keeps 360 bytes.
+    /// Returns a reserve of 360 bytes: an estimate of 320, plus an eighth.
     fn reserve() -> Reserve {
         let reserve = Reserve::default();
         reserve.set_estimate(320);
@@ -234,7 +237,7 @@ mod tests {
         reserve.begin();
         assert_eq!(left_by_journal(&reserve, Purpose::Records, 800), 360);
         reserve.set_replaced(200);
-        // This one takes 360 and frees 200, which leaves 410.
+        // Of 570 bytes, the running snapshot takes 360 and frees 200. That leaves 410: the next reserve and a margin.
         assert_eq!(left_by_journal(&reserve, Purpose::Records, 800), 570);
         reserve.add_written(300);
         assert_eq!(left_by_journal(&reserve, Purpose::Records, 500), 270);
@@ -245,6 +248,8 @@ mod tests {
         let bytes = |purpose, free| {
             reserve().segment_bytes(Some(Space { free, margin: 50 }), purpose, 1, 160).ok()
         };
+        // A usual segment needs 830 bytes: the reserve, 3 margins and two segments. A short one needs 420: the reserve,
+        // a margin and its own 10.
         assert_eq!(
             [830, 829, 420, 419].map(|it| bytes(Purpose::Records, it)),
             [Some(160), Some(10), Some(10), None]
@@ -275,6 +280,7 @@ mod tests {
                     reserve.measure(space, reserve.appended());
                 }
             }
+            // The last record takes under 100 bytes, and adds under 115 to the reserve.
             prop_assert!(reserve.admits(space, Purpose::Records, 1_000 - 215));
             prop_assert!(!reserve.admits(space, Purpose::Records, 1_000));
             space.free += reserve.shortfall();

@@ -5,7 +5,7 @@
 //! `recovery` salvages the journal's files.
 //!
 //! What must stay true: a foreign directory, or one of a newer version, is still refused. A crash at any moment leaves
-//! a directory that is either intact, or again refused without salvage.
+//! a directory that is either intact, or is again refused by a normal start.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -37,6 +37,7 @@ impl Directory {
             return Err(StorageError::Foreign { path: path.to_owned(), file });
         }
         let lock = lock(path)?;
+        // Check again under the lock, because another process may have repaired the directory meanwhile.
         let Some(format_error) = format_error(path)? else {
             drop(lock);
             return Ok((Self::open(path)?, Vec::new()));

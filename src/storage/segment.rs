@@ -11,8 +11,8 @@
 //! - With a *torn tail*: invalid bytes that were written after the last sync.
 //! - With *damage*: an unreadable record, although a later one says that it was synced.
 //!
-//! [`scan`] distinguishes these; `frame` explains how. A segment without an end marker that is shorter than its
-//! preallocated length is damaged too: see [`is_truncated`].
+//! [`scan`] distinguishes these, by the synced offset that each record's frame header carries (see `frame`). A segment
+//! without an end marker that is shorter than its preallocated length is damaged too: see [`is_truncated`].
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -60,10 +60,11 @@ pub(super) fn parse_file_number(name: &str, prefix: &str) -> Option<u64> {
 #[derive(Debug)]
 pub(super) struct Segment {
     file: File,
-    /// Its absolute path, because a program may change its working directory, and its file id.
+    /// Its absolute path, because a program may change its working directory, and its file id. `is_gone` uses both.
     identity: (PathBuf, u64),
     pub(super) path: PathBuf,
     pub(super) number: u64,
+    /// Ties the frames' checksums to this file.
     salt: Salt,
     /// How long the file is.
     pub(super) bytes: usize,
@@ -74,7 +75,8 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// Preallocates a segment of `bytes` bytes and renames it into place, replacing any file of that name.
+    /// Preallocates a segment of `bytes` bytes and renames it into place, replacing any file of that name. `after_gap`
+    /// records in its header that records were discarded before it.
     pub(super) fn create(
         directory: &Directory,
         number: u64,
@@ -159,9 +161,11 @@ impl Segment {
         Ok(())
     }
 
-    /// Whether neither the configured nor the absolute path leads to the open file. Only a relative path works if the
-    /// working directory was renamed, or lies below one that this account cannot enter. A permission error proves
-    /// nothing.
+    /// Whether the file was deleted or moved: neither the configured path nor the absolute path leads to it.
+    ///
+    /// Both are tried. Only the absolute path works after the program has changed its working directory. Only a
+    /// relative path works if that directory was renamed, or lies below one that this account cannot enter. A
+    /// permission error does not show that the file is missing, so it is ignored.
     fn is_gone(&self) -> bool {
         let mut is_missing = false;
         for path in [&self.path, &self.identity.0] {
@@ -189,6 +193,7 @@ impl Segment {
     }
 }
 
+/// Writes the header, fills the file with zeros up to `bytes` and syncs it. Leaves the file position after the header.
 fn preallocate(mut file: &File, header: &FileHeader, bytes: usize) -> io::Result<()> {
     let header = header.encode();
     file.write_all(&header)?;
@@ -269,8 +274,8 @@ pub(super) fn scan<E>(
 /// Whether a segment whose records stop at `at` without an end marker was truncated from outside, as by an interrupted
 /// copy. Synced records may then be missing.
 ///
-/// The writer also truncates a segment when it finishes it. A power failure at that moment loses only the end marker,
-/// which does not count.
+/// The writer also truncates a segment when it finishes it. A power failure at that moment can leave a file that is
+/// exactly long enough for the end marker, but lacks it. No record is lost then, so that case does not count.
 pub(super) fn is_truncated(file: &[u8], header: &FileHeader, at: usize) -> bool {
     let lacks_only_marker = file.len() == at + END_BYTES
         && frame::find_header(file, header.salt(), at, |_| true).is_none();
@@ -283,6 +288,7 @@ fn classify_tail(file: &[u8], salt: Salt, at: usize, what: &'static str) -> Endi
     if is_zero(rest) {
         return Ending::Open;
     }
+    // If a later frame says that the file was synced beyond this offset, a durable record is lost.
     let later_frame = frame::find_header(file, salt, at + 1, |header| header.synced as usize > at);
     if later_frame.is_some() { Ending::Damaged(what) } else { Ending::Torn }
 }

@@ -32,7 +32,8 @@ use crate::system;
 
 /// Frames are buffered up to this many bytes before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
-/// The file is synced each time it has grown by this much. One large sync at the end would stall the journal's syncs.
+/// The file is synced each time it has grown by this much, because one large sync at the end would stall the journal's
+/// syncs.
 const SYNC_EVERY_BYTES: u64 = 1 << 20;
 
 /// A snapshot that is being written. Dropping it abandons the snapshot and leaves the old files unchanged.
@@ -44,13 +45,15 @@ pub struct SnapshotWriter {
     file: File,
     number: u64,
     salt: Salt,
-    /// How often the journal had started to discard records when the snapshot began.
+    /// The journal's *gap count* when the snapshot began: how often it had started to discard records.
     gaps: u64,
     buffer: Vec<u8>,
     /// The file offset of the buffer's start.
     offset: u64,
+    /// The file offset up to which the file is synced.
     synced: u64,
     frames: u64,
+    /// Whether the file has its final name.
     finished: bool,
 }
 
@@ -128,6 +131,7 @@ impl SnapshotWriter {
         Ok(Snapshot { number: self.number, frames: self.frames, bytes: self.offset })
     }
 
+    /// Appends a frame to the buffer.
     fn push(&mut self, kind: Kind, payload: &[u8]) {
         let begin = self.buffer.len();
         frame::push(&mut self.buffer, kind, payload, crc32c(payload));
@@ -186,7 +190,8 @@ impl Journal {
         begun
     }
 
-    /// Waits until all records up to `position` are on disk. Fails if any were discarded since the snapshot began.
+    /// Syncs all records up to `position`, and waits for that. Fails if any record was discarded since the gap count
+    /// was `gaps`.
     fn wait_written(&self, position: Position, gaps: u64) -> Result<(), StorageError> {
         self.sync_now();
         match self.wait_until_written(position) {
@@ -201,6 +206,8 @@ impl Journal {
         let path = self.directory().path();
         self.shared.counters.set_snapshot(number, bytes);
         let names = replaced_files(path, number)?;
+        // After a salvage, keep the damaged files for the operator. `journal.blob` may still require one of them, so
+        // update it first.
         if self.shared.queue.lock().salvaged {
             write_mark(path, number)?;
             let names: Vec<&str> = names.keys().map(String::as_str).collect();
@@ -318,16 +325,15 @@ pub(super) fn read_snapshot(
 
 /// The next item in a snapshot file.
 enum Piece {
-    /// A valid data frame of this length.
+    /// A valid data frame of this length, header included.
     Data(usize),
     /// The footer, with the numbers of frames and bytes before it.
-    Footer {
-        frames: u64,
-        bytes: u64,
-    },
+    Footer { frames: u64, bytes: u64 },
+    /// Something unreadable, with the reason.
     Bad(&'static str),
 }
 
+/// Checks the frame at the window's offset. Consumes only a footer; the caller consumes a data frame.
 fn next_piece(window: &mut Window, salt: Salt) -> io::Result<Piece> {
     let at = window.offset();
     let start = window.peek(FRAME_HEADER_BYTES)?;

@@ -50,6 +50,7 @@ fn started() -> (tempfile::TempDir, Directory, Journal) {
     (folder, directory, journal)
 }
 
+/// Returns a copy of `good` with one bit flipped.
 pub(super) fn flipped(good: &[u8], bit: usize) -> Vec<u8> {
     let mut bad = good.to_vec();
     bad[bit / 8] ^= 1 << (bit % 8);
@@ -59,6 +60,7 @@ pub(super) fn flipped(good: &[u8], bit: usize) -> Vec<u8> {
 /// Sets a header's format version, and updates its checksum.
 pub(super) fn set_version(header: &mut [u8], version: u8) {
     let (body, crc) = header.split_last_chunk_mut().unwrap();
+    // The version follows the 8 magic bytes.
     body[8] = version;
     *crc = crc32c::crc32c(body).to_le_bytes();
 }
@@ -84,6 +86,7 @@ fn wait_until(what: &str, mut ready: impl FnMut() -> bool) {
     }
 }
 
+/// Copies a data directory without its lock. For an open journal, that gives the files that a kill would leave.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
     for name in file_names(from).unwrap() {

@@ -9,7 +9,7 @@ use std::io::{self, Read};
 /// The minimum size of a read.
 const READ_BYTES: usize = 1 << 20;
 
-/// The part of a file that is in memory.
+/// A cursor over a file, with the part of the file that is in memory.
 pub(super) struct Window {
     file: File,
     buffer: Vec<u8>,

@@ -2,8 +2,10 @@
 //!
 //! It takes all pending records, writes them in one call, syncs, and notifies the waiters. When idle, it sleeps without
 //! a timer. With [`Sync::Interval`] it waits briefly after the first record and after each write, so that a stream of
-//! records costs a hundred writes per second rather than one each. A *gap* is a run of records that were discarded, as
-//! on a full disk.
+//! records costs a hundred writes per second rather than one each.
+//!
+//! A *segment* is a preallocated file of the journal, and is finished by an *end marker*. A *gap* is a run of records
+//! that were discarded, as on a full disk. No record after a gap is durable until a snapshot covers the gap.
 //!
 //! What must stay true:
 //! - Every record up to [`Journal::durable`](super::Journal::durable) is synced, and recovery will find it.
@@ -56,11 +58,13 @@ impl From<StorageError> for JournalWriteFailure {
 /// One batch of work, taken from the queue.
 #[derive(Default)]
 struct Work {
+    /// Buffers of encoded records.
     chunks: Vec<Vec<u8>>,
     /// The chunks' share of [`Queue::bytes`].
     bytes: usize,
     sync: bool,
     rotate: bool,
+    /// Set if a snapshot has been completed, to the number of gaps at its start.
     covered: Option<u64>,
     stop: bool,
 }
@@ -109,8 +113,8 @@ pub(super) fn start(
         on_durable: options.on_durable,
         segment: None,
         next,
-        // A salvage leaves `journal.blob` unchanged, because until the snapshot the old files are required and this
-        // segment is not.
+        // A salvage leaves `journal.blob` unchanged: until a snapshot is complete, recovery must still depend on the
+        // old files, and not on this segment.
         is_mark_pending: !options.salvage,
         has_gap: options.salvage,
         written: 0,
@@ -119,6 +123,7 @@ pub(super) fn start(
         batch_until: None,
         retry_at: None,
     };
+    // The records that a salvage has skipped are a gap before the first segment.
     match writer.open_segment(FIRST_SEGMENT_BYTES.min(segment_bytes), options.salvage) {
         Ok(()) if options.salvage => writer.shared.queue.lock().state = State::CatchingUp,
         Ok(()) => {}
@@ -165,6 +170,7 @@ impl Writer {
 
     // --- waiting --------------------------------------------------------------------------------
 
+    /// Sleeps until there is something to do.
     fn wait(&mut self) -> Work {
         let shared = Arc::clone(&self.shared);
         let mut queue = shared.queue.lock();
@@ -187,6 +193,7 @@ impl Writer {
         }
     }
 
+    /// Returns when the unsynced records must be synced, if there are any.
     fn sync_at(&self) -> Option<Instant> {
         match self.sync {
             Sync::Always => self.dirty_since,
@@ -259,6 +266,7 @@ impl Writer {
         }
     }
 
+    /// Writes the chunks, and rotates to a new segment whenever the next record does not fit.
     fn write(&mut self, chunks: &mut [Vec<u8>]) -> Result<(), JournalWriteFailure> {
         for chunk in chunks {
             let mut rest = chunk.as_mut_slice();
@@ -328,6 +336,7 @@ impl Writer {
     /// Publishes the synced position, which counts as durable unless there is a gap.
     fn publish(&mut self) {
         self.synced = self.written;
+        // `shared.synced` advances even after a gap, because a snapshot waits for it.
         self.shared.written.store(self.synced, Ordering::Release);
         if !self.has_gap {
             self.shared.durable.store(self.synced, Ordering::Release);
@@ -357,6 +366,7 @@ impl Writer {
         Ok(())
     }
 
+    /// Answers a snapshot's request for a new segment. A segment that is still empty serves as the new one.
     fn rotate_for_snapshot(&mut self) {
         let rotated = match &self.segment {
             Some(segment) if segment.is_empty() => Ok(()),
@@ -404,7 +414,8 @@ impl Writer {
     fn stop_accepting(&mut self, mut failure: JournalWriteFailure) {
         if let Some(mut segment) = self.segment.take() {
             self.next = segment.number + 1;
-            // `rotate` has synced this segment before it requested the next one.
+            // `NoRoom` with an open segment comes from `rotate`, which has synced the segment, so it is safe to
+            // finalize.
             if matches!(failure, JournalWriteFailure::NoRoom(_)) {
                 match segment.finalize(Kind::Closed) {
                     Ok(bytes) => self.shared.counters.set_segment_length(segment.number, bytes),
@@ -440,8 +451,8 @@ impl Writer {
         self.shared.notify_state();
     }
 
-    /// Tries to create a segment on a disk that was full, once a snapshot fits too. It falls back to a short segment,
-    /// because the journal itself may fill the disk, and any segment allows a snapshot to replace it.
+    /// Tries to create a segment on a disk that was full, if a snapshot fits too. Falls back to a short segment: the
+    /// journal itself may be what fills the disk, and with any segment a snapshot can start and replace the journal.
     fn retry_after_full(&mut self) {
         let shared = Arc::clone(&self.shared);
         let lost = |written: u64| shared.queue.lock().appended != written;
