@@ -62,12 +62,12 @@ impl HttpAccess {
         request: &Request<B>,
         is_local: impl Fn() -> bool,
     ) -> Result<(), Denial> {
-        let is_admin = match request.uri().path() {
+        let is_admin_route = match request.uri().path() {
             "/health" | "/ready" | "/metrics" => return Ok(()),
             "/" | "/status" | "/members" | "/shards" | "/agreement" => false,
-            path => !dashboard::is_open(path),
+            path => !dashboard::is_status_route(path),
         };
-        self.check_as(request, is_admin, is_local)
+        self.check_route_class(request, is_admin_route, is_local)
     }
 
     /// Whether the sender of this request may use the admin routes.
@@ -76,26 +76,26 @@ impl HttpAccess {
         request: &Request<B>,
         is_local: impl Fn() -> bool,
     ) -> bool {
-        self.check_as(request, true, is_local).is_ok()
+        self.check_route_class(request, true, is_local).is_ok()
     }
 
     /// Applies the rules for admin routes or those for status routes, whatever the request's path.
-    fn check_as<B>(
+    fn check_route_class<B>(
         &self,
         request: &Request<B>,
-        is_admin: bool,
+        is_admin_route: bool,
         is_local: impl Fn() -> bool,
     ) -> Result<(), Denial> {
         let is_safe_host = match request.headers().get(HOST) {
-            Some(host) => host.to_str().is_ok_and(is_local_name),
+            Some(host) => host.to_str().is_ok_and(is_direct_host),
             // Browsers always send the header, and HTTP/1.1 requires it.
             None => request.version() == Version::HTTP_10,
         };
         match &self.password {
             None if !is_safe_host => Err(Denial::Host),
-            None if is_admin && self.settings.protected && !is_local() => Err(Denial::Remote),
+            None if is_admin_route && self.settings.protected && !is_local() => Err(Denial::Remote),
             None => Ok(()),
-            Some(_) if is_safe_host && !is_admin => Ok(()),
+            Some(_) if is_safe_host && !is_admin_route => Ok(()),
             Some(_) if is_safe_host && !self.authenticates_local && is_local() => Ok(()),
             Some(password) => {
                 let header = request.headers().get(AUTHORIZATION).ok_or(Denial::MissingPassword)?;
@@ -133,12 +133,13 @@ fn password_in(header: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Whether a `Host` header is an IP address or `localhost`, with or without a port.
-fn is_local_name(host: &str) -> bool {
+fn is_direct_host(host: &str) -> bool {
     let without_port = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-    is_address(host) || without_port.is_some_and(|(name, _)| is_address(name))
+    is_address_or_localhost(host)
+        || without_port.is_some_and(|(name, _)| is_address_or_localhost(name))
 }
 
-fn is_address(name: &str) -> bool {
+fn is_address_or_localhost(name: &str) -> bool {
     let bare = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(name);
     bare.eq_ignore_ascii_case("localhost") || bare.parse::<IpAddr>().is_ok()
 }
@@ -217,15 +218,15 @@ mod tests {
     }
 
     #[test]
-    fn only_addresses_and_local_names_are_hosts() {
+    fn only_addresses_and_localhost_pass_the_host_check() {
         for host in ["127.0.0.1", "127.0.0.1:7402", "localhost:1", "LOCALHOST", "[::1]:7402", "::1"]
         {
-            assert!(is_local_name(host), "{host}");
+            assert!(is_direct_host(host), "{host}");
         }
         for host in
             ["", "evil.example", "evil.example:7402", "127.0.0.1.evil.example", "localhost.x"]
         {
-            assert!(!is_local_name(host), "{host}");
+            assert!(!is_direct_host(host), "{host}");
         }
     }
 }

@@ -61,16 +61,16 @@ pub(super) async fn answer(
     let (dropped, unanswered) = (found.dropped, unanswered(found.unanswered));
     let begin = format!(r#"{{"dropped":{dropped},"unanswered":{unanswered},"conflicts":["#);
     let lines = found.list.into_iter().enumerate();
-    let lines = lines.map(|(index, it)| {
-        format!("{}\n{}", if index == 0 { "" } else { "," }, conflict_to_json(it))
+    let lines = lines.map(|(index, conflict)| {
+        format!("{}\n{}", if index == 0 { "" } else { "," }, conflict_to_json(conflict))
     });
     let chunks = iter::once(begin).chain(lines).chain(["\n]}\n".to_owned()]);
-    let chunks = stream::iter(chunks.map(|it| Ok(it.into_bytes())));
+    let chunks = stream::iter(chunks.map(|chunk| Ok(chunk.into_bytes())));
     Ok(StreamingBody::respond(node, caller, permit, "application/json", chunks))
 }
 
 /// Lists the members that did not respond, with their errors.
-fn unanswered(members: Vec<(String, PeerError)>) -> Value {
+fn unanswered_to_json(members: Vec<(String, PeerError)>) -> Value {
     members
         .into_iter()
         .map(|(name, error)| json!({ "name": name, "error": error.to_string() }))

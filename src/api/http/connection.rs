@@ -88,7 +88,7 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
         task::spawn(async move {
             serve(node, stream, from, &shared, &lease).await;
             shared.unmark_idle(&lease);
-            drop((permit, file));
+            drop((permit, borrowed_file));
             shared.changed.notify(usize::MAX);
         });
         // Let the new connection read its request before later connections can evict it as idle.
@@ -190,10 +190,10 @@ mod tests {
         stream
     }
 
-    async fn answer(mut stream: TcpStream) -> String {
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+    async fn read_response(mut stream: TcpStream) -> String {
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     async fn wait_until(condition: impl Fn() -> bool) {
@@ -223,9 +223,9 @@ mod tests {
             for _ in 0..CONNECTIONS_MAX + 10 {
                 idle.push(TcpStream::connect(api.address()).await.unwrap());
             }
-            let response = answer(send_get(api.address(), "/health").await).await;
+            let response = read_response(send_get(api.address(), "/health").await).await;
             assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-            let response = answer(busy).await;
+            let response = read_response(busy).await;
             assert!(response.starts_with("HTTP/1.1 200"), "{response}");
             wait_until(|| open() <= CONNECTIONS_MAX).await;
         });

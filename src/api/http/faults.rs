@@ -39,11 +39,11 @@ pub(super) fn is_route(path: &str) -> bool {
 }
 
 pub(super) async fn answer(cluster: &Cluster, request: Request<Incoming>) -> Response<Body> {
-    act(cluster, request).await.unwrap_or_else(Into::into)
+    apply_request(cluster, request).await.unwrap_or_else(Into::into)
 }
 
 /// Makes the change that a POST asks for, and lists the faults. A GET only lists them.
-async fn act(cluster: &Cluster, request: Request<Incoming>) -> ActionResult {
+async fn apply_request(cluster: &Cluster, request: Request<Incoming>) -> ActionResult {
     let (head, body) = request.into_parts();
     match head.uri.path() {
         _ if head.method != Method::POST => {}
@@ -54,7 +54,7 @@ async fn act(cluster: &Cluster, request: Request<Incoming>) -> ActionResult {
             if path == "/peers/stop" { cluster.stop(peer) } else { cluster.start(peer) }?;
         }
     }
-    Ok(json(StatusCode::OK, &listing(cluster).await))
+    Ok(json(StatusCode::OK, &faults_to_json(cluster).await))
 }
 
 async fn change(cluster: &Cluster, change: Change) -> Result<(), Failure> {
@@ -90,7 +90,7 @@ async fn change(cluster: &Cluster, change: Change) -> Result<(), Failure> {
     Ok(cluster.set_links(changed.collect()).await?)
 }
 
-async fn listing(cluster: &Cluster) -> Value {
+async fn faults_to_json(cluster: &Cluster) -> Value {
     let (links, peers) = (cluster.links().await, cluster.peers());
     let node_json = |id: NodeId| {
         let name = peers.iter().find(|peer| peer.id == id).map_or("", |peer| &peer.name);
@@ -100,7 +100,7 @@ async fn listing(cluster: &Cluster) -> Value {
         peers
             .iter()
             .filter(|peer| peer.presence == presence)
-            .map(|it: &Peer| node_json(it.id))
+            .map(|peer: &Peer| node_json(peer.id))
             .collect()
     };
     let links = links.iter().map(|link| {

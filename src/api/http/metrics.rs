@@ -59,25 +59,25 @@ struct Scrape {
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut out = MetricWriter(encoder);
-        gauges(&self.status, &mut out)?;
-        shards(self.shards, &mut out)?;
-        absent_members(&self.backlog, &self.set_aside, &mut out)?;
-        counters(&self.status, &mut out)?;
+        write_gauges(&self.status, &mut out)?;
+        write_shards(self.shards, &mut out)?;
+        write_absent_members(&self.backlog, &self.set_aside, &mut out)?;
+        write_counters(&self.status, &mut out)?;
         if let Some(status) = &self.status.storage {
-            storage(status, &mut out)?;
+            write_storage(status, &mut out)?;
         }
-        traffic(&self.status, &mut out)?;
+        write_traffic(&self.status, &mut out)?;
         let help = "The recent share of lost packets between this node and each peer, in the worse direction.";
         let peers = self.packet_loss.iter().map(|(peer, loss)| (&**peer, Gauge(f64::from(*loss))));
         out.family("packet_loss_ratio", help, MetricType::Gauge, "peer", peers)?;
-        convergence(&self.convergence, &mut out)?;
+        write_convergence(&self.convergence, &mut out)?;
         let help = "Time to answer a Redis command or pipeline, including disk and quorum waits.";
         let classes = self.commands.classes().map(|(class, seconds)| (class, seconds.clone()));
         out.family("command_duration_seconds", help, MetricType::Histogram, "class", classes)
     }
 }
 
-fn gauges(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
+fn write_gauges(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
     let strong = &status.strong;
     let voters_up = strong.voters.iter().filter(|voter| voter.up).count();
     let in_state = |state| status.liveness.iter().filter(|peer| peer.state == state).count() as f64;
@@ -124,7 +124,7 @@ fn gauges(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
     out.gauges(&gauges)
 }
 
-fn shards(counts: ShardCounts, out: &mut MetricWriter<'_>) -> fmt::Result {
+fn write_shards(counts: ShardCounts, out: &mut MetricWriter<'_>) -> fmt::Result {
     let gauges = [
         ("shards", "Shards of the cluster; 1 if it is not partitioned.", counts.total),
         ("shards_held", "Shards of which this node holds a replica.", counts.held),
@@ -148,23 +148,27 @@ fn shards(counts: ShardCounts, out: &mut MetricWriter<'_>) -> fmt::Result {
     out.gauges(&gauges.map(|(name, help, count)| (name, help, count as f64)))
 }
 
-fn absent_members(
+fn write_absent_members(
     backlog: &BacklogStatus,
     set_aside: &[MemberOrphans],
     out: &mut MetricWriter<'_>,
 ) -> fmt::Result {
-    let past = backlog.members.iter().filter(|it| it.past).count();
+    let past_backlog = backlog.members.iter().filter(|it| it.past).count();
     out.gauges(&[
         ("backlog_bytes", "Estimated memory kept for absent members.", backlog.bytes as f64),
         ("backlog_limit_bytes", "The limit of the backlog.", backlog.size_bytes as f64),
-        ("members_past_backlog", "Retired members for which no backlog is kept.", past as f64),
+        (
+            "members_past_backlog",
+            "Retired members for which no backlog is kept.",
+            past_backlog as f64,
+        ),
     ])?;
     let help = "Writes that each member has set aside and that were not applied.";
     let members = set_aside.iter().map(|it| (&*it.node, Gauge(it.count as f64)));
     out.family("set_aside_writes", help, MetricType::Gauge, "peer", members)
 }
 
-fn counters(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
+fn write_counters(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
     let (counters, detector) = (&status.counters, &status.detector);
     let totals = [
         ("writes_local", "Writes accepted from clients.", counters.writes_local),
@@ -213,7 +217,7 @@ fn storage(storage: &StorageStatus, out: &mut MetricWriter<'_>) -> fmt::Result {
 }
 
 /// Writes the metrics that are labelled by message kind or by peer.
-fn traffic(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
+fn write_traffic(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
     let help = "Messages sent, one for each receiver.";
     let messages = status.sent.iter().map(|sent| (sent.kind, ConstCounter::new(sent.messages)));
     out.family("sent_messages", help, MetricType::Counter, "kind", messages)?;
@@ -233,7 +237,7 @@ fn traffic(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
     out.family("collection_blocked_seconds", help, MetricType::Gauge, "peer", blockers)
 }
 
-fn convergence(metrics: &ConvergenceMetrics, out: &mut MetricWriter<'_>) -> fmt::Result {
+fn write_convergence(metrics: &ConvergenceMetrics, out: &mut MetricWriter<'_>) -> fmt::Result {
     let help = "Time from the issue of a sampled write until every replica had it; 61 if it was \
                 refused or did not arrive.";
     out.single("convergence_all_seconds", help, &metrics.all)?;

@@ -177,7 +177,7 @@ impl HttpListener {
     pub async fn close(mut self) {
         self.shared.close();
         (&mut self.accept_task).await;
-        self.shared.drained(CLOSE_TIME_MAX).await;
+        self.shared.wait_for_connections(CLOSE_TIME_MAX).await;
     }
 }
 

@@ -71,7 +71,7 @@ pub(super) async fn answer(
 /// Returns an error response if the access rules, the node's state, the method or a missing header forbid the request.
 fn rejection(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<Response<Body>> {
     if let Err(denial) = caller.shared.access.check(request, || caller.is_local()) {
-        return Some(denied(denial, request));
+        return Some(denial_response(denial, request));
     }
     if node.is_closed() {
         return Some(text(StatusCode::SERVICE_UNAVAILABLE, "the node has been closed\n"));
@@ -119,7 +119,7 @@ fn is_served_while_stopped(path: &str) -> bool {
     (is_dashboard && path != "/dashboard/compare") || faults::is_route(path) || path == "/inspect"
 }
 
-fn denied(denial: Denial, request: &Request<Incoming>) -> Response<Body> {
+fn denial_response(denial: Denial, request: &Request<Incoming>) -> Response<Body> {
     let reason = format!("{denial}\n");
     match denial {
         Denial::Host | Denial::Remote => text(StatusCode::FORBIDDEN, reason),
@@ -360,7 +360,7 @@ async fn agreement(node: &Node, within: Duration) -> Response<Body> {
 }
 
 /// Parses a `within=DURATION` query. The default is 1 s.
-fn within(query: Option<&str>) -> Result<Duration, String> {
+fn parse_within(query: Option<&str>) -> Result<Duration, String> {
     let Some(query) = query.filter(|query| !query.is_empty()) else {
         return Ok(Duration::from_secs(1));
     };
@@ -402,10 +402,10 @@ mod tests {
 
     #[test]
     fn within_is_parsed_and_bounded() {
-        assert_eq!(within(None), Ok(Duration::from_secs(1)));
-        assert_eq!(within(Some("within=250ms")), Ok(Duration::from_millis(250)));
+        assert_eq!(parse_within(None), Ok(Duration::from_secs(1)));
+        assert_eq!(parse_within(Some("within=250ms")), Ok(Duration::from_millis(250)));
         for query in ["within=", "within=1h", "x=1s", "within=-1s"] {
-            assert!(within(Some(query)).is_err(), "{query}");
+            assert!(parse_within(Some(query)).is_err(), "{query}");
         }
     }
 }

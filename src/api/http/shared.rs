@@ -163,7 +163,7 @@ impl Shared {
     }
 
     /// Waits until all connections have closed, or the given time has passed.
-    pub(super) async fn drained(&self, time_max: Duration) {
+    pub(super) async fn wait_for_connections(&self, time_max: Duration) {
         let drained = wait::until(&self.changed, || self.open.load(Ordering::Acquire) == 0);
         // Any remaining connections close on their own.
         let _ = timeout(time_max, drained).await;

@@ -47,7 +47,7 @@ struct RespStatus {
 /// Returns the share of lost packets by peer id, for the links where it is known.
 pub(super) fn packet_loss(node: &Node) -> BTreeMap<String, f32> {
     let links = node.host().transfers.qualities().into_iter();
-    links.filter_map(|(peer, it)| Some((peer.to_string(), it.loss?))).collect()
+    links.filter_map(|(peer, quality)| Some((peer.to_string(), quality.loss?))).collect()
 }
 
 pub(super) fn answer(node: &Node) -> Response<Body> {

@@ -68,14 +68,14 @@ pub(super) fn collect(
     let names_where = |predicate: &dyn Fn(&Snapshot) -> bool| {
         names(members, |it| it.live().is_some_and(predicate))
     };
-    let start = start_peers_remedy(is_local);
+    let start_remedy = start_peers_remedy(is_local);
     let mut alerts = Vec::new();
     let mut add = |kind, text: String, remedy: String| alerts.push(Alert { kind, text, remedy });
 
     if let Some(member_names) = names_where(&|it| it.mode == Mode::Strong && !it.has_quorum) {
         let text = format!("No quorum at {member_names}: reads and writes there are refused.");
         let remedy = format!(
-            "{start} and heal the links. If most voters are lost for good, run `quorumor recover`."
+            "{start_remedy} and heal the links. If most voters are lost for good, run `quorumor recover`."
         );
         add("no-quorum", text, remedy);
     }
@@ -96,7 +96,7 @@ pub(super) fn collect(
             remedy.to_owned(),
         );
     }
-    if let Some(member_names) = partitioned(members) {
+    if let Some(member_names) = names_outside_largest_group(members) {
         let text =
             format!("Partition: {member_names} cannot exchange writes with the other peers.");
         add("partition", text, "Heal the links. The peers then converge by themselves.".to_owned());
@@ -113,7 +113,7 @@ pub(super) fn collect(
             "Collection is blocked: deleted and expired keys stay in memory until they reach {member_names}."
         );
         let remedy = format!(
-            "{start} and heal the links, or run `quorumor retire NODE` to limit them to --backlog-size."
+            "{start_remedy} and heal the links, or run `quorumor retire NODE` to limit them to --backlog-size."
         );
         add("collection-blocked", text, remedy);
     }
@@ -171,7 +171,7 @@ pub(super) fn start_peers_remedy(is_local: bool) -> &'static str {
 }
 
 /// Names the members that are up but outside the largest group that working links connect.
-fn partitioned(members: &[ObservedMember]) -> Option<String> {
+fn names_outside_largest_group(members: &[ObservedMember]) -> Option<String> {
     let mut rest: BTreeMap<_, _> =
         members.iter().filter_map(|it| Some((it.peer.id, it.live()?))).collect();
     let sends_to = |from: &Snapshot, to: NodeId| {
@@ -202,8 +202,8 @@ pub(super) fn names(
     join_names(
         &members
             .iter()
-            .filter(|it| predicate(it))
-            .map(|it| it.peer.name.clone())
+            .filter(|member| predicate(member))
+            .map(|member| member.peer.name.clone())
             .collect::<Vec<_>>(),
     )
 }
@@ -237,8 +237,8 @@ mod tests {
             let first = Snapshot { faults, ..linked(&[2, 3]) };
             [observed(1, first), observed(2, linked(&[1, 3])), observed(3, linked(&[1, 2]))]
         };
-        assert_eq!(partitioned(&cutting(&[2])), None);
-        assert_eq!(partitioned(&cutting(&[2, 3])).as_deref(), Some("n1"));
+        assert_eq!(names_outside_largest_group(&cutting(&[2])), None);
+        assert_eq!(names_outside_largest_group(&cutting(&[2, 3])).as_deref(), Some("n1"));
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl SpreadTracker {
             arrived_ms: spread
                 .arrived
                 .iter()
-                .map(|(id, at)| (id.to_string(), millis(*at)))
+                .map(|(id, delay)| (id.to_string(), millis(*delay)))
                 .collect(),
             failed: spread.has_failed,
         })
@@ -102,14 +102,21 @@ impl SpreadTracker {
         };
         let Some(dot) = dot else { return id };
         for peer in holders {
-            task::spawn(Self::follow(Arc::downgrade(self), id, cluster.clone(), peer, shard, dot));
+            task::spawn(Self::poll_arrival(
+                Arc::downgrade(self),
+                id,
+                cluster.clone(),
+                peer,
+                shard,
+                dot,
+            ));
         }
         id
     }
 
     /// Polls `peer` until it holds `dot`, and records the arrival time. Stops at the timeout or once another write is
     /// tracked.
-    async fn follow(
+    async fn poll_arrival(
         this: Weak<Self>,
         id: u64,
         cluster: Cluster,
@@ -122,8 +129,11 @@ impl SpreadTracker {
             {
                 let Some(this) = this.upgrade() else { return };
                 let mut current = this.0.lock();
-                let Some(spread) = current.as_mut().filter(|it| it.id == id) else { return };
-                let time = arrival.map(|at| at.saturating_duration_since(spread.issued));
+                let Some(spread) = current.as_mut().filter(|spread| spread.id == id) else {
+                    return;
+                };
+                let time =
+                    arrival.map(|arrived_at| arrived_at.saturating_duration_since(spread.issued));
                 spread.arrived.extend(time.map(|time| (peer, time)));
                 if time.is_some() || spread.issued.elapsed() > FOLLOW_TIME_MAX {
                     return;
@@ -159,15 +169,15 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
         failure
     };
     let executed = cluster.execute_timed(peer, &Operation::Text(set)).await;
-    let (outcome, served) = executed.map_err(|error| fail(error.into()))?;
+    let (outcome, served) = executed.map_err(|error| track_failure(error.into()))?;
     // `Misread` is an error reply, as the text that Redis clients get.
     if let Answer::Misread(error) = &outcome.answer {
         let reason = String::from_utf8_lossy(error);
-        return Err(fail(Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)));
+        return Err(track_failure(Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)));
     }
     let Some((stamp, dot)) = outcome.written else {
         let reason = "the write was applied but cannot be followed";
-        return Err(fail(Failure::new(StatusCode::CONFLICT, reason)));
+        return Err(track_failure(Failure::new(StatusCode::CONFLICT, reason)));
     };
     let (spread, acknowledged) =
         (begin(served.start, Some(dot)), millis(served.end - served.start));
@@ -215,18 +225,18 @@ pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> 
     let key = action::key(action::read_json::<Inspect>(body).await?.key)?;
     let copies = cluster.copies(&key).await;
     let rows = copies.iter().map(|KeyCopy { peer, result, group, likeness }| {
-        let found = result.as_ref().ok();
+        let inspection = result.as_ref().ok();
         json!({
             "id": peer.id.to_string(),
             "name": peer.name,
             "state": likeness,
             "group": group,
             "error": result.as_ref().err().map(ToString::to_string),
-            "kind": found.map_or("none", |it| &it.kind),
-            "preview": found.map_or("", |it| &it.preview),
-            "truncated": found.is_some_and(|it| it.truncated),
-            "winner": found.and_then(|it| it.winner.as_ref()).map(version),
-            "losers": found.iter().flat_map(|it| &it.losers).map(version).collect::<Value>(),
+            "kind": inspection.map_or("none", |it| &it.kind),
+            "preview": inspection.map_or("", |it| &it.preview),
+            "truncated": inspection.is_some_and(|it| it.truncated),
+            "winner": inspection.and_then(|it| it.winner.as_ref()).map(version_to_json),
+            "losers": inspection.iter().flat_map(|it| &it.losers).map(version_to_json).collect::<Value>(),
         })
     });
     let agrees = |it: &KeyCopy| matches!(it.likeness, Likeness::Same | Likeness::Trailing);
@@ -239,7 +249,7 @@ pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> 
 pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
     let text = |bytes: &[u8]| crate::text::lossless(bytes);
     let write = |write: &ConflictWrite| {
-        let mut json = version(&write.version);
+        let mut json = version_to_json(&write.version);
         json["change"] = write.change.into();
         json["field"] = write.field.as_deref().map(text).into();
         json["value"] = write.value.as_deref().map(text).into();
@@ -253,8 +263,8 @@ pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
         json!({
             "key": text(&conflict.key),
             "database": conflict.database,
-            "winner": write(&conflict.winner),
-            "loser": write(&conflict.loser),
+            "winner": write_to_json(&conflict.winner),
+            "loser": write_to_json(&conflict.loser),
             "seen_at": conflict.seen_at,
             "ago_ms": millis(conflict.age),
         })

@@ -61,7 +61,7 @@ impl Dashboard {
 
 /// Whether a path under `/dashboard/` needs no admin access, because it changes nothing and reveals no more than
 /// `/status`.
-pub(super) fn is_open(path: &str) -> bool {
+pub(super) fn is_status_route(path: &str) -> bool {
     matches!(path, "/dashboard/events" | "/dashboard/report" | "/dashboard/timeline")
         || path.starts_with("/dashboard/assets/")
 }

@@ -8,8 +8,8 @@ use super::view::ObservedMember;
 
 /// Returns the current alerts, the most serious first. `is_local` means that all members run in this process.
 pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool) -> Vec<Alert> {
-    let (copies, start) = (map.copies, start_peers_remedy(is_local));
-    let heal = format!("{start} and heal the links.");
+    let (copies, start_remedy) = (map.copies, start_peers_remedy(is_local));
+    let heal_remedy = format!("{start_remedy} and heal the links.");
     let is_down = |replica: &ReplicaView| replica.state == ReplicaState::Down;
     // Returns two lists as text: the shards that pass the first filter, and the peers whose replicas of those shards
     // pass the second.
@@ -26,7 +26,7 @@ pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool
     let mut alerts = Vec::new();
     let mut add = |kind, text: String, remedy: String| alerts.push(Alert { kind, text, remedy });
 
-    if let Some((shards, down)) = find(&|it| it.health == Health::Forming, &is_down) {
+    if let Some((shards, down)) = name_affected(&|it| it.health == Health::Forming, &is_down) {
         let remedy = match (copies.saturating_sub(members.len()), down) {
             (0, None) => "The replicas are meeting, which takes a few seconds.".to_owned(),
             (0, Some(member_names)) => {
@@ -42,7 +42,7 @@ pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool
             remedy,
         );
     }
-    if let Some((shards, down)) = find(&|it| it.health == Health::Unavailable, &is_down) {
+    if let Some((shards, down)) = name_affected(&|it| it.health == Health::Unavailable, &is_down) {
         let text = format!("No live replica of {shards}: requests for those keys fail.");
         let remedy = down
             .map_or(String::new(), |member_names| format!("Start or reconnect {member_names}. "));
@@ -54,20 +54,23 @@ pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool
     }
     let lacks_quorum = |replica: &ReplicaView| replica.lacks_quorum;
     if let Some((shards, Some(member_names))) =
-        find(&|it| it.replicas.iter().any(lacks_quorum), &lacks_quorum)
+        name_affected(&|it| it.replicas.iter().any(lacks_quorum), &lacks_quorum)
     {
         let text = format!(
             "No quorum for {shards} at {member_names}: reads and writes there are refused."
         );
-        let remedy = format!("{heal} If most voters are lost for good, run `quorumor recover`.");
+        let remedy =
+            format!("{heal_remedy} If most voters are lost for good, run `quorumor recover`.");
         add("shard-no-quorum", text, remedy);
     }
-    if let Some((shards, down)) = find(&|it| it.health == Health::UnderReplicated, &is_down) {
+    if let Some((shards, down)) =
+        name_affected(&|it| it.health == Health::UnderReplicated, &is_down)
+    {
         let remedy = match down {
             Some(member_names) => format!(
                 "Start or reconnect {member_names}, or run `quorumor retire NODE` to copy a lost member's shards to others."
             ),
-            None if map.staying < copies => {
+            None if map.non_draining_nodes < copies => {
                 format!("Add a node: {copies} replicas need {copies} nodes.")
             }
             None => "New replicas are being copied.".to_owned(),
@@ -82,14 +85,14 @@ pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool
     let must_move =
         |shard: &ShardView| shard.moving || shard.replicas.iter().any(|it| it.is_draining);
     let is_blocked = |shard: &ShardView| must_move(shard) && shard.replicas.iter().any(is_down);
-    if let Some((shards, Some(member_names))) = find(&is_blocked, &is_down) {
-        let remedy = format!("{heal} `quorumor retire NODE` removes a lost member.");
+    if let Some((shards, Some(member_names))) = name_affected(&is_blocked, &is_down) {
+        let remedy = format!("{heal_remedy} `quorumor retire NODE` removes a lost member.");
         add("move-blocked", format!("The move of {shards} waits for {member_names}."), remedy);
     }
     let is_draining = |replica: &ReplicaView| replica.is_draining;
     if let Some((shards, Some(member_names))) =
-        find(&|it| it.replicas.iter().any(is_draining), &is_draining)
-        && map.staying < copies
+        name_affected(&|it| it.replicas.iter().any(is_draining), &is_draining)
+        && map.non_draining_nodes < copies
     {
         let remedy = "Add a node, or run `quorumor leave --cancel` there.".to_owned();
         add("move-blocked", format!("No node can take over {shards} from {member_names}."), remedy);
@@ -100,7 +103,7 @@ pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool
     if has_formed && live().next().is_some() && live().all(|it| !it.has_quorum) {
         let text =
             "Moves and mode switches are blocked: too few nodes are up to change the placement.";
-        let remedy = format!("{heal} If most are lost for good, run `quorumor recover`.");
+        let remedy = format!("{heal_remedy} If most are lost for good, run `quorumor recover`.");
         add("placement-blocked", text.to_owned(), remedy);
     }
     alerts

@@ -27,7 +27,7 @@ pub(super) struct ShardMap {
     target_mode: Mode,
     /// How many nodes can take replicas: those that are not leaving the cluster.
     #[serde(skip)]
-    pub(super) staying: usize,
+    pub(super) non_draining_nodes: usize,
     pub(super) list: Vec<ShardView>,
 }
 
@@ -109,7 +109,7 @@ impl ShardMap {
             copies: layout.replicas(),
             mode: table.settled_mode(),
             target_mode: table.mode,
-            staying: table.nodes.values().filter(|entry| !entry.is_draining).count(),
+            non_draining_nodes: table.nodes.values().filter(|entry| !entry.is_draining).count(),
             list: layout.ids().map(|shard| sources.shard(shard)).collect(),
         }
     }
@@ -127,11 +127,11 @@ impl Sources<'_> {
     }
 
     /// Returns the last snapshot of `node`'s replica of `shard`.
-    fn report(&self, node: NodeId, shard: ShardId) -> Option<&ReplicaSnapshot> {
+    fn replica_snapshot(&self, node: NodeId, shard: ShardId) -> Option<&ReplicaSnapshot> {
         self.peers.get(&node)?.last.as_ref()?.replicas.get(&shard)
     }
 
-    fn shard(&self, id: ShardId) -> ShardView {
+    fn shard_view(&self, id: ShardId) -> ShardView {
         let unplaced = Placement::default();
         let placement = self.table.placement(id).unwrap_or(&unplaced);
         let serving = || placement.serving().filter_map(|it| Some((it, self.report(it, id)?)));
@@ -158,11 +158,12 @@ impl Sources<'_> {
                     Role::Leaving => ReplicaState::Leaving,
                 },
                 primary: primary == Some(peer),
-                differs: compared
+                differs: if_serving_and_up
                     .is_some_and(|own| differs(own, &live, self.diverged.contains(&peer))),
-                lag: served.map_or(0, |it| known.without(&it.vector).dots()),
-                copied_percent: report.and_then(|it| it.copied_percent),
-                lacks_quorum: compared.is_some_and(|it| it.mode == Mode::Strong && !it.has_quorum),
+                lag: if_serving.map_or(0, |it| all_writes.without(&it.vector).dots()),
+                copied_percent: snapshot.and_then(|it| it.copied_percent),
+                lacks_quorum: if_serving_and_up
+                    .is_some_and(|it| it.mode == Mode::Strong && !it.has_quorum),
                 is_draining: self.table.nodes.get(&peer).is_some_and(|entry| entry.is_draining),
             }
         };
@@ -173,8 +174,8 @@ impl Sources<'_> {
             health: self.health(placement, &replicas),
             moving: placement.is_moving(),
             settled: placement.is_settled,
-            keys: best.map(|it| it.keys),
-            mode: best.map(|it| it.mode),
+            keys: best_informed.map(|it| it.keys),
+            mode: best_informed.map(|it| it.mode),
             replicas,
         }
     }

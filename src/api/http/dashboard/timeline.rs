@@ -44,7 +44,7 @@ pub(super) async fn answer(
             "id": peer.to_string(),
             "cursor": timeline.cursor,
             "has_gaps": timeline.has_gaps,
-            "notes": timeline.notes.into_iter().map(note).collect::<Value>(),
+            "notes": timeline.notes.into_iter().map(timed_json).collect::<Value>(),
         })
     });
     let peers: Value = peers.collect();

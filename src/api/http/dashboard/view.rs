@@ -124,7 +124,7 @@ impl ObservedMember {
     }
 
     /// Bytes per second to each linked peer.
-    fn rates(&self) -> impl Iterator<Item = (NodeId, u64)> {
+    fn send_rates(&self) -> impl Iterator<Item = (NodeId, u64)> {
         self.live().into_iter().flat_map(|last| {
             let previous = self.previous.as_deref().unwrap_or(last);
             let seconds = last.uptime.saturating_sub(previous.uptime).as_secs_f64();
@@ -142,64 +142,76 @@ impl View {
     pub(super) fn of(
         dashboard: &Dashboard,
         node: &Node,
-        mut all: Vec<ObservedMember>,
+        mut members: Vec<ObservedMember>,
         divergence: &mut Divergence,
     ) -> Self {
-        let (cluster, faults) = (&dashboard.cluster, faults(&all));
+        let (cluster, faults) = (&dashboard.cluster, faults(&members));
         if !cluster.is_local() {
-            mark_cut_peers(&mut all, node, &faults);
+            mark_cut_peers(&mut members, node, &faults);
         }
-        let live = || all.iter().filter_map(ObservedMember::live);
+        let live = || members.iter().filter_map(ObservedMember::live);
         let unknown = Snapshot::default();
         // A minority may not know the current mode or primary, so take them from the member that is most up to date.
-        let best = live().max_by_key(|it| (it.epoch, it.has_quorum, it.vector.dots()));
-        let best = best.unwrap_or(&unknown);
+        let best_informed = live().max_by_key(|it| (it.epoch, it.has_quorum, it.vector.dots()));
+        let best_informed = best_informed.unwrap_or(&unknown);
         let uptime = node.host().uptime();
-        let diverged = divergence.update(&all, uptime);
-        let shards = shard_map(dashboard, node, &all, &diverged);
-        let mut alerts = alerts::collect(&all, cluster.is_local(), diverged.clone());
+        let diverged = divergence.update(&members, uptime);
+        let shards = shard_map(dashboard, node, &members, &diverged);
+        let mut alerts = alerts::collect(&members, cluster.is_local(), diverged.clone());
         alerts.splice(..0, alerts::diagnosis(node));
-        alerts.extend(alerts::orphans(&all, absence::orphan_counts(node.replicas())));
+        alerts.extend(alerts::orphans(&members, absence::orphan_counts(node.replicas())));
         alerts.extend(alerts::unlinked(node.net().unlinked()));
         let view = Self {
             cluster: node.config().cluster.clone(),
             observer: node.id().to_string(),
             scope: if cluster.is_local() { "process" } else { "links" },
             at_ms: millis(uptime),
-            mode: best.mode.to_string(),
-            epoch: best.epoch,
+            mode: best_informed.mode.to_string(),
+            epoch: best_informed.epoch,
             switching: live().any(|it| it.switching),
-            primary: best.primary.filter(|_| best.mode == Mode::Strong).map(|id| id.to_string()),
+            primary: best_informed
+                .primary
+                .filter(|_| best_informed.mode == Mode::Strong)
+                .map(|id| id.to_string()),
             topology: node.host().overlay.topology(),
             can: Abilities {
                 faults: cluster.allows_faults(),
                 stop: cluster.is_local(),
                 compare: dashboard.comparison.is_offered(),
             },
-            peers: peers(&all, best, &diverged),
-            links: links(&all, &faults, &node.host().overlay),
+            peers: peers(&members, best_informed, &diverged),
+            links: links(&members, &faults, &node.host().overlay),
             shards: None,
             convergence: Percentiles::of(
                 // A peer that has missed a switch still has the times of the other mode, so leave it out.
                 live()
-                    .filter(|it| it.mode == best.mode)
+                    .filter(|it| it.mode == best_informed.mode)
                     .flat_map(|it| &it.convergence)
                     .copied()
                     .collect(),
             ),
-            conflicts: all.iter().filter_map(|it| it.last.as_ref()).map(|it| it.conflicts).sum(),
+            conflicts: members
+                .iter()
+                .filter_map(|it| it.last.as_ref())
+                .map(|it| it.conflicts)
+                .sum(),
             alerts,
             spread: dashboard.spreads.view(),
             comparison: dashboard.comparison.view(),
         };
         match shards {
-            Some(shards) => view.partitioned(shards, &all, cluster.is_local()),
+            Some(shards) => view.with_shard_map(shards, &members, cluster.is_local()),
             None => view,
         }
     }
 
     /// Adapts the view to a partitioned cluster, which compares the replicas of each shard instead of whole peers.
-    fn partitioned(mut self, shards: ShardMap, members: &[ObservedMember], is_local: bool) -> Self {
+    fn with_shard_map(
+        mut self,
+        shards: ShardMap,
+        members: &[ObservedMember],
+        is_local: bool,
+    ) -> Self {
         self.mode = shards.mode.map_or("mixed".to_owned(), |mode| mode.to_string());
         self.switching = shards.mode.is_none();
         for (view, ObservedMember { peer, last, .. }) in self.peers.iter_mut().zip(members) {
@@ -224,18 +236,18 @@ impl Percentiles {
         (count > 0).then(|| Self {
             count,
             not_arrived,
-            p50_ms: at(50),
-            p90_ms: at(90),
-            p99_ms: at(99),
+            p50_ms: percentile(50),
+            p90_ms: percentile(90),
+            p99_ms: percentile(99),
         })
     }
 }
 
 /// Returns the link faults, keyed by node pair with the lower id first.
-fn faults(members: &[ObservedMember]) -> BTreeMap<(NodeId, NodeId), LinkFault> {
-    let ends = members.iter().flat_map(|it| {
-        let faults = it.last.iter().flat_map(|last| &last.faults);
-        faults.map(|(to, fault)| (it.peer.id, *to, *fault))
+fn link_faults(members: &[ObservedMember]) -> BTreeMap<(NodeId, NodeId), LinkFault> {
+    let ends = members.iter().flat_map(|member| {
+        let faults = member.last.iter().flat_map(|last| &last.faults);
+        faults.map(|(to, fault)| (member.peer.id, *to, *fault))
     });
     Link::combine(ends).into_iter().map(|link| ((link.a, link.b), link.fault)).collect()
 }
@@ -272,9 +284,9 @@ fn shard_map(
 }
 
 /// Builds the row of each member. `best_informed` supplies the voters, and the mode of a member without a snapshot.
-fn peers(
+fn peer_views(
     members: &[ObservedMember],
-    best: &Snapshot,
+    best_informed: &Snapshot,
     diverged: &BTreeSet<NodeId>,
 ) -> Vec<PeerView> {
     let mut all_writes = VersionVector::default();
@@ -305,14 +317,14 @@ fn peers(
         keys: last.as_ref().map_or(0, |it| it.keys),
         lag: last.as_ref().map(|it| all_writes.without(&it.vector).dots()),
         concurrent: last.as_deref().is_some_and(is_concurrent),
-        voter: best.voters.contains(&peer.id),
-        mode: last.as_deref().unwrap_or(best).mode,
+        voter: best_informed.voters.contains(&peer.id),
+        mode: last.as_deref().unwrap_or(best_informed).mode,
     };
     members.iter().map(view).collect()
 }
 
 /// Builds the view of each pair of members that has a fault, or of which at least one is up.
-fn links(
+fn link_views(
     members: &[ObservedMember],
     faults: &BTreeMap<(NodeId, NodeId), LinkFault>,
     overlay: &Overlay,
@@ -323,7 +335,7 @@ fn links(
     let pairs = members
         .iter()
         .enumerate()
-        .flat_map(|(at, a)| members.iter().skip(at + 1).map(move |b| (a, b)));
+        .flat_map(|(index, a)| members.iter().skip(index + 1).map(move |b| (a, b)));
     let view = |(first, second): (&ObservedMember, &ObservedMember)| {
         let (a, b) = (first.peer.id, second.peer.id);
         let fault = faults.get(&(a.min(b), a.max(b)));
@@ -372,16 +384,16 @@ pub(super) mod tests {
 
     #[test]
     fn percentiles_go_by_nearest_rank() {
-        let of = |arrived, not_arrived| {
+        let percentiles = |arrived, not_arrived| {
             let times = (1..=arrived).rev().map(Duration::from_millis);
             let all = std::iter::repeat_n(NOT_ARRIVED, not_arrived).chain(times).collect();
             Percentiles::of(all).map(|it| [it.p50_ms, it.p90_ms, it.p99_ms])
         };
-        assert_eq!(of(0, 0), None);
-        assert_eq!(of(1, 0), Some([Some(1.0); 3]));
-        assert_eq!(of(15, 0), Some([8.0, 14.0, 15.0].map(Some)));
-        assert_eq!(of(14, 1), Some([Some(8.0), Some(14.0), None]));
-        assert_eq!(of(0, 1), Some([None; 3]));
+        assert_eq!(percentiles(0, 0), None);
+        assert_eq!(percentiles(1, 0), Some([Some(1.0); 3]));
+        assert_eq!(percentiles(15, 0), Some([8.0, 14.0, 15.0].map(Some)));
+        assert_eq!(percentiles(14, 1), Some([Some(8.0), Some(14.0), None]));
+        assert_eq!(percentiles(0, 1), Some([None; 3]));
     }
 
     #[test]
@@ -397,7 +409,7 @@ pub(super) mod tests {
             observed(2, snapshot_with_writes(7, 6)),
             observed(3, snapshot_with_writes(9, 1)),
         ];
-        let views = peers(&all, &Snapshot::default(), &BTreeSet::new());
+        let views = peer_views(&all, &Snapshot::default(), &BTreeSet::new());
         let lags: Vec<_> = views.iter().map(|it| (it.lag, it.concurrent)).collect();
         assert_eq!(lags, [(Some(5), true), (Some(3), true), (Some(6), false)]);
     }
@@ -409,13 +421,13 @@ pub(super) mod tests {
         damaged.summary.1 = rmp_serde::from_slice(&rmp_serde::to_vec(&7_u128).unwrap()).unwrap();
         let sound = Snapshot::default;
         let all = [observed(1, sound()), observed(2, damaged), observed(3, sound())];
-        let views = peers(&all, &sound(), &BTreeSet::from([1, 2, 3].map(NodeId)));
+        let views = peer_views(&all, &sound(), &BTreeSet::from([1, 2, 3].map(NodeId)));
         assert_ne!(views[0].digest, views[1].digest);
         assert_eq!(views[0].digest, views[2].digest);
     }
 
     #[test]
-    fn traffic_is_a_rate_and_survives_a_new_link() {
+    fn traffic_is_a_rate_and_is_zero_after_a_new_link_or_a_restart() {
         let sent = |ms, bytes| Snapshot {
             uptime: Duration::from_millis(ms),
             sent: vec![(NodeId(2), bytes)],
@@ -424,7 +436,7 @@ pub(super) mod tests {
         let rate = |previous, last| {
             let observed =
                 ObservedMember { previous: Some(Arc::new(previous)), ..observed(1, last) };
-            observed.rates().collect::<Vec<_>>()
+            observed.send_rates().collect::<Vec<_>>()
         };
         assert_eq!(rate(sent(1000, 100), sent(1500, 600)), [(NodeId(2), 1000)]);
         assert_eq!(rate(sent(1000, 100), sent(1500, 20)), [(NodeId(2), 0)]);

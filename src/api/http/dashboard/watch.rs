@@ -37,12 +37,12 @@ const SILENCE_MAX: Duration = Duration::from_secs(6);
 #[derive(Debug, Default)]
 pub(super) struct SnapshotPoller {
     /// Held while a view is made, so that concurrent viewers share it.
-    latest: async_std::sync::Mutex<Latest>,
+    latest: async_std::sync::Mutex<LatestView>,
     samples: Arc<Mutex<BTreeMap<NodeId, Samples>>>,
 }
 
 #[derive(Debug, Default)]
-struct Latest {
+struct LatestView {
     /// When the view was made, and the view as a server-sent event.
     event: Option<(Instant, Bytes)>,
     divergence: Divergence,
@@ -66,9 +66,11 @@ impl SnapshotPoller {
         let count = u32::try_from(peers.len()).unwrap_or(u32::MAX);
         let interval = INTERVAL_PER_PEER.saturating_mul(count).clamp(INTERVAL_MIN, INTERVAL_MAX);
         match &latest.event {
-            Some((at, event)) if at.elapsed() < interval => return (event.clone(), interval),
+            Some((made_at, event)) if made_at.elapsed() < interval => {
+                return (event.clone(), interval);
+            }
             // The dashboard has had no viewers for a while. Drop the old snapshots, which would be shown as current.
-            Some((at, _)) if at.elapsed() > SILENCE_MAX => self.samples.lock().clear(),
+            Some((made_at, _)) if made_at.elapsed() > SILENCE_MAX => self.samples.lock().clear(),
             _ => {}
         }
         self.poll(&dashboard.cluster, &peers).await;
@@ -104,20 +106,20 @@ impl SnapshotPoller {
     }
 
     /// Pairs each peer with its snapshots, and marks a peer that has been silent for too long as unreachable.
-    fn observed(&self, peers: Vec<Peer>) -> Vec<ObservedMember> {
+    fn observed_members(&self, peers: Vec<Peer>) -> Vec<ObservedMember> {
         let all = self.samples.lock();
         let observe = |mut peer: Peer| {
             let samples = all.get(&peer.id);
             let silent_since = samples.and_then(|it| it.silent_since);
             if peer.presence == Presence::Up
-                && silent_since.is_some_and(|at| at.elapsed() > SILENCE_MAX)
+                && silent_since.is_some_and(|since| since.elapsed() > SILENCE_MAX)
             {
                 peer.presence = Presence::Unreachable;
             }
             let last = samples.and_then(|it| it.last.as_ref());
             ObservedMember {
                 peer,
-                age: last.map(|(at, _)| at.elapsed()),
+                age: last.map(|(requested_at, _)| requested_at.elapsed()),
                 last: last.map(|(_, snapshot)| Arc::clone(snapshot)),
                 previous: samples.and_then(|it| it.previous.clone()),
             }

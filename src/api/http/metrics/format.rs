@@ -60,7 +60,7 @@ impl Format {
 
     /// Returns the specificity and the weight of one lower-case media range, if it matches this format. A range with an
     /// invalid weight matches nothing.
-    fn matches(self, range: &str) -> Option<(Specificity, f32)> {
+    fn match_range(self, range: &str) -> Option<(Specificity, f32)> {
         let (kind, subtype, versions): (_, _, &[_]) = match self {
             Self::Text => ("text", "plain", &["0.0.4"]),
             // Older Prometheus servers ask for the draft, which has the same syntax.
