@@ -26,7 +26,7 @@ const UPLOAD_BYTES_MAX: u64 = 512 << 10;
 
 /// The maximum total size of a room's uploads. `DATA_BYTES_MAX` does not bound it, because the log keeps overwritten
 /// values too.
-const UPLOADS_BYTES_MAX: u64 = 8 << 20;
+const TOTAL_UPLOAD_BYTES_MAX: u64 = 8 << 20;
 /// Bodies up to this size, such as comments and controls, do not count as uploads.
 const UNCOUNTED_BYTES_MAX: u64 = 1 << 10;
 
@@ -81,7 +81,7 @@ impl Room {
             let reason = "Too many pages of this room are open. Close some, or open another room.";
             return message(StatusCode::TOO_MANY_REQUESTS, reason);
         };
-        if let Err(reason) = self.admit(request.body().size_hint().exact()) {
+        if let Err(reason) = self.count_upload(request.body().size_hint().exact()) {
             // Closing a connection with unread data resets it, and the sender would miss the reason. So read the body
             // first.
             let mut body = request.into_body();
@@ -90,20 +90,21 @@ impl Room {
             return message(StatusCode::PAYLOAD_TOO_LARGE, &reason);
         }
         // Capture the permit, so that a streamed response holds it until the stream ends.
-        let hold = move |frame| {
+        let keep_permit = move |frame| {
             let _ = &permit;
             frame
         };
         self.site.respond(source, request).await.map(|body| match body {
-            Either::Right(stream) => Either::Right(stream.map_frame(hold).boxed_unsync()),
+            Either::Right(stream) => Either::Right(stream.map_frame(keep_permit).boxed_unsync()),
             whole => whole,
         })
     }
 
     /// Counts a request body of `length` bytes against the room's limits, or returns why it is refused. A body of
     /// unknown length is refused.
-    fn admit(&self, length: Option<u64>) -> Result<(), String> {
-        let add = |bytes| move |sum: u64| Some(sum + bytes).filter(|sum| *sum <= UPLOADS_BYTES_MAX);
+    fn count_upload(&self, length: Option<u64>) -> Result<(), String> {
+        let add =
+            |bytes| move |sum: u64| Some(sum + bytes).filter(|sum| *sum <= TOTAL_UPLOAD_BYTES_MAX);
         match length {
             Some(..=UNCOUNTED_BYTES_MAX) => Ok(()),
             Some(bytes @ ..=UPLOAD_BYTES_MAX) => {
@@ -113,7 +114,7 @@ impl Room {
                     add(bytes),
                 );
                 added.map(drop).map_err(|_| {
-                    let mib = UPLOADS_BYTES_MAX >> 20;
+                    let mib = TOTAL_UPLOAD_BYTES_MAX >> 20;
                     format!(
                         "This room has used its {mib} MiB of uploads. Ask the teacher to reset it."
                     )

@@ -105,7 +105,7 @@ impl Class {
                 StatusCode::FORBIDDEN,
                 "Wrong token. Copy it from the terminal that runs the class.",
             ),
-            (Method::GET, ["teacher", "rooms"]) => self.list().await,
+            (Method::GET, ["teacher", "rooms"]) => self.list_rooms().await,
             (Method::POST, ["teacher", action @ ("reset" | "close"), code]) => {
                 let (is_reset, code) = (*action == "reset", (*code).to_owned());
                 task::spawn(async move {
@@ -119,14 +119,14 @@ impl Class {
             }
             (Method::GET, ["qr.svg"]) => self.qr_code().unwrap_or_else(not_found),
             (Method::GET, [file]) => {
-                let shared = || http::file(routes::ASSETS, file);
-                http::file(ASSETS, file).or_else(shared).unwrap_or_else(not_found)
+                let facetwit_asset = || http::file(routes::ASSETS, file);
+                http::file(ASSETS, file).or_else(facetwit_asset).unwrap_or_else(not_found)
             }
             _ => not_found(),
         }
     }
 
-    async fn open(self: Arc<Self>, body: Incoming) -> Response {
+    async fn open_room(self: Arc<Self>, body: Incoming) -> Response {
         let body = timeout(NAME_TIME_MAX, Limited::new(body, NAME_BYTES_MAX).collect()).await;
         let Ok(Ok(body)) = body else {
             return message(StatusCode::BAD_REQUEST, "The name is far too long. Shorten it.");
@@ -141,7 +141,7 @@ impl Class {
         })
     }
 
-    async fn list(&self) -> Response {
+    async fn list_rooms(&self) -> Response {
         let mut rooms = self.rooms.all();
         rooms.sort_by_key(|room| room.label.number);
         let rooms = join_all(rooms.iter().map(|room| room.overview())).await;
