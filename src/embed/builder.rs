@@ -214,10 +214,10 @@ impl Builder {
     /// Nothing is left running or locked.
     pub async fn start(mut self) -> Result<Db, Error> {
         self.enrollment = self.enrollment.take().or_else(|| self.stored_enrollment());
-        self.check().map_err(Error::Invalid)?;
+        self.check_settings().map_err(Error::Invalid)?;
         let secret = Box::pin(self.obtain_secret()).await?;
         // Check again, now that the cluster's shared settings are filled in.
-        self.check().map_err(Error::Invalid)?;
+        self.check_settings().map_err(Error::Invalid)?;
         let peers = self.parsed_peers().map_err(Error::Invalid)?;
         let options = StartOptions {
             consistency: self.consistency,
@@ -227,12 +227,12 @@ impl Builder {
             layout: self.requested_layout().map_err(Error::Invalid)?,
             ..StartOptions::default()
         };
-        let node = Box::pin(Node::start_with(self.config(secret)?, options))
+        let node = Box::pin(Node::start_with(self.node_config(secret)?, options))
             .await
             .map_err(Error::start)?;
         node.requests().set_conditional_writes(self.conditional_writes.unwrap_or_default());
         let mut listeners = Listeners::default();
-        if let Err(error) = self.open(&node, &mut listeners).await {
+        if let Err(error) = self.open_listeners(&node, &mut listeners).await {
             listeners.close().await;
             node.close().await;
             return Err(error);
@@ -257,7 +257,7 @@ impl Builder {
     }
 
     /// Returns an error message for the first invalid setting or combination of settings.
-    fn check(&self) -> Result<(), String> {
+    fn check_settings(&self) -> Result<(), String> {
         self.parsed_peers()?;
         for (what, name) in [("node", Some(&self.name)), ("cluster", self.cluster.as_ref())] {
             match name.map(String::as_str) {
@@ -309,7 +309,7 @@ impl Builder {
         })
     }
 
-    fn config(&self, secret: Option<Secret>) -> Result<NodeConfig, Error> {
+    fn node_config(&self, secret: Option<Secret>) -> Result<NodeConfig, Error> {
         let mut config = NodeConfig::new(&self.name, NodeIdentity::fresh().map_err(Error::start)?);
         if let Some(cluster) = &self.cluster {
             config.cluster.clone_from(cluster);
@@ -329,7 +329,7 @@ impl Builder {
     }
 
     /// Opens the requested listeners. After a failure, `listeners` has those that are open, for the caller to close.
-    async fn open(&self, node: &Node, listeners: &mut Listeners) -> Result<(), Error> {
+    async fn open_listeners(&self, node: &Node, listeners: &mut Listeners) -> Result<(), Error> {
         let failed = |what: &str, address: SocketAddr, cause: std::io::Error| {
             let text = format!("cannot listen for {what} on {address}: {cause}");
             Error::start(std::io::Error::new(cause.kind(), text))

@@ -66,7 +66,7 @@ impl Client {
 
     /// Returns the string at `key`.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
-        optional(self.execute(&Operation::Text(Text::Get(argument(&key)))).await?)
+        into_optional_string(self.execute(&Operation::Text(Text::Get(argument(&key)))).await?)
     }
 
     /// Replaces whatever `key` holds with a string, and removes its TTL.
@@ -107,7 +107,7 @@ impl Client {
     ///
     /// In a partitioned cluster its keys must be in one shard: give them the same hash tag, such as `{ada}`.
     pub async fn apply(&self, batch: &Batch) -> Result<(), Error> {
-        answers(self.execute(&batch.operation()?).await?).map(drop)
+        into_answers(self.execute(&batch.operation()?).await?).map(drop)
     }
 
     /// Sets a string that expires after `ttl`, which must be at least 1 ms.
@@ -143,7 +143,7 @@ impl Client {
     ) -> Result<bool, Error> {
         let (key, value) = (argument(&key), argument(&value));
         for _ in 0..COMPARE_ATTEMPTS_MAX {
-            let (current, version) = self.versioned(key).await?;
+            let (current, version) = self.get_with_version(key).await?;
             if self.0.node.mode() == Mode::Eventual {
                 return Err(Error::NeedsStrong);
             }
@@ -155,7 +155,7 @@ impl Client {
             match self.execute(&guarded).await? {
                 // As with `WATCH`, a null array means that the key has changed since it was read. Compare again.
                 Answer::NilArray => {}
-                answer => return tuple::<1>(answer).map(|_| true),
+                answer => return into_array::<1>(answer).map(|_| true),
             }
         }
         Err(Error::Unavailable("other clients keep rewriting the key: try again".to_owned()))
@@ -165,7 +165,7 @@ impl Client {
     ///
     /// In eventual mode concurrent increments all count, but two nodes may return the same value.
     pub async fn increment(&self, key: impl AsRef<[u8]>, amount: i64) -> Result<i64, Error> {
-        integer(
+        into_integer(
             self.execute(&Operation::Text(Text::Add { key: argument(&key), by: amount })).await?,
         )
     }
@@ -196,7 +196,9 @@ impl Client {
         key: impl AsRef<[u8]>,
         field: impl AsRef<[u8]>,
     ) -> Result<Option<Vec<u8>>, Error> {
-        optional(self.execute(&Operation::Hash(Hash::Get(argument(&key), argument(&field)))).await?)
+        into_optional_string(
+            self.execute(&Operation::Hash(Hash::Get(argument(&key), argument(&field)))).await?,
+        )
     }
 
     /// Removes a field of a hash, and returns whether it existed.
@@ -216,7 +218,7 @@ impl Client {
     ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
         let answer = self.execute(&Operation::Hash(Hash::All(argument(&key)))).await?;
         // Fields and values alternate in the answer.
-        let mut flat = strings(answer)?.into_iter();
+        let mut flat = into_strings(answer)?.into_iter();
         Ok(std::iter::from_fn(|| flat.next().zip(flat.next())).collect())
     }
 
@@ -228,14 +230,14 @@ impl Client {
     ) -> Result<usize, Error> {
         let (key, elements) = (argument(&key), vec![argument(&element)]);
         let push = Operation::Lists(Lists::Push { key, elements, end: End::Right, present: false });
-        usize::try_from(integer(self.execute(&push).await?)?).map_err(|_| Error::malformed())
+        usize::try_from(into_integer(self.execute(&push).await?)?).map_err(|_| Error::malformed())
     }
 
     /// Removes and returns the first element of a list. In eventual mode it fails with
     /// [`Error::NeedsStrong`].
     pub async fn list_pop(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         let pop = Lists::Pop { key: argument(&key), end: End::Left, count: None };
-        optional(self.execute(&Operation::Lists(pop)).await?)
+        into_optional_string(self.execute(&Operation::Lists(pop)).await?)
     }
 
     /// Returns the elements from `first` to `last`, inclusive. Negative indexes count from the end, so
@@ -246,7 +248,9 @@ impl Client {
         first: i64,
         last: i64,
     ) -> Result<Vec<Vec<u8>>, Error> {
-        strings(self.execute(&Operation::Lists(Lists::Range(argument(&key), first, last))).await?)
+        into_strings(
+            self.execute(&Operation::Lists(Lists::Range(argument(&key), first, last))).await?,
+        )
     }
 
     /// Adds a member to a set, and returns whether it is new.
@@ -280,7 +284,7 @@ impl Client {
     /// Returns all members of a set.
     pub async fn set_members(&self, key: impl AsRef<[u8]>) -> Result<BTreeSet<Vec<u8>>, Error> {
         let answer = self.execute(&Operation::Sets(Sets::Members(argument(&key)))).await?;
-        Ok(strings(answer)?.into_iter().collect())
+        Ok(into_strings(answer)?.into_iter().collect())
     }
 
     /// Lists the keys that begin with `prefix`, or with [`Scan::values`] their values too. The prefix is literal, not a pattern.
@@ -306,17 +310,20 @@ impl Client {
     }
 
     async fn execute_bool(&self, operation: Operation<'_>) -> Result<bool, Error> {
-        Ok(integer(self.execute(&operation).await?)? > 0)
+        Ok(into_integer(self.execute(&operation).await?)? > 0)
     }
 
     /// Reads a string and its version at one instant.
-    async fn versioned(&self, key: Argument<'_>) -> Result<(Option<Vec<u8>>, Version), Error> {
+    async fn get_with_version(
+        &self,
+        key: Argument<'_>,
+    ) -> Result<(Option<Vec<u8>>, Version), Error> {
         let operations =
             vec![Operation::Text(Text::Get(key)), Operation::Keys(Keys::Versions(vec![key]))];
         let both = Operation::Batch { watched: Vec::new(), operations };
-        let [value, versions] = tuple(self.execute(&both).await?)?;
-        let [version] = tuple(versions)?;
-        Ok((optional(value)?, Version(integer(version)?.cast_unsigned())))
+        let [value, versions] = into_array(self.execute(&both).await?)?;
+        let [version] = into_array(versions)?;
+        Ok((into_optional_string(value)?, Version(into_integer(version)?.cast_unsigned())))
     }
 }
 
@@ -324,18 +331,18 @@ fn argument(bytes: &impl AsRef<[u8]>) -> Argument<'_> {
     Argument(bytes.as_ref())
 }
 
-fn integer(answer: Answer) -> Result<i64, Error> {
+fn into_integer(answer: Answer) -> Result<i64, Error> {
     match answer {
         Answer::Integer(number) => Ok(number),
         _ => Err(Error::malformed()),
     }
 }
 
-fn string(answer: Answer) -> Result<Vec<u8>, Error> {
-    optional(answer)?.ok_or_else(Error::malformed)
+fn into_string(answer: Answer) -> Result<Vec<u8>, Error> {
+    into_optional_string(answer)?.ok_or_else(Error::malformed)
 }
 
-fn optional(answer: Answer) -> Result<Option<Vec<u8>>, Error> {
+fn into_optional_string(answer: Answer) -> Result<Option<Vec<u8>>, Error> {
     match answer {
         Answer::Bulk(bytes) => Ok(Some(bytes)),
         Answer::Nil => Ok(None),
@@ -343,22 +350,22 @@ fn optional(answer: Answer) -> Result<Option<Vec<u8>>, Error> {
     }
 }
 
-fn strings(answer: Answer) -> Result<Vec<Vec<u8>>, Error> {
+fn into_strings(answer: Answer) -> Result<Vec<Vec<u8>>, Error> {
     match answer {
         Answer::Array(all) | Answer::Map(all) | Answer::Set(all) => {
-            all.into_iter().map(string).collect()
+            all.into_iter().map(into_string).collect()
         }
         _ => Err(Error::malformed()),
     }
 }
 
 /// Unpacks an array of exactly `N` answers.
-fn tuple<const N: usize>(answer: Answer) -> Result<[Answer; N], Error> {
-    answers(answer)?.try_into().map_err(|_| Error::malformed())
+fn into_array<const N: usize>(answer: Answer) -> Result<[Answer; N], Error> {
+    into_answers(answer)?.try_into().map_err(|_| Error::malformed())
 }
 
 /// Unpacks an array of answers. Fails if any of them is a refusal.
-fn answers(answer: Answer) -> Result<Vec<Answer>, Error> {
+fn into_answers(answer: Answer) -> Result<Vec<Answer>, Error> {
     let Answer::Array(all) = answer else { return Err(Error::malformed()) };
     for answer in &all {
         if let Answer::Refused(why) = answer {

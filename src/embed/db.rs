@@ -271,7 +271,7 @@ impl Db {
         task::spawn(async move {
             // `reason` is `None` if the program has requested the stop, by `close` or by dropping the last handle.
             let requested = async { stop_requested.recv().await.ok().and(None) };
-            let reason = requested.or(async { Some(stops_by_itself(&node).await) }).await;
+            let reason = requested.or(async { Some(wait_for_own_stop(&node).await) }).await;
             stop_requested.close();
             inviter.end().await;
             listeners.close().await;
@@ -290,7 +290,7 @@ impl Db {
 
     /// Returns why the node is not ready. Unlike the readiness probe, this does not accept a strong cluster that still
     /// waits for members.
-    async fn unready(&self) -> Option<String> {
+    async fn not_ready_reason(&self) -> Option<String> {
         let (node, layout) = (self.node(), self.node().layout());
         if let Some(layout) = layout.filter(|_| !node.router().table().table.is_formed()) {
             return Some(format!(
@@ -331,7 +331,7 @@ impl Deref for Db {
 
 /// Waits until the node has to stop by itself, and returns the reason: it has left the cluster, an older node has its
 /// identity (`gave_way`), or it cannot read the replicated log (`halted`).
-async fn stops_by_itself(node: &Node) -> String {
+async fn wait_for_own_stop(node: &Node) -> String {
     let left = async {
         node.left().await;
         "the node has left the cluster".to_owned()

@@ -123,11 +123,11 @@ pub(crate) async fn redeem(
         match invitation::redeem(code, name, &tried).await {
             Ok(redeemed) => break redeemed,
             Err(RedeemError::WrongCode) => return Err(JoinError::WrongCode),
-            Err(RedeemError::NoInviter(InviterFailures(mut more))) => {
-                more.retain(|address, failure| {
+            Err(RedeemError::NoInviter(InviterFailures(mut new_failures))) => {
+                new_failures.retain(|address, failure| {
                     addresses.contains(address) || failure.reached_inviter()
                 });
-                failures.0.extend(more);
+                failures.0.extend(new_failures);
             }
         }
         let Some(listen) = searches.next() else {

@@ -124,7 +124,7 @@ impl Replica {
         loop {
             self.check_running()?;
             if self.admits(operation) {
-                return self.perform(operation).await;
+                return self.execute_admitted(operation).await;
             }
             if held_since.get_or_insert_with(Instant::now).elapsed() >= HOLD_MAX {
                 return Err(Error::Loading);
@@ -133,12 +133,12 @@ impl Replica {
         }
     }
 
-    async fn perform(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
+    async fn execute_admitted(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
         let node = &self.node;
         if node.home().state().service == ServiceState::Halted {
             return Err(Error::Unavailable(node.halted().await));
         }
-        let perform = async {
+        let execution = async {
             // Apply backpressure to writes that add data while the disk is behind.
             if operation.may_grow() {
                 node.home().disk_caught_up().await;
@@ -150,8 +150,8 @@ impl Replica {
             let written = outcome.last_write();
             outcome.checked().map(|answer| (answer, written)).map_err(Error::of_failure)
         };
-        let Route::Owned(lifetime) = &self.route else { return perform.await };
-        lifetime.run(perform).await.unwrap_or_else(|| {
+        let Route::Owned(lifetime) = &self.route else { return execution.await };
+        lifetime.run(execution).await.unwrap_or_else(|| {
             if operation.is_write() {
                 Err(Error::OutcomeUnknown("the node closed before it had the reply".into()))
             } else {

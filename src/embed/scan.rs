@@ -41,7 +41,7 @@ impl Scan {
     pub(super) fn new(client: Client, prefix: &[u8]) -> Self {
         let start = (client.clone(), listing::pattern(prefix), Some(0));
         let pages = stream::unfold(start, async |(client, pattern, mut cursor)| {
-            let page = next_page(&client, &pattern, &mut cursor).await.transpose()?;
+            let page = fetch_page(&client, &pattern, &mut cursor).await.transpose()?;
             Some((page, (client, pattern, cursor)))
         });
         Self { client, pages: Items::new(pages), keys: Vec::new(), has_failed: false }
@@ -60,7 +60,7 @@ impl Scan {
     /// Also reads each key's value. A key that is deleted meanwhile is left out.
     pub fn values(self) -> Entries {
         let client = self.client.clone();
-        let reads = self.map(move |key| read(client.clone(), key));
+        let reads = self.map(move |key| read_entry(client.clone(), key));
         Entries(Items::new(
             futures_util::StreamExt::buffered(reads, READS_AHEAD).filter_map(Result::transpose),
         ))
@@ -89,7 +89,7 @@ impl Stream for Entries {
 }
 
 /// Returns the next page that has keys, and advances `cursor`, which becomes `None` after the last page.
-async fn next_page(
+async fn fetch_page(
     client: &Client,
     pattern: &[u8],
     cursor: &mut Option<u64>,
@@ -108,7 +108,7 @@ async fn next_page(
 }
 
 /// Reads a key's whole value, assuming at first that it is a string. Returns `None` if the key does not exist.
-async fn read(client: Client, key: Result<Vec<u8>, Error>) -> Result<Option<Entry>, Error> {
+async fn read_entry(client: Client, key: Result<Vec<u8>, Error>) -> Result<Option<Entry>, Error> {
     let (key, mut kind) = (key?, Kind::Text);
     for _ in 0..READ_ATTEMPTS_MAX {
         // Read the type together with the value, in case the assumed `kind` is wrong.

@@ -70,37 +70,40 @@ impl Value {
     /// Converts the answer to `listing::read_whole`, the operation that reads a whole value of this `kind`. Returns
     /// `None` if the key does not exist.
     pub(crate) fn of(kind: Kind, answer: Answer) -> Option<Self> {
-        let all = match answer {
+        let elements = match answer {
             Answer::Refused(Refused::TooMuch) => return Some(Self::Oversized),
             Answer::Bulk(bytes) => return Some(Self::String(bytes)),
             // For a stream, that operation reads only the name of the type.
             Answer::Status(name) => return (name == kind.name()).then_some(Self::Stream),
-            Answer::Array(all) | Answer::Map(all) | Answer::Pairs(all) | Answer::Set(all)
-                if !all.is_empty() =>
+            Answer::Array(elements)
+            | Answer::Map(elements)
+            | Answer::Pairs(elements)
+            | Answer::Set(elements)
+                if !elements.is_empty() =>
             {
-                all
+                elements
             }
             _ => return None,
         };
-        let mut all = all.into_iter();
+        let mut elements = elements.into_iter();
         let bytes = |answer| if let Answer::Bulk(bytes) = answer { Some(bytes) } else { None };
         let score = |answer| match answer {
             Answer::Double(score) => Some(score),
             text => str::from_utf8(&bytes(text)?).ok()?.parse().ok(),
         };
         // In a hash and a sorted set, each field or member is followed by its value or score.
-        let pairs = std::iter::from_fn(|| bytes(all.next()?).zip(all.next()));
+        let pairs = std::iter::from_fn(|| bytes(elements.next()?).zip(elements.next()));
         match kind {
             Kind::Hash => pairs
-                .map(|(field, it)| Some((field, bytes(it)?)))
+                .map(|(field, value)| Some((field, bytes(value)?)))
                 .collect::<Option<_>>()
                 .map(Self::Hash),
             Kind::Sorted => pairs
-                .map(|(member, it)| Some((member, score(it)?)))
+                .map(|(member, answer)| Some((member, score(answer)?)))
                 .collect::<Option<_>>()
                 .map(Self::SortedSet),
-            Kind::Set => all.map(bytes).collect::<Option<_>>().map(Self::Set),
-            _ => all.map(bytes).collect::<Option<_>>().map(Self::List),
+            Kind::Set => elements.map(bytes).collect::<Option<_>>().map(Self::Set),
+            _ => elements.map(bytes).collect::<Option<_>>().map(Self::List),
         }
     }
 }

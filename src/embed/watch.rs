@@ -131,7 +131,7 @@ impl Event {
     fn of(event: inner::Event) -> Option<Self> {
         Some(match event {
             inner::Event::Value(key, value) => {
-                match value.and_then(|(kind, it)| Value::of(kind, it)) {
+                match value.and_then(|(kind, answer)| Value::of(kind, answer)) {
                     Some(value) => Self::Set(Entry { key: key.into_vec(), value }),
                     None => Self::Deleted(key.into_vec()),
                 }

@@ -66,8 +66,10 @@ impl Builder {
             return self.resume(data).map(Some);
         }
         // Check the directory first, so that a failure does not use up the code.
-        let directory =
-            data.as_deref().map(|data| self.open_unused(data, code.is_some())).transpose()?;
+        let directory = data
+            .as_deref()
+            .map(|data| self.open_for_new_secret(data, code.is_some()))
+            .transpose()?;
         let (secret, settings) = match code {
             Some(code) => self.redeem(code).await.map(|it| (it.secret, it.settings))?,
             None => {
@@ -81,7 +83,7 @@ impl Builder {
                 )
             }
         };
-        self.adopt(&settings, true).map_err(|_| Error::start(JoinError::Unreadable))?;
+        self.adopt_settings(&settings, true).map_err(|_| Error::start(JoinError::Unreadable))?;
         if let Some(directory) = directory {
             let text = heading
                 + BUILDER_MARKER
@@ -112,14 +114,15 @@ impl Builder {
         let text = text::read(&file, SMALL_FILE_BYTES_MAX).map_err(|why| why.to_string());
         // The stored settings name the inviter as a peer. It is needed only until the first link: before that the node
         // knows no other member, and would start a cluster of its own.
-        let adopted = text.and_then(|text| self.adopt(&text, !joined::knows_members(data)));
+        let adopted =
+            text.and_then(|text| self.adopt_settings(&text, !joined::knows_members(data)));
         adopted.map_err(|why| Error::start(format!("{}: {why}", file.display())))?;
         Secret::read(&JoinFiles::JOINED.secret_file(data)).map_err(Error::start)
     }
 
     /// Opens the data directory, and checks that a new secret may be stored in it. `joins` is false when the node
     /// creates a cluster.
-    fn open_unused(&self, data: &Path, joins: bool) -> Result<Directory, Error> {
+    fn open_for_new_secret(&self, data: &Path, joins: bool) -> Result<Directory, Error> {
         let directory = Directory::open(data).map_err(Error::start)?;
         let is_used = joined::is_used(data);
         let problem = if joins && is_used && JoinFiles::JOINED.secret_file(data).exists() {
@@ -139,23 +142,23 @@ impl Builder {
     /// Exchanges the code for the secret and the settings. Looks for the inviter among the named peers, or else on this
     /// machine and, with discovery, on the LAN.
     async fn redeem(&self, code: Code) -> Result<Admission, Error> {
-        let mut named = Vec::new();
+        let mut peer_addresses = Vec::new();
         for (host, port) in self.parsed_peers().map_err(Error::Invalid)? {
             match (host.as_str(), port).to_socket_addrs().await {
-                Ok(found) => named.extend(found),
+                Ok(found) => peer_addresses.extend(found),
                 Err(why) => log::warn!("cannot resolve {host}: {why}"),
             }
         }
-        let local =
+        let this_machine =
             self.peers.is_empty().then(|| SocketAddr::from((Ipv4Addr::LOCALHOST, PEER_PORT)));
         let lan = (self.peers.is_empty() && self.has_discovery()).then(|| self.listen_address());
-        joined::redeem(code, &self.name, Vec::from_iter(local), named, lan)
+        joined::redeem(code, &self.name, Vec::from_iter(this_machine), peer_addresses, lan)
             .await
             .map_err(Error::start)
     }
 
     /// Fills the settings that the program has not set from `toml`. With `needs_peers`, that includes the peers.
-    fn adopt(&mut self, toml: &str, needs_peers: bool) -> Result<(), String> {
+    fn adopt_settings(&mut self, toml: &str, needs_peers: bool) -> Result<(), String> {
         let table: Table = toml::from_str(toml).map_err(|why| why.to_string())?;
         set_if_unset(&mut self.cluster, &table, "cluster")?;
         set_if_unset(&mut self.conditional_writes, &table, "conditional-writes")?;
