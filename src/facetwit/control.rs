@@ -84,13 +84,13 @@ pub(super) fn is_cut_off(cluster: &Cluster, links: &[Link], peer: NodeId) -> boo
 }
 
 /// The peer's node, if it runs in this process.
-pub(super) fn node(cluster: &Cluster, peer: NodeId) -> Option<&Node> {
+pub(super) fn local_node(cluster: &Cluster, peer: NodeId) -> Option<&Node> {
     cluster.nodes().iter().find(|node| node.id() == peer)
 }
 
 /// Returns a running node in this process, if possible one that is not cut off and so knows the cluster's state.
 fn best_informed<'a>(cluster: &'a Cluster, links: &[Link]) -> Option<&'a Node> {
     let running = cluster.peers().into_iter().filter(|peer| peer.presence == Presence::Up);
-    let nodes = running.filter_map(|peer| node(cluster, peer.id));
+    let nodes = running.filter_map(|peer| local_node(cluster, peer.id));
     nodes.min_by_key(|node| is_cut_off(cluster, links, node.id()))
 }

@@ -80,8 +80,8 @@ impl Guide {
         self.0.lock().report = None;
     }
 
-    pub(super) fn add_line(&self, id: u32, line: Line) {
-        if let Some(report) = self.0.lock().report.as_mut().filter(|it| it.id == id) {
+    pub(super) fn add_line(&self, run_id: u32, line: Line) {
+        if let Some(report) = self.0.lock().report.as_mut().filter(|it| it.id == run_id) {
             report.lines.push(line);
         }
     }
@@ -89,12 +89,12 @@ impl Guide {
     /// Shows a prompt. The channel closes without a reply if another step begins.
     pub(super) fn show_prompt(
         &self,
-        id: u32,
+        run_id: u32,
         text: String,
         choices: Vec<String>,
     ) -> Receiver<Reply> {
         let ((reply, receiver), state) = (channel::bounded(1), &mut *self.0.lock());
-        if let Some(report) = state.report.as_mut().filter(|it| it.id == id) {
+        if let Some(report) = state.report.as_mut().filter(|it| it.id == run_id) {
             state.last_prompt_id = state.last_prompt_id.wrapping_add(1);
             report.prompt = Some(Prompt { turn: state.last_prompt_id, text, choices, reply });
         }
@@ -125,9 +125,9 @@ impl Guide {
     }
 
     /// Ends a run. Without a `failure`, its step counts as finished.
-    pub(super) fn finish(&self, id: u32, failure: Option<String>) {
+    pub(super) fn finish(&self, run_id: u32, failure: Option<String>) {
         let state = &mut *self.0.lock();
-        let Some(report) = state.report.as_mut().filter(|it| it.id == id) else { return };
+        let Some(report) = state.report.as_mut().filter(|it| it.id == run_id) else { return };
         report.running = false;
         match failure {
             Some(why) => report.lines.push(Line::Failure(why)),

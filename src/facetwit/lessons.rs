@@ -18,29 +18,29 @@ use super::{Error, store};
 /// How many profiles each peer of the partitioned cluster gets.
 const PROFILES_PER_PEER: usize = 2;
 /// How many profile names are tried to find those profiles.
-const CANDIDATES: usize = 60;
+const CANDIDATE_NAMES: usize = 60;
 
 /// The raffle of the determinism step: the key of its set, the tickets, and how many are drawn.
 const DRAW_KEY: &str = "facetwit:draw";
-const ENTRANTS: [&str; 10] = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
-const WINNERS: usize = 5;
+const TICKETS: [&str; 10] = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
+const DRAWN: usize = 5;
 
 /// Compares the loss of a peer in a partitioned and in a replicated cluster.
 pub(super) async fn layouts(script: &Script) -> Result<(), Error> {
     script.add_line(Action(
         "Start a second real cluster, which splits the profiles: one copy of each.".into(),
     ));
-    let partitioned = start(Layout::new(3, 1).ok()).await?;
+    let partitioned = start_cluster(Layout::new(3, 1).ok()).await?;
     // The replicated cluster is FaceTwit's own if that is local. On a LAN the page cannot stop another laptop, so the
     // step starts a local cluster instead.
     let replicated = if script.cluster().is_local() {
         script.prepare(Mode::Eventual).await.map(|()| script.cluster().clone())
     } else {
-        start(None).await
+        start_cluster(None).await
     };
     let result = match replicated {
         Ok(replicated) => {
-            let result = compare(script, &partitioned, &replicated).await;
+            let result = compare_layouts(script, &partitioned, &replicated).await;
             if !script.cluster().is_local() {
                 replicated.close().await;
             }
@@ -53,7 +53,7 @@ pub(super) async fn layouts(script: &Script) -> Result<(), Error> {
 }
 
 /// Starts three peers in this process. Without a layout, each holds all keys.
-async fn start(layout: Option<Layout>) -> Result<Cluster, Error> {
+async fn start_cluster(layout: Option<Layout>) -> Result<Cluster, Error> {
     let mut options = LocalOptions::default();
     (options.names, options.layout) = (["A", "B", "C"].map(str::to_owned).into(), layout);
     let started = Cluster::start_local(options).await;
@@ -61,12 +61,13 @@ async fn start(layout: Option<Layout>) -> Result<Cluster, Error> {
 }
 
 /// Writes the same comments to both clusters, stops one peer in each, and reports which comments can still be read.
-async fn compare(
+async fn compare_layouts(
     script: &Script,
     partitioned: &Cluster,
     replicated: &Cluster,
 ) -> Result<(), Error> {
-    let profiles = script.until("the partitioned cluster", || pick_profiles(partitioned)).await?;
+    let profiles =
+        script.wait_for("the partitioned cluster", || pick_profiles(partitioned)).await?;
     let count = profiles.len();
     for cluster in [partitioned, replicated] {
         let [first, ..] = three_peers(cluster)?;
@@ -74,7 +75,7 @@ async fn compare(
             let written = || async {
                 store::comment(cluster, first.id, profile, "Visitor", "Hello").await.ok()
             };
-            script.until("a comment", written).await?;
+            script.wait_for("a comment", written).await?;
         }
     }
     script.add_line(Action(format!("Comment on {count} profiles, in both clusters.")));
@@ -86,9 +87,11 @@ async fn compare(
     let question = format!("C fails in both. How many of the {count} profiles can you still read?");
     let choices = ["All, in both", "All if copied, fewer if split", "Fewer, in both"];
     let prediction = script.predict(&question, &choices).await?;
-    script.next("Stop C in both clusters, and read every profile at A.".to_owned()).await?;
-    let (in_partitioned, in_replicated) =
-        (readable(partitioned, &profiles).await?, readable(replicated, &profiles).await?);
+    script.announce("Stop C in both clusters, and read every profile at A.".to_owned()).await?;
+    let (in_partitioned, in_replicated) = (
+        read_without_last_peer(partitioned, &profiles).await?,
+        read_without_last_peer(replicated, &profiles).await?,
+    );
 
     let status_label = |is_read: &bool| if *is_read { "✓ read" } else { "✕ down" }.to_owned();
     let rows = profiles.iter().zip(&in_partitioned).zip(&in_replicated).map(
@@ -101,13 +104,13 @@ async fn compare(
         },
     );
     script.add_line(Table([headings.to_vec()].into_iter().chain(rows).collect()));
-    let [partitioned, replicated] =
+    let [left_if_split, replicated] =
         [in_partitioned, in_replicated].map(|all| all.iter().filter(|it| **it).count());
-    if partitioned == count || replicated < count {
+    if left_if_split == count || replicated < count {
         return Err(unexpected("The reads did not depend on the layout."));
     }
     let conclusion = format!(
-        "Split, each peer stores a third, and {partitioned} of {count} profiles outlive C. Copied, each \
+        "Split, each peer stores a third, and {left_if_split} of {count} profiles outlive C. Copied, each \
          peer stores everything, and all {count} do. Partitioning adds capacity; replication adds \
          fault tolerance. Large systems do both."
     );
@@ -121,7 +124,7 @@ async fn pick_profiles(cluster: &Cluster) -> Option<Vec<(String, String)>> {
     // Wait until the cluster has formed and no shard is moving.
     cluster.nodes().first()?.shards_status().await.filter(|status| status.at_rest)?;
     let (mut found, peers) = (Vec::<(String, String)>::new(), cluster.peers());
-    for profile in (1..=CANDIDATES).map(|number| format!("user{number}")) {
+    for profile in (1..=CANDIDATE_NAMES).map(|number| format!("user{number}")) {
         let holders = store::holders(cluster, &profile).await.ok()?;
         let holder = peers.iter().find(|peer| holders == [peer.id])?;
         if found.iter().filter(|(_, name)| *name == holder.name).count() < PROFILES_PER_PEER {
@@ -133,7 +136,10 @@ async fn pick_profiles(cluster: &Cluster) -> Option<Vec<(String, String)>> {
 }
 
 /// Stops the last peer, and returns for each profile whether the first peer still serves its comment.
-async fn readable(cluster: &Cluster, profiles: &[(String, String)]) -> Result<Vec<bool>, Error> {
+async fn read_without_last_peer(
+    cluster: &Cluster,
+    profiles: &[(String, String)],
+) -> Result<Vec<bool>, Error> {
     let [first, _, last] = three_peers(cluster)?;
     cluster.stop(last.id)?;
     let reads = profiles.iter().map(|(profile, _)| store::read_comment(cluster, first.id, profile));
@@ -149,17 +155,17 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Strong).await?;
     let (peers, cluster) = (script.pick_three_peers()?, script.cluster());
     let question = format!(
-        "Three replicas run the same log entry: “remove {WINNERS} of the tickets 0 to 9 at random”. \
+        "Three replicas run the same log entry: “remove {DRAWN} of the tickets 0 to 9 at random”. \
          Each rolls its own dice. Do they keep the same tickets?"
     );
     let prediction = script.predict(&question, &["Yes: the log is the same", "No"]).await?;
     script
-        .next("Run the entry in a model, in which each replica rolls its own dice.".to_owned())
+        .announce("Run the entry in a model, in which each replica rolls its own dice.".to_owned())
         .await?;
     let modelled = peers.each_ref().map(|peer| {
-        let mut tickets = ENTRANTS;
+        let mut tickets = TICKETS;
         fastrand::shuffle(&mut tickets);
-        let left = sorted(tickets.into_iter().skip(WINNERS));
+        let left = sort_and_join(tickets.into_iter().skip(DRAWN));
         script.add_line(Model(format!("{} keeps {left}.", peer.name)));
         left
     });
@@ -168,15 +174,15 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
     }
 
     script
-        .next(
+        .announce(
             "On the real cluster, clear the tickets (DEL), add ten (SADD) and draw (SPOP)."
                 .to_owned(),
         )
         .await?;
     let (client, key) = (Client::at(cluster, peers[0].id)?, DRAW_KEY.into());
     client.delete(DRAW_KEY).await?;
-    client.execute(&Operation::Sets(Sets::Add(key, ENTRANTS.map(Into::into).into()))).await?;
-    client.execute(&Operation::Sets(Sets::Pop(key, Some(WINNERS as u64)))).await?;
+    client.execute(&Operation::Sets(Sets::Add(key, TICKETS.map(Into::into).into()))).await?;
+    client.execute(&Operation::Sets(Sets::Pop(key, Some(DRAWN as u64)))).await?;
     // Inspect each replica's own store, because linearizable reads would agree even if the replicas did not.
     let applied = || async {
         let inspections = cluster.inspect(DRAW_KEY.as_bytes(), None).await;
@@ -184,15 +190,16 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
             let (_, inspection) = inspections.iter().find(|(id, _)| *id == peer.id)?;
             let inspection = inspection.as_ref().ok()?;
             let tickets = inspection.preview.split(", ");
-            let is_drawn = tickets.clone().count() == ENTRANTS.len() - WINNERS;
-            is_drawn.then(|| (inspection.winner.as_ref().map(|it| it.stamp), sorted(tickets)))
+            let is_drawn = tickets.clone().count() == TICKETS.len() - DRAWN;
+            is_drawn
+                .then(|| (inspection.winner.as_ref().map(|it| it.stamp), sort_and_join(tickets)))
         };
         let held: Vec<_> = peers.iter().map(held).collect::<Option<_>>()?;
         // Equal stamps rule out that a backup still holds an earlier draw.
         let is_one_draw = held.iter().all(|(stamp, _)| *stamp == held[0].0);
         is_one_draw.then(|| held.into_iter().map(|(_, left)| left).collect::<Vec<_>>())
     };
-    let real = script.until("every replica to apply the draw", applied).await?;
+    let real = script.wait_for("every replica to apply the draw", applied).await?;
     let rows = peers
         .iter()
         .zip(modelled)
@@ -210,6 +217,6 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
     Ok(())
 }
 
-fn sorted<'a>(tickets: impl Iterator<Item = &'a str>) -> String {
+fn sort_and_join<'a>(tickets: impl Iterator<Item = &'a str>) -> String {
     tickets.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" ")
 }

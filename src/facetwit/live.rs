@@ -54,7 +54,7 @@ impl Viewer {
             return;
         }
         task::spawn(Arc::clone(&self).follow_links());
-        task::spawn(Arc::clone(&self).follow_sequences());
+        task::spawn(Arc::clone(&self).follow_stamps());
         let (started, mut watched) = (Instant::now(), Vec::new());
         while started.elapsed() < STREAM_TIME_MAX && !self.app.cluster.peers().is_empty() {
             let overview = overview(&self.app, &self.links.lock());
@@ -90,12 +90,13 @@ impl Viewer {
 
     /// Keeps sending the stamps of the replicas' comments, by comment id: the Lamport counter as a `sequences` event,
     /// and the whole stamp as a `stamps` event.
-    async fn follow_sequences(self: Arc<Self>) {
+    async fn follow_stamps(self: Arc<Self>) {
         while !self.events.is_closed() {
             let stamps = store::stamps(&self.app.cluster, &self.profile).await;
             // The counters are strings, because a hybrid clock's value does not fit a JavaScript number.
-            let sequences = stamps.iter().map(|(id, it)| (id, it.stamp.lamport.0.to_string()));
-            let texts = stamps.iter().map(|(id, it)| (id, it.to_string()));
+            let sequences =
+                stamps.iter().map(|(id, version)| (id, version.stamp.lamport.0.to_string()));
+            let texts = stamps.iter().map(|(id, version)| (id, version.to_string()));
             let (sequences, texts) = (BTreeMap::from_iter(sequences), BTreeMap::from_iter(texts));
             self.send("sequences", json!(sequences)).await;
             self.send("stamps", json!(texts)).await;
@@ -133,7 +134,7 @@ pub(super) fn overview(App { cluster, page_config, guide, .. }: &App, links: &[L
             "presence": peer.presence,
             "primary": is_primary && mode == Some("strong"),
             "cut": control::is_cut_off(cluster, links, peer.id),
-            "local": control::node(cluster, peer.id).is_some(),
+            "local": control::local_node(cluster, peer.id).is_some(),
         })
     });
     let step = |(id, title)| json!({ "id": id, "title": title, "done": guide.has_finished(id) });

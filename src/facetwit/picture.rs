@@ -77,13 +77,13 @@ fn png_end(bytes: &[u8]) -> Option<usize> {
     if !bytes.starts_with(b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR") {
         return None;
     }
-    let (mut at, mut has_pixels) = (8, false);
+    let (mut offset, mut has_pixels) = (8, false);
     loop {
-        let (length, rest) = bytes.get(at..)?.split_first_chunk()?;
-        at = (at + 12).checked_add(u32::from_be_bytes(*length) as usize)?;
+        let (length, rest) = bytes.get(offset..)?.split_first_chunk()?;
+        offset = (offset + 12).checked_add(u32::from_be_bytes(*length) as usize)?;
         match rest.get(..4)? {
             b"IDAT" => has_pixels = true,
-            b"IEND" => return has_pixels.then_some(at),
+            b"IEND" => return has_pixels.then_some(offset),
             _ => {}
         }
     }
@@ -93,12 +93,12 @@ fn png_end(bytes: &[u8]) -> Option<usize> {
 /// EXIF thumbnail in them has an end marker too.
 fn jpeg_end(bytes: &[u8]) -> Option<usize> {
     const START_OF_SCAN: u8 = 0xDA;
-    let mut at = 2;
+    let mut offset = 2;
     loop {
-        let &[0xFF, marker, high, low] = bytes.get(at..)?.first_chunk()? else { return None };
-        at += 2 + usize::from(u16::from_be_bytes([high, low]));
+        let &[0xFF, marker, high, low] = bytes.get(offset..)?.first_chunk()? else { return None };
+        offset += 2 + usize::from(u16::from_be_bytes([high, low]));
         if marker == START_OF_SCAN {
-            return Some(at + memchr::memmem::find(bytes.get(at..)?, b"\xFF\xD9")? + 2);
+            return Some(offset + memchr::memmem::find(bytes.get(offset..)?, b"\xFF\xD9")? + 2);
         }
     }
 }

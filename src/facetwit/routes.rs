@@ -162,8 +162,9 @@ async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
     let command = serde_json::from_slice(line)
         .map_err(|error| Error::Invalid(format!("The command is not valid: {error}.")))?;
     let (cluster, started) = (&app.cluster, Instant::now());
-    let stored =
-        |stamp: Stamp| format!("Lamport {} in {}", stamp.lamport.0, script::since(started));
+    let describe_write = |stamp: Stamp| {
+        format!("Lamport {} in {}", stamp.lamport.0, script::format_elapsed(started))
+    };
     let busy = || Error::Unavailable("A step or a change is still running. Wait for it.".into());
     let control = || app.control.try_acquire().ok_or_else(busy);
     let _permit = match command {
@@ -171,22 +172,24 @@ async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
         | Command::Comment { .. }
         | Command::Step { .. }
         | Command::Next { .. } => None,
-        _ => Some(control()?),
+        _ => Some(control_permit()?),
     };
     match command {
         Command::Post { peer, profile, note } => {
             return store::post(cluster, peer_id(&peer)?, &profile, &note, picture)
                 .await
-                .map(stored);
+                .map(describe_write);
         }
         Command::Comment { peer, profile, author, text } => {
             let peer = peer_id(&peer)?;
-            return store::comment(cluster, peer, &profile, &author, &text).await.map(stored);
+            return store::comment(cluster, peer, &profile, &author, &text)
+                .await
+                .map(describe_write);
         }
         Command::Step { step, profile, paced } => {
-            script::start(app, step, profile, paced == Some(true), control()?)?;
+            script::start(app, step, profile, paced == Some(true), control_permit()?)?;
         }
-        Command::Next { turn, choice } => app.guide.answer(turn, choice, control)?,
+        Command::Next { turn, choice } => app.guide.answer(turn, choice, control_permit)?,
         Command::Mode { mode, without } => {
             control::switch(cluster, mode, without.unwrap_or_default()).await?;
         }
@@ -222,8 +225,8 @@ async fn download(
     // Other clients of the store can write anything, so check the content again and take the media type from it.
     let mut response =
         full(picture::check(&bytes)?, Bytes::from_owner(Download { bytes, _permit }));
-    let forever = HeaderValue::from_static("private, max-age=86400, immutable");
-    response.headers_mut().insert(header::CACHE_CONTROL, forever);
+    let cache_for_a_day = HeaderValue::from_static("private, max-age=86400, immutable");
+    response.headers_mut().insert(header::CACHE_CONTROL, cache_for_a_day);
     Ok(Some(response))
 }
 

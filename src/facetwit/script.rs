@@ -90,7 +90,7 @@ impl Script {
     }
 
     /// Announces an action, and waits for the Next button. The caller then performs the action.
-    pub(super) async fn next(&self, action: String) -> Result<(), Error> {
+    pub(super) async fn announce(&self, action: String) -> Result<(), Error> {
         self.prompt(&action, &[]).await?;
         self.add_line(Line::Action(action));
         Ok(())
@@ -122,7 +122,7 @@ impl Script {
     }
 
     /// Removes all faults and starts all stopped peers.
-    pub(super) async fn repair(&self) -> Result<(), Error> {
+    pub(super) async fn remove_faults(&self) -> Result<(), Error> {
         let cluster = self.cluster();
         for peer in cluster.peers().iter().filter(|peer| peer.presence == Presence::Stopped) {
             cluster.start(peer.id)?;
@@ -136,20 +136,20 @@ impl Script {
     /// Brings the cluster from any state to a healthy one in `mode`, so that steps run in any order.
     pub(super) async fn prepare(&self, mode: Mode) -> Result<(), Error> {
         self.add_line(Line::Action(format!("Start from a healthy cluster in {mode} mode.")));
-        self.repair().await?;
+        self.remove_faults().await?;
         let nodes = self.cluster().nodes();
         // Each node in this process must have the same data as all the other reachable peers.
         let agree = || async {
             for node in nodes {
                 let agreement = node.agreement(Instant::now() + Duration::from_secs(1)).await;
-                let up = self.reachable().len();
+                let up = self.reachable_peers().len();
                 if up > 1 && !(agreement.is_unanimous() && agreement.theirs.len() + 1 >= up) {
                     return None;
                 }
             }
             Some(())
         };
-        self.until("the replicas to reconnect", agree).await?;
+        self.wait_for("the replicas to reconnect", agree).await?;
         self.switch(mode).await
     }
 
@@ -165,17 +165,17 @@ impl Script {
         let nodes = self.cluster().nodes();
         let switched =
             || async { nodes.iter().all(|it| is_ready(it.status().strong)).then_some(()) };
-        self.until("the mode switch", switched).await
+        self.wait_for("the mode switch", switched).await
     }
 
-    pub(super) fn reachable(&self) -> Vec<Peer> {
+    pub(super) fn reachable_peers(&self) -> Vec<Peer> {
         self.cluster().peers().into_iter().filter(|peer| peer.presence == Presence::Up).collect()
     }
 
     /// Picks three reachable replicas for a step. The last one runs in this process, so it can be read behind a cut.
     pub(super) fn pick_three_peers(&self) -> Result<[Peer; 3], Error> {
-        let mut peers = self.reachable();
-        peers.sort_by_key(|peer| control::node(self.cluster(), peer.id).is_some());
+        let mut peers = self.reachable_peers();
+        peers.sort_by_key(|peer| control::local_node(self.cluster(), peer.id).is_some());
         peers.last_chunk().cloned().ok_or_else(|| {
             let count = peers.len();
             Error::Unavailable(format!(
@@ -191,35 +191,35 @@ impl Script {
     }
 
     /// Writes a comment and reports it. The steps about conflicts show its Lamport counter, and the others its latency.
-    pub(super) async fn comment(&self, at: &Peer, text: &str) -> Result<Written, Error> {
+    pub(super) async fn comment(&self, peer: &Peer, text: &str) -> Result<Written, Error> {
         let started = Instant::now();
-        let stamp = store::comment(self.cluster(), at.id, &self.profile, "Visitor", text).await?;
+        let stamp = store::comment(self.cluster(), peer.id, &self.profile, "Visitor", text).await?;
         let took = started.elapsed();
         let detail = match self.step {
             Step::Concurrent | Step::Heal => format!("as Lamport\u{a0}{}", stamp.lamport.0),
-            _ => format!("in {}", duration(took)),
+            _ => format!("in {}", format_duration(took)),
         };
-        self.add_line(Line::Observation(format!("{} accepts “{text}” {detail}.", at.name)));
+        self.add_line(Line::Observation(format!("{} accepts “{text}” {detail}.", peer.name)));
         Ok(Written { text: text.to_owned(), stamp, took })
     }
 
     /// Reads the profile's comment at a replica.
-    pub(super) async fn read(&self, at: &Peer) -> Result<Option<store::Comment>, Error> {
-        Ok(store::read(self.cluster(), at.id, &self.profile).await?.comment)
+    pub(super) async fn read(&self, peer: &Peer) -> Result<Option<store::Comment>, Error> {
+        Ok(store::read(self.cluster(), peer.id, &self.profile).await?.comment)
     }
 
     /// Reads at a replica until it answers, reports the answer, and returns whether that is `written`.
-    pub(super) async fn shows(&self, at: &Peer, written: &Written) -> Result<bool, Error> {
-        let what = format!("an answer from {}", at.name);
-        let read = self.until(&what, || async { self.read(at).await.ok() }).await?;
+    pub(super) async fn read_matches(&self, peer: &Peer, written: &Written) -> Result<bool, Error> {
+        let what = format!("an answer from {}", peer.name);
+        let read = self.wait_for(&what, || async { self.read(peer).await.ok() }).await?;
         let shown = quote(read.as_ref());
-        self.add_line(Line::Observation(format!("A read at {} returns {shown}.", at.name)));
+        self.add_line(Line::Observation(format!("A read at {} returns {shown}.", peer.name)));
         Ok(read.is_some_and(|comment| comment.text == written.text))
     }
 
     /// Fails the step if a replica answers with anything but `written`.
-    pub(super) async fn must_show(&self, at: &Peer, written: &Written) -> Result<(), Error> {
-        if self.shows(at, written).await? {
+    pub(super) async fn require_read(&self, peer: &Peer, written: &Written) -> Result<(), Error> {
+        if self.read_matches(peer, written).await? {
             Ok(())
         } else {
             Err(Error::Unavailable(format!(
@@ -231,7 +231,7 @@ impl Script {
 
     /// Polls until `check` returns a value. Fails after `WAIT_MAX`, naming `what` it waited for, or when the cluster
     /// closes.
-    pub(super) async fn until<T, F: Future<Output = Option<T>>>(
+    pub(super) async fn wait_for<T, F: Future<Output = Option<T>>>(
         &self,
         what: &str,
         check: impl Fn() -> F,
@@ -243,7 +243,10 @@ impl Script {
             }
             task::sleep(POLL_INTERVAL).await;
         }
-        Err(Error::Unavailable(format!("Waited {} for {what}. Run Reset.", since(started))))
+        Err(Error::Unavailable(format!(
+            "Waited {} for {what}. Run Reset.",
+            format_elapsed(started)
+        )))
     }
 }
 
@@ -263,12 +266,12 @@ pub(super) fn quote(comment: Option<&store::Comment>) -> String {
     comment.map_or("no comment".to_owned(), |comment| format!("“{}”", comment.text))
 }
 
-pub(super) fn since(started: Instant) -> String {
-    duration(started.elapsed())
+pub(super) fn format_elapsed(started: Instant) -> String {
+    format_duration(started.elapsed())
 }
 
 /// Formats a duration, with a no-break space before the unit.
-pub(super) fn duration(time: Duration) -> String {
+pub(super) fn format_duration(time: Duration) -> String {
     match time.as_secs_f64() * 1e3 {
         ms if ms < 10.0 => format!("{ms:.1}\u{a0}ms"),
         ms if ms < 1e3 => format!("{ms:.0}\u{a0}ms"),

@@ -14,7 +14,7 @@ use quorumor::server::{Peer, PeerError, Presence};
 use serde::{Deserialize, Serialize};
 
 use super::guide::Line::{Action, Conclusion, Manual, Observation};
-use super::script::{Script, duration, explain, quote, since};
+use super::script::{Script, explain, format_duration, format_elapsed, quote};
 use super::{Error, control, lessons, store};
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ const SLOW_DELAY: Duration = Duration::from_secs(1);
 const STRONG_DELAY: Duration = Duration::from_millis(100);
 
 /// How many comments a stopped replica misses.
-const MISSED: usize = 3;
+const MISSED_COMMENTS: usize = 3;
 
 pub(super) async fn run(script: &Script, step: Step) -> Result<(), Error> {
     if let Some(instructions) = manual_instructions(script, step) {
@@ -63,14 +63,14 @@ pub(super) async fn run(script: &Script, step: Step) -> Result<(), Error> {
         return Ok(());
     }
     match step {
-        Step::Stale => stale(script).await,
-        Step::Concurrent => concurrent(script).await,
-        Step::Heal => heal(script).await,
+        Step::Stale => stale_read(script).await,
+        Step::Concurrent => write_across_cut(script).await,
+        Step::Heal => heal_cut(script).await,
         Step::Strong => strong(script).await,
-        Step::Log => log(script).await,
+        Step::Log => trace_log_entry(script).await,
         Step::Primary => primary(script).await,
         Step::CatchUp => catch_up(script).await,
-        Step::FlipFlop => flip_flop(script).await,
+        Step::FlipFlop => alternate_failures(script).await,
         Step::Layouts => lessons::layouts(script).await,
         Step::Determinism => lessons::determinism(script).await,
         Step::Reset => reset(script).await,
@@ -103,10 +103,14 @@ fn manual_instructions(script: &Script, step: Step) -> Option<&'static str> {
 }
 
 /// Shows a stale read: a replica behind a slow link answers before a new comment has reached it.
-async fn stale(script: &Script) -> Result<(), Error> {
+async fn stale_read(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
     let [a, b, _] = script.pick_three_peers()?;
-    script.add_line(Action(format!("Delay the links of {} by {}.", b.name, duration(SLOW_DELAY))));
+    script.add_line(Action(format!(
+        "Delay the links of {} by {}.",
+        b.name,
+        format_duration(SLOW_DELAY)
+    )));
     // On a LAN the read itself travels over this laptop's link to `b`, which must stay fast. So delay only the link
     // between `a` and `b` there.
     let is_slow = |x, y| {
@@ -123,17 +127,21 @@ async fn stale(script: &Script) -> Result<(), Error> {
         .predict(&question, &["The new comment", "What was there before", "An error"])
         .await?;
     script
-        .next(format!("Comment at {} and read at {}. Watch the push travel.", a.name, b.name))
+        .announce(format!("Comment at {} and read at {}. Watch the push travel.", a.name, b.name))
         .await?;
     let text = format!("Breaking news no. {}", script.id);
     let issued = Instant::now();
     let written = script.comment(&a, &text).await?;
-    if script.shows(&b, &written).await? {
+    if script.read_matches(&b, &written).await? {
         return Err(unexpected("The comment arrived before the read, so the read was not stale."));
     }
     let arrived = || async { script.read(&b).await.ok()?.filter(|comment| comment.text == text) };
-    script.until("the comment to arrive", arrived).await?;
-    script.add_line(Observation(format!("{} has it {} after the write.", b.name, since(issued))));
+    script.wait_for("the comment to arrive", arrived).await?;
+    script.add_line(Observation(format!(
+        "{} has it {} after the write.",
+        b.name,
+        format_elapsed(issued)
+    )));
     let conclusion = format!(
         "That read was stale: {} replied to the writer before {} had the comment.",
         a.name, b.name
@@ -143,14 +151,14 @@ async fn stale(script: &Script) -> Result<(), Error> {
 }
 
 /// Shows that both sides of a cut accept comments in eventual mode, and then differ.
-async fn concurrent(script: &Script) -> Result<(), Error> {
+async fn write_across_cut(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
     let [a, _, c] = script.pick_three_peers()?;
     let question = format!("{} loses its links. What does it do with a new comment?", c.name);
     let prediction = script
         .predict(&question, &["It accepts it", "It refuses it", "It waits for the others"])
         .await?;
-    script.next(format!("Cut {} off from the others.", c.name)).await?;
+    script.announce(format!("Cut {} off from the others.", c.name)).await?;
     control::cut(script.cluster(), c.id, true).await?;
     if !script.cluster().is_local() {
         script.comment(&c, "Hello from behind the cut").await?;
@@ -161,13 +169,13 @@ async fn concurrent(script: &Script) -> Result<(), Error> {
         ));
         return Ok(());
     }
-    script.next(format!("Comment twice at {}.", a.name)).await?;
+    script.announce(format!("Comment twice at {}.", a.name)).await?;
     script.comment(&a, "Nice picture!").await?;
     let majority = script.comment(&a, "Where was it taken?").await?;
-    script.next(format!("Comment at {}, behind the cut.", c.name)).await?;
+    script.announce(format!("Comment at {}, behind the cut.", c.name)).await?;
     let minority = script.comment(&c, "I wrote last. Will I win?").await?;
-    script.must_show(&a, &majority).await?;
-    script.must_show(&c, &minority).await?;
+    script.require_read(&a, &majority).await?;
+    script.require_read(&c, &minority).await?;
     let conclusion = format!(
         "Both sides stayed available, and now they differ: Lamport {} against Lamport {}.",
         majority.stamp.lamport.0, minority.stamp.lamport.0
@@ -177,11 +185,11 @@ async fn concurrent(script: &Script) -> Result<(), Error> {
 }
 
 /// Heals the cut, and explains which of the competing comments has won.
-async fn heal(script: &Script) -> Result<(), Error> {
+async fn heal_cut(script: &Script) -> Result<(), Error> {
     let cluster = script.cluster();
     if !cluster.links().await.iter().any(|link| link.fault.cut) {
         script.add_line(Action("No link is cut, so run step 2 first.".to_owned()));
-        concurrent(script).await?;
+        write_across_cut(script).await?;
         if !cluster.is_local() {
             return Ok(());
         }
@@ -189,21 +197,21 @@ async fn heal(script: &Script) -> Result<(), Error> {
     let choices =
         ["The one written last", "The one with the higher number", "Each side keeps its own"];
     let prediction = script.predict("Which comment remains after healing?", &choices).await?;
-    script.next("Heal all links. Watch the gaps in the version vectors.".to_owned()).await?;
+    script.announce("Heal all links. Watch the gaps in the version vectors.".to_owned()).await?;
     // Collect the stamps before healing, while a replica still holds the comment that will lose.
     let mut stamps = store::stamps(cluster, &script.profile).await;
     let started = Instant::now();
-    script.repair().await?;
+    script.remove_faults().await?;
     let agreed = || async {
         let mut profiles = Vec::new();
-        for peer in script.reachable() {
+        for peer in script.reachable_peers() {
             profiles.push(store::read(cluster, peer.id, &script.profile).await.ok()?);
         }
         let (count, last) = (profiles.len(), profiles.pop()?);
         (count > 1 && profiles.iter().all(|it| *it == last)).then_some((count, last.comment))
     };
-    let (count, comment) = script.until("the replicas to agree", agreed).await?;
-    let (shown, took) = (quote(comment.as_ref()), since(started));
+    let (count, comment) = script.wait_for("the replicas to agree", agreed).await?;
+    let (shown, took) = (quote(comment.as_ref()), format_elapsed(started));
     script.add_line(Observation(format!("After {took}, all {count} replicas show {shown}.")));
 
     stamps.extend(store::stamps(cluster, &script.profile).await);
@@ -230,32 +238,34 @@ async fn heal(script: &Script) -> Result<(), Error> {
 }
 
 /// Times a comment in both modes, and shows that in strong mode a replica that is cut off refuses comments.
-async fn strong(script: &Script) -> Result<(), Error> {
+async fn compare_strong_mode(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
     let ([a, b, c], cluster) = (script.pick_three_peers()?, script.cluster());
     let question = "In strong mode, a replica is cut off. What does it do with a new comment?";
     let prediction = script.predict(question, &["It accepts it", "It refuses it"]).await?;
     script
-        .next(format!(
+        .announce(format!(
             "Delay the links by {}, and comment in eventual mode.",
-            duration(STRONG_DELAY)
+            format_duration(STRONG_DELAY)
         ))
         .await?;
     control::delay(cluster, STRONG_DELAY).await?;
     let eventual = script.comment(&c, "Written in eventual mode").await?;
-    script.next("Switch to strong mode, comment again, and read elsewhere.".to_owned()).await?;
+    script.announce("Switch to strong mode, comment again, and read elsewhere.".to_owned()).await?;
     script.switch(Mode::Strong).await?;
     let strong = script.comment(&c, "Written in strong mode").await?;
-    script.must_show(&a, &strong).await?;
+    script.require_read(&a, &strong).await?;
 
     // Avoid cutting off the primary, which a later step covers. On a LAN there is no choice: only this laptop can be
     // read behind a cut.
     let is_primary = script.status(&c)?.primary == Some(c.id.to_string());
     let c = if is_primary && cluster.is_local() { b } else { c };
-    script.next(format!("Cut {} off, wait until it notices, and comment there.", c.name)).await?;
+    script
+        .announce(format!("Cut {} off, wait until it notices, and comment there.", c.name))
+        .await?;
     control::cut(cluster, c.id, true).await?;
     let noticed = || async { (!script.status(&c).ok()?.reaches_voters).then_some(()) };
-    script.until("the failure detector", noticed).await?;
+    script.wait_for("the failure detector", noticed).await?;
     let started = Instant::now();
     let refusal = match script.comment(&c, "Anybody there?").await {
         Err(
@@ -266,18 +276,22 @@ async fn strong(script: &Script) -> Result<(), Error> {
         Err(error) => return Err(error),
         Ok(_) => return Err(unexpected("The replica behind the cut accepted a comment.")),
     };
-    script.add_line(Observation(format!("{} refuses after {}: {refusal}", c.name, since(started))));
+    script.add_line(Observation(format!(
+        "{} refuses after {}: {refusal}",
+        c.name,
+        format_elapsed(started)
+    )));
     let missed = if cluster.is_local() {
         Some(script.comment(&a, "The majority goes on").await?)
     } else {
         None
     };
-    script.next(format!("Reconnect {}, and read there.", c.name)).await?;
+    script.announce(format!("Reconnect {}, and read there.", c.name)).await?;
     control::cut(cluster, c.id, false).await?;
     match missed {
-        Some(missed) => script.must_show(&c, &missed).await?,
+        Some(missed) => script.require_read(&c, &missed).await?,
         // Another laptop may have commented meanwhile, so report the read without requiring a value.
-        None => drop(script.shows(&c, &strong).await?),
+        None => drop(script.read_matches(&c, &strong).await?),
     }
     script.conclude(
         prediction,
@@ -286,23 +300,23 @@ async fn strong(script: &Script) -> Result<(), Error> {
             "No read was stale: {} refused until it had the newest comment. The price is time: a \
          comment took {} in strong mode and {} in eventual mode.",
             c.name,
-            duration(strong.took),
-            duration(eventual.took)
+            format_duration(strong.took),
+            format_duration(eventual.took)
         ),
     );
     Ok(())
 }
 
 /// Slows the links so that the class can follow one log entry, and counts the round trips until the reply.
-async fn log(script: &Script) -> Result<(), Error> {
+async fn trace_log_entry(script: &Script) -> Result<(), Error> {
     let [primary, ..] = prepare_strong(script).await?;
-    script.add_line(Action(format!("Delay the links by {}.", duration(SLOW_DELAY))));
+    script.add_line(Action(format!("Delay the links by {}.", format_duration(SLOW_DELAY))));
     control::delay(script.cluster(), SLOW_DELAY).await?;
     let question = format!("You comment at {}, the primary. When does it reply?", primary.name);
     let choices = ["At once", "After one round trip", "After two round trips or more"];
     let prediction = script.predict(&question, &choices).await?;
     script
-        .next(format!("Comment at {}. Follow proposal, vote and decision.", primary.name))
+        .announce(format!("Comment at {}. Follow proposal, vote and decision.", primary.name))
         .await?;
     let written = script.comment(&primary, &format!("Log entry of run {}", script.id)).await?;
     let round_trips = (written.took.as_secs_f64() / (2.0 * SLOW_DELAY.as_secs_f64())).round();
@@ -310,7 +324,7 @@ async fn log(script: &Script) -> Result<(), Error> {
     let applied = || nodes.iter().filter_map(|node| node.status().strong.applied);
     let slot = applied().max().unwrap_or(0);
     let everywhere = || async { applied().all(|it| it >= slot).then_some(()) };
-    script.until("the backups", everywhere).await?;
+    script.wait_for("the backups", everywhere).await?;
     let conclusion = format!(
         "Round trips until the reply: {round_trips}. The primary proposes the comment for a slot, a \
          majority's votes commit it, and the decision lets the backups apply it. Replay it with ◀."
@@ -321,7 +335,7 @@ async fn log(script: &Script) -> Result<(), Error> {
 }
 
 /// Stops the primary, and shows that the other two replicas keep its comment and go on serving.
-async fn primary(script: &Script) -> Result<(), Error> {
+async fn lose_primary(script: &Script) -> Result<(), Error> {
     let [old, b, c] = prepare_strong(script).await?;
     let before = script.comment(&old, "Before the failure").await?;
     let choices =
@@ -329,18 +343,18 @@ async fn primary(script: &Script) -> Result<(), Error> {
     let prediction =
         script.predict("The primary fails. What happens to that comment?", &choices).await?;
     stop(script, &old, "the primary").await?;
-    script.must_show(&b, &before).await?;
+    script.require_read(&b, &before).await?;
     script
-        .next(format!("Comment at {}, and wait until the log names a new primary.", b.name))
+        .announce(format!("Comment at {}, and wait until the log names a new primary.", b.name))
         .await?;
     let after = script.comment(&b, "After the failure").await?;
-    script.must_show(&c, &after).await?;
+    script.require_read(&c, &after).await?;
     // The backups take over proposing at once, but the log names a new primary only after a few dozen slots.
     let successor = || async {
         let id = script.status(&b).ok()?.primary?;
         [&b, &c].into_iter().find(|peer| peer.id.to_string() == id)
     };
-    let new = script.until("a new primary", successor).await?;
+    let new = script.wait_for("a new primary", successor).await?;
     script.conclude(prediction, Some(1), &format!(
         "The majority kept serving and lost no acknowledged comment. {} took over from {}. The empty \
          slots in the log are that handover.",
@@ -354,32 +368,35 @@ async fn primary(script: &Script) -> Result<(), Error> {
 async fn catch_up(script: &Script) -> Result<(), Error> {
     let [primary, _, backup] = prepare_strong(script).await?;
     let applied = |peer| script.status(peer).map(|status| status.applied.unwrap_or(0));
-    let question = format!("A backup misses {MISSED} comments, then returns. What does it get?");
+    let question =
+        format!("A backup misses {MISSED_COMMENTS} comments, then returns. What does it get?");
     let choices =
         ["Only the last comment", "Nothing until the next write", "Every log slot that it missed"];
     let prediction = script.predict(&question, &choices).await?;
     stop(script, &backup, "a backup").await?;
-    script.next(format!("Write {MISSED} comments at {}.", primary.name)).await?;
-    for number in 1..MISSED {
-        script.comment(&primary, &format!("Comment {number} of {MISSED}")).await?;
+    script.announce(format!("Write {MISSED_COMMENTS} comments at {}.", primary.name)).await?;
+    for number in 1..MISSED_COMMENTS {
+        script.comment(&primary, &format!("Comment {number} of {MISSED_COMMENTS}")).await?;
     }
-    let last = script.comment(&primary, &format!("Comment {MISSED} of {MISSED}")).await?;
+    let last = script
+        .comment(&primary, &format!("Comment {MISSED_COMMENTS} of {MISSED_COMMENTS}"))
+        .await?;
     let (from, to) = (applied(&backup)?, applied(&primary)?);
     script.add_line(Observation(format!(
         "{} has applied the log up to slot {to}, {} up to slot {from}.",
         primary.name, backup.name
     )));
-    script.next(format!("Start {} again. Watch its log.", backup.name)).await?;
+    script.announce(format!("Start {} again. Watch its log.", backup.name)).await?;
     script.cluster().start(backup.id)?;
     let started = Instant::now();
     let caught_up = || async { applied(&backup).ok().filter(|slot| *slot >= to) };
-    let slot = script.until("the backup to catch up", caught_up).await?;
+    let slot = script.wait_for("the backup to catch up", caught_up).await?;
     script.add_line(Observation(format!(
         "{} is at slot {slot} after {}.",
         backup.name,
-        since(started)
+        format_elapsed(started)
     )));
-    script.must_show(&backup, &last).await?;
+    script.require_read(&backup, &last).await?;
     script.conclude(
         prediction,
         Some(2),
@@ -393,7 +410,7 @@ async fn catch_up(script: &Script) -> Result<(), Error> {
 }
 
 /// Stops two replicas in turn, and shows that each reads the other's comment, because all majorities overlap.
-async fn flip_flop(script: &Script) -> Result<(), Error> {
+async fn alternate_failures(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Strong).await?;
     let [a, b, c] = script.pick_three_peers()?;
     let question = format!(
@@ -405,12 +422,12 @@ async fn flip_flop(script: &Script) -> Result<(), Error> {
     for (away, writer, text) in [(&a, &b, "Flip"), (&b, &a, "Flop")] {
         let written = script.comment(writer, text).await?;
         script
-            .next(format!("Stop {0}, then start {1} and read there.", writer.name, away.name))
+            .announce(format!("Stop {0}, then start {1} and read there.", writer.name, away.name))
             .await?;
         // Stop before starting, so that the returning replica never links with the writer.
         script.cluster().stop(writer.id)?;
         script.cluster().start(away.id)?;
-        script.must_show(away, &written).await?;
+        script.require_read(away, &written).await?;
     }
     script.conclude(
         prediction,
@@ -445,14 +462,14 @@ async fn prepare_strong(script: &Script) -> Result<[Peer; 3], Error> {
         script.read(&peers[0]).await.ok()?;
         script.status(&peers[0]).ok()?.primary
     };
-    let primary = script.until("a primary", known).await?;
+    let primary = script.wait_for("a primary", known).await?;
     peers.sort_by_key(|peer| peer.id.to_string() != primary);
     Ok(peers)
 }
 
 /// Announces and stops a peer. `role` describes it to the class.
 async fn stop(script: &Script, peer: &Peer, role: &str) -> Result<(), Error> {
-    script.next(format!("Stop {}, {role}.", peer.name)).await?;
+    script.announce(format!("Stop {}, {role}.", peer.name)).await?;
     Ok(script.cluster().stop(peer.id)?)
 }
 

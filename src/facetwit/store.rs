@@ -50,7 +50,7 @@ pub(crate) struct Profile {
 /// Replaces the picture and the note, at `replica`.
 pub(crate) async fn post(
     cluster: &Cluster,
-    at: NodeId,
+    replica: NodeId,
     profile: &str,
     note: &str,
     picture: &[u8],
@@ -59,13 +59,13 @@ pub(crate) async fn post(
     picture::check(picture)?;
     let hash = HEXLOWER.encode(digest(&SHA256, picture).as_ref());
     let line = to_json(&Post { note: note.to_owned(), picture: hash });
-    set(cluster, at, &key("post", profile)?, &[&line, picture].join(&b'\n')).await
+    set(cluster, replica, &key("post", profile)?, &[&line, picture].join(&b'\n')).await
 }
 
 /// Replaces the most recent comment.
 pub(crate) async fn comment(
     cluster: &Cluster,
-    at: NodeId,
+    replica: NodeId,
     profile: &str,
     author: &str,
     text: &str,
@@ -73,25 +73,30 @@ pub(crate) async fn comment(
     text::check_name("name", author).map_err(Error::Invalid)?;
     text::check_message("comment", text).map_err(Error::Invalid)?;
     let comment = Comment { id: fastrand::u32(..), author: author.into(), text: text.into() };
-    set(cluster, at, &key("comment", profile)?, &to_json(&comment)).await
+    set(cluster, replica, &key("comment", profile)?, &to_json(&comment)).await
 }
 
 /// Gives the profile the default post and no comment.
-pub(crate) async fn reset(cluster: &Cluster, at: NodeId, profile: &str) -> Result<(), Error> {
+pub(crate) async fn reset(cluster: &Cluster, replica: NodeId, profile: &str) -> Result<(), Error> {
     let note = "One profile, stored on every replica. Do they all show the same?";
-    post(cluster, at, profile, note, include_bytes!("assets/mountains.png")).await?;
-    Client::at(cluster, at)?.delete(key("comment", profile)?).await?;
+    post(cluster, replica, profile, note, include_bytes!("assets/mountains.png")).await?;
+    Client::at(cluster, replica)?.delete(key("comment", profile)?).await?;
     Ok(())
 }
 
 /// Reads the post and the comment at one instant, without the picture. The code is the same in both
 /// modes: the read is local in eventual mode and linearizable in strong mode.
-pub(crate) async fn read(cluster: &Cluster, at: NodeId, profile: &str) -> Result<Profile, Error> {
+pub(crate) async fn read(
+    cluster: &Cluster,
+    replica: NodeId,
+    profile: &str,
+) -> Result<Profile, Error> {
     let (post, comment) = (key("post", profile)?, key("comment", profile)?);
-    let start = |key| Operation::Text(Text::GetRange { key, start: 0, end: POST_LINE_BYTES_MAX });
-    let operations = vec![start(Argument(&post)), start(Argument(&comment))];
+    let read_start =
+        |key| Operation::Text(Text::GetRange { key, read_start: 0, end: POST_LINE_BYTES_MAX });
+    let operations = vec![read_start(Argument(&post)), read_start(Argument(&comment))];
     let both = Operation::Batch { watched: Vec::new(), operations };
-    if let Answer::Array(answers) = Client::at(cluster, at)?.execute(&both).await?
+    if let Answer::Array(answers) = Client::at(cluster, replica)?.execute(&both).await?
         && let [Answer::Bulk(post), Answer::Bulk(comment)] = answers.as_slice()
     {
         let post = serde_json::from_slice(split_line(post).0).ok();
@@ -103,10 +108,10 @@ pub(crate) async fn read(cluster: &Cluster, at: NodeId, profile: &str) -> Result
 /// Reads the comment alone, which also works if the profile's two keys are in different shards.
 pub(crate) async fn read_comment(
     cluster: &Cluster,
-    at: NodeId,
+    replica: NodeId,
     profile: &str,
 ) -> Result<Option<Comment>, Error> {
-    let value = Client::at(cluster, at)?.get(key("comment", profile)?).await?;
+    let value = Client::at(cluster, replica)?.get(key("comment", profile)?).await?;
     Ok(value.and_then(|value| serde_json::from_slice(&value).ok()))
 }
 
@@ -119,10 +124,10 @@ pub(crate) async fn holders(cluster: &Cluster, profile: &str) -> Result<Vec<Node
 /// Reads the post with its picture.
 pub(crate) async fn read_picture(
     cluster: &Cluster,
-    at: NodeId,
+    replica: NodeId,
     profile: &str,
 ) -> Result<Option<(Post, Vec<u8>)>, Error> {
-    let value = Client::at(cluster, at)?.get(key("post", profile)?).await?;
+    let value = Client::at(cluster, replica)?.get(key("post", profile)?).await?;
     let Some(value) = value else { return Ok(None) };
     let (line, picture) = split_line(&value);
     Ok(serde_json::from_slice(line).ok().map(|post| (post, picture.to_vec())))
@@ -149,8 +154,8 @@ pub(crate) fn split_line(bytes: &[u8]) -> (&[u8], &[u8]) {
     (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
 }
 
-async fn set(cluster: &Cluster, at: NodeId, key: &[u8], value: &[u8]) -> Result<Stamp, Error> {
-    let receipt = Client::at(cluster, at)?.set(key, value).await?;
+async fn set(cluster: &Cluster, replica: NodeId, key: &[u8], value: &[u8]) -> Result<Stamp, Error> {
+    let receipt = Client::at(cluster, replica)?.set(key, value).await?;
     let unwritten = || Error::Unavailable("The replica stored nothing. Try again.".into());
     receipt.stamp().ok_or_else(unwritten)
 }
