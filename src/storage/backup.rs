@@ -116,7 +116,7 @@ impl BackupWriter {
         let bytes_before = bytes.len() as u64;
         let summary = BackupSummary { bytes: bytes_before, ..BackupSummary::default() };
         let mut writer = Self { salt: header.salt(), summary };
-        bytes.extend(writer.frame(Kind::About, about));
+        bytes.extend(writer.encode_frame(Kind::About, about));
         (writer, bytes)
     }
 
@@ -127,7 +127,7 @@ impl BackupWriter {
     pub fn piece(&mut self, records: &[u8], cells: u64) -> Vec<u8> {
         self.summary.pieces += 1;
         self.summary.cells += cells;
-        self.frame(Kind::Data, records)
+        self.encode_frame(Kind::Data, records)
     }
 
     /// Returns the footer and the backup's totals.
@@ -267,7 +267,11 @@ impl BackupReader {
     }
 
     /// Converts a verified frame to a part. Checks the order of the parts, and the footer's totals.
-    fn part(&mut self, header: FrameHeader, payload: Vec<u8>) -> Result<BackupPart, BackupError> {
+    fn decode_part(
+        &mut self,
+        header: FrameHeader,
+        payload: Vec<u8>,
+    ) -> Result<BackupPart, BackupError> {
         let damaged = |what| BackupError::Damaged { offset: self.offset, what };
         match (header.kind, self.has_about) {
             (Kind::About, false) => {
@@ -317,7 +321,7 @@ mod tests {
     }
 
     /// Parses a backup in chunks of `chunk_bytes` bytes.
-    fn read(bytes: &[u8], portion: usize) -> Result<Vec<BackupPart>, BackupError> {
+    fn read(bytes: &[u8], chunk_bytes: usize) -> Result<Vec<BackupPart>, BackupError> {
         let mut reader = BackupReader::new();
         let mut parts = Vec::new();
         for portion in bytes.chunks(portion.max(1)) {
@@ -343,8 +347,8 @@ mod tests {
             BackupPart::End(end),
         ];
         assert_eq!(whole, expected);
-        for portion in 1..bytes.len() {
-            assert_eq!(read(&bytes, portion).as_ref(), Ok(&whole), "{portion}");
+        for chunk_bytes in 1..bytes.len() {
+            assert_eq!(read(&bytes, chunk_bytes).as_ref(), Ok(&whole), "{chunk_bytes}");
         }
     }
 
@@ -366,11 +370,12 @@ mod tests {
     fn every_flipped_bit_is_noticed() {
         let (bytes, offsets) = backup(1);
         for bit in 0..bytes.len() * 8 {
-            let begin = offsets.iter().rev().find(|begin| **begin <= bit / 8).copied();
+            let frame_offset =
+                offsets.iter().rev().find(|frame_offset| **frame_offset <= bit / 8).copied();
             match read(&flipped(&bytes, bit), 11).unwrap_err() {
                 BackupError::Foreign => assert!(bit / 8 < 8, "{bit}"),
                 BackupError::Damaged { offset, .. } => {
-                    assert_eq!(offset, begin.unwrap_or(0) as u64, "{bit}");
+                    assert_eq!(offset, frame_offset.unwrap_or(0) as u64, "{bit}");
                 }
                 other => panic!("{bit}: {other}"),
             }

@@ -18,7 +18,7 @@ use proptest::prelude::*;
 use super::directory::file_names;
 use super::frame::{self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Kind};
 use super::segment::{Ending, Scan, Segment, scan, segment_path};
-use super::tests::{flipped, fresh, open_with, set_version};
+use super::tests::{flipped, open_with, set_version, temp_directory};
 use super::*;
 
 type Records = Vec<Vec<u8>>;
@@ -43,7 +43,7 @@ fn record(number: usize) -> Vec<u8> {
 
 /// Builds a journal of several segments, optionally after a snapshot. Unless `closed`, it is left as after a kill.
 fn sample(with_snapshot: bool, closed: bool) -> Sample {
-    let (folder, directory) = fresh();
+    let (folder, directory) = temp_directory();
     let (journal, ..) = open_with(&directory, options()).unwrap();
     let mut records = Vec::new();
     if with_snapshot {
@@ -104,29 +104,29 @@ fn record_at(sample: &Sample, path: &Path, byte: usize) -> u64 {
     if byte < FILE_HEADER_BYTES || path.extension().is_some() {
         return 0;
     }
-    let mut at = FILE_HEADER_BYTES;
-    while at < file.len() {
-        let next = at + frame::pushed_bytes(&file[at..]);
+    let mut offset = FILE_HEADER_BYTES;
+    while offset < file.len() {
+        let next = offset + frame::pushed_bytes(&file[offset..]);
         // A frame header that starts with four zeros is the unused rest of the segment.
-        if byte < next || file[at..].iter().take(4).all(|it| *it == 0) {
+        if byte < next || file[offset..].iter().take(4).all(|it| *it == 0) {
             break;
         }
-        at = next;
+        offset = next;
     }
-    at as u64
+    offset as u64
 }
 
 /// The last segment that holds records, and where the last of them begins.
 fn last_record(sample: &Sample) -> (PathBuf, usize) {
     let mut last = None;
     for (path, file) in sample.files.iter().filter(|(path, _)| is_segment(path)) {
-        let mut at = FILE_HEADER_BYTES;
-        while at < file.len() && file[at..].iter().take(4).any(|it| *it != 0) {
+        let mut offset = FILE_HEADER_BYTES;
+        while offset < file.len() && file[offset..].iter().take(4).any(|it| *it != 0) {
             // The kind is in the upper 4 bits of the frame header's first little-endian word.
-            if file[at + 3] >> 4 == Kind::Data as u8 {
-                last = Some((path.clone(), at));
+            if file[offset + 3] >> 4 == Kind::Data as u8 {
+                last = Some((path.clone(), offset));
             }
-            at += frame::pushed_bytes(&file[at..]);
+            offset += frame::pushed_bytes(&file[offset..]);
         }
     }
     last.expect("a sample has records")
@@ -150,7 +150,7 @@ fn samples_are_intact() {
 /// Flips every bit in turn. Recovery must either name the damaged record, or return all records except possibly a last
 /// one that nothing vouches for. Salvage must recover all but the damaged record.
 fn flip_every_bit(sample: &Sample, closed: bool) {
-    let (last_path, last_at) = last_record(sample);
+    let (last_path, last_offset) = last_record(sample);
     for (path, good) in &sample.files {
         for bit in 0..good.len() * 8 {
             fs::write(path, flipped(good, bit)).unwrap();
@@ -160,7 +160,7 @@ fn flip_every_bit(sample: &Sample, closed: bool) {
             match recovery {
                 Ok(_) => {
                     // No frame vouches for the last record of a journal that was not closed.
-                    let may_be_torn = *path == last_path && bit / 8 >= last_at && !closed;
+                    let may_be_torn = *path == last_path && bit / 8 >= last_offset && !closed;
                     let least = sample.records.len() - usize::from(may_be_torn);
                     assert!(records.len() >= least, "{case}: {} records", records.len());
                 }
@@ -182,12 +182,12 @@ fn flip_every_bit(sample: &Sample, closed: bool) {
 }
 
 #[test]
-fn every_bit_flipped_of_a_closed_journal() {
+fn every_flipped_bit_of_a_closed_journal_is_handled() {
     flip_every_bit(&sample(true, true), true);
 }
 
 #[test]
-fn every_bit_flipped_of_a_killed_journal() {
+fn every_flipped_bit_of_a_killed_journal_is_handled() {
     flip_every_bit(&sample(false, false), false);
 }
 
@@ -306,7 +306,7 @@ fn a_foreign_segment_is_refused() {
 }
 
 #[test]
-fn newer_segment() {
+fn a_newer_segment_is_not_taken_for_damage() {
     let sample = sample(false, true);
     let path = segment_path(sample.directory.path(), 1);
     let mut bytes = sample.files[&path].clone();
@@ -316,7 +316,7 @@ fn newer_segment() {
     assert!(matches!(recovery, Err(StorageError::NewerFormat { found: 9, known: 1, .. })));
 }
 
-fn framed(records: &[Vec<u8>]) -> Vec<u8> {
+fn encode_frames(records: &[Vec<u8>]) -> Vec<u8> {
     let mut buffer = Vec::new();
     for record in records {
         frame::push(&mut buffer, Kind::Data, record, crc32c::crc32c(record));
@@ -325,7 +325,7 @@ fn framed(records: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// Scans `file` as the content of `segment`.
-fn scanned(file: &[u8], segment: &Segment) -> (Records, Scan) {
+fn scan_records(file: &[u8], segment: &Segment) -> (Records, Scan) {
     let mut records = Vec::new();
     let scan = scan(file, segment.salt(), |_, bytes| {
         records.push(bytes.to_vec());
@@ -337,21 +337,21 @@ fn scanned(file: &[u8], segment: &Segment) -> (Records, Scan) {
 /// A power loss keeps any subset of the sectors written since the last sync. For each subset, recovery returns a prefix
 /// with all synced records, and reports no damage.
 #[test]
-fn every_combination_of_sectors() {
+fn any_subset_of_unsynced_sectors_may_be_lost() {
     const SECTOR: usize = 512;
-    let (_folder, directory) = fresh();
+    let (_folder, directory) = temp_directory();
     let mut segment = Segment::create(&directory, 1, 8192, false).unwrap();
     let records: Records = (0..40).map(|number| vec![number as u8; 60 + number * 3 % 80]).collect();
     let (synced, unsynced) = records.split_at(8);
-    segment.write(&mut framed(synced)).unwrap();
+    segment.write(&mut encode_frames(synced)).unwrap();
     segment.sync().unwrap();
     let before = fs::read(&segment.path).unwrap();
     // Two writes without a sync in between, as with `Sync::Interval`.
-    segment.write(&mut framed(&unsynced[..20])).unwrap();
-    segment.write(&mut framed(&unsynced[20..])).unwrap();
+    segment.write(&mut encode_frames(&unsynced[..20])).unwrap();
+    segment.write(&mut encode_frames(&unsynced[20..])).unwrap();
     let after = fs::read(&segment.path).unwrap();
     let changed: Vec<usize> = (0..8192 / SECTOR)
-        .filter(|it| before[it * SECTOR..][..SECTOR] != after[it * SECTOR..][..SECTOR])
+        .filter(|sector| before[sector * SECTOR..][..SECTOR] != after[sector * SECTOR..][..SECTOR])
         .collect();
     // Enough sectors to be interesting, and few enough to try every subset.
     assert!((7..14).contains(&changed.len()), "{}", changed.len());
@@ -362,7 +362,7 @@ fn every_combination_of_sectors() {
             let range = sector * SECTOR..(sector + 1) * SECTOR;
             file[range.clone()].copy_from_slice(&after[range]);
         }
-        let (found, scan) = scanned(&file, &segment);
+        let (found, scan) = scan_records(&file, &segment);
         assert!(records.starts_with(&found) && found.len() >= synced.len(), "{subset:b}");
         assert!(matches!(scan.ending, Ending::Open | Ending::Torn), "{subset:b} {scan:?}");
         torn += usize::from(scan.ending == Ending::Torn);
@@ -370,7 +370,7 @@ fn every_combination_of_sectors() {
     assert!(torn > 10, "{torn}");
     // Once synced and vouched for, a missing sector is damage.
     segment.sync().unwrap();
-    segment.write(&mut framed(&[b"later".to_vec()])).unwrap();
+    segment.write(&mut encode_frames(&[b"later".to_vec()])).unwrap();
     let vouched = fs::read(&segment.path).unwrap();
     // The last sector holds the vouching frame itself.
     let (_, changed) = changed.split_last().unwrap();
@@ -378,26 +378,26 @@ fn every_combination_of_sectors() {
         let mut file = vouched.clone();
         file[sector * SECTOR..(sector + 1) * SECTOR]
             .copy_from_slice(&before[sector * SECTOR..(sector + 1) * SECTOR]);
-        let (_, scan) = scanned(&file, &segment);
+        let (_, scan) = scan_records(&file, &segment);
         assert!(matches!(scan.ending, Ending::Damaged(_)), "{sector} {scan:?}");
     }
 }
 
 /// A record may contain a copy of a segment, even of its own. The frames in that copy must vouch for nothing.
 #[test]
-fn a_segment_inside_a_record() {
-    let (_folder, directory) = fresh();
+fn frames_inside_a_record_vouch_for_nothing() {
+    let (_folder, directory) = temp_directory();
     let mut segment = Segment::create(&directory, 1, 8192, false).unwrap();
     for number in 0..4 {
-        segment.write(&mut framed(&[record(number)])).unwrap();
+        segment.write(&mut encode_frames(&[record(number)])).unwrap();
         segment.sync().unwrap();
     }
     let copy = fs::read(&segment.path).unwrap()[..segment.used()].to_vec();
-    let at = segment.used();
-    segment.write(&mut framed(&[copy])).unwrap();
+    let last_offset = segment.used();
+    segment.write(&mut encode_frames(&[copy])).unwrap();
     let mut file = fs::read(&segment.path).unwrap();
-    file[at + FRAME_HEADER_BYTES] ^= 1;
-    let (found, scan) = scanned(&file, &segment);
+    file[last_offset + FRAME_HEADER_BYTES] ^= 1;
+    let (found, scan) = scan_records(&file, &segment);
     assert_eq!((found.len(), scan.at, scan.ending), (4, at, Ending::Torn));
 }
 
@@ -427,7 +427,7 @@ proptest! {
     fn appended_records_are_recovered(
         records in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..700), 1..12)
     ) {
-        let (_folder, directory) = fresh();
+        let (_folder, directory) = temp_directory();
         let (journal, ..) = open_with(&directory, options()).unwrap();
         for record in &records {
             journal.append(record);

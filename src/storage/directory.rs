@@ -43,7 +43,7 @@ const BLOB_MAGIC: &[u8; 8] = b"QRMRblob";
 const BLOB_SUFFIX: &str = ".blob";
 const BLOB_NAME_MAX: usize = 32;
 /// The name of the blob with the number of the required segment.
-const MARK_BLOB: &str = "journal";
+const JOURNAL_BLOB: &str = "journal";
 /// The prefix of the numbered folders into which damaged files are moved.
 const DAMAGED_PREFIX: &str = "damaged-";
 /// The suffix of a file that is still being written, and is useless after a crash.
@@ -77,9 +77,9 @@ impl Directory {
         let path = path.as_ref();
         create_if_absent(path)?;
         // Check before locking too, so that no lock file is left in a foreign directory.
-        check_contents(path)?;
+        check_is_new(path)?;
         let lock = lock(path)?;
-        let is_new = check_contents(path)?;
+        let is_new = check_is_new(path)?;
         remove_unfinished(path)?;
         let id = if is_new { initialize(path)? } else { read_format(path)? };
         Ok(Self::locked(path, id, lock))
@@ -250,19 +250,19 @@ pub(super) fn is_absent(path: &Path) -> Result<bool, StorageError> {
 
 /// Whether the directory is new: empty except for the leftovers of a crashed first start. Fails if it has other files
 /// but no `format`.
-pub(super) fn check_contents(path: &Path) -> Result<bool, StorageError> {
+pub(super) fn check_is_new(path: &Path) -> Result<bool, StorageError> {
     let names = file_names(path)?;
     if names.iter().any(|name| name == FORMAT_FILE) {
         return Ok(false);
     }
-    let mark = format!("{MARK_BLOB}{BLOB_SUFFIX}");
+    let journal_blob = format!("{JOURNAL_BLOB}{BLOB_SUFFIX}");
     let mut harmless = vec![LOCK_FILE.to_owned()];
-    harmless.extend([FORMAT_FILE, &mark].map(|name| format!("{name}{NEW_SUFFIX}")));
-    if matches!(read_mark(path), Ok(Some(0))) {
-        harmless.push(mark);
+    harmless.extend([FORMAT_FILE, &journal_blob].map(|name| format!("{name}{NEW_SUFFIX}")));
+    if matches!(read_required_segment(path), Ok(Some(0))) {
+        harmless.push(journal_blob);
     }
     let others: Vec<String> = names.into_iter().filter(|name| !harmless.contains(name)).collect();
-    if others.iter().any(|name| is_ours(name)) {
+    if others.iter().any(|name| is_data_file(name)) {
         return Err(StorageError::Incomplete { path: path.join(FORMAT_FILE) });
     }
     match others.into_iter().next() {
@@ -272,7 +272,7 @@ pub(super) fn check_contents(path: &Path) -> Result<bool, StorageError> {
 }
 
 /// Whether this is the name of a blob, segment, snapshot or other data file of this program, complete or temporary.
-fn is_ours(name: &str) -> bool {
+fn is_data_file(name: &str) -> bool {
     let name = name.strip_suffix(NEW_SUFFIX).unwrap_or(name);
     name.ends_with(BLOB_SUFFIX)
         || ["segment-", "snapshot-", DAMAGED_PREFIX, JOINED_PREFIX]
@@ -282,8 +282,8 @@ fn is_ours(name: &str) -> bool {
 
 /// Whether a data directory may contain a file of this name.
 pub(super) fn is_known(name: &str) -> bool {
-    let format = name.strip_suffix(NEW_SUFFIX).unwrap_or(name) == FORMAT_FILE;
-    format || name == LOCK_FILE || is_ours(name)
+    let is_format_file = name.strip_suffix(NEW_SUFFIX).unwrap_or(name) == FORMAT_FILE;
+    is_format_file || name == LOCK_FILE || is_data_file(name)
 }
 
 /// As [`Directory::has_journal`], of a directory that need not be open.
@@ -291,29 +291,31 @@ pub(super) fn is_known(name: &str) -> bool {
 /// # Errors
 /// When the directory cannot be read.
 pub fn has_journal(path: &Path) -> Result<bool, StorageError> {
-    let is_file = |name: &String| name.starts_with("segment-") || name.starts_with("snapshot-");
-    Ok(file_names(path)?.iter().any(is_file) || !matches!(read_mark(path), Ok(Some(0))))
+    let is_journal_file =
+        |name: &String| name.starts_with("segment-") || name.starts_with("snapshot-");
+    Ok(file_names(path)?.iter().any(is_journal_file)
+        || !matches!(read_required_segment(path), Ok(Some(0))))
 }
 
 /// Reads the number of the required segment, which is 0 before the first segment. Returns `None` if `journal.blob` is
 /// missing.
-pub(super) fn read_mark(path: &Path) -> Result<Option<u64>, StorageError> {
-    let Some(bytes) = read_blob(path, MARK_BLOB)? else { return Ok(None) };
+pub(super) fn read_required_segment(path: &Path) -> Result<Option<u64>, StorageError> {
+    let Some(bytes) = read_blob(path, JOURNAL_BLOB)? else { return Ok(None) };
     let number = bytes.as_slice().try_into().map(u64::from_le_bytes);
     number.map(Some).map_err(|_| StorageError::Damaged {
-        path: mark_path(path),
+        path: journal_blob_path(path),
         offset: 0,
         what: "the metadata file holds no number",
     })
 }
 
 /// Records the number of a segment that must exist from now on.
-pub(super) fn write_mark(path: &Path, number: u64) -> Result<(), StorageError> {
-    write_blob(path, MARK_BLOB, &number.to_le_bytes(), BLOB_BYTES_MAX)
+pub(super) fn write_required_segment(path: &Path, number: u64) -> Result<(), StorageError> {
+    write_blob(path, JOURNAL_BLOB, &number.to_le_bytes(), BLOB_BYTES_MAX)
 }
 
-pub(super) fn mark_path(path: &Path) -> PathBuf {
-    path.join(format!("{MARK_BLOB}{BLOB_SUFFIX}"))
+pub(super) fn journal_blob_path(path: &Path) -> PathBuf {
+    path.join(format!("{JOURNAL_BLOB}{BLOB_SUFFIX}"))
 }
 
 /// Returns a directory's sorted file names, except those that the operating system creates.
@@ -355,21 +357,21 @@ pub(super) fn lock(path: &Path) -> Result<File, StorageError> {
 }
 
 /// Reads the process id from a lock file. That fails on Windows, where a locked file cannot be read.
-fn holder(lock: File) -> Option<u32> {
+fn read_holder_pid(lock: File) -> Option<u32> {
     io::read_to_string(lock.take(HOLDER_BYTES_MAX)).ok()?.trim().parse().ok()
 }
 
 /// Returns `Some` if a node has the directory open. The inner value is its process id, if that is known.
 pub(crate) fn lock_holder(path: &Path) -> Option<Option<u32>> {
     let lock = File::open(path.join(LOCK_FILE)).ok()?;
-    matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)).then(|| holder(lock))
+    matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)).then(|| read_holder_pid(lock))
 }
 
 /// Removes the temporary files of an earlier run.
 pub(super) fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
     for name in file_names(path)? {
         let unfinished = name.strip_suffix(NEW_SUFFIX);
-        if unfinished.is_some_and(|name| name == FORMAT_FILE || is_ours(name)) {
+        if unfinished.is_some_and(|name| name == FORMAT_FILE || is_data_file(name)) {
             let path = path.join(name);
             fs::remove_file(&path).map_err(|source| StorageError::io("remove", &path, source))?;
         }
@@ -379,7 +381,7 @@ pub(super) fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
 
 /// Writes `journal.blob` and the `format` file of a new directory, and returns its random id.
 fn initialize(path: &Path) -> Result<[u8; 16], StorageError> {
-    write_mark(path, 0)?;
+    write_required_segment(path, 0)?;
     let id = random_id(path)?;
     write_format(path, id)?;
     Ok(id)
@@ -580,7 +582,7 @@ mod tests {
 
     /// A directory with unrelated files is refused and left unchanged.
     #[test]
-    fn foreign_directory() {
+    fn a_foreign_directory_is_refused() {
         let folder = folder();
         fs::write(folder.path().join("thesis.txt"), "x").unwrap();
         let error = Directory::open(folder.path()).unwrap_err();
@@ -593,7 +595,7 @@ mod tests {
     /// Data files without a `format` file are a partial copy. An unrelated file beside them must not turn the error
     /// into `Foreign`, which advises emptying the directory.
     #[test]
-    fn half_copied_directory() {
+    fn a_half_copied_directory_is_incomplete() {
         let names = ["segment-000000000001", "snapshot-000000000002", "identity.blob", "damaged-1"];
         for name in names {
             let folder = folder();
@@ -606,7 +608,7 @@ mod tests {
             assert!(matches!(error, StorageError::Incomplete { .. }), "{name}: {error}");
         }
         let folder = folder();
-        write_mark(folder.path(), 3).unwrap();
+        write_required_segment(folder.path(), 3).unwrap();
         let error = Directory::open(folder.path()).unwrap_err();
         assert!(matches!(error, StorageError::Incomplete { .. }), "{error}");
     }
@@ -688,7 +690,7 @@ mod tests {
 
     /// A blob has its last written content, private permissions and a size limit. An error names a damaged one.
     #[test]
-    fn blobs() {
+    fn blobs_are_private_bounded_and_verified() {
         let folder = folder();
         let directory = Directory::open(folder.path()).unwrap();
         assert_eq!(directory.read_blob("identity").unwrap(), None);

@@ -8,9 +8,9 @@ use std::fs::OpenOptions;
 use std::io;
 use std::path::Path;
 
-use super::directory::{check_contents, file_names, is_absent, is_known, read_format};
+use super::directory::{check_is_new, file_names, is_absent, is_known, read_format};
 use super::error::StorageError;
-use super::recovery::check_mark;
+use super::recovery::check_required_segment;
 use super::segment::parse_file_number;
 
 /// The state in which a starting node would find a directory.
@@ -33,7 +33,7 @@ pub fn examine(path: &Path) -> Result<Examined, StorageError> {
     if is_absent(path)? {
         return Ok(Examined::Absent);
     }
-    let is_new = check_contents(path)?;
+    let is_new = check_is_new(path)?;
     let names = file_names(path)?;
     for name in names.iter().filter(|name| is_known(name)) {
         let path = path.join(name);
@@ -56,7 +56,7 @@ pub fn examine(path: &Path) -> Result<Examined, StorageError> {
         |prefix| names.iter().filter_map(|name| parse_file_number(name, prefix)).collect();
     let (segments, snapshots): (BTreeSet<u64>, BTreeSet<u64>) =
         (numbers("segment-"), numbers("snapshot-"));
-    check_mark(path, &segments, &snapshots)?;
+    check_required_segment(path, &segments, &snapshots)?;
     Ok(Examined::Begun)
 }
 
@@ -69,7 +69,7 @@ mod tests {
     use crate::storage::{Directory, JournalOptions, Sync};
 
     /// Returns the name and content of every file in a directory.
-    fn state(path: &Path) -> Vec<(String, Vec<u8>)> {
+    fn file_contents(path: &Path) -> Vec<(String, Vec<u8>)> {
         let names = file_names(path).unwrap_or_default().into_iter();
         names.map(|name| (name.clone(), fs::read(path.join(name)).unwrap_or_default())).collect()
     }
@@ -80,9 +80,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("data");
         let examine_unchanged = || {
-            let before = state(&path);
+            let before = file_contents(&path);
             let examined = examine(&path);
-            assert_eq!(state(&path), before);
+            assert_eq!(file_contents(&path), before);
             examined
         };
         assert_eq!(examine_unchanged().unwrap(), Examined::Absent);

@@ -164,8 +164,8 @@ pub(super) fn header_at(bytes: &[u8], salt: Salt, offset: u64) -> Option<FrameHe
     let word = |at: usize| fields.get(at..at + 4)?.first_chunk().map(|it| u32::from_le_bytes(*it));
     let (start, payload_crc, synced) = (word(0)?, word(4)?, word(8)?);
     // These cheap checks reject most non-headers, so they come before the checksum.
-    let kind = Kind::from_number(start >> LENGTH_BITS)?;
-    let length = (start & LENGTH_MASK) as usize;
+    let kind = Kind::from_number(kind_and_length >> LENGTH_BITS)?;
+    let length = (kind_and_length & LENGTH_MASK) as usize;
     if length > PAYLOAD_BYTES_MAX || u64::from(synced) > offset {
         return None;
     }
@@ -210,9 +210,9 @@ pub(super) fn find_header(
     from: usize,
     mut wanted: impl FnMut(&FrameHeader) -> bool,
 ) -> Option<usize> {
-    (from..file.len().saturating_sub(FRAME_HEADER_BYTES - 1)).find(|at| {
-        let rest = file.get(*at..).unwrap_or_default();
-        header_at(rest, salt, *at as u64).is_some_and(|header| wanted(&header))
+    (from..file.len().saturating_sub(FRAME_HEADER_BYTES - 1)).find(|offset| {
+        let rest = file.get(*offset..).unwrap_or_default();
+        header_at(rest, salt, *offset as u64).is_some_and(|header| wanted(&header))
     })
 }
 

@@ -158,7 +158,7 @@ pub(super) struct Shared {
     /// [`Journal::durable`].
     pub(super) durable: AtomicU64,
     /// The position up to which records are synced. Unlike `durable`, it also advances after a gap.
-    pub(super) written: AtomicU64,
+    pub(super) synced: AtomicU64,
     pub(super) counters: Counters,
 }
 
@@ -185,7 +185,7 @@ pub(super) struct Queue {
     /// The response to `rotate`: the new segment's number, and the gap count at that time.
     pub(super) rotated: Option<Result<(u64, u64), Stopped>>,
     /// Set when a snapshot is complete, to the gap count at its start. The syncing thread clears it.
-    pub(super) covered: Option<u64>,
+    pub(super) snapshot_done_at_gap_count: Option<u64>,
     snapshot_running: bool,
     /// Whether the journal was opened by a salvage, and no snapshot has replaced the damaged files yet.
     pub(super) salvaged: bool,
@@ -272,7 +272,7 @@ impl Journal {
             state_changed: Event::new(),
             segment_begun: Event::new(),
             durable: AtomicU64::new(0),
-            written: AtomicU64::new(0),
+            synced: AtomicU64::new(0),
             counters: Counters::new(
                 std::mem::take(&mut plan.segments),
                 std::mem::take(&mut plan.snapshots),
@@ -309,7 +309,7 @@ impl Journal {
         let crc = crc32c(&record);
         // An owned or long record becomes a chunk of its own, before the lock is taken. Any other is copied into the
         // shared chunk under the lock.
-        let (shared, own) = match record {
+        let (short_record, own_chunk) = match record {
             Cow::Owned(record) => (&[][..], Some(frame::frame_in_place(record, Kind::Data, crc))),
             Cow::Borrowed(record) if bytes > SHARED_RECORD_BYTES_MAX => {
                 let mut chunk = Vec::new();
@@ -326,10 +326,10 @@ impl Journal {
             return position;
         }
         queue.bytes += FRAME_HEADER_BYTES + bytes;
-        self.shared.directory.reserved().append((FRAME_HEADER_BYTES + bytes) as u64);
-        match own {
+        self.shared.directory.reserved().count_appended((FRAME_HEADER_BYTES + bytes) as u64);
+        match own_chunk {
             Some(chunk) => queue.chunks.push(chunk),
-            None => frame::push(queue.shared_chunk(), Kind::Data, shared, crc),
+            None => frame::push(queue.shared_chunk(), Kind::Data, short_record, crc),
         }
         queue.sync_now |= sync_now;
         let wake = match queue.waiting {
@@ -460,7 +460,7 @@ impl Journal {
             self.appended_bytes().saturating_sub(queue.bytes as u64)
         };
         Space::of(self.directory().path())
-            .inspect(|space| self.directory().reserved().measure(*space, stored))
+            .inspect(|space| self.directory().reserved().update_budget(*space, stored))
     }
 
     /// Returns how many more bytes must be free before the caller may add data. The journal accepts records regardless.
@@ -500,17 +500,17 @@ impl Journal {
     }
 
     /// Fails if a snapshot is running already.
-    pub(super) fn snapshot_begun(&self) -> Result<(), StorageError> {
+    pub(super) fn mark_snapshot_running(&self) -> Result<(), StorageError> {
         let mut queue = self.shared.queue.lock();
         if std::mem::replace(&mut queue.snapshot_running, true) {
             return Err(StorageError::SnapshotRunning);
         }
-        self.shared.directory.reserved().begin();
+        self.shared.directory.reserved().begin_snapshot();
         Ok(())
     }
 
-    pub(super) fn snapshot_ended(&self) {
-        self.shared.directory.reserved().end();
+    pub(super) fn mark_snapshot_ended(&self) {
+        self.shared.directory.reserved().end_snapshot();
         self.shared.queue.lock().snapshot_running = false;
     }
 
@@ -531,9 +531,9 @@ impl Journal {
 
     /// Waits until the records up to `position` are synced, even if they follow a gap. Returns the gap count at that
     /// time.
-    pub(super) fn wait_until_written(&self, position: Position) -> Result<u64, Stopped> {
+    pub(super) fn wait_until_synced(&self, position: Position) -> Result<u64, Stopped> {
         self.wait_for(|queue| {
-            if self.shared.written.load(Ordering::Acquire) >= position.0 {
+            if self.shared.synced.load(Ordering::Acquire) >= position.0 {
                 return Some(Ok(queue.gaps));
             }
             queue.state.stopped().map(Err)
@@ -542,10 +542,11 @@ impl Journal {
 
     /// Reports a durable snapshot that started at this gap count, and waits until the syncing thread has processed the
     /// report. A journal that was catching up is then open again, unless another gap has occurred.
-    pub(super) fn reopen(&self, gaps: u64) {
-        self.shared.request(|queue| queue.covered = Some(gaps));
+    pub(super) fn report_snapshot_finished(&self, gaps: u64) {
+        self.shared.request(|queue| queue.snapshot_done_at_gap_count = Some(gaps));
         self.wait_for(|queue| {
-            let is_done = queue.covered.is_none() || queue.state.stopped().is_some();
+            let is_done =
+                queue.snapshot_done_at_gap_count.is_none() || queue.state.stopped().is_some();
             is_done.then_some(())
         });
     }
@@ -582,7 +583,7 @@ impl Queue {
             stop: false,
             rotate: false,
             rotated: None,
-            covered: None,
+            snapshot_done_at_gap_count: None,
             snapshot_running: false,
             salvaged,
         }

@@ -20,19 +20,19 @@ pub(super) struct Preparer {
     shared: Arc<Shared>,
     directory: Directory,
     /// The usual length of a segment.
-    bytes: usize,
+    usual_bytes: usize,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug, Default)]
 struct Shared {
-    slot: Mutex<Slot>,
+    next_segment: Mutex<NextSegment>,
     changed: Condvar,
 }
 
 /// The progress of the preallocation.
 #[derive(Debug, Default)]
-enum Slot {
+enum NextSegment {
     /// No segment was requested, or its creation failed.
     #[default]
     Empty,
@@ -45,26 +45,26 @@ enum Slot {
 
 impl Preparer {
     /// Starts the thread. Segments will have this length while space is ample.
-    pub(super) fn start(directory: Directory, bytes: usize) -> Result<Self, StorageError> {
+    pub(super) fn start(directory: Directory, usual_bytes: usize) -> Result<Self, StorageError> {
         let shared = Arc::new(Shared::default());
         let (thread_shared, thread_directory) = (Arc::clone(&shared), directory.clone());
         let thread = thread::Builder::new()
             .name("journal-prepare".to_owned())
-            .spawn(move || run(&thread_shared, &thread_directory, bytes))
+            .spawn(move || run(&thread_shared, &thread_directory, usual_bytes))
             .map_err(|source| StorageError::Io {
                 action: "start a thread for",
                 path: directory.path().to_owned(),
                 source,
             })?;
-        Ok(Self { shared, directory, bytes, thread: Some(thread) })
+        Ok(Self { shared, directory, usual_bytes, thread: Some(thread) })
     }
 
     /// Requests a segment, unless one is ready or in progress.
     pub(super) fn request(&self, number: u64) {
-        let mut slot = self.shared.slot.lock();
-        if matches!(*slot, Slot::Empty) {
-            *slot = Slot::Requested(number);
-            drop(slot);
+        let mut next_segment = self.shared.next_segment.lock();
+        if matches!(*next_segment, NextSegment::Empty) {
+            *next_segment = NextSegment::Requested(number);
+            drop(next_segment);
             self.shared.changed.notify_all();
         }
     }
@@ -94,12 +94,12 @@ impl Preparer {
 
     /// Takes the preallocated segment. Blocks while a segment is being created.
     fn take_ready(&self) -> Option<Segment> {
-        let mut slot = self.shared.slot.lock();
-        while matches!(*slot, Slot::Requested(_) | Slot::Working) {
-            slot = self.shared.changed.wait(slot);
+        let mut next_segment = self.shared.next_segment.lock();
+        while matches!(*next_segment, NextSegment::Requested(_) | NextSegment::Working) {
+            next_segment = self.shared.changed.wait(next_segment);
         }
-        match std::mem::take(&mut *slot) {
-            Slot::Ready(segment) => Some(segment),
+        match std::mem::take(&mut *next_segment) {
+            NextSegment::Ready(segment) => Some(segment),
             _ => None,
         }
     }
@@ -107,12 +107,12 @@ impl Preparer {
 
 impl Drop for Preparer {
     fn drop(&mut self) {
-        let mut slot = self.shared.slot.lock();
-        while matches!(*slot, Slot::Working) {
-            slot = self.shared.changed.wait(slot);
+        let mut next_segment = self.shared.next_segment.lock();
+        while matches!(*next_segment, NextSegment::Working) {
+            next_segment = self.shared.changed.wait(next_segment);
         }
-        *slot = Slot::Stopped;
-        drop(slot);
+        *next_segment = NextSegment::Stopped;
+        drop(next_segment);
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take() {
             // A panic of the thread can be ignored, because it holds no records.
@@ -137,28 +137,28 @@ pub(super) fn segment_length(
 }
 
 /// The loop of the preallocating thread.
-fn run(shared: &Shared, directory: &Directory, bytes: usize) {
-    let mut slot = shared.slot.lock();
+fn run(shared: &Shared, directory: &Directory, usual_bytes: usize) {
+    let mut next_segment = shared.next_segment.lock();
     loop {
-        match *slot {
-            Slot::Stopped => return,
-            Slot::Requested(number) => {
-                *slot = Slot::Working;
-                drop(slot);
-                let made = segment_length(
+        match *next_segment {
+            NextSegment::Stopped => return,
+            NextSegment::Requested(number) => {
+                *next_segment = NextSegment::Working;
+                drop(next_segment);
+                let created = segment_length(
                     directory,
                     number,
                     Purpose::Records,
                     SEGMENT_OVERHEAD_BYTES,
-                    bytes,
+                    usual_bytes,
                 )
                 .and_then(|bytes| Segment::create(directory, number, bytes, false));
-                slot = shared.slot.lock();
+                next_segment = shared.next_segment.lock();
                 // The error is dropped: `take` retries, and reports it then.
-                *slot = made.map_or(Slot::Empty, Slot::Ready);
+                *next_segment = created.map_or(NextSegment::Empty, NextSegment::Ready);
                 shared.changed.notify_all();
             }
-            _ => slot = shared.changed.wait(slot),
+            _ => next_segment = shared.changed.wait(next_segment),
         }
     }
 }

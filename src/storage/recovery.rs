@@ -18,7 +18,9 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use super::directory::{Directory, file_names, mark_path, read_mark, set_aside};
+use super::directory::{
+    Directory, file_names, journal_blob_path, read_required_segment, set_aside,
+};
 use super::error::{Rejected, StorageError};
 use super::frame::{
     self, FILE_HEADER_BYTES, FileHeader, FileKind, FrameAtOffset, Kind, PAYLOAD_BYTES_MAX, Salt,
@@ -141,19 +143,19 @@ pub(super) fn read(
     let snapshots: BTreeSet<u64> = numbers("snapshot-");
     let mut reader =
         Reader { directory, visit, progress, done: 0, total: 0, plan: RepairPlan::default() };
-    reader.plan.segments = lengths(&segments, |number| segment_path(path, number))?;
-    reader.plan.snapshots = lengths(&snapshots, |number| snapshot_path(path, number))?;
+    reader.plan.segments = file_lengths(&segments, |number| segment_path(path, number))?;
+    reader.plan.snapshots = file_lengths(&snapshots, |number| snapshot_path(path, number))?;
     if salvage {
         reader.salvage(&segments, &snapshots)?;
     } else {
-        check_mark(path, &segments, &snapshots)?;
+        check_required_segment(path, &segments, &snapshots)?;
         reader.read(&segments, &snapshots)?;
     }
     Ok(reader.plan)
 }
 
 /// Returns the length of each numbered file.
-fn lengths(
+fn file_lengths(
     numbers: &BTreeSet<u64>,
     path: impl Fn(u64) -> PathBuf,
 ) -> Result<BTreeMap<u64, u64>, StorageError> {
@@ -166,22 +168,22 @@ fn lengths(
 }
 
 /// Checks that the segment with which the last run started, or a later one, exists.
-pub(super) fn check_mark(
+pub(super) fn check_required_segment(
     path: &Path,
     segments: &BTreeSet<u64>,
     snapshots: &BTreeSet<u64>,
 ) -> Result<(), StorageError> {
-    match read_mark(path)? {
+    match read_required_segment(path)? {
         // `journal.blob` is the first file that a directory gets, so a crash cannot explain its absence.
-        None => Err(StorageError::Incomplete { path: mark_path(path) }),
+        None => Err(StorageError::Incomplete { path: journal_blob_path(path) }),
         // The very first start may have crashed between creating its segment and updating `journal.blob`.
         Some(0) if snapshots.is_empty() && segments.iter().all(|number| *number == 1) => Ok(()),
         Some(0) => {
             let what = "it records no segments, but segments exist";
-            Err(StorageError::Damaged { path: mark_path(path), offset: 0, what })
+            Err(StorageError::Damaged { path: journal_blob_path(path), offset: 0, what })
         }
-        Some(mark) if segments.last().is_none_or(|last| *last < mark) => {
-            Err(StorageError::Incomplete { path: segment_path(path, mark) })
+        Some(required) if segments.last().is_none_or(|last| *last < required) => {
+            Err(StorageError::Incomplete { path: segment_path(path, required) })
         }
         Some(_) => Ok(()),
     }
@@ -219,13 +221,13 @@ impl Reader<'_> {
         snapshots: &BTreeSet<u64>,
     ) -> Result<(), StorageError> {
         let path = self.directory.path().to_owned();
-        let start = self.choose_snapshot(segments, snapshots)?;
-        let first = start.unwrap_or(1);
-        if !segments.is_empty() || start.is_some() {
-            match first_hole(segments, first) {
+        let snapshot = self.choose_snapshot(segments, snapshots)?;
+        let first_segment = snapshot.unwrap_or(1);
+        if !segments.is_empty() || snapshot.is_some() {
+            match first_hole(segments, first_segment) {
                 None => {}
                 // Without segment 1, the missing file is the snapshot that precedes the remaining segments.
-                Some(1) if start.is_none() => {
+                Some(1) if snapshot.is_none() => {
                     let oldest = segments.first().copied().unwrap_or(1);
                     return Err(StorageError::Incomplete { path: snapshot_path(&path, oldest) });
                 }
@@ -234,19 +236,19 @@ impl Reader<'_> {
                 }
             }
         }
-        let lengths = self.plan.segments.range(first..).map(|(_, length)| *length);
-        let snapshot_bytes = start.and_then(|it| self.plan.snapshots.get(&it)).copied();
+        let lengths = self.plan.segments.range(first_segment..).map(|(_, length)| *length);
+        let snapshot_bytes = snapshot.and_then(|it| self.plan.snapshots.get(&it)).copied();
         self.total = lengths.sum::<u64>() + snapshot_bytes.unwrap_or(0);
-        if let Some(number) = start {
+        if let Some(number) = snapshot {
             self.plan.recovery.snapshot = Some(number);
             self.read_snapshot(number, false)?;
         }
-        let old_segments = segments.range(..first).map(|it| (*it, "segment"));
-        let old_snapshots = snapshots.range(..first).map(|it| (*it, "snapshot"));
+        let old_segments = segments.range(..first_segment).map(|it| (*it, "segment"));
+        let old_snapshots = snapshots.range(..first_segment).map(|it| (*it, "snapshot"));
         for (number, kind) in old_segments.chain(old_snapshots) {
             self.plan.leftovers.push(format!("{kind}-{number:012}"));
         }
-        self.read_segments(segments, first)
+        self.read_segments(segments, first_segment)
     }
 
     /// Chooses the snapshot to replay: the newest, unless it is damaged and the files that it replaced still exist.
@@ -307,11 +309,11 @@ impl Reader<'_> {
             record_skipped(&mut self.plan.recovery.skipped, &path, skipped.offset, skipped.what);
         }
         let length = self.plan.snapshots.get(&number).copied().unwrap_or(0);
-        self.advance(length);
+        self.report_progress(length);
         Ok(())
     }
 
-    fn advance(&mut self, bytes: u64) {
+    fn report_progress(&mut self, bytes: u64) {
         self.done += bytes;
         self.plan.recovery.bytes += bytes;
         (self.progress)(Progress { bytes_read: self.done, bytes_total: self.total });
@@ -324,24 +326,24 @@ impl Reader<'_> {
         let mut file = Vec::new();
         // `last_used` is the last segment with a record. `tail` is the segment and offset where records stop without an
         // end marker; no later segment may have records then.
-        let mut used = None;
+        let mut last_used = None;
         let mut tail: Option<(u64, usize)> = None;
-        let mut end = last;
+        let mut last_before_gap = last;
         for number in segments.range(first..).copied() {
             let segment = segment_path(&path, number);
-            load(&segment, &mut file)?;
+            load_segment(&segment, &mut file)?;
             let kind = FileKind::Segment;
             let header = FileHeader::decode(&file, kind, self.directory.id(), number)
                 .map_err(|bad| header_error(&segment, bad))?;
             // The gap before the first segment is covered by the snapshot. Any later gap ends the replay.
             if header.after_gap && number != first {
                 self.plan.recovery.segments_after_gap = last - number + 1;
-                end = number - 1;
+                last_before_gap = number - 1;
                 break;
             }
-            if let Some((earlier, at)) = tail {
-                self.check_unused(&file, &segment, header.salt(), earlier, at)?;
-                self.advance(file.len() as u64);
+            if let Some((tail_segment, tail_offset)) = tail {
+                self.check_unused(&file, &segment, header.salt(), tail_segment, tail_offset)?;
+                self.report_progress(file.len() as u64);
                 continue;
             }
             let visit = &mut self.visit;
@@ -354,11 +356,11 @@ impl Reader<'_> {
             self.plan.recovery.segments += 1;
             self.plan.recovery.frames += scan.frames;
             if scan.frames > 0 {
-                used = Some(number);
+                last_used = Some(number);
             }
-            let offset = scan.at as u64;
-            let is_open = matches!(scan.ending, Ending::Open | Ending::Torn);
-            if is_open && is_truncated(&file, &header, scan.at) {
+            let offset = scan.end_offset as u64;
+            let lacks_end_marker = matches!(scan.ending, Ending::Open | Ending::Torn);
+            if lacks_end_marker && is_truncated(&file, &header, scan.end_offset) {
                 return Err(StorageError::Damaged { path: segment, offset, what: TRUNCATED });
             }
             match scan.ending {
@@ -367,10 +369,10 @@ impl Reader<'_> {
                     return Err(StorageError::Incomplete { path: segment_path(&path, last + 1) });
                 }
                 Ending::Ended(_) => {}
-                Ending::Open => tail = Some((number, scan.at)),
+                Ending::Open => tail = Some((number, scan.end_offset)),
                 Ending::Torn => {
-                    tail = Some((number, scan.at));
-                    let rest = file.get(scan.at..).unwrap_or_default();
+                    tail = Some((number, scan.end_offset));
+                    let rest = file.get(scan.end_offset..).unwrap_or_default();
                     // The torn bytes reach up to the last byte that is not zero.
                     let bytes = rest.iter().rposition(|byte| *byte != 0).map_or(0, |it| it + 1);
                     let bytes = bytes as u64;
@@ -380,12 +382,12 @@ impl Reader<'_> {
                     return Err(StorageError::Damaged { path: segment, offset, what });
                 }
             }
-            self.advance(file.len() as u64);
+            self.report_progress(file.len() as u64);
         }
-        self.plan.next = used.map_or(first, |used| used + 1);
+        self.plan.next = last_used.map_or(first, |last_used| last_used + 1);
         // A segment without records is replaced, and needs no end marker.
         self.plan.end = tail.filter(|(number, _)| *number < self.plan.next);
-        debug_assert!(end + 1 >= self.plan.next, "no hole is left behind");
+        debug_assert!(last_before_gap + 1 >= self.plan.next, "no hole is left behind");
         // Remove the later segments from the last one backwards, so that a crash leaves no hole. Segment `next` is
         // overwritten instead.
         let surplus = segments.range(self.plan.next + 1..).rev();
@@ -400,16 +402,16 @@ impl Reader<'_> {
         file: &[u8],
         path: &Path,
         salt: Salt,
-        earlier: u64,
-        at: usize,
+        tail_segment: u64,
+        tail_offset: usize,
     ) -> Result<(), StorageError> {
         if is_zero(file.get(FILE_HEADER_BYTES..).unwrap_or_default()) {
             return Ok(());
         }
         if frame::find_header(file, salt, FILE_HEADER_BYTES, |_| true).is_some() {
             let what = "records end here, but the next segment has more";
-            let path = segment_path(self.directory.path(), earlier);
-            return Err(StorageError::Damaged { path, offset: at as u64, what });
+            let path = segment_path(self.directory.path(), tail_segment);
+            return Err(StorageError::Damaged { path, offset: tail_offset as u64, what });
         }
         let (path, offset) = (path.to_owned(), FILE_HEADER_BYTES as u64);
         let what = "no record begins here, though the segment is in use";
@@ -425,7 +427,7 @@ impl Reader<'_> {
         let path = self.directory.path().to_owned();
         let all = self.plan.segments.values().chain(self.plan.snapshots.values());
         self.total = all.sum();
-        let mark = self.salvage_mark(segments);
+        let required_by_blob = self.salvage_required_segment(segments);
         let first_expected = snapshots.last().copied().unwrap_or(1);
         if let Some(first) = segments.first().filter(|first| **first > first_expected) {
             let what = format!("the data before segment {first} is missing");
@@ -436,7 +438,7 @@ impl Reader<'_> {
             self.plan.recovery.snapshot = Some(*number);
         }
         let mut file = Vec::new();
-        let (mut expected, mut required) = (None, mark);
+        let (mut next_expected, mut required) = (None, required_by_blob);
         let record_missing = |skipped: &mut Vec<Skipped>, number| {
             record_skipped(
                 skipped,
@@ -447,25 +449,25 @@ impl Reader<'_> {
         };
         for number in segments.iter().copied() {
             let segment = segment_path(&path, number);
-            for missing in expected.into_iter().flat_map(|it| it..number) {
+            for missing in next_expected.into_iter().flat_map(|it| it..number) {
                 record_missing(&mut self.plan.recovery.skipped, missing);
                 if self.plan.recovery.skipped.len() >= SKIPPED_MAX {
                     break;
                 }
             }
-            expected = Some(number + 1);
+            next_expected = Some(number + 1);
             self.plan.recovery.segments += 1;
-            if let Err(error) = load(&segment, &mut file) {
+            if let Err(error) = load_segment(&segment, &mut file) {
                 record_skipped(&mut self.plan.recovery.skipped, &segment, 0, error.to_string());
                 continue;
             }
             let end = self.salvage_segment(&segment, &file, number);
-            self.advance(file.len() as u64);
+            self.report_progress(file.len() as u64);
             // If the last segment's end marker says that another follows, that one is missing too. Report it unless
             // `salvage_required_segment` has.
             if end == Some(Kind::Rotated) && segments.last() == Some(&number) {
                 required = required.max(number + 1);
-                if required > mark {
+                if required > required_by_blob {
                     record_missing(&mut self.plan.recovery.skipped, required);
                 }
             }
@@ -478,24 +480,24 @@ impl Reader<'_> {
 
     /// Returns the number of the required segment, or 0 if `journal.blob` is unreadable. Records a missing or
     /// unreadable `journal.blob`, or a missing required segment, as skipped.
-    fn salvage_mark(&mut self, segments: &BTreeSet<u64>) -> u64 {
+    fn salvage_required_segment(&mut self, segments: &BTreeSet<u64>) -> u64 {
         let path = self.directory.path();
         let skipped = &mut self.plan.recovery.skipped;
-        match read_mark(path) {
-            Ok(Some(mark)) => {
-                if segments.last().copied().unwrap_or(0) < mark {
+        match read_required_segment(path) {
+            Ok(Some(required)) => {
+                if segments.last().copied().unwrap_or(0) < required {
                     let what = "the segment is missing, and so are all later ones".to_owned();
-                    record_skipped(skipped, &segment_path(path, mark), 0, what);
+                    record_skipped(skipped, &segment_path(path, required), 0, what);
                 }
-                mark
+                required
             }
             Ok(None) => {
                 let what = "the file is missing: there may have been later segments".to_owned();
-                record_skipped(skipped, &mark_path(path), 0, what);
+                record_skipped(skipped, &journal_blob_path(path), 0, what);
                 0
             }
             Err(error) => {
-                record_skipped(skipped, &mark_path(path), 0, error.to_string());
+                record_skipped(skipped, &journal_blob_path(path), 0, error.to_string());
                 0
             }
         }
@@ -510,10 +512,10 @@ impl Reader<'_> {
         if let Err(bad) = header {
             record_skipped(&mut recovery.skipped, path, 0, header_error(path, bad).to_string());
         }
-        let mut at = FILE_HEADER_BYTES;
-        let mut end = at;
-        while at < file.len() {
-            match frame::read_at(file, salt, at) {
+        let mut offset = FILE_HEADER_BYTES;
+        let mut records_end = offset;
+        while offset < file.len() {
+            match frame::read_at(file, salt, offset) {
                 FrameAtOffset::Frame(Kind::Data, bytes) => {
                     match (self.visit)(RecoveredFrame { kind: FrameKind::Journal, bytes }) {
                         Ok(()) => recovery.frames += 1,
@@ -521,40 +523,40 @@ impl Reader<'_> {
                             record_skipped(
                                 &mut recovery.skipped,
                                 path,
-                                at as u64,
+                                offset as u64,
                                 reason.to_string(),
                             );
                         }
                     }
-                    at += frame::FRAME_HEADER_BYTES + bytes.len();
-                    end = at;
+                    offset += frame::FRAME_HEADER_BYTES + bytes.len();
+                    records_end = offset;
                 }
                 FrameAtOffset::Frame(kind, _) => return Some(kind),
                 bad => {
                     // Resume at the next valid frame header. Zeros up to the end of the file are unused space, not
                     // damage.
-                    let next = frame::find_header(file, salt, at + 1, |_| true);
+                    let next = frame::find_header(file, salt, offset + 1, |_| true);
                     let what = match bad {
                         FrameAtOffset::Bad(what) => what,
                         _ => "an expected record is missing",
                     };
-                    let rest = file.get(at..next.unwrap_or(file.len())).unwrap_or_default();
+                    let rest = file.get(offset..next.unwrap_or(file.len())).unwrap_or_default();
                     if next.is_some() || !is_zero(rest) {
-                        record_skipped(&mut recovery.skipped, path, at as u64, what.to_owned());
+                        record_skipped(&mut recovery.skipped, path, offset as u64, what.to_owned());
                     }
-                    at = next.unwrap_or(file.len());
+                    offset = next.unwrap_or(file.len());
                 }
             }
         }
-        if header.is_ok_and(|header| is_truncated(file, &header, end)) {
-            record_skipped(&mut recovery.skipped, path, end as u64, TRUNCATED.to_owned());
+        if header.is_ok_and(|header| is_truncated(file, &header, records_end)) {
+            record_skipped(&mut recovery.skipped, path, records_end as u64, TRUNCATED.to_owned());
         }
         None
     }
 }
 
 /// Reads a whole segment into `bytes`.
-fn load(path: &Path, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
+fn load_segment(path: &Path, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
     let io_error = |source| StorageError::io("read", path, source);
     bytes.clear();
     let file = File::open(path).map_err(io_error)?;
@@ -574,8 +576,8 @@ impl RepairPlan {
     /// Performs the repairs that [`read`] planned: writes the last segment's end marker, and removes leftovers.
     pub(super) fn apply(&mut self, directory: &Directory) -> Result<(), StorageError> {
         let path = directory.path();
-        if let Some((number, at)) = self.end {
-            let bytes = end_segment(directory, number, at)?;
+        if let Some((number, records_end)) = self.end {
+            let bytes = end_segment(directory, number, records_end)?;
             self.segments.insert(number, bytes);
         }
         if !self.damaged.is_empty() {
@@ -600,20 +602,25 @@ impl RepairPlan {
 
 /// Writes an end marker at the offset `records_end`, truncates the segment after it, and returns the new length. The
 /// records are synced first, because the marker declares them synced.
-fn end_segment(directory: &Directory, number: u64, at: usize) -> Result<u64, StorageError> {
+fn end_segment(
+    directory: &Directory,
+    number: u64,
+    records_end: usize,
+) -> Result<u64, StorageError> {
     let path = segment_path(directory.path(), number);
     let salt = Salt::new(FileKind::Segment, directory.id(), number);
-    let end = frame::encode_frame(Kind::Closed, &[], salt, at as u64, at as u32);
+    let marker =
+        frame::encode_frame(Kind::Closed, &[], salt, records_end as u64, records_end as u32);
     let write = || {
         let mut file = OpenOptions::new().write(true).open(&path)?;
         system::sync_all(&file)?;
-        file.seek(SeekFrom::Start(at as u64))?;
-        file.write_all(&end)?;
+        file.seek(SeekFrom::Start(records_end as u64))?;
+        file.write_all(&marker)?;
         // Sync before truncating: a short file without an end marker would look damaged.
         system::sync_data(&file)?;
-        file.set_len((at + end.len()) as u64)?;
+        file.set_len((records_end + marker.len()) as u64)?;
         system::sync_all(&file)?;
-        Ok((at + end.len()) as u64)
+        Ok((records_end + marker.len()) as u64)
     };
     write().map_err(|source| StorageError::io("end", &path, source))
 }

@@ -89,7 +89,7 @@ impl Reserve {
     }
 
     /// Records the start of a snapshot. Until the size of the replaced files is known, it is assumed to be ample.
-    pub(super) fn begin(&self) {
+    pub(super) fn begin_snapshot(&self) {
         self.replaced.store(u64::MAX / 2, Relaxed);
         self.is_running.store(true, Relaxed);
     }
@@ -105,14 +105,14 @@ impl Reserve {
     }
 
     /// Records that the snapshot is complete or abandoned, so the next one needs the full reserve again.
-    pub(super) fn end(&self) {
+    pub(super) fn end_snapshot(&self) {
         self.is_running.store(false, Relaxed);
         self.written.store(0, Relaxed);
     }
 
     /// Counts an appended record. Callers hold the journal's lock, so this needs no atomic addition.
     #[inline]
-    pub(super) fn append(&self, bytes: u64) {
+    pub(super) fn count_appended(&self, bytes: u64) {
         self.appended.store(self.appended() + bytes, Relaxed);
     }
 
@@ -122,7 +122,7 @@ impl Reserve {
     }
 
     /// Updates the budget from a measurement. `stored` is how many of the appended bytes were on disk before it.
-    pub(super) fn measure(&self, space: Space, stored: u64) {
+    pub(super) fn update_budget(&self, space: Space, stored: u64) {
         let budget = signed(self.free_for_snapshot(space).saturating_add(stored));
         self.budget.0.store(budget - signed(2 * space.margin), Relaxed);
     }
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn the_journal_leaves_space_to_the_next_snapshot_as_well() {
         let reserve = reserve();
-        reserve.begin();
+        reserve.begin_snapshot();
         assert_eq!(left_by_journal(&reserve, Purpose::Records, 800), 360);
         reserve.set_replaced(200);
         // Of 570 bytes, the running snapshot takes 360 and frees 200. That leaves 410: the next reserve and a margin.
@@ -267,24 +267,24 @@ mod tests {
         ) {
             let (reserve, mut space, mut data) = (Reserve::default(), Space { free: 16_000, margin: 1_000 }, 1);
             reserve.set_estimate(data);
-            reserve.measure(space, 0);
+            reserve.update_budget(space, 0);
             for &(bytes, is_new, measures) in steps.iter().cycle() {
                 if reserve.shortfall() > 0 {
                     break;
                 }
                 data += if is_new { bytes } else { 0 };
                 reserve.set_estimate(data);
-                reserve.append(bytes);
+                reserve.count_appended(bytes);
                 space.free -= bytes;
                 if measures {
-                    reserve.measure(space, reserve.appended());
+                    reserve.update_budget(space, reserve.appended());
                 }
             }
             // The last record takes under 100 bytes, and adds under 115 to the reserve.
             prop_assert!(reserve.admits(space, Purpose::Records, 1_000 - 215));
             prop_assert!(!reserve.admits(space, Purpose::Records, 1_000));
             space.free += reserve.shortfall();
-            reserve.measure(space, reserve.appended());
+            reserve.update_budget(space, reserve.appended());
             prop_assert_eq!(reserve.shortfall(), 0);
         }
     }

@@ -13,8 +13,8 @@ use std::io::Read;
 use std::path::Path;
 
 use super::directory::{
-    Directory, FORMAT_FILE, check_contents, create_if_absent, file_names, is_known, lock,
-    random_id, read_format, remove_unfinished, set_aside, write_format,
+    Directory, FORMAT_FILE, check_is_new, create_if_absent, file_names, is_known, lock, random_id,
+    read_format, remove_unfinished, set_aside, write_format,
 };
 use super::error::StorageError;
 use super::frame::{BadHeader, FILE_HEADER_BYTES, FileHeader, FileKind};
@@ -42,14 +42,14 @@ impl Directory {
             drop(lock);
             return Ok((Self::open(path)?, Vec::new()));
         };
-        let found = directory_id(path)?;
+        let recovered_id = directory_id(path)?;
         remove_unfinished(path)?;
-        let id = found.map_or_else(|| random_id(path), Ok)?;
+        let id = recovered_id.map_or_else(|| random_id(path), Ok)?;
         if matches!(format_error, StorageError::Damaged { .. }) {
             set_aside(path, &[FORMAT_FILE])?;
         }
         write_format(path, id)?;
-        let from = match found {
+        let how_rebuilt = match recovered_id {
             Some(_) => "rebuilt from the other files",
             None => "rebuilt without its old contents, which no other file records",
         };
@@ -58,7 +58,7 @@ impl Directory {
             &mut skipped,
             &path.join(FORMAT_FILE),
             0,
-            format!("{}; {from}", describe(&format_error)),
+            format!("{}; {how_rebuilt}", describe(&format_error)),
         );
         Ok((Self::locked(path, id, lock), skipped))
     }
@@ -73,7 +73,7 @@ fn describe(format_error: &StorageError) -> &'static str {
 
 /// Returns the error that salvage has to repair, or `None` if the directory opens normally.
 fn format_error(path: &Path) -> Result<Option<StorageError>, StorageError> {
-    let opened = check_contents(path)
+    let opened = check_is_new(path)
         .and_then(|is_new| if is_new { Ok(()) } else { read_format(path).map(drop) });
     match opened {
         Ok(()) => Ok(None),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     /// A directory with some records in several segments.
-    fn filled() -> (tempfile::TempDir, Vec<Vec<u8>>) {
+    fn filled_directory() -> (tempfile::TempDir, Vec<Vec<u8>>) {
         let folder = tempfile::tempdir().unwrap();
         let directory = Directory::open(folder.path()).unwrap();
         let (journal, ..) = open_with(&directory, options(false)).unwrap();
@@ -156,7 +156,7 @@ mod tests {
     /// records, and keeps the damaged file.
     #[test]
     fn the_format_file_is_rebuilt() {
-        let (folder, records) = filled();
+        let (folder, records) = filled_directory();
         let id = Directory::open(folder.path()).unwrap().id();
         let path = folder.path().join(FORMAT_FILE);
         let good = fs::read(&path).unwrap();
@@ -187,7 +187,7 @@ mod tests {
     /// A foreign or newer directory is refused and left unchanged.
     #[test]
     fn a_foreign_or_newer_directory_is_not_salvaged() {
-        let (folder, _) = filled();
+        let (folder, _) = filled_directory();
         fs::remove_file(folder.path().join(FORMAT_FILE)).unwrap();
         let thesis = folder.path().join("thesis.txt");
         fs::write(&thesis, "x").unwrap();
@@ -208,7 +208,7 @@ mod tests {
     /// The loss of the last segments is reported at every start, until a snapshot has been written.
     #[test]
     fn missing_last_segments_are_reported_again_after_salvage() {
-        let (folder, records) = filled();
+        let (folder, records) = filled_directory();
         let mut names = file_names(folder.path()).unwrap();
         names.retain(|name| parse_file_number(name, "segment-").is_some());
         names.sort();
@@ -228,7 +228,7 @@ mod tests {
     /// If all journal files are missing, salvage yields an empty journal.
     #[test]
     fn a_directory_without_journal_files_is_salvaged_empty() {
-        let (folder, _) = filled();
+        let (folder, _) = filled_directory();
         for name in file_names(folder.path()).unwrap() {
             if name.starts_with("segment-") || name == "journal.blob" {
                 fs::remove_file(folder.path().join(name)).unwrap();

@@ -104,9 +104,11 @@ impl Segment {
             return Err(error);
         }
         let used = FILE_HEADER_BYTES;
-        let found = file.metadata().map_err(|source| StorageError::io("open", &path, source))?;
-        let identity =
-            (std::path::absolute(&path).unwrap_or_else(|_| path.clone()), system::file_id(&found));
+        let metadata = file.metadata().map_err(|source| StorageError::io("open", &path, source))?;
+        let identity = (
+            std::path::absolute(&path).unwrap_or_else(|_| path.clone()),
+            system::file_id(&metadata),
+        );
         Ok(Self { file, identity, path, number, salt: header.salt(), bytes, used, synced: used })
     }
 
@@ -247,49 +249,50 @@ pub(super) fn scan<E>(
     salt: Salt,
     mut visit: impl FnMut(usize, &[u8]) -> Result<(), E>,
 ) -> Result<Scan, E> {
-    let (mut at, mut frames) = (FILE_HEADER_BYTES, 0);
+    let (mut offset, mut frames) = (FILE_HEADER_BYTES, 0);
     let ending = loop {
-        match frame::read_at(file, salt, at) {
+        match frame::read_at(file, salt, offset) {
             FrameAtOffset::Frame(Kind::Data, payload) => {
-                visit(at, payload)?;
-                at += FRAME_HEADER_BYTES + payload.len();
+                visit(offset, payload)?;
+                offset += FRAME_HEADER_BYTES + payload.len();
                 frames += 1;
             }
             FrameAtOffset::Frame(kind @ (Kind::Rotated | Kind::Closed), _) => {
-                at += FRAME_HEADER_BYTES;
+                offset += FRAME_HEADER_BYTES;
                 break Ending::Ended(kind);
             }
             FrameAtOffset::Frame(Kind::Footer | Kind::About, _) => {
                 break Ending::Damaged("invalid record type for a segment");
             }
             FrameAtOffset::End => {
-                break classify_tail(file, salt, at, "an expected record is missing");
+                break classify_tail(file, salt, offset, "an expected record is missing");
             }
-            FrameAtOffset::Bad(what) => break classify_tail(file, salt, at, what),
+            FrameAtOffset::Bad(what) => break classify_tail(file, salt, offset, what),
         }
     };
     Ok(Scan { frames, at, ending })
 }
 
-/// Whether a segment whose records stop at `at` without an end marker was truncated from outside, as by an interrupted
+/// Whether a segment whose records stop at `records_end` without an end marker was truncated from outside, as by an interrupted
 /// copy. Synced records may then be missing.
 ///
 /// The writer also truncates a segment when it finishes it. A power failure at that moment can leave a file that is
 /// exactly long enough for the end marker, but lacks it. No record is lost then, so that case does not count.
-pub(super) fn is_truncated(file: &[u8], header: &FileHeader, at: usize) -> bool {
-    let lacks_only_marker = file.len() == at + END_BYTES
-        && frame::find_header(file, header.salt(), at, |_| true).is_none();
+pub(super) fn is_truncated(file: &[u8], header: &FileHeader, records_end: usize) -> bool {
+    let lacks_only_marker = file.len() == records_end + END_BYTES
+        && frame::find_header(file, header.salt(), records_end, |_| true).is_none();
     (file.len() as u64) < header.length && !lacks_only_marker
 }
 
-/// Classifies the end of a segment that has no valid frame at `at`.
-fn classify_tail(file: &[u8], salt: Salt, at: usize, what: &'static str) -> Ending {
-    let rest = file.get(at..).unwrap_or_default();
+/// Classifies the end of a segment that has no valid frame at `offset`.
+fn classify_tail(file: &[u8], salt: Salt, offset: usize, what: &'static str) -> Ending {
+    let rest = file.get(offset..).unwrap_or_default();
     if is_zero(rest) {
         return Ending::Open;
     }
     // If a later frame says that the file was synced beyond this offset, a durable record is lost.
-    let later_frame = frame::find_header(file, salt, at + 1, |header| header.synced as usize > at);
+    let later_frame =
+        frame::find_header(file, salt, offset + 1, |header| header.synced as usize > offset);
     if later_frame.is_some() { Ending::Damaged(what) } else { Ending::Torn }
 }
 

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use crc32c::crc32c;
 
 use super::directory::{
-    create_private, file_names, set_aside, sync_directory, with_new_suffix, write_mark,
+    create_private, file_names, set_aside, sync_directory, with_new_suffix, write_required_segment,
 };
 use super::error::{Rejected, Stopped, StorageError};
 use super::frame::{
@@ -117,7 +117,7 @@ impl SnapshotWriter {
     /// file cannot be written. The old files are unchanged then.
     pub fn finish(mut self) -> Result<Snapshot, StorageError> {
         self.flush()?;
-        self.journal.wait_written(self.journal.appended(), self.gaps)?;
+        self.journal.sync_without_new_gap(self.journal.appended(), self.gaps)?;
         let footer = [self.frames.to_le_bytes(), self.offset.to_le_bytes()].concat();
         self.push(Kind::Footer, &footer);
         self.flush()?;
@@ -161,7 +161,7 @@ impl Drop for SnapshotWriter {
             // If it cannot be removed now, it is removed at the next start.
             let _ = fs::remove_file(&self.temporary);
         }
-        self.journal.snapshot_ended();
+        self.journal.mark_snapshot_ended();
     }
 }
 
@@ -174,7 +174,7 @@ impl Journal {
     /// When a snapshot is already running, when the journal accepts no records at present, or when the file cannot be
     /// created.
     pub fn begin_snapshot(&self) -> Result<SnapshotWriter, StorageError> {
-        self.snapshot_begun()?;
+        self.mark_snapshot_running()?;
         let begun = self.rotate().map_err(StorageError::from).and_then(|(number, gaps)| {
             let path = self.directory().path();
             let bytes = |name: &String| path.join(name).metadata().map_or(0, |file| file.len());
@@ -185,17 +185,17 @@ impl Journal {
             SnapshotWriter::create(self.unguarded(), number, gaps)
         });
         if begun.is_err() {
-            self.snapshot_ended();
+            self.mark_snapshot_ended();
         }
         begun
     }
 
     /// Syncs all records up to `position`, and waits for that. Fails if any record was discarded since the gap count
     /// was `gaps`.
-    fn wait_written(&self, position: Position, gaps: u64) -> Result<(), StorageError> {
+    fn sync_without_new_gap(&self, position: Position, gaps: u64) -> Result<(), StorageError> {
         self.sync_now();
-        match self.wait_until_written(position) {
-            Ok(now) if now == gaps => Ok(()),
+        match self.wait_until_synced(position) {
+            Ok(gaps_now) if gaps_now == gaps => Ok(()),
             Ok(_) | Err(Stopped::Full { .. }) => Err(StorageError::SnapshotOvertaken),
             Err(stopped) => Err(stopped.into()),
         }
@@ -209,21 +209,21 @@ impl Journal {
         // After a salvage, keep the damaged files for the operator. `journal.blob` may still require one of them, so
         // update it first.
         if self.shared.queue.lock().salvaged {
-            write_mark(path, number)?;
+            write_required_segment(path, number)?;
             let names: Vec<&str> = names.keys().map(String::as_str).collect();
             set_aside(path, &names)?;
         }
         for (name, segment) in names {
             let removed = fs::remove_file(path.join(name));
             // A file that cannot be removed now is obsolete, and the next start removes it.
-            let gone =
+            let is_gone =
                 removed.map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |()| true);
-            if let Some(segment) = segment.filter(|_| gone) {
+            if let Some(segment) = segment.filter(|_| is_gone) {
                 self.shared.counters.remove_segment(segment);
             }
         }
         self.shared.queue.lock().salvaged = false;
-        self.reopen(gaps);
+        self.report_snapshot_finished(gaps);
         Ok(())
     }
 }
@@ -232,10 +232,10 @@ impl Journal {
 fn replaced_files(path: &Path, number: u64) -> Result<BTreeMap<String, Option<u64>>, StorageError> {
     let mut names = BTreeMap::new();
     for name in file_names(path)? {
-        let of_segment = parse_file_number(&name, "segment-").filter(|it| *it < number);
-        let of_snapshot = parse_file_number(&name, "snapshot-").filter(|it| *it != number);
-        if of_segment.is_some() || of_snapshot.is_some() {
-            names.insert(name, of_segment);
+        let older_segment = parse_file_number(&name, "segment-").filter(|it| *it < number);
+        let other_snapshot = parse_file_number(&name, "snapshot-").filter(|it| *it != number);
+        if older_segment.is_some() || other_snapshot.is_some() {
+            names.insert(name, older_segment);
         }
     }
     Ok(names)
@@ -285,37 +285,39 @@ pub(super) fn read_snapshot(
     }
     window.skip(FILE_HEADER_BYTES);
     loop {
-        let at = window.offset();
-        match next_piece(&mut window, salt).map_err(io_error)? {
-            Piece::Data(length) => {
+        let offset = window.offset();
+        match next_item(&mut window, salt).map_err(io_error)? {
+            Item::Data(length) => {
                 let frame = window.peek(length).map_err(io_error)?;
                 let visited = visit(frame.get(FRAME_HEADER_BYTES..).unwrap_or_default());
                 window.skip(length);
                 match visited {
                     Ok(()) => found.frames += 1,
                     Err(reason) if salvage => {
-                        record_skipped(&mut found.skipped, path, at, reason.to_string());
+                        record_skipped(&mut found.skipped, path, offset, reason.to_string());
                     }
                     Err(reason) => {
                         let path = path.to_owned();
-                        return Err(StorageError::Rejected { path, offset: at, reason });
+                        return Err(StorageError::Rejected { path, offset: offset, reason });
                     }
                 }
                 progress(length as u64);
             }
-            Piece::Footer { frames, bytes } if salvage || (frames, bytes) == (found.frames, at) => {
+            Item::Footer { frames, bytes }
+                if salvage || (frames, bytes) == (found.frames, offset) =>
+            {
                 return Ok(found);
             }
-            Piece::Footer { .. } => {
+            Item::Footer { .. } => {
                 let what = "the record count does not match the snapshot's trailer";
-                return Err(StorageError::Damaged { path: path.to_owned(), offset: at, what });
+                return Err(StorageError::Damaged { path: path.to_owned(), offset: offset, what });
             }
-            Piece::Bad(what) if !salvage => {
-                return Err(StorageError::Damaged { path: path.to_owned(), offset: at, what });
+            Item::Bad(what) if !salvage => {
+                return Err(StorageError::Damaged { path: path.to_owned(), offset: offset, what });
             }
-            Piece::Bad(what) => {
-                record_skipped(&mut found.skipped, path, at, what.to_owned());
-                if !find_piece(&mut window, salt).map_err(io_error)? {
+            Item::Bad(what) => {
+                record_skipped(&mut found.skipped, path, offset, what.to_owned());
+                if !skip_to_next_frame(&mut window, salt).map_err(io_error)? {
                     return Ok(found);
                 }
             }
@@ -324,7 +326,7 @@ pub(super) fn read_snapshot(
 }
 
 /// The next item in a snapshot file.
-enum Piece {
+enum Item {
     /// A valid data frame of this length, header included.
     Data(usize),
     /// The footer, with the numbers of frames and bytes before it.
@@ -334,44 +336,44 @@ enum Piece {
 }
 
 /// Checks the frame at the window's offset. Consumes only a footer; the caller consumes a data frame.
-fn next_piece(window: &mut Window, salt: Salt) -> io::Result<Piece> {
-    let at = window.offset();
+fn next_item(window: &mut Window, salt: Salt) -> io::Result<Item> {
+    let offset = window.offset();
     let start = window.peek(FRAME_HEADER_BYTES)?;
     if start.is_empty() {
-        return Ok(Piece::Bad("the file ends before the snapshot's trailer"));
+        return Ok(Item::Bad("the file ends before the snapshot's trailer"));
     }
-    let Some(header) = frame::header_at(start, salt, at) else {
-        return Ok(Piece::Bad("no valid record begins here"));
+    let Some(header) = frame::header_at(start, salt, offset) else {
+        return Ok(Item::Bad("no valid record begins here"));
     };
     let length = FRAME_HEADER_BYTES + header.length;
     let frame = window.peek(length)?;
     let Some(payload) = frame.get(FRAME_HEADER_BYTES..length) else {
-        return Ok(Piece::Bad("the file ends inside the record that begins here"));
+        return Ok(Item::Bad("the file ends inside the record that begins here"));
     };
     if crc32c(payload) != header.payload_crc {
-        return Ok(Piece::Bad("the record that begins here has a wrong checksum"));
+        return Ok(Item::Bad("the record that begins here has a wrong checksum"));
     }
     match (header.kind, payload.split_first_chunk::<8>()) {
-        (Kind::Data, _) => Ok(Piece::Data(length)),
+        (Kind::Data, _) => Ok(Item::Data(length)),
         (Kind::Footer, Some((frames, bytes))) => {
             let bytes = bytes.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
             let frames = u64::from_le_bytes(*frames);
             window.skip(length);
             if !window.peek(1)?.is_empty() {
-                return Ok(Piece::Bad("unexpected data after the snapshot's trailer"));
+                return Ok(Item::Bad("unexpected data after the snapshot's trailer"));
             }
-            Ok(Piece::Footer { frames, bytes })
+            Ok(Item::Footer { frames, bytes })
         }
-        _ => Ok(Piece::Bad("invalid record type for a snapshot")),
+        _ => Ok(Item::Bad("invalid record type for a snapshot")),
     }
 }
 
 /// Advances to the next valid frame header. Returns `false` if there is none.
-fn find_piece(window: &mut Window, salt: Salt) -> io::Result<bool> {
+fn skip_to_next_frame(window: &mut Window, salt: Salt) -> io::Result<bool> {
     while !window.peek(1)?.is_empty() {
         window.skip(1);
-        let at = window.offset();
-        if frame::header_at(window.peek(FRAME_HEADER_BYTES)?, salt, at).is_some() {
+        let offset = window.offset();
+        if frame::header_at(window.peek(FRAME_HEADER_BYTES)?, salt, offset).is_some() {
             return Ok(true);
         }
     }

@@ -37,15 +37,15 @@ fn open(directory: &Directory) -> (Journal, Recovery, Vec<Vec<u8>>) {
 }
 
 /// Creates a data directory inside a temporary folder, which can also hold copies of it.
-pub(super) fn fresh() -> (tempfile::TempDir, Directory) {
+pub(super) fn temp_directory() -> (tempfile::TempDir, Directory) {
     let folder = tempfile::tempdir().unwrap();
     let directory = Directory::open(folder.path().join("live")).unwrap();
     (folder, directory)
 }
 
-/// Like `fresh`, and opens the journal.
-fn started() -> (tempfile::TempDir, Directory, Journal) {
-    let (folder, directory) = fresh();
+/// Like `temp_directory`, and opens the journal.
+fn temp_journal() -> (tempfile::TempDir, Directory, Journal) {
+    let (folder, directory) = temp_directory();
     let (journal, ..) = open(&directory);
     (folder, directory, journal)
 }
@@ -99,8 +99,8 @@ fn copy(from: &Path, to: &Path) {
 /// Records of any length are recovered in order after each of several graceful restarts. A restart without writes adds
 /// no files.
 #[test]
-fn appended_closed_and_read_back() {
-    let (_folder, directory) = fresh();
+fn records_are_recovered_after_graceful_restarts() {
+    let (_folder, directory) = temp_directory();
     let mut expected: Vec<Vec<u8>> = Vec::new();
     for round in 0..4_usize {
         let (journal, recovery, records) = open(&directory);
@@ -133,7 +133,7 @@ fn appended_closed_and_read_back() {
 /// A directory's journal can be opened again only after it was closed.
 #[test]
 fn a_journal_cannot_be_opened_twice() {
-    let (_folder, directory, journal) = started();
+    let (_folder, directory, journal) = temp_journal();
     let error = open_with(&directory, small_segments(Sync::Always)).unwrap_err();
     assert!(matches!(error, StorageError::JournalOpen { .. }));
     drop(journal);
@@ -142,8 +142,8 @@ fn a_journal_cannot_be_opened_twice() {
 
 /// A record of the maximum size, which exceeds a usual segment, is recovered.
 #[test]
-fn the_longest_record() {
-    let (_folder, directory, journal) = started();
+fn the_longest_record_is_recovered() {
+    let (_folder, directory, journal) = temp_journal();
     journal.append(b"before");
     let mut record = vec![1; PAYLOAD_BYTES_MAX];
     record[PAYLOAD_BYTES_MAX / 2] = 7;
@@ -160,7 +160,7 @@ fn the_longest_record() {
 /// The records of many threads all become durable, in fewer syncs than records. The callback gets increasing positions.
 #[test]
 fn many_writers_share_syncs() {
-    let (_folder, directory) = fresh();
+    let (_folder, directory) = temp_directory();
     let reported = Arc::new(Mutex::new(Vec::new()));
     let callback_log = Arc::clone(&reported);
     let on_durable: OnDurable = Box::new(move |position| callback_log.lock().push(position));
@@ -186,15 +186,16 @@ fn many_writers_share_syncs() {
     assert_eq!(reported.last(), Some(&Position(400)));
     let (_, _, records) = open(&directory);
     for writer in 0..8_u8 {
-        let own: Vec<u8> = records.iter().filter(|it| it[0] == writer).map(|it| it[1]).collect();
+        let own: Vec<u8> =
+            records.iter().filter(|record| record[0] == writer).map(|record| record[1]).collect();
         assert_eq!(own, (0..50).collect::<Vec<u8>>());
     }
 }
 
 /// With an interval, records reach the operating system promptly, but are synced only after the interval or on request.
 #[test]
-fn synced_at_intervals() {
-    let (folder, directory) = fresh();
+fn records_are_synced_after_the_interval_or_on_request() {
+    let (folder, directory) = temp_directory();
     let long = Duration::from_secs(3600);
     let (journal, ..) = open_with(&directory, small_segments(Sync::Interval(long))).unwrap();
     let first = journal.append(b"one");
@@ -223,7 +224,7 @@ fn synced_at_intervals() {
 /// A torn tail is truncated permanently, and new records follow the intact ones.
 #[test]
 fn a_torn_tail_is_truncated() {
-    let (folder, live, journal) = started();
+    let (folder, live, journal) = temp_journal();
     for text in ["one", "two"] {
         within_deadline(journal.synced(journal.append(text.as_bytes()))).unwrap();
     }
@@ -248,7 +249,7 @@ fn a_torn_tail_is_truncated() {
 /// A snapshot replaces the earlier records. Records appended while it was written are replayed after it.
 #[test]
 fn a_snapshot_replaces_segments() {
-    let (_folder, directory, journal) = started();
+    let (_folder, directory, journal) = temp_journal();
     for _ in 0..100 {
         journal.append(&[b'x'; 1000]);
     }
@@ -279,7 +280,7 @@ fn a_snapshot_replaces_segments() {
 /// A snapshot that is dropped, or interrupted by a crash, has no effect.
 #[test]
 fn an_unfinished_snapshot_has_no_effect() {
-    let (folder, live, journal) = started();
+    let (folder, live, journal) = temp_journal();
     journal.append(b"one");
     let mut snapshot = journal.begin_snapshot().unwrap();
     snapshot.write(&vec![1; 3 << 20]).unwrap();
@@ -304,7 +305,7 @@ fn an_unfinished_snapshot_has_no_effect() {
 /// or falls back to the old files if the new one is damaged.
 #[test]
 fn a_crash_before_old_files_are_removed_is_recovered() {
-    let (folder, live, journal) = started();
+    let (folder, live, journal) = temp_journal();
     journal.append(b"one");
     let mut snapshot = journal.begin_snapshot().unwrap();
     snapshot.write(b"state 1").unwrap();
@@ -340,7 +341,7 @@ fn a_crash_before_old_files_are_removed_is_recovered() {
 /// complete. The old files are then set aside, and a normal start works again.
 #[test]
 fn damage_is_salvaged() {
-    let (_folder, directory, journal) = started();
+    let (_folder, directory, journal) = temp_journal();
     for text in ["one", "two", "three"] {
         journal.append(text.as_bytes());
     }
@@ -350,13 +351,13 @@ fn damage_is_salvaged() {
     let at = bytes.windows(3).position(|window| window == b"two").unwrap();
     bytes[at] ^= 1;
     fs::write(&path, bytes).unwrap();
-    let damage = |error: StorageError| match error {
+    let is_that_damage = |error: StorageError| match error {
         StorageError::Damaged { path: named, offset, .. } => {
             named == path && offset == at as u64 - 16
         }
         _ => false,
     };
-    assert!(damage(open_with(&directory, small_segments(Sync::Always)).unwrap_err()));
+    assert!(is_that_damage(open_with(&directory, small_segments(Sync::Always)).unwrap_err()));
 
     let salvage = || JournalOptions { salvage: true, ..small_segments(Sync::Always) };
     let (journal, recovery, records) = open_with(&directory, salvage()).unwrap();
@@ -369,7 +370,7 @@ fn damage_is_salvaged() {
     assert_eq!(journal.durable(), Position(0));
     drop(journal);
     // Without a snapshot nothing has changed.
-    assert!(damage(open_with(&directory, small_segments(Sync::Always)).unwrap_err()));
+    assert!(is_that_damage(open_with(&directory, small_segments(Sync::Always)).unwrap_err()));
 
     let (journal, _, records) = open_with(&directory, salvage()).unwrap();
     assert_eq!(texts(&records), ["one", "three", "four"]);
@@ -391,8 +392,8 @@ fn damage_is_salvaged() {
 
 /// A record that the caller rejects is reported with its offset, and stays in the journal.
 #[test]
-fn a_record_that_is_rejected() {
-    let (_folder, directory, journal) = started();
+fn a_rejected_record_is_reported_and_kept() {
+    let (_folder, directory, journal) = temp_journal();
     journal.append(b"from the future");
     drop(journal);
     let mut visit = |_: RecoveredFrame<'_>| Err(Rejected("kind 77".to_owned()));
@@ -406,7 +407,7 @@ fn a_record_that_is_rejected() {
 /// Recovery progress increases until it reaches the total.
 #[test]
 fn recovery_reports_progress() {
-    let (_folder, directory, journal) = started();
+    let (_folder, directory, journal) = temp_journal();
     let mut snapshot = journal.begin_snapshot().unwrap();
     for _ in 0..5 {
         snapshot.write(&[0; 1 << 20]).unwrap();
@@ -430,7 +431,7 @@ fn recovery_reports_progress() {
 #[test]
 #[cfg_attr(windows, ignore = "deletes a directory with open files")]
 fn a_disk_failure_is_permanent() {
-    let (_folder, directory, journal) = started();
+    let (_folder, directory, journal) = temp_journal();
     within_deadline(journal.synced(journal.append(b"kept"))).unwrap();
     fs::remove_dir_all(directory.path()).unwrap();
     let mut last = Position(0);

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::directory::{JournalClaim, write_mark};
+use super::directory::{JournalClaim, write_required_segment};
 use super::error::{Stopped, StorageError, is_out_of_space};
 use super::frame::{self, Kind};
 use super::journal::{
@@ -65,7 +65,7 @@ struct Work {
     sync: bool,
     rotate: bool,
     /// Set if a snapshot has been completed, to the number of gaps at its start.
-    covered: Option<u64>,
+    snapshot_done_at_gap_count: Option<u64>,
     stop: bool,
 }
 
@@ -80,7 +80,7 @@ struct Writer {
     /// The number of the segment to create while `segment` is `None`.
     next: u64,
     /// Whether `journal.blob`, which names a segment that must exist, has yet to be updated for this run.
-    is_mark_pending: bool,
+    must_update_journal_blob: bool,
     /// Whether records have been discarded that no snapshot covers.
     has_gap: bool,
     /// The position of the last record written to a segment.
@@ -115,7 +115,7 @@ pub(super) fn start(
         next,
         // A salvage leaves `journal.blob` unchanged: until a snapshot is complete, recovery must still depend on the
         // old files, and not on this segment.
-        is_mark_pending: !options.salvage,
+        must_update_journal_blob: !options.salvage,
         has_gap: options.salvage,
         written: 0,
         synced: 0,
@@ -159,7 +159,7 @@ impl Writer {
     fn run(mut self) {
         let _guard = FailOnPanic(Arc::clone(&self.shared));
         loop {
-            let work = self.wait();
+            let work = self.wait_for_work();
             let stop = work.stop;
             self.perform(work);
             if stop {
@@ -171,7 +171,7 @@ impl Writer {
     // --- waiting --------------------------------------------------------------------------------
 
     /// Sleeps until there is something to do.
-    fn wait(&mut self) -> Work {
+    fn wait_for_work(&mut self) -> Work {
         let shared = Arc::clone(&self.shared);
         let mut queue = shared.queue.lock();
         loop {
@@ -194,7 +194,7 @@ impl Writer {
     }
 
     /// Returns when the unsynced records must be synced, if there are any.
-    fn sync_at(&self) -> Option<Instant> {
+    fn next_sync_at(&self) -> Option<Instant> {
         match self.sync {
             Sync::Always => self.dirty_since,
             Sync::Interval(interval) => self.dirty_since.map(|since| since + interval),
@@ -207,7 +207,7 @@ impl Writer {
         if queue.chunks.is_empty() {
             self.batch_until = self.batch_until.filter(|until| now < *until);
         }
-        let write = match self.sync {
+        let is_write_due = match self.sync {
             _ if queue.chunks.is_empty() => false,
             Sync::Always => true,
             Sync::Interval(_) => {
@@ -215,9 +215,12 @@ impl Writer {
                 now >= until || queue.bytes >= WRITE_BATCH_BYTES
             }
         };
-        let is_requested = queue.stop || queue.rotate || queue.sync_now || queue.covered.is_some();
-        let retry = self.retry_at.is_some_and(|at| now >= at);
-        if !(sync || write || is_requested || retry) {
+        let is_requested = queue.stop
+            || queue.rotate
+            || queue.sync_now
+            || queue.snapshot_done_at_gap_count.is_some();
+        let is_retry_due = self.retry_at.is_some_and(|at| now >= at);
+        if !(sync || is_write_due || is_requested || is_retry_due) {
             return None;
         }
         // Open the next batching window now, so that under steady load no append has to wake this thread.
@@ -228,7 +231,7 @@ impl Writer {
             bytes: queue.bytes,
             sync: sync || sync_now || self.sync == Sync::Always,
             rotate: std::mem::take(&mut queue.rotate),
-            covered: queue.covered,
+            snapshot_done_at_gap_count: queue.snapshot_done_at_gap_count,
             stop: queue.stop,
         })
     }
@@ -249,7 +252,7 @@ impl Writer {
                 self.stop_accepting(failure);
             }
         }
-        if let Some(gaps) = work.covered {
+        if let Some(gaps) = work.snapshot_done_at_gap_count {
             self.on_snapshot_finished(gaps);
         }
         if work.rotate {
@@ -314,7 +317,7 @@ impl Writer {
                     segment.path.display()
                 ));
             }
-            self.publish();
+            self.publish_synced();
         }
         JournalWriteFailure::NoRoom(text)
     }
@@ -329,15 +332,15 @@ impl Writer {
             JournalWriteFailure::Failed(format!("cannot sync {}: {error}", segment.path.display()))
         })?;
         self.shared.counters.record_sync(began.elapsed());
-        self.publish();
+        self.publish_synced();
         Ok(())
     }
 
     /// Publishes the synced position, which counts as durable unless there is a gap.
-    fn publish(&mut self) {
+    fn publish_synced(&mut self) {
         self.synced = self.written;
         // `shared.synced` advances even after a gap, because a snapshot waits for it.
-        self.shared.written.store(self.synced, Ordering::Release);
+        self.shared.synced.store(self.synced, Ordering::Release);
         if !self.has_gap {
             self.shared.durable.store(self.synced, Ordering::Release);
         }
@@ -353,13 +356,13 @@ impl Writer {
         let Some(segment) = &mut self.segment else { return Ok(()) };
         let bytes = frame_bytes + SEGMENT_OVERHEAD_BYTES;
         let next = self.preparer.take(segment.number + 1, bytes, purpose)?;
-        let ended = segment.finalize(Kind::Rotated).map_err(|error| {
+        let final_length = segment.finalize(Kind::Rotated).map_err(|error| {
             JournalWriteFailure::Failed(format!(
                 "cannot finalize {}: {error}",
                 segment.path.display()
             ))
         })?;
-        self.shared.counters.set_segment_length(segment.number, ended);
+        self.shared.counters.set_segment_length(segment.number, final_length);
         self.shared.counters.set_segment_length(next.number, next.bytes);
         self.segment = Some(next);
         self.shared.segment_begun.notify(usize::MAX);
@@ -402,9 +405,9 @@ impl Writer {
         let directory = &self.shared.directory;
         let segment = Segment::create(directory, self.next, bytes, after_gap)?;
         self.shared.counters.set_segment_length(segment.number, segment.bytes);
-        if self.is_mark_pending {
-            write_mark(directory.path(), self.next)?;
-            self.is_mark_pending = false;
+        if self.must_update_journal_blob {
+            write_required_segment(directory.path(), self.next)?;
+            self.must_update_journal_blob = false;
         }
         self.segment = Some(segment);
         Ok(())
@@ -455,19 +458,19 @@ impl Writer {
     /// journal itself may be what fills the disk, and with any segment a snapshot can start and replace the journal.
     fn retry_after_full(&mut self) {
         let shared = Arc::clone(&self.shared);
-        let lost = |written: u64| shared.queue.lock().appended != written;
-        let after_gap = self.has_gap || lost(self.written);
-        let (least, usual) = (SEGMENT_OVERHEAD_BYTES, self.segment_bytes);
+        let has_discarded_since = |written: u64| shared.queue.lock().appended != written;
+        let after_gap = self.has_gap || has_discarded_since(self.written);
+        let (bytes_min, usual) = (SEGMENT_OVERHEAD_BYTES, self.segment_bytes);
         let length =
-            segment_length(&shared.directory, self.next, Purpose::CatchingUp, least, usual);
-        let begun = length.and_then(|bytes| match self.open_segment(bytes, after_gap) {
+            segment_length(&shared.directory, self.next, Purpose::CatchingUp, bytes_min, usual);
+        let opened = length.and_then(|bytes| match self.open_segment(bytes, after_gap) {
             // A quota can be lower than the free space.
             Err(error) if error.is_no_room() => {
                 self.open_segment(usual / SHORT_SEGMENT_DIVISOR, after_gap)
             }
-            begun => begun,
+            opened => opened,
         });
-        match begun {
+        match opened {
             Ok(()) => {}
             Err(error) if error.is_no_room() => {
                 self.retry_at = Some(Instant::now() + SPACE_RETRY_INTERVAL);
@@ -491,7 +494,7 @@ impl Writer {
         self.has_gap = after_gap;
         self.written = queue.appended;
         self.synced = self.written;
-        self.shared.written.store(self.synced, Ordering::Release);
+        self.shared.synced.store(self.synced, Ordering::Release);
         queue.state = if after_gap { State::CatchingUp } else { State::Open };
         drop(queue);
         self.shared.notify_state();
@@ -500,7 +503,7 @@ impl Writer {
     /// Handles a completed snapshot that began at this gap count. Reopens the journal if no gap has occurred since.
     fn on_snapshot_finished(&mut self, gaps: u64) {
         let mut queue = self.shared.queue.lock();
-        queue.covered = None;
+        queue.snapshot_done_at_gap_count = None;
         let caught_up = queue.state == State::CatchingUp && queue.gaps == gaps;
         if caught_up {
             queue.state = State::Open;
@@ -515,15 +518,16 @@ impl Writer {
     }
 
     fn close(&mut self) {
-        let ended = self.segment.take().map(|mut segment| {
-            let ended = segment.finalize(Kind::Closed);
-            if let Ok(bytes) = ended {
+        let finalized = self.segment.take().map(|mut segment| {
+            let finalized = segment.finalize(Kind::Closed);
+            if let Ok(bytes) = finalized {
                 self.shared.counters.set_segment_length(segment.number, bytes);
             }
-            ended.map_err(|error| format!("cannot finalize {}: {error}", segment.path.display()))
+            finalized
+                .map_err(|error| format!("cannot finalize {}: {error}", segment.path.display()))
         });
         let mut queue = self.shared.queue.lock();
-        match ended {
+        match finalized {
             Some(Err(reason)) => queue.state = State::Failed { reason },
             _ if matches!(queue.state, State::Failed { .. }) => {}
             _ => queue.state = State::Closed,
