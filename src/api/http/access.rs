@@ -76,7 +76,8 @@ impl HttpAccess {
         request: &Request<B>,
         is_local: impl Fn() -> bool,
     ) -> bool {
-        self.check_route_class(request, true, is_local).is_ok()
+        let is_admin_route = true;
+        self.check_route_class(request, is_admin_route, is_local).is_ok()
     }
 
     /// Applies the rules for admin routes or those for status routes, whatever the request's path.

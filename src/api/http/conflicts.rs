@@ -35,8 +35,8 @@ pub(super) async fn answer(
     caller: &Caller,
     request: Request<Incoming>,
 ) -> ActionResult {
-    let (cluster, clears) =
-        (&caller.shared.dashboard.cluster, request.uri().path() == "/conflicts/clear");
+    let cluster = &caller.shared.dashboard.cluster;
+    let clears = request.uri().path() == "/conflicts/clear";
     let Selection { key, database, shorten } = match *request.method() {
         Method::POST => action::read_json(request.into_body()).await?,
         _ if request.uri().query().is_some() => {
@@ -52,13 +52,14 @@ pub(super) async fn answer(
     // Records hold a key's stored name, which encodes its database.
     let key = key.map(|name| Key::from(&*database.stored(&name)));
     if clears {
-        let unanswered = unanswered(cluster.clear_conflicts(key).await);
+        let unanswered = unanswered_to_json(cluster.clear_conflicts(key).await);
         return Ok(response::json(StatusCode::OK, &json!({ "unanswered": unanswered })));
     }
     let Some(permit) = caller.shared.download_permit() else { return Ok(too_many_downloads()) };
     let found =
         cluster.conflicts(&RecordsQuery { key, shortens: shorten, ..RecordsQuery::ALL }).await;
-    let (dropped, unanswered) = (found.dropped, unanswered(found.unanswered));
+    // `dropped` counts older records that a member has discarded for lack of room.
+    let (dropped, unanswered) = (found.dropped, unanswered_to_json(found.unanswered));
     let begin = format!(r#"{{"dropped":{dropped},"unanswered":{unanswered},"conflicts":["#);
     let lines = found.list.into_iter().enumerate();
     let lines = lines.map(|(index, conflict)| {

@@ -41,6 +41,19 @@ const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
 /// The maximum size of a request's head.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
+/// The pause after a failed `accept`.
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// HTTP's share of the file descriptors that are withheld from Redis clients is one in this many.
+const RESERVED_FILES_DIVISOR: usize = 4;
+
+/// HTTP may borrow one in this many of the file descriptors that are meant for Redis clients.
+const BORROWED_FILES_DIVISOR: usize = 8;
+
+/// At most one connection is being refused for this many that may be open, because a refusal takes a file descriptor
+/// too.
+const CONNECTIONS_PER_REFUSAL: usize = 4;
+
 /// Accepts connections until the listener closes.
 pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared>) {
     loop {
@@ -58,22 +71,25 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
             Err(error) => {
                 // The process is probably out of file descriptors. Wait for other connections to close.
                 log::warn!("http: cannot accept a connection: {error}");
-                task::sleep(Duration::from_millis(100)).await;
+                task::sleep(ACCEPT_RETRY_INTERVAL).await;
                 continue;
             }
         };
         // Beyond its own reserve, HTTP may borrow a few of the file descriptors that Redis clients leave unused.
-        let reserved = system::reserved_files() / 4;
+        let reserved = system::reserved_files() / RESERVED_FILES_DIVISOR;
         let is_reserve_used = shared.open.load(Ordering::Acquire) >= reserved;
-        let file = is_reserve_used.then(ClientFile::take).flatten();
-        let borrowed = if file.is_some() { system::client_files() / 8 } else { 0 };
+        let borrowed_file = is_reserve_used.then(ClientFile::take).flatten();
+        let borrowed = if borrowed_file.is_some() {
+            system::client_files() / BORROWED_FILES_DIVISOR
+        } else {
+            0
+        };
         let limit = CONNECTIONS_MAX.min(reserved + borrowed);
         let permit = HttpPermit::try_acquire(&shared.open, limit)
             .or_else(|| shared.evict_idle().then(|| HttpPermit::acquire_over_limit(&shared.open)));
         let Some(permit) = permit else {
-            if let Some(permit) =
-                HttpPermit::try_acquire(&shared.refusals, REFUSALS_MAX.min(limit / 4))
-            {
+            let refusals_max = REFUSALS_MAX.min(limit / CONNECTIONS_PER_REFUSAL);
+            if let Some(permit) = HttpPermit::try_acquire(&shared.refusals, refusals_max) {
                 task::spawn(async move {
                     // Give up on a client that does not read the response.
                     let _ = timeout(REFUSAL_TIME_MAX, refuse(stream, limit)).await;

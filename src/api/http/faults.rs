@@ -47,7 +47,7 @@ async fn apply_request(cluster: &Cluster, request: Request<Incoming>) -> ActionR
     let (head, body) = request.into_parts();
     match head.uri.path() {
         _ if head.method != Method::POST => {}
-        "/links" => change(cluster, action::read_json(body).await?).await?,
+        "/links" => change_links(cluster, action::read_json(body).await?).await?,
         "/links/heal" => drop(cluster.heal().await?),
         path => {
             let peer = cluster.find(&action::read_json::<Target>(body).await?.peer)?.id;
@@ -57,7 +57,7 @@ async fn apply_request(cluster: &Cluster, request: Request<Incoming>) -> ActionR
     Ok(json(StatusCode::OK, &faults_to_json(cluster).await))
 }
 
-async fn change(cluster: &Cluster, change: Change) -> Result<(), Failure> {
+async fn change_links(cluster: &Cluster, change: Change) -> Result<(), Failure> {
     let latency = change.latency_ms.map(|ms| Duration::try_from_secs_f64(ms / 1e3)).transpose();
     let latency = latency.map_err(|_| {
         Failure::new(StatusCode::BAD_REQUEST, "latency_ms must be between 0 and 2000")

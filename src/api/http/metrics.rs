@@ -201,7 +201,7 @@ fn write_counters(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
     out.counters(&totals)
 }
 
-fn storage(storage: &StorageStatus, out: &mut MetricWriter<'_>) -> fmt::Result {
+fn write_storage(storage: &StorageStatus, out: &mut MetricWriter<'_>) -> fmt::Result {
     let gauges = [
         ("disk_bytes", "Bytes in the data directory.", storage.disk_bytes as f64),
         ("pending_bytes", "Bytes that wait to be written.", storage.pending_bytes as f64),

@@ -153,7 +153,7 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
         "/ready" => ready(node).await,
         "/status" => super::status::answer(node),
         "/members" => json(StatusCode::OK, &node.members()),
-        "/shards" => match within(query.or(Some("within=0s"))) {
+        "/shards" => match parse_within(query.or(Some("within=0s"))) {
             Ok(within) => super::shards::answer(node, within).await,
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
@@ -183,7 +183,7 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
         "/metrics" => metrics::answer(node, request.headers()),
-        "/agreement" => match within(query) {
+        "/agreement" => match parse_within(query) {
             Ok(within) => agreement(node, within).await,
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
@@ -351,6 +351,8 @@ async fn agreement(node: &Node, within: Duration) -> Response<Body> {
     }
     let agreement = node.agreement(Instant::now() + within).await;
     let mut unreachable = node.members();
+    // Keep the peers that did not answer with their summary (`holds`), and those that were not asked because they are
+    // down.
     unreachable.retain(|member| {
         let peer_report = agreement.theirs.iter().find(|it| it.node.to_string() == member.node);
         peer_report

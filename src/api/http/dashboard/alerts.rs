@@ -45,13 +45,17 @@ pub(super) struct Divergence {
 impl Divergence {
     /// Updates the tracker, and returns the members that have diverged for at least [`DIVERGENCE_TIME`].
     pub(super) fn update(&mut self, members: &[ObservedMember], now: Duration) -> BTreeSet<NodeId> {
+        // Members with the same digest of a shard hold the same writes, so their fingerprints must be equal too.
         let mut by_digest = BTreeMap::<_, Vec<_>>::new();
         for (id, snapshot) in members.iter().filter_map(|it| Some((it.peer.id, it.live()?))) {
             for (shard, (digest, fingerprint)) in snapshot.summaries() {
                 by_digest.entry((shard, digest)).or_default().push((id, fingerprint));
             }
         }
-        by_digest.retain(|_, group| group.windows(2).any(|pair| pair[0].1 != pair[1].1));
+        by_digest.retain(|_, group| {
+            let fingerprints = || group.iter().map(|(_, fingerprint)| fingerprint);
+            fingerprints().zip(fingerprints().skip(1)).any(|(one, next)| one != next)
+        });
         self.since = (!by_digest.is_empty()).then(|| self.since.unwrap_or(now));
         let has_lasted = self.since.is_some_and(|since| now >= since + DIVERGENCE_TIME);
         by_digest.into_values().flatten().map(|(id, _)| id).filter(|_| has_lasted).collect()
@@ -138,9 +142,11 @@ pub(super) fn diagnosis(node: &Node) -> Option<Alert> {
 /// Returns the alert for orphans, if any member has some. `set_aside` has the counts that this node knows of. Members
 /// below wire level 23 report their orphans only in their snapshots, so both sources are used.
 pub(super) fn orphans(members: &[ObservedMember], set_aside: Vec<MemberOrphans>) -> Option<Alert> {
-    let live = members.iter().filter(|it| it.live().is_some_and(|it| it.orphans > 0));
-    let live = live.map(|it| it.peer.name.clone());
-    let member_names: BTreeSet<_> = live.chain(set_aside.into_iter().map(|it| it.name)).collect();
+    let has_orphans =
+        |member: &&ObservedMember| member.live().is_some_and(|snapshot| snapshot.orphans > 0);
+    let from_snapshots = members.iter().filter(has_orphans).map(|member| member.peer.name.clone());
+    let member_names: BTreeSet<_> =
+        from_snapshots.chain(set_aside.into_iter().map(|it| it.name)).collect();
     let member_names = join_names(&Vec::from_iter(member_names))?;
     Some(Alert {
         kind: "orphans",
@@ -172,19 +178,21 @@ pub(super) fn start_peers_remedy(is_local: bool) -> &'static str {
 
 /// Names the members that are up but outside the largest group that working links connect.
 fn names_outside_largest_group(members: &[ObservedMember]) -> Option<String> {
-    let mut rest: BTreeMap<_, _> =
+    let mut ungrouped: BTreeMap<_, _> =
         members.iter().filter_map(|it| Some((it.peer.id, it.live()?))).collect();
+    // `sent` lists the peers that a member has a link to.
     let sends_to = |from: &Snapshot, to: NodeId| {
         from.sent.iter().any(|(peer, _)| *peer == to)
             && !from.faults.iter().any(|(peer, fault)| *peer == to && fault.cut)
     };
     let mut largest = Vec::new();
-    while let Some(first) = rest.pop_first() {
+    // Find each connected group by a breadth-first search over the links that work in both directions.
+    while let Some(first) = ungrouped.pop_first() {
         let (mut group, mut next) = (vec![first], 0);
         while let Some(&(id, snapshot)) = group.get(next) {
-            group.extend(
-                rest.extract_if(.., |other, it| sends_to(snapshot, *other) && sends_to(it, id)),
-            );
+            group.extend(ungrouped.extract_if(.., |other_id, other_snapshot| {
+                sends_to(snapshot, *other_id) && sends_to(other_snapshot, id)
+            }));
             next += 1;
         }
         if group.len() > largest.len() {

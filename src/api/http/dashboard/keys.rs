@@ -163,9 +163,11 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
         get: false,
     };
     let peer = cluster.find(&peer)?.id;
-    let begin = |issued, dot| dashboard.spreads.begin(cluster, peer, issued, key.as_bytes(), dot);
-    let fail = |failure: Failure| {
-        begin(Instant::now(), None);
+    let begin_tracking =
+        |issued, dot| dashboard.spreads.begin(cluster, peer, issued, key.as_bytes(), dot);
+    // A failed write replaces the tracked one too, so that the page shows the failure.
+    let track_failure = |failure: Failure| {
+        begin_tracking(Instant::now(), None);
         failure
     };
     let executed = cluster.execute_timed(peer, &Operation::Text(set)).await;
@@ -179,8 +181,9 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
         let reason = "the write was applied but cannot be followed";
         return Err(track_failure(Failure::new(StatusCode::CONFLICT, reason)));
     };
-    let (spread, acknowledged) =
-        (begin(served.start, Some(dot)), millis(served.end - served.start));
+    // `served` is the period from the member's receipt of the write to its reply.
+    let spread = begin_tracking(served.start, Some(dot));
+    let acknowledged = millis(served.end - served.start);
     let body = json!({
         "spread": spread,
         "stamp": stamp.to_string(),
@@ -239,7 +242,8 @@ pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> 
             "losers": inspection.iter().flat_map(|it| &it.losers).map(version_to_json).collect::<Value>(),
         })
     });
-    let agrees = |it: &KeyCopy| matches!(it.likeness, Likeness::Same | Likeness::Trailing);
+    // In strong mode, a `Trailing` copy is behind only because the key keeps changing, so it counts as agreeing.
+    let agrees = |copy: &KeyCopy| matches!(copy.likeness, Likeness::Same | Likeness::Trailing);
     let agree = !copies.is_empty() && copies.iter().all(agrees);
     let (shard, peers) = (cluster.shard_of(&key).map(|shard| shard.0), rows.collect::<Value>());
     Ok(json(StatusCode::OK, &json!({ "agree": agree, "shard": shard, "peers": peers })))
@@ -248,7 +252,7 @@ pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> 
 /// Returns the latest conflicts that the members have recorded, with shortened values.
 pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
     let text = |bytes: &[u8]| crate::text::lossless(bytes);
-    let write = |write: &ConflictWrite| {
+    let write_to_json = |write: &ConflictWrite| {
         let mut json = version_to_json(&write.version);
         json["change"] = write.change.into();
         json["field"] = write.field.as_deref().map(text).into();
@@ -274,7 +278,7 @@ pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
 
 /// Converts a version to JSON. The Lamport counter is a string, because a hybrid clock's value does not fit a
 /// JavaScript number.
-fn version(version @ Version { stamp, writer }: &Version) -> Value {
+fn version_to_json(version @ Version { stamp, writer }: &Version) -> Value {
     json!({
         "stamp": stamp.to_string(),
         "stamp_text": version.to_string(),

@@ -45,7 +45,7 @@ pub(super) struct Dashboard {
     pub(super) comparison: Arc<comparison::Comparison>,
     /// Tracks when the last write made from the page reaches each member.
     spreads: Arc<keys::SpreadTracker>,
-    watch: watch::SnapshotPoller,
+    poller: watch::SnapshotPoller,
 }
 
 impl Dashboard {
@@ -54,7 +54,7 @@ impl Dashboard {
             cluster,
             comparison: Arc::default(),
             spreads: Arc::default(),
-            watch: Default::default(),
+            poller: Default::default(),
         }
     }
 }

@@ -11,10 +11,10 @@ pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool
     let (copies, start_remedy) = (map.copies, start_peers_remedy(is_local));
     let heal_remedy = format!("{start_remedy} and heal the links.");
     let is_down = |replica: &ReplicaView| replica.state == ReplicaState::Down;
-    // Returns two lists as text: the shards that pass the first filter, and the peers whose replicas of those shards
-    // pass the second.
-    let find = |shard_filter: &dyn Fn(&ShardView) -> bool,
-                replica_filter: &dyn Fn(&ReplicaView) -> bool| {
+    // Returns two lists as text, for example "shards 0, 1" and "ada, bob": the shards that pass the first filter, and
+    // the members (if any) whose replicas of those shards pass the second. Returns `None` if no shard passes.
+    let name_affected = |shard_filter: &dyn Fn(&ShardView) -> bool,
+                         replica_filter: &dyn Fn(&ReplicaView) -> bool| {
         let shards: Vec<_> = map.list.iter().filter(|it| shard_filter(it)).collect();
         let replicas = shards.iter().flat_map(|shard| &shard.replicas);
         let peers: BTreeSet<_> =
@@ -27,7 +27,8 @@ pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool
     let mut add = |kind, text: String, remedy: String| alerts.push(Alert { kind, text, remedy });
 
     if let Some((shards, down)) = name_affected(&|it| it.health == Health::Forming, &is_down) {
-        let remedy = match (copies.saturating_sub(members.len()), down) {
+        let missing_nodes = copies.saturating_sub(members.len());
+        let remedy = match (missing_nodes, down) {
             (0, None) => "The replicas are meeting, which takes a few seconds.".to_owned(),
             (0, Some(member_names)) => {
                 format!("Start {member_names}, or run `quorumor retire NODE` for a lost member.")

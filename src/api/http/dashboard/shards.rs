@@ -110,7 +110,7 @@ impl ShardMap {
             mode: table.settled_mode(),
             target_mode: table.mode,
             non_draining_nodes: table.nodes.values().filter(|entry| !entry.is_draining).count(),
-            list: layout.ids().map(|shard| sources.shard(shard)).collect(),
+            list: layout.ids().map(|shard| sources.shard_view(shard)).collect(),
         }
     }
 
@@ -134,21 +134,25 @@ impl Sources<'_> {
     fn shard_view(&self, id: ShardId) -> ShardView {
         let unplaced = Placement::default();
         let placement = self.table.placement(id).unwrap_or(&unplaced);
-        let serving = || placement.serving().filter_map(|it| Some((it, self.report(it, id)?)));
-        // A minority may not know the current mode or primary.
-        let best = serving()
-            .max_by_key(|(node, it)| (self.is_up(*node), it.epoch, it.has_quorum, it.vector.dots()))
-            .map(|(_, report)| report);
-        let primary = best.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
-        let (mut known, mut live) = (VersionVector::default(), Vec::new());
-        for (node, report) in serving() {
-            known.join(&report.vector);
-            live.extend(self.is_up(node).then_some(report));
+        let serving = || {
+            placement.serving().filter_map(|node| Some((node, self.replica_snapshot(node, id)?)))
+        };
+        // A minority may not know the current mode or primary, so take them from the replica that is most up to date.
+        let best_informed = serving()
+            .max_by_key(|(node, snapshot)| {
+                (self.is_up(*node), snapshot.epoch, snapshot.has_quorum, snapshot.vector.dots())
+            })
+            .map(|(_, snapshot)| snapshot);
+        let primary = best_informed.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
+        let (mut all_writes, mut live) = (VersionVector::default(), Vec::new());
+        for (node, snapshot) in serving() {
+            all_writes.join(&snapshot.vector);
+            live.extend(self.is_up(node).then_some(snapshot));
         }
         let view = |&(peer, role): &(NodeId, Role)| {
-            let report = self.report(peer, id);
-            let served = report.filter(|_| role == Role::Serving);
-            let compared = served.filter(|_| self.is_up(peer));
+            let snapshot = self.replica_snapshot(peer, id);
+            let if_serving = snapshot.filter(|_| role == Role::Serving);
+            let if_serving_and_up = if_serving.filter(|_| self.is_up(peer));
             ReplicaView {
                 peer,
                 state: match role {
@@ -196,9 +200,11 @@ impl Sources<'_> {
 /// compared only after a lasting divergence (`has_diverged`), because replicas purge expired keys at slightly different
 /// times.
 fn differs(own: &ReplicaSnapshot, live: &[&ReplicaSnapshot], has_diverged: bool) -> bool {
+    let (own_digest, own_fingerprint) = own.summary;
     live.iter().any(|other| {
+        let (digest, fingerprint) = other.summary;
         !own.vector.covers(&other.vector)
-            || has_diverged && own.summary.0 == other.summary.0 && own.summary.1 != other.summary.1
+            || has_diverged && own_digest == digest && own_fingerprint != fingerprint
     })
 }
 

@@ -31,14 +31,17 @@ pub(super) async fn answer(
         caller.shared.viewer_permit().ok_or(Failure::new(StatusCode::SERVICE_UNAVAILABLE, busy))?;
     let invalid = "cannot read the query: expected shard=N and NODE=CURSOR";
     let (shard, cursors) = parse(query).ok_or(Failure::new(StatusCode::BAD_REQUEST, invalid))?;
-    let uptime_ms = |at: Instant| millis(at.saturating_duration_since(node.host().epoch));
+    // `epoch` is the zero of the node's clock here, not a mode's epoch.
+    let uptime_ms = |instant: Instant| millis(instant.saturating_duration_since(node.host().epoch));
     let requested_at = Instant::now();
     let timelines = caller.shared.dashboard.cluster.timelines(shard, &cursors).await;
     let peers = timelines.into_iter().map(|(peer, captured_at, timeline)| {
-        let note = |(at, note): (Duration, Note)| {
-            let mut note = to_json(note, shows_commands);
-            note["at"] = json!(uptime_ms(captured_at) - millis(timeline.now.saturating_sub(at)));
-            note
+        // A note is timed by its member's clock, which read `timeline.now` at our instant `captured_at`.
+        let timed_json = |(noted_at, note): (Duration, Note)| {
+            let mut entry = to_json(note, shows_commands);
+            let age = timeline.now.saturating_sub(noted_at);
+            entry["at"] = json!(uptime_ms(captured_at) - millis(age));
+            entry
         };
         json!({
             "id": peer.to_string(),

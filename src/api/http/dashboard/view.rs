@@ -128,9 +128,10 @@ impl ObservedMember {
         self.live().into_iter().flat_map(|last| {
             let previous = self.previous.as_deref().unwrap_or(last);
             let seconds = last.uptime.saturating_sub(previous.uptime).as_secs_f64();
-            last.sent.iter().map(move |(to, bytes)| {
+            last.sent.iter().map(move |(to, total)| {
                 let before = previous.sent.iter().find(|(peer, _)| peer == to);
-                let bytes = before.map_or(0, |(_, before)| bytes.saturating_sub(*before));
+                let bytes =
+                    before.map_or(0, |(_, total_before)| total.saturating_sub(*total_before));
                 (*to, if seconds > 0.0 { (bytes as f64 / seconds) as u64 } else { 0 })
             })
         })
@@ -145,7 +146,7 @@ impl View {
         mut members: Vec<ObservedMember>,
         divergence: &mut Divergence,
     ) -> Self {
-        let (cluster, faults) = (&dashboard.cluster, faults(&members));
+        let (cluster, faults) = (&dashboard.cluster, link_faults(&members));
         if !cluster.is_local() {
             mark_cut_peers(&mut members, node, &faults);
         }
@@ -179,8 +180,8 @@ impl View {
                 stop: cluster.is_local(),
                 compare: dashboard.comparison.is_offered(),
             },
-            peers: peers(&members, best_informed, &diverged),
-            links: links(&members, &faults, &node.host().overlay),
+            peers: peer_views(&members, best_informed, &diverged),
+            links: link_views(&members, &faults, &node.host().overlay),
             shards: None,
             convergence: Percentiles::of(
                 // A peer that has missed a switch still has the times of the other mode, so leave it out.
@@ -229,8 +230,10 @@ impl Percentiles {
         samples.sort_unstable();
         let count = samples.len();
         samples.retain(|time| *time != NOT_ARRIVED);
-        let at = |percent: usize| {
-            samples.get((count * percent).div_ceil(100).checked_sub(1)?).copied().map(millis)
+        // Writes that have not arrived count as the slowest, so a rank among them is past the end of `samples`.
+        let percentile = |percent: usize| {
+            let rank = (count * percent).div_ceil(100);
+            samples.get(rank.checked_sub(1)?).copied().map(millis)
         };
         let not_arrived = count - samples.len();
         (count > 0).then(|| Self {
@@ -291,13 +294,15 @@ fn peer_views(
 ) -> Vec<PeerView> {
     let mut all_writes = VersionVector::default();
     members.iter().filter_map(|it| it.last.as_ref()).for_each(|it| all_writes.join(&it.vector));
-    // Diverged members share a digest, and the page must not say that they agree.
-    let digest = |id: NodeId, Snapshot { summary, .. }: &Snapshot| {
+    // The page takes equal digests for agreement, but diverged members share a digest. Theirs therefore get a suffix:
+    // the index of the first member with the same fingerprint.
+    let displayed_digest = |id: NodeId, Snapshot { summary, .. }: &Snapshot| {
+        let (digest, _) = summary;
         let has_same_summary =
             |other: &ObservedMember| other.live().is_some_and(|it| it.summary == *summary);
         match members.iter().position(has_same_summary).filter(|_| diverged.contains(&id)) {
-            Some(variant) => format!("{}/{variant}", summary.0),
-            None => summary.0.to_string(),
+            Some(index) => format!("{digest}/{index}"),
+            None => digest.to_string(),
         }
     };
     let is_concurrent = |Snapshot { vector, .. }: &Snapshot| {
@@ -312,7 +317,7 @@ fn peer_views(
         id: peer.id.to_string(),
         name: peer.name.clone(),
         state: peer.presence,
-        digest: last.as_deref().map(|it| digest(peer.id, it)),
+        digest: last.as_deref().map(|it| displayed_digest(peer.id, it)),
         seen_ms_ago: age.map(millis),
         keys: last.as_ref().map_or(0, |it| it.keys),
         lag: last.as_ref().map(|it| all_writes.without(&it.vector).dots()),
@@ -329,8 +334,9 @@ fn link_views(
     faults: &BTreeMap<(NodeId, NodeId), LinkFault>,
     overlay: &Overlay,
 ) -> Vec<LinkView> {
-    let directed =
-        members.iter().flat_map(|it| it.rates().map(|(to, rate)| ((it.peer.id, to), rate)));
+    let directed = members
+        .iter()
+        .flat_map(|from| from.send_rates().map(|(to, rate)| ((from.peer.id, to), rate)));
     let rates: BTreeMap<_, _> = directed.collect();
     let pairs = members
         .iter()
@@ -342,10 +348,11 @@ fn link_views(
         if fault.is_none() && first.live().is_none() && second.live().is_none() {
             return None;
         }
-        let (fault, ab, ba) =
-            (fault.copied().unwrap_or_default(), rates.get(&(a, b)), rates.get(&(b, a)));
+        let fault = fault.copied().unwrap_or_default();
+        let (rate_a_to_b, rate_b_to_a) = (rates.get(&(a, b)), rates.get(&(b, a)));
         let is_stopped = [first, second].iter().any(|it| it.peer.presence == Presence::Stopped);
-        let up = ab.or(ba).is_some() && !fault.cut && !is_stopped;
+        // A member reports a rate only for a peer that it has a link to.
+        let up = rate_a_to_b.or(rate_b_to_a).is_some() && !fault.cut && !is_stopped;
         let rate = |rate: Option<&u64>| rate.copied().filter(|_| up).unwrap_or(0);
         let measured = [(first, b), (second, a)]
             .into_iter()
@@ -357,8 +364,8 @@ fn link_views(
             b: b.to_string(),
             up,
             edge: overlay.has_edge(a, b),
-            ab: rate(ab),
-            ba: rate(ba),
+            ab: rate(rate_a_to_b),
+            ba: rate(rate_b_to_a),
             cut: fault.cut,
             latency_ms: millis(fault.latency),
             loss: fault.loss,

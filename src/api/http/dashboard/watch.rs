@@ -74,7 +74,7 @@ impl SnapshotPoller {
             _ => {}
         }
         self.poll(&dashboard.cluster, &peers).await;
-        let observed = self.observed(peers);
+        let observed = self.observed_members(peers);
         let view = View::of(dashboard, node, observed, &mut latest.divergence);
         let json = serde_json::to_string(&view).expect("a view has only string keys");
         let event = Bytes::from(format!("retry: 1000\nevent: view\ndata: {json}\n\n"));
@@ -132,8 +132,10 @@ impl Samples {
     /// Records a response. Polls overlap, so the snapshot is kept only if it was requested after the last one.
     fn add(&mut self, requested_at: Instant, snapshot: Snapshot) {
         self.silent_since = None;
-        if self.last.as_ref().is_none_or(|(at, _)| *at < requested_at) {
-            self.previous = self.last.replace((requested_at, Arc::new(snapshot))).map(|(_, it)| it);
+        if self.last.as_ref().is_none_or(|(last_requested_at, _)| *last_requested_at < requested_at)
+        {
+            let replaced = self.last.replace((requested_at, Arc::new(snapshot)));
+            self.previous = replaced.map(|(_, snapshot)| snapshot);
         }
     }
 }

@@ -26,10 +26,14 @@ impl Format {
     /// Returns the format to which the request gives the higher weight (`q`). Text is the fallback, and wins a tie
     /// unless the request names OpenMetrics.
     pub(super) fn negotiate(headers: &HeaderMap) -> Self {
-        let (_, text) = Self::Text.preference(headers);
-        let (specificity, open) = Self::OpenMetrics.preference(headers);
-        let wins_tie = open > 0.0 && specificity >= Specificity::Subtype;
-        if open > text || (open == text && wins_tie) { Self::OpenMetrics } else { Self::Text }
+        let (_, text_weight) = Self::Text.preference(headers);
+        let (specificity, open_metrics_weight) = Self::OpenMetrics.preference(headers);
+        let wins_tie = open_metrics_weight > 0.0 && specificity >= Specificity::Subtype;
+        if open_metrics_weight > text_weight || (open_metrics_weight == text_weight && wins_tie) {
+            Self::OpenMetrics
+        } else {
+            Self::Text
+        }
     }
 
     pub(super) fn content_type(self) -> &'static str {
@@ -54,7 +58,7 @@ impl Format {
     fn preference(self, headers: &HeaderMap) -> (Specificity, f32) {
         let lines = headers.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok());
         let ranges = lines.flat_map(|line| line.split(','));
-        let matches = ranges.filter_map(|range| self.matches(&range.to_ascii_lowercase()));
+        let matches = ranges.filter_map(|range| self.match_range(&range.to_ascii_lowercase()));
         matches.fold(Default::default(), |best, next| if next > best { next } else { best })
     }
 
