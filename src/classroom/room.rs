@@ -103,15 +103,16 @@ impl Room {
     /// Counts a request body of `length` bytes against the room's limits, or returns why it is refused. A body of
     /// unknown length is refused.
     fn count_upload(&self, length: Option<u64>) -> Result<(), String> {
-        let add =
-            |bytes| move |sum: u64| Some(sum + bytes).filter(|sum| *sum <= TOTAL_UPLOAD_BYTES_MAX);
         match length {
             Some(..=UNCOUNTED_BYTES_MAX) => Ok(()),
             Some(bytes @ ..=UPLOAD_BYTES_MAX) => {
+                let add_within_limit = |total: u64| {
+                    Some(total + bytes).filter(|total| *total <= TOTAL_UPLOAD_BYTES_MAX)
+                };
                 let added = self.uploaded_bytes.fetch_update(
                     Ordering::Relaxed,
                     Ordering::Relaxed,
-                    add(bytes),
+                    add_within_limit,
                 );
                 added.map(drop).map_err(|_| {
                     let mib = TOTAL_UPLOAD_BYTES_MAX >> 20;

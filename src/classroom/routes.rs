@@ -100,7 +100,7 @@ impl Class {
             },
             // A request's future is dropped when its client disconnects. Changes to rooms run as spawned tasks, so that
             // they are never left half done.
-            (Method::POST, ["rooms"]) => task::spawn(self.open(request.into_body())).await,
+            (Method::POST, ["rooms"]) => task::spawn(self.open_room(request.into_body())).await,
             (_, ["teacher", _, ..]) if !self.is_teacher(&request) => message(
                 StatusCode::FORBIDDEN,
                 "Wrong token. Copy it from the terminal that runs the class.",
