@@ -55,8 +55,9 @@ impl Batch {
     /// Converts the batch to a transaction. An oversized batch is refused here as a whole, because a transaction would
     /// skip the refused step and apply the rest.
     pub(super) fn operation(&self) -> Result<Operation<'_>, Error> {
+        // A key without a value is a delete.
         let bytes: usize =
-            self.0.iter().map(|(key, it)| key.len() + it.as_ref().map_or(0, Vec::len)).sum();
+            self.0.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Vec::len)).sum();
         if self.0.len() > BATCH_MAX || bytes > VALUE_BYTES_MAX {
             return Err(Error::Invalid(format!(
                 "a batch holds at most {BATCH_MAX} keys and 64 MiB: split it"

@@ -260,11 +260,11 @@ impl Builder {
     fn check_settings(&self) -> Result<(), String> {
         self.parsed_peers()?;
         for (what, name) in [("node", Some(&self.name)), ("cluster", self.cluster.as_ref())] {
-            match name.map(String::as_str) {
+            let checked = match name.map(String::as_str) {
                 Some("") => Err("it is empty"),
                 name => name.map_or(Ok(()), net::check_name),
-            }
-            .map_err(|problem| format!("the {what} name cannot be used: {problem}"))?;
+            };
+            checked.map_err(|problem| format!("the {what} name cannot be used: {problem}"))?;
         }
         if let Some(voters) = self.voters.filter(|count| !(1..=VOTERS_MAX).contains(count)) {
             return Err(format!("{voters} voters: expected 1 to {VOTERS_MAX}"));

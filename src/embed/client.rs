@@ -25,6 +25,8 @@ use crate::server::{Cluster, PeerError};
 
 /// How many attempts compare-and-set makes. It starts over if the key was written after the comparison.
 const COMPARE_ATTEMPTS_MAX: usize = 32;
+/// The bound on a TTL in ms. The expiry time, in ms since 1970, must fit 63 bits too.
+const TTL_MS_LIMIT: i64 = 1 << 62;
 
 /// Reads and writes data at one member. A [`Db`](super::Db) dereferences to its client.
 ///
@@ -117,8 +119,7 @@ impl Client {
         value: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Receipt, Error> {
-        // The expiry time, in ms since 1970, must fit 63 bits too.
-        let Ok(ms @ 1..0x4000_0000_0000_0000) = i64::try_from(ttl.as_millis()) else {
+        let Ok(ms @ 1..TTL_MS_LIMIT) = i64::try_from(ttl.as_millis()) else {
             return Err(Error::Invalid(format!(
                 "a TTL of {ttl:?} is out of range: give at least 1 ms, or use `set` for no expiry"
             )));

@@ -188,7 +188,7 @@ impl Db {
     pub async fn wait_ready(&self, within: Duration) -> Result<(), Error> {
         let mut reason = "a majority of the voters does not answer".to_owned();
         let ready = async {
-            while let Some(why) = self.unready().await {
+            while let Some(why) = self.not_ready_reason().await {
                 reason = why;
                 task::sleep(POLL_INTERVAL).await;
             }
@@ -256,8 +256,8 @@ impl Db {
 
     /// Takes over a started node and its listeners, and spawns the task that shuts them down.
     pub(super) fn run(node: Node, listeners: Listeners, inviter: Inviter) -> Self {
-        let ((stop, stop_requested), (done, stopped)) =
-            (channel::bounded(1), channel::bounded::<()>(1));
+        let (stop, stop_requested) = channel::bounded(1);
+        let (done, stopped) = channel::bounded::<()>(1);
         let lifetime = Lifetime { stop, stopped };
         let db = Self {
             client: Client(Arc::new(Replica::new(node.clone(), Route::Owned(lifetime.clone())))),

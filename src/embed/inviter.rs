@@ -41,7 +41,8 @@ impl Inviter {
                 "invite at least 1 machine, for more than 0 s and at most 2 h".into(),
             ));
         }
-        let (mut serving, address) = (self.end().await, member.node.address());
+        let mut serving = self.end().await;
+        let address = member.node.address();
         member.check_running()?;
         let code = Code::generate().map_err(|why| Error::Unavailable(why.to_string()))?;
         let invitation = Invitation::open(address, code, lifetime).await.map_err(|why| {

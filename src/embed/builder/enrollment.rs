@@ -58,8 +58,10 @@ impl Builder {
             Some(Enrollment::Create) => None,
             Some(Enrollment::Join(code)) => Some(code.map_err(Error::Invalid)?),
         };
-        let (data, heading) =
-            (self.data_dir.clone(), code.map(joined::heading).unwrap_or_default());
+        let data = self.data_dir.clone();
+        // The first line of the settings file names the code that was used.
+        let heading = code.map(joined::heading).unwrap_or_default();
+        // Resume with a stored secret, unless the program passes a code other than the one that obtained it.
         if let Some(data) = data.as_deref().filter(|it| JoinFiles::JOINED.secret_file(it).exists())
             && (code.is_none() || JoinFiles::JOINED.has_line(data, &heading))
         {
@@ -83,7 +85,9 @@ impl Builder {
                 )
             }
         };
-        self.adopt_settings(&settings, true).map_err(|_| Error::start(JoinError::Unreadable))?;
+        let needs_peers = true;
+        self.adopt_settings(&settings, needs_peers)
+            .map_err(|_| Error::start(JoinError::Unreadable))?;
         if let Some(directory) = directory {
             let text = heading
                 + BUILDER_MARKER
