@@ -12,14 +12,18 @@ use quorumor::server::{Cluster, Link, LinkFault, Node, Presence, StrongStatus, S
 use super::Error;
 
 /// Cuts or restores all links of one peer.
-pub(super) async fn cut(cluster: &Cluster, peer: NodeId, cut: bool) -> Result<(), Error> {
-    change_links(cluster, |a, b| a == peer || b == peer, |fault| fault.cut = cut).await
+pub(super) async fn set_cut_off(
+    cluster: &Cluster,
+    peer: NodeId,
+    is_cut: bool,
+) -> Result<(), Error> {
+    change_links(cluster, |a, b| a == peer || b == peer, |fault| fault.cut = is_cut).await
 }
 
 /// Sets the one-way delay on the links of the nodes in this process.
-pub(super) async fn delay(cluster: &Cluster, delay: Duration) -> Result<(), Error> {
-    let is_own = |a, b| node(cluster, a).or(node(cluster, b)).is_some();
-    change_links(cluster, is_own, |fault| fault.latency = delay).await
+pub(super) async fn set_delay(cluster: &Cluster, delay: Duration) -> Result<(), Error> {
+    let has_local_end = |a, b| local_node(cluster, a).or(local_node(cluster, b)).is_some();
+    change_links(cluster, has_local_end, |fault| fault.latency = delay).await
 }
 
 /// Changes the selected links concurrently, keeping the rest of their faults.

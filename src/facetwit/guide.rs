@@ -93,7 +93,8 @@ impl Guide {
         text: String,
         choices: Vec<String>,
     ) -> Receiver<Reply> {
-        let ((reply, receiver), state) = (channel::bounded(1), &mut *self.0.lock());
+        let (reply, receiver) = channel::bounded(1);
+        let state = &mut *self.0.lock();
         if let Some(report) = state.report.as_mut().filter(|it| it.id == run_id) {
             state.last_prompt_id = state.last_prompt_id.wrapping_add(1);
             report.prompt = Some(Prompt { turn: state.last_prompt_id, text, choices, reply });
@@ -115,7 +116,8 @@ impl Guide {
         else {
             return Ok(());
         };
-        if choice.map_or(!choices.is_empty(), |choice| choice >= choices.len()) {
+        let is_invalid = choice.map_or(!choices.is_empty(), |choice| choice >= choices.len());
+        if is_invalid {
             return Err(Error::Invalid("Choose one of the answers.".into()));
         }
         // The send can be ignored: the channel has room for this one reply, and its step is waiting for it.

@@ -30,7 +30,8 @@ pub(super) async fn layouts(script: &Script) -> Result<(), Error> {
     script.add_line(Action(
         "Start a second real cluster, which splits the profiles: one copy of each.".into(),
     ));
-    let partitioned = start_cluster(Layout::new(3, 1).ok()).await?;
+    let (shards, replicas) = (3, 1);
+    let partitioned = start_cluster(Layout::new(shards, replicas).ok()).await?;
     // The replicated cluster is FaceTwit's own if that is local. On a LAN the page cannot stop another laptop, so the
     // step starts a local cluster instead.
     let replicated = if script.cluster().is_local() {
@@ -104,9 +105,9 @@ async fn compare_layouts(
         },
     );
     script.add_line(Table([headings.to_vec()].into_iter().chain(rows).collect()));
-    let [left_if_split, replicated] =
-        [in_partitioned, in_replicated].map(|all| all.iter().filter(|it| **it).count());
-    if left_if_split == count || replicated < count {
+    let [left_if_split, left_if_copied] = [in_partitioned, in_replicated]
+        .map(|reads| reads.iter().filter(|is_read| **is_read).count());
+    if left_if_split == count || left_if_copied < count {
         return Err(unexpected("The reads did not depend on the layout."));
     }
     let conclusion = format!(
@@ -131,7 +132,7 @@ async fn pick_profiles(cluster: &Cluster) -> Option<Vec<(String, String)>> {
             found.push((profile, holder.name.clone()));
         }
     }
-    found.sort_by(|a, b| a.1.cmp(&b.1));
+    found.sort_by(|(_, one_holder), (_, other_holder)| one_holder.cmp(other_holder));
     (found.len() == PROFILES_PER_PEER * peers.len()).then_some(found)
 }
 
@@ -186,7 +187,8 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
     // Inspect each replica's own store, because linearizable reads would agree even if the replicas did not.
     let applied = || async {
         let inspections = cluster.inspect(DRAW_KEY.as_bytes(), None).await;
-        let held = |peer: &Peer| {
+        // Returns the stamp of a peer's last write to the set and its remaining tickets, once it has applied a draw.
+        let draw_at = |peer: &Peer| {
             let (_, inspection) = inspections.iter().find(|(id, _)| *id == peer.id)?;
             let inspection = inspection.as_ref().ok()?;
             let tickets = inspection.preview.split(", ");
@@ -194,10 +196,11 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
             is_drawn
                 .then(|| (inspection.winner.as_ref().map(|it| it.stamp), sort_and_join(tickets)))
         };
-        let held: Vec<_> = peers.iter().map(held).collect::<Option<_>>()?;
+        let draws: Vec<_> = peers.iter().map(draw_at).collect::<Option<_>>()?;
         // Equal stamps rule out that a backup still holds an earlier draw.
-        let is_one_draw = held.iter().all(|(stamp, _)| *stamp == held[0].0);
-        is_one_draw.then(|| held.into_iter().map(|(_, left)| left).collect::<Vec<_>>())
+        let (first_stamp, _) = draws[0];
+        let is_one_draw = draws.iter().all(|(stamp, _)| *stamp == first_stamp);
+        is_one_draw.then(|| draws.into_iter().map(|(_, left)| left).collect::<Vec<_>>())
     };
     let real = script.wait_for("every replica to apply the draw", applied).await?;
     let rows = peers

@@ -62,7 +62,8 @@ pub(crate) fn check(bytes: &[u8]) -> Result<&'static str, PictureError> {
 
 /// Recognizes common unsupported formats, to give specific advice.
 fn unsupported(bytes: &[u8]) -> PictureError {
-    match bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes).trim_ascii_start() {
+    const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
+    match bytes.strip_prefix(UTF8_BOM).unwrap_or(bytes).trim_ascii_start() {
         [b'<', ..] => PictureError::Markup,
         [b'G', b'I', b'F', b'8', ..] => PictureError::Gif,
         _ => match bytes.get(4..12) {
@@ -74,13 +75,17 @@ fn unsupported(bytes: &[u8]) -> PictureError {
 
 /// Follows the chunks from `IHDR` past the pixel data to `IEND`.
 fn png_end(bytes: &[u8]) -> Option<usize> {
+    const SIGNATURE_BYTES: usize = 8;
+    // A chunk has a length, a type and a checksum of 4 bytes each.
+    const CHUNK_OVERHEAD_BYTES: usize = 12;
     if !bytes.starts_with(b"\x89PNG\r\n\x1a\n\0\0\0\rIHDR") {
         return None;
     }
-    let (mut offset, mut has_pixels) = (8, false);
+    let (mut offset, mut has_pixels) = (SIGNATURE_BYTES, false);
     loop {
         let (length, rest) = bytes.get(offset..)?.split_first_chunk()?;
-        offset = (offset + 12).checked_add(u32::from_be_bytes(*length) as usize)?;
+        offset =
+            (offset + CHUNK_OVERHEAD_BYTES).checked_add(u32::from_be_bytes(*length) as usize)?;
         match rest.get(..4)? {
             b"IDAT" => has_pixels = true,
             b"IEND" => return has_pixels.then_some(offset),
@@ -93,12 +98,16 @@ fn png_end(bytes: &[u8]) -> Option<usize> {
 /// EXIF thumbnail in them has an end marker too.
 fn jpeg_end(bytes: &[u8]) -> Option<usize> {
     const START_OF_SCAN: u8 = 0xDA;
-    let mut offset = 2;
+    const END_OF_IMAGE: &[u8] = b"\xFF\xD9";
+    const MARKER_BYTES: usize = 2;
+    let mut offset = MARKER_BYTES;
     loop {
         let &[0xFF, marker, high, low] = bytes.get(offset..)?.first_chunk()? else { return None };
-        offset += 2 + usize::from(u16::from_be_bytes([high, low]));
+        offset += MARKER_BYTES + usize::from(u16::from_be_bytes([high, low]));
         if marker == START_OF_SCAN {
-            return Some(offset + memchr::memmem::find(bytes.get(offset..)?, b"\xFF\xD9")? + 2);
+            return Some(
+                offset + memchr::memmem::find(bytes.get(offset..)?, END_OF_IMAGE)? + MARKER_BYTES,
+            );
         }
     }
 }

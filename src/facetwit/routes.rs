@@ -166,7 +166,9 @@ async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
         format!("Lamport {} in {}", stamp.lamport.0, script::format_elapsed(started))
     };
     let busy = || Error::Unavailable("A step or a change is still running. Wait for it.".into());
-    let control = || app.control.try_acquire().ok_or_else(busy);
+    let control_permit = || app.control.try_acquire().ok_or_else(busy);
+    // Only one change to the cluster may run at a time. Posts and comments need no permit, and `Step` and `Next` pass
+    // theirs to the step.
     let _permit = match command {
         Command::Post { .. }
         | Command::Comment { .. }
@@ -193,8 +195,8 @@ async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
         Command::Mode { mode, without } => {
             control::switch(cluster, mode, without.unwrap_or_default()).await?;
         }
-        Command::Delay { ms } => control::delay(cluster, Duration::from_millis(ms)).await?,
-        Command::Cut { peer, cut } => control::cut(cluster, peer_id(&peer)?, cut).await?,
+        Command::Delay { ms } => control::set_delay(cluster, Duration::from_millis(ms)).await?,
+        Command::Cut { peer, cut } => control::set_cut_off(cluster, peer_id(&peer)?, cut).await?,
         Command::Stop { peer } => cluster.stop(peer_id(&peer)?)?,
         Command::Start { peer } => cluster.start(peer_id(&peer)?)?,
     }

@@ -143,7 +143,9 @@ impl Script {
             for node in nodes {
                 let agreement = node.agreement(Instant::now() + Duration::from_secs(1)).await;
                 let up = self.reachable_peers().len();
-                if up > 1 && !(agreement.is_unanimous() && agreement.theirs.len() + 1 >= up) {
+                let agrees_with_all =
+                    || agreement.is_unanimous() && agreement.theirs.len() + 1 >= up;
+                if up > 1 && !agrees_with_all() {
                     return None;
                 }
             }
@@ -186,7 +188,7 @@ impl Script {
 
     /// Returns the strong-mode status of a replica in this process.
     pub(super) fn status(&self, peer: &Peer) -> Result<StrongStatus, Error> {
-        let node = control::node(self.cluster(), peer.id).ok_or(PeerError::Unreachable)?;
+        let node = control::local_node(self.cluster(), peer.id).ok_or(PeerError::Unreachable)?;
         Ok(node.status().strong)
     }
 

@@ -66,9 +66,9 @@ pub(super) async fn run(script: &Script, step: Step) -> Result<(), Error> {
         Step::Stale => stale_read(script).await,
         Step::Concurrent => write_across_cut(script).await,
         Step::Heal => heal_cut(script).await,
-        Step::Strong => strong(script).await,
+        Step::Strong => compare_strong_mode(script).await,
         Step::Log => trace_log_entry(script).await,
-        Step::Primary => primary(script).await,
+        Step::Primary => lose_primary(script).await,
         Step::CatchUp => catch_up(script).await,
         Step::FlipFlop => alternate_failures(script).await,
         Step::Layouts => lessons::layouts(script).await,
@@ -159,7 +159,7 @@ async fn write_across_cut(script: &Script) -> Result<(), Error> {
         .predict(&question, &["It accepts it", "It refuses it", "It waits for the others"])
         .await?;
     script.announce(format!("Cut {} off from the others.", c.name)).await?;
-    control::cut(script.cluster(), c.id, true).await?;
+    control::set_cut_off(script.cluster(), c.id, true).await?;
     if !script.cluster().is_local() {
         script.comment(&c, "Hello from behind the cut").await?;
         script.add_line(Manual(
@@ -249,7 +249,7 @@ async fn compare_strong_mode(script: &Script) -> Result<(), Error> {
             format_duration(STRONG_DELAY)
         ))
         .await?;
-    control::delay(cluster, STRONG_DELAY).await?;
+    control::set_delay(cluster, STRONG_DELAY).await?;
     let eventual = script.comment(&c, "Written in eventual mode").await?;
     script.announce("Switch to strong mode, comment again, and read elsewhere.".to_owned()).await?;
     script.switch(Mode::Strong).await?;
@@ -263,7 +263,7 @@ async fn compare_strong_mode(script: &Script) -> Result<(), Error> {
     script
         .announce(format!("Cut {} off, wait until it notices, and comment there.", c.name))
         .await?;
-    control::cut(cluster, c.id, true).await?;
+    control::set_cut_off(cluster, c.id, true).await?;
     let noticed = || async { (!script.status(&c).ok()?.reaches_voters).then_some(()) };
     script.wait_for("the failure detector", noticed).await?;
     let started = Instant::now();
@@ -287,7 +287,7 @@ async fn compare_strong_mode(script: &Script) -> Result<(), Error> {
         None
     };
     script.announce(format!("Reconnect {}, and read there.", c.name)).await?;
-    control::cut(cluster, c.id, false).await?;
+    control::set_cut_off(cluster, c.id, false).await?;
     match missed {
         Some(missed) => script.require_read(&c, &missed).await?,
         // Another laptop may have commented meanwhile, so report the read without requiring a value.
@@ -311,7 +311,7 @@ async fn compare_strong_mode(script: &Script) -> Result<(), Error> {
 async fn trace_log_entry(script: &Script) -> Result<(), Error> {
     let [primary, ..] = prepare_strong(script).await?;
     script.add_line(Action(format!("Delay the links by {}.", format_duration(SLOW_DELAY))));
-    control::delay(script.cluster(), SLOW_DELAY).await?;
+    control::set_delay(script.cluster(), SLOW_DELAY).await?;
     let question = format!("You comment at {}, the primary. When does it reply?", primary.name);
     let choices = ["At once", "After one round trip", "After two round trips or more"];
     let prediction = script.predict(&question, &choices).await?;

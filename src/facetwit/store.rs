@@ -93,13 +93,14 @@ pub(crate) async fn read(
 ) -> Result<Profile, Error> {
     let (post, comment) = (key("post", profile)?, key("comment", profile)?);
     let read_start =
-        |key| Operation::Text(Text::GetRange { key, read_start: 0, end: POST_LINE_BYTES_MAX });
+        |key| Operation::Text(Text::GetRange { key, start: 0, end: POST_LINE_BYTES_MAX });
     let operations = vec![read_start(Argument(&post)), read_start(Argument(&comment))];
     let both = Operation::Batch { watched: Vec::new(), operations };
     if let Answer::Array(answers) = Client::at(cluster, replica)?.execute(&both).await?
         && let [Answer::Bulk(post), Answer::Bulk(comment)] = answers.as_slice()
     {
-        let post = serde_json::from_slice(split_line(post).0).ok();
+        let (post_line, _) = split_line(post);
+        let post = serde_json::from_slice(post_line).ok();
         return Ok(Profile { post, comment: serde_json::from_slice(comment).ok() });
     }
     Err(Error::Unavailable("The profile's keys hold another type of data. Run Reset.".into()))
