@@ -134,12 +134,15 @@ impl BackupWriter {
     pub fn end(mut self) -> (Vec<u8>, BackupSummary) {
         let BackupSummary { pieces, cells, bytes } = self.summary;
         let numbers = [pieces, cells, bytes].map(u64::to_le_bytes).concat();
-        let frame = self.frame(Kind::Footer, &numbers);
+        let frame = self.encode_frame(Kind::Footer, &numbers);
         (frame, self.summary)
     }
 
-    fn frame(&mut self, kind: Kind, payload: &[u8]) -> Vec<u8> {
-        let frame = frame::encode_frame(kind, payload, self.salt, self.summary.bytes, 0);
+    /// Encodes the next frame, and counts its bytes.
+    fn encode_frame(&mut self, kind: Kind, payload: &[u8]) -> Vec<u8> {
+        // Only a segment's frames record a synced offset.
+        let synced = 0;
+        let frame = frame::encode_frame(kind, payload, self.salt, self.summary.bytes, synced);
         self.summary.bytes += frame.len() as u64;
         frame
     }
@@ -218,7 +221,7 @@ impl BackupReader {
             return Err(damaged("the chunk that begins here has a wrong checksum"));
         }
         let payload = payload.to_vec();
-        let part = self.part(header, payload)?;
+        let part = self.decode_part(header, payload)?;
         self.buffer.drain(..length);
         self.offset += length as u64;
         Ok(Some(part))
@@ -324,8 +327,8 @@ mod tests {
     fn read(bytes: &[u8], chunk_bytes: usize) -> Result<Vec<BackupPart>, BackupError> {
         let mut reader = BackupReader::new();
         let mut parts = Vec::new();
-        for portion in bytes.chunks(portion.max(1)) {
-            reader.push(portion);
+        for chunk in bytes.chunks(chunk_bytes.max(1)) {
+            reader.push(chunk);
             while let Some(part) = reader.next_part()? {
                 parts.push(part);
             }
@@ -373,7 +376,7 @@ mod tests {
             let frame_offset =
                 offsets.iter().rev().find(|frame_offset| **frame_offset <= bit / 8).copied();
             match read(&flipped(&bytes, bit), 11).unwrap_err() {
-                BackupError::Foreign => assert!(bit / 8 < 8, "{bit}"),
+                BackupError::Foreign => assert!(bit / 8 < FileKind::Backup.magic().len(), "{bit}"),
                 BackupError::Damaged { offset, .. } => {
                     assert_eq!(offset, frame_offset.unwrap_or(0) as u64, "{bit}");
                 }

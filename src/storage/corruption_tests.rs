@@ -23,6 +23,16 @@ use super::*;
 
 type Records = Vec<Vec<u8>>;
 
+// The arguments of `sample`.
+const WITH_SNAPSHOT: bool = true;
+const NO_SNAPSHOT: bool = false;
+const CLOSED: bool = true;
+const KILLED: bool = false;
+
+// The last argument of `read`.
+const SALVAGE: bool = true;
+const NORMAL_START: bool = false;
+
 /// An intact directory, with its files' contents and its records.
 struct Sample {
     directory: Directory,
@@ -135,13 +145,18 @@ fn last_record(sample: &Sample) -> (PathBuf, usize) {
 /// Checks the fixture: it has several segments, and recovers exactly.
 #[test]
 fn samples_are_intact() {
-    for (with_snapshot, closed) in [(false, true), (true, true), (false, false), (true, false)] {
+    for (with_snapshot, closed) in [
+        (NO_SNAPSHOT, CLOSED),
+        (WITH_SNAPSHOT, CLOSED),
+        (NO_SNAPSHOT, KILLED),
+        (WITH_SNAPSHOT, KILLED),
+    ] {
         let sample = sample(with_snapshot, closed);
         assert!(sample.files.keys().filter(|path| is_segment(path)).count() > 3);
-        let (records, recovery) = read(&sample.directory, false);
+        let (records, recovery) = read(&sample.directory, NORMAL_START);
         assert_eq!(records, sample.records);
         assert_eq!(recovery.unwrap().cut, None);
-        let (records, recovery) = read(&sample.directory, true);
+        let (records, recovery) = read(&sample.directory, SALVAGE);
         assert_eq!(records, sample.records);
         assert_eq!(recovery.unwrap().skipped, []);
     }
@@ -154,7 +169,7 @@ fn flip_every_bit(sample: &Sample, closed: bool) {
     for (path, good) in &sample.files {
         for bit in 0..good.len() * 8 {
             fs::write(path, flipped(good, bit)).unwrap();
-            let (records, recovery) = read(&sample.directory, false);
+            let (records, recovery) = read(&sample.directory, NORMAL_START);
             let case = format!("{} byte {}", path.display(), bit / 8);
             assert!(sample.records.starts_with(&records), "{case}");
             match recovery {
@@ -169,11 +184,12 @@ fn flip_every_bit(sample: &Sample, closed: bool) {
                 }
                 Err(error) => panic!("{case}: {error}"),
             }
+            // Salvage would double the run time, so it runs for one bit of each byte: bit 0 of byte 0, bit 1 of byte 1,
+            // and so on.
             if bit % 8 != bit / 8 % 8 {
                 continue;
             }
-            // Salvage would double the run time, so it runs for one bit of each byte.
-            let (salvaged, recovery) = read(&sample.directory, true);
+            let (salvaged, recovery) = read(&sample.directory, SALVAGE);
             recovery.unwrap_or_else(|error| panic!("{case}: {error}"));
             assert!(is_all_but_one(&salvaged, &sample.records), "{case}: {salvaged:?}");
         }
@@ -183,12 +199,12 @@ fn flip_every_bit(sample: &Sample, closed: bool) {
 
 #[test]
 fn every_flipped_bit_of_a_closed_journal_is_handled() {
-    flip_every_bit(&sample(true, true), true);
+    flip_every_bit(&sample(WITH_SNAPSHOT, CLOSED), CLOSED);
 }
 
 #[test]
 fn every_flipped_bit_of_a_killed_journal_is_handled() {
-    flip_every_bit(&sample(false, false), false);
+    flip_every_bit(&sample(NO_SNAPSHOT, KILLED), KILLED);
 }
 
 /// Whether `some` is `all`, or `all` without one record.
@@ -200,12 +216,12 @@ fn is_all_but_one(some: &Records, all: &Records) -> bool {
 /// After any truncation, recovery returns all records or an error that names the file.
 #[test]
 fn every_file_truncated_at_every_byte() {
-    for (with_snapshot, closed) in [(true, true), (false, false)] {
+    for (with_snapshot, closed) in [(WITH_SNAPSHOT, CLOSED), (NO_SNAPSHOT, KILLED)] {
         let sample = sample(with_snapshot, closed);
         for (path, good) in &sample.files {
             for length in 0..good.len() {
                 fs::write(path, &good[..length]).unwrap();
-                let (records, recovery) = read(&sample.directory, false);
+                let (records, recovery) = read(&sample.directory, NORMAL_START);
                 let case = format!("{} cut to {length}", path.display());
                 assert!(sample.records.starts_with(&records), "{case}");
                 match recovery {
@@ -216,7 +232,7 @@ fn every_file_truncated_at_every_byte() {
                     }
                     Err(error) => panic!("{case}: {error}"),
                 }
-                let (salvaged, recovery) = read(&sample.directory, true);
+                let (salvaged, recovery) = read(&sample.directory, SALVAGE);
                 let skipped = recovery.unwrap_or_else(|error| panic!("{case}: {error}")).skipped;
                 assert!(salvaged.iter().all(|it| sample.records.contains(it)), "{case}");
                 assert!(salvaged == sample.records || !skipped.is_empty(), "{case}");
@@ -229,12 +245,12 @@ fn every_file_truncated_at_every_byte() {
 /// A missing file is detected, unless it had no records yet.
 #[test]
 fn a_missing_file_is_detected() {
-    for (with_snapshot, closed) in [(true, true), (false, false)] {
+    for (with_snapshot, closed) in [(WITH_SNAPSHOT, CLOSED), (NO_SNAPSHOT, KILLED)] {
         let sample = sample(with_snapshot, closed);
         let (last_path, _) = last_record(&sample);
         for (path, good) in &sample.files {
             fs::remove_file(path).unwrap();
-            let (records, recovery) = read(&sample.directory, false);
+            let (records, recovery) = read(&sample.directory, NORMAL_START);
             match recovery {
                 Ok(_) => {
                     assert!(*path > last_path, "{} is not missed", path.display());
@@ -249,13 +265,13 @@ fn a_missing_file_is_detected() {
         for path in sample.files.keys().filter(|path| is_segment(path)) {
             fs::remove_file(path).unwrap();
         }
-        let (_, recovery) = read(&sample.directory, false);
+        let (_, recovery) = read(&sample.directory, NORMAL_START);
         assert!(matches!(recovery, Err(StorageError::Incomplete { .. })));
         // Even with all other files gone, the directory is not taken for a new one, which would have `journal.blob`.
         for path in sample.files.keys().filter(|path| path.exists()) {
             fs::remove_file(path).unwrap();
         }
-        let (_, recovery) = read(&sample.directory, false);
+        let (_, recovery) = read(&sample.directory, NORMAL_START);
         assert!(matches!(recovery, Err(StorageError::Incomplete { .. })));
     }
 }
@@ -264,10 +280,10 @@ fn a_missing_file_is_detected() {
 #[test]
 fn salvage_reports_missing_records() {
     for with_snapshot in [true, false] {
-        let sample = sample(with_snapshot, true);
+        let sample = sample(with_snapshot, CLOSED);
         for (path, good) in &sample.files {
             fs::remove_file(path).unwrap();
-            let (records, recovery) = read(&sample.directory, true);
+            let (records, recovery) = read(&sample.directory, SALVAGE);
             let skipped = recovery.unwrap().skipped;
             assert!(records == sample.records || !skipped.is_empty(), "{}", path.display());
             fs::write(path, good).unwrap();
@@ -275,7 +291,7 @@ fn salvage_reports_missing_records() {
         // Remove the last used segment, and the preallocated one, whose existence depends on timing.
         let last: Vec<_> = sample.files.range(last_record(&sample).0..).collect();
         last.iter().for_each(|(path, _)| fs::remove_file(path).unwrap());
-        let (records, recovery) = read(&sample.directory, true);
+        let (records, recovery) = read(&sample.directory, SALVAGE);
         assert!(records.len() < sample.records.len() && !recovery.unwrap().skipped.is_empty());
         last.iter().for_each(|(path, good)| fs::write(path, good).unwrap());
         let all: Vec<&PathBuf> = sample.files.keys().collect();
@@ -284,7 +300,7 @@ fn salvage_reports_missing_records() {
             all.iter().take(number).filter(|path| path.exists()).for_each(|path| {
                 fs::remove_file(path).unwrap();
             });
-            let (records, recovery) = read(&sample.directory, true);
+            let (records, recovery) = read(&sample.directory, SALVAGE);
             let skipped = recovery.unwrap().skipped;
             assert!(records == sample.records || !skipped.is_empty(), "{number} files");
         }
@@ -294,25 +310,25 @@ fn salvage_reports_missing_records() {
 /// A segment of another directory, or with another number, is reported as `Mixed`.
 #[test]
 fn a_foreign_segment_is_refused() {
-    let (one, other) = (sample(false, true), sample(false, true));
+    let (one, other) = (sample(NO_SNAPSHOT, CLOSED), sample(NO_SNAPSHOT, CLOSED));
     let names: Vec<&PathBuf> = one.files.keys().filter(|path| is_segment(path)).collect();
     let foreign = &other.files[&segment_path(other.directory.path(), 1)];
     fs::write(names[0], foreign).unwrap();
-    let (records, recovery) = read(&one.directory, false);
+    let (records, recovery) = read(&one.directory, NORMAL_START);
     assert!(matches!(recovery, Err(StorageError::Mixed { path }) if path == *names[0]));
     assert!(records.is_empty());
     fs::write(names[0], &one.files[names[1]]).unwrap();
-    assert!(matches!(read(&one.directory, false).1, Err(StorageError::Mixed { .. })));
+    assert!(matches!(read(&one.directory, NORMAL_START).1, Err(StorageError::Mixed { .. })));
 }
 
 #[test]
 fn a_newer_segment_is_not_taken_for_damage() {
-    let sample = sample(false, true);
+    let sample = sample(NO_SNAPSHOT, CLOSED);
     let path = segment_path(sample.directory.path(), 1);
     let mut bytes = sample.files[&path].clone();
     set_version(&mut bytes[..FILE_HEADER_BYTES], 9);
     fs::write(&path, bytes).unwrap();
-    let (_, recovery) = read(&sample.directory, false);
+    let (_, recovery) = read(&sample.directory, NORMAL_START);
     assert!(matches!(recovery, Err(StorageError::NewerFormat { found: 9, known: 1, .. })));
 }
 
@@ -340,7 +356,8 @@ fn scan_records(file: &[u8], segment: &Segment) -> (Records, Scan) {
 fn any_subset_of_unsynced_sectors_may_be_lost() {
     const SECTOR: usize = 512;
     let (_folder, directory) = temp_directory();
-    let mut segment = Segment::create(&directory, 1, 8192, false).unwrap();
+    let after_gap = false;
+    let mut segment = Segment::create(&directory, 1, 8192, after_gap).unwrap();
     let records: Records = (0..40).map(|number| vec![number as u8; 60 + number * 3 % 80]).collect();
     let (synced, unsynced) = records.split_at(8);
     segment.write(&mut encode_frames(synced)).unwrap();
@@ -387,7 +404,8 @@ fn any_subset_of_unsynced_sectors_may_be_lost() {
 #[test]
 fn frames_inside_a_record_vouch_for_nothing() {
     let (_folder, directory) = temp_directory();
-    let mut segment = Segment::create(&directory, 1, 8192, false).unwrap();
+    let after_gap = false;
+    let mut segment = Segment::create(&directory, 1, 8192, after_gap).unwrap();
     for number in 0..4 {
         segment.write(&mut encode_frames(&[record(number)])).unwrap();
         segment.sync().unwrap();
@@ -398,7 +416,7 @@ fn frames_inside_a_record_vouch_for_nothing() {
     let mut file = fs::read(&segment.path).unwrap();
     file[last_offset + FRAME_HEADER_BYTES] ^= 1;
     let (found, scan) = scan_records(&file, &segment);
-    assert_eq!((found.len(), scan.at, scan.ending), (4, at, Ending::Torn));
+    assert_eq!((found.len(), scan.end_offset, scan.ending), (4, last_offset, Ending::Torn));
 }
 
 proptest! {
@@ -433,6 +451,6 @@ proptest! {
             journal.append(record);
         }
         journal.close();
-        prop_assert_eq!(&read(&directory, false).0, &records);
+        prop_assert_eq!(&read(&directory, NORMAL_START).0, &records);
     }
 }

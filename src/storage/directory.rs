@@ -50,6 +50,10 @@ const DAMAGED_PREFIX: &str = "damaged-";
 pub(super) const NEW_SUFFIX: &str = ".new";
 /// How much of the lock file is read: more than any process id takes.
 const HOLDER_BYTES_MAX: u64 = 32;
+/// How much of the `format` file is read: far more than it takes.
+const FORMAT_BYTES_MAX: u64 = 4096;
+/// The length of a blob's checksum.
+const CRC_BYTES: usize = 4;
 
 /// A data directory that this process has locked. Clones share the lock, which is released when the last one is
 /// dropped.
@@ -114,7 +118,8 @@ impl Directory {
 
     /// Whether the journal could grow by `bytes` and still leave space for the next snapshot.
     pub fn has_room(&self, bytes: u64) -> bool {
-        Space::of(self.path()).is_none_or(|it| self.reserved().admits(it, Purpose::Records, bytes))
+        Space::of(self.path())
+            .is_none_or(|space| self.reserved().admits(space, Purpose::Records, bytes))
     }
 
     /// Reads a blob. Returns `None` if it was never written.
@@ -240,8 +245,9 @@ pub(super) fn is_absent(path: &Path) -> Result<bool, StorageError> {
         Ok(_) => Err(StorageError::NotDirectory { path: path.to_owned() }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-            let mut above = path.ancestors().skip(1);
-            let file = above.find(|it| it.exists()).unwrap_or(path);
+            // A part of the path is a file. Name the nearest ancestor that exists.
+            let mut ancestors = path.ancestors().skip(1);
+            let file = ancestors.find(|it| it.exists()).unwrap_or(path);
             Err(StorageError::NotDirectory { path: file.to_owned() })
         }
         Err(source) => Err(StorageError::io("open", path, source)),
@@ -340,7 +346,10 @@ pub(super) fn lock(path: &Path) -> Result<File, StorageError> {
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            return Err(StorageError::InUse { path: path.to_owned(), holder: holder(file) });
+            return Err(StorageError::InUse {
+                path: path.to_owned(),
+                holder: read_holder_pid(file),
+            });
         }
         Err(TryLockError::Error(source)) => {
             return Err(StorageError::io("lock", &lock_path, source));
@@ -406,17 +415,17 @@ pub(super) fn read_format(path: &Path) -> Result<[u8; 16], StorageError> {
     let path = path.join(FORMAT_FILE);
     let mut bytes = Vec::new();
     File::open(&path)
-        .and_then(|file| file.take(4096).read_to_end(&mut bytes))
+        .and_then(|file| file.take(FORMAT_BYTES_MAX).read_to_end(&mut bytes))
         .map_err(|source| StorageError::io("read", &path, source))?;
     let damaged = |what| StorageError::Damaged { path: path.clone(), offset: 0, what };
     let rest = bytes
         .strip_prefix(FORMAT_MAGIC)
         .ok_or_else(|| damaged("the format file has an invalid header"))?;
-    let body =
-        bytes.split_last_chunk::<4>().filter(|(body, crc)| crc32c(body).to_le_bytes() == **crc);
+    let has_valid_crc =
+        bytes.split_last_chunk::<4>().is_some_and(|(body, crc)| crc32c(body).to_le_bytes() == *crc);
     let (version, id) = rest
         .split_first_chunk::<4>()
-        .filter(|_| body.is_some())
+        .filter(|_| has_valid_crc)
         .ok_or_else(|| damaged("the format file has a wrong checksum"))?;
     let found = u32::from_le_bytes(*version);
     if found > FORMAT_VERSION {
@@ -457,8 +466,9 @@ fn read_blob_up_to(
         Err(source) => return Err(StorageError::io("read", &path, source)),
     };
     let mut bytes = Vec::new();
-    // Read one byte past the limit, to detect an oversized file.
-    file.take((bytes_max + BLOB_MAGIC.len() + 5) as u64)
+    // A blob file is the magic bytes, a checksum and the content. Stop one byte past the limit, which bounds the read
+    // of an oversized file.
+    file.take((bytes_max + BLOB_MAGIC.len() + CRC_BYTES + 1) as u64)
         .read_to_end(&mut bytes)
         .map_err(|source| StorageError::io("read", &path, source))?;
     let content = bytes

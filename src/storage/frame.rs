@@ -85,12 +85,13 @@ impl Salt {
         Self(crc32c_append(crc, &number.to_le_bytes()))
     }
 
+    /// Computes the checksum of the frame header at `offset`, from its other `fields`.
     fn header_crc(self, offset: u64, fields: [u8; 12]) -> u32 {
-        let [a, b, c, d, e, f, g, h] = offset.to_le_bytes();
-        let [i, j, k, l, m, n, o, p, q, r, s, t] = fields;
-        // Use a single CRC call, because this runs for every byte of a damaged file.
-        let all = [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r, s, t];
-        crc32c_append(self.0, &all)
+        // Join both parts for a single CRC call, because this runs for every byte of a damaged file.
+        let mut input = [0; 8 + 12];
+        input[..8].copy_from_slice(&offset.to_le_bytes());
+        input[8..].copy_from_slice(&fields);
+        crc32c_append(self.0, &input)
     }
 }
 
@@ -161,8 +162,10 @@ pub(super) fn encode_frame(
 pub(super) fn header_at(bytes: &[u8], salt: Salt, offset: u64) -> Option<FrameHeader> {
     let (header, _) = bytes.split_first_chunk::<16>()?;
     let (fields, crc) = header.split_first_chunk::<12>()?;
-    let word = |at: usize| fields.get(at..at + 4)?.first_chunk().map(|it| u32::from_le_bytes(*it));
-    let (start, payload_crc, synced) = (word(0)?, word(4)?, word(8)?);
+    let word_at = |index: usize| {
+        fields.get(index..index + 4)?.first_chunk().map(|word| u32::from_le_bytes(*word))
+    };
+    let (kind_and_length, payload_crc, synced) = (word_at(0)?, word_at(4)?, word_at(8)?);
     // These cheap checks reject most non-headers, so they come before the checksum.
     let kind = Kind::from_number(kind_and_length >> LENGTH_BITS)?;
     let length = (kind_and_length & LENGTH_MASK) as usize;
@@ -275,7 +278,7 @@ impl FileHeader {
         bytes.extend(self.length.to_le_bytes());
         bytes.resize(FILE_HEADER_BYTES - 4, 0);
         bytes.extend(crc32c(&bytes).to_le_bytes());
-        bytes.try_into().expect("resized to it")
+        bytes.try_into().expect("the header was padded to its length")
     }
 
     /// Decodes a file header, and checks its kind, directory and number.

@@ -523,8 +523,8 @@ impl Journal {
         self.wait_for(|queue| {
             // On a full disk the syncing thread still answers. Once failed or closed it may have ended, so do not wait
             // for it.
-            let stopped = matches!(queue.state, State::Failed { .. } | State::Closed);
-            let stopped = if stopped { queue.state.stopped() } else { None };
+            let has_ended = matches!(queue.state, State::Failed { .. } | State::Closed);
+            let stopped = if has_ended { queue.state.stopped() } else { None };
             queue.rotated.take().or(stopped.map(Err))
         })
     }

@@ -81,8 +81,10 @@ impl Preparer {
             Some(segment) => Ok(segment),
             // This replaces a preallocated file that is too short.
             None => {
-                let bytes = segment_length(&self.directory, number, purpose, bytes, self.bytes)?;
-                Segment::create(&self.directory, number, bytes, false)
+                let bytes =
+                    segment_length(&self.directory, number, purpose, bytes, self.usual_bytes)?;
+                let after_gap = false;
+                Segment::create(&self.directory, number, bytes, after_gap)
             }
         }
     }
@@ -152,7 +154,10 @@ fn run(shared: &Shared, directory: &Directory, usual_bytes: usize) {
                     SEGMENT_OVERHEAD_BYTES,
                     usual_bytes,
                 )
-                .and_then(|bytes| Segment::create(directory, number, bytes, false));
+                .and_then(|bytes| {
+                    let after_gap = false;
+                    Segment::create(directory, number, bytes, after_gap)
+                });
                 next_segment = shared.next_segment.lock();
                 // The error is dropped: `take` retries, and reports it then.
                 *next_segment = created.map_or(NextSegment::Empty, NextSegment::Ready);

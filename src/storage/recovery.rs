@@ -36,6 +36,8 @@ use crate::system;
 pub const SEGMENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (1 << 20);
 /// The maximum number of damaged locations that are listed. More would not help an operator.
 const SKIPPED_MAX: usize = 1000;
+/// While a snapshot is read, progress is reported each time this many more bytes have been read.
+const PROGRESS_STEP_BYTES: u64 = 1 << 20;
 const TRUNCATED: &str = "the file is truncated, possibly by an interrupted copy";
 
 /// Where a record comes from.
@@ -241,7 +243,8 @@ impl Reader<'_> {
         self.total = lengths.sum::<u64>() + snapshot_bytes.unwrap_or(0);
         if let Some(number) = snapshot {
             self.plan.recovery.snapshot = Some(number);
-            self.read_snapshot(number, false)?;
+            let salvage = false;
+            self.read_snapshot(number, salvage)?;
         }
         let old_segments = segments.range(..first_segment).map(|it| (*it, "segment"));
         let old_snapshots = snapshots.range(..first_segment).map(|it| (*it, "snapshot"));
@@ -261,9 +264,11 @@ impl Reader<'_> {
         let path = self.directory.path().to_owned();
         let mut damage = None;
         for number in snapshots.iter().rev() {
-            let mut older = snapshots.range(..*number).copied().chain([1]);
-            let alternative = older.any(|it| it < *number && first_hole(segments, it).is_none());
-            if !alternative {
+            // A replay could also start from an older snapshot or from segment 1, if all segments since then exist.
+            let mut older_starts = snapshots.range(..*number).copied().chain([1]);
+            let has_fallback =
+                older_starts.any(|start| start < *number && first_hole(segments, start).is_none());
+            if !has_fallback {
                 // There is no fallback, so skip the check. The replay will find any damage.
                 return match damage {
                     Some(error) if first_hole(segments, *number).is_some() => Err(error),
@@ -272,7 +277,9 @@ impl Reader<'_> {
             }
             let path = snapshot_path(&path, *number);
             let id = self.directory.id();
-            let read = read_snapshot(&path, id, *number, false, &mut |_| Ok(()), &mut |_| {});
+            // Verify the whole snapshot before any of it is replayed, while the fallback is still possible.
+            let salvage = false;
+            let read = read_snapshot(&path, id, *number, salvage, &mut |_| Ok(()), &mut |_| {});
             match read {
                 Ok(_) => return Ok(Some(*number)),
                 Err(error @ StorageError::Damaged { .. }) => {
@@ -298,7 +305,7 @@ impl Reader<'_> {
             &mut |bytes| visit(RecoveredFrame { kind: FrameKind::Snapshot, bytes }),
             &mut |bytes| {
                 done += bytes;
-                if done - reported >= 1 << 20 {
+                if done - reported >= PROGRESS_STEP_BYTES {
                     reported = done;
                     progress(Progress { bytes_read: done, bytes_total: total });
                 }

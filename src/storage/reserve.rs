@@ -28,6 +28,9 @@ const MARGIN_BYTES_MAX: u64 = 4 * SEGMENT_BYTES as u64;
 /// A short segment is shorter than a usual one by this factor.
 pub(super) const SHORT_SEGMENT_DIVISOR: usize = 16;
 
+/// The reserve exceeds the snapshot's estimated size by that size divided by this.
+const ESTIMATE_SLACK_DIVISOR: u64 = 8;
+
 /// One measurement of a disk.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Space {
@@ -147,11 +150,9 @@ impl Reserve {
         let Some(space) = space else { return Ok(long) };
         // The snapshot after a gap may be much larger than the files that it replaces.
         let growth = if purpose == Purpose::CatchingUp { self.reserved_bytes() } else { 0 };
-        if self.admits(
-            space,
-            purpose,
-            ((long + usual) as u64 + 2 * space.margin).saturating_add(growth),
-        ) {
+        // Space is ample if this segment and a usual one after it still leave two more margins.
+        let ample = ((long + usual) as u64 + 2 * space.margin).saturating_add(growth);
+        if self.admits(space, purpose, ample) {
             Ok(long)
         } else if purpose == Purpose::Snapshot || self.admits(space, purpose, short as u64) {
             Ok(short)
@@ -164,20 +165,26 @@ impl Reserve {
     /// Whether the journal may grow by `bytes`.
     pub(super) fn admits(&self, space: Space, purpose: Purpose, bytes: u64) -> bool {
         let (estimate, reserved_bytes) = (self.estimate.load(Relaxed), self.reserved_bytes());
-        let (free, with_margin) = (self.free_for_snapshot(space), space.margin + bytes);
+        let (free, bytes_with_margin) = (self.free_for_snapshot(space), space.margin + bytes);
         if estimate == 0 {
+            // Without an estimate there is nothing to reserve.
             true
         } else if purpose == Purpose::CatchingUp {
+            // Only a snapshot makes these records durable, so it must fit. It may use the margin and the slack.
             free >= estimate.saturating_add(bytes)
         } else if free < reserved_bytes {
-            free >= with_margin
+            // The reserve is lost already, so protect only the last margin.
+            free >= bytes_with_margin
         } else if self.is_running.load(Relaxed) {
-            // Segments created now outlive the running snapshot, and the next snapshot has to fit as well.
-            let free_then = (free - reserved_bytes).saturating_add(self.replaced.load(Relaxed));
+            // Segments created now outlive the running snapshot, so the next snapshot has to fit as well, unless it would
+            // not fit anyway.
+            let free_after_snapshot =
+                (free - reserved_bytes).saturating_add(self.replaced.load(Relaxed));
             free - reserved_bytes >= bytes
-                && (free_then < reserved_bytes || free_then - reserved_bytes >= with_margin)
+                && (free_after_snapshot < reserved_bytes
+                    || free_after_snapshot - reserved_bytes >= bytes_with_margin)
         } else {
-            free - reserved_bytes >= with_margin
+            free - reserved_bytes >= bytes_with_margin
         }
     }
 
@@ -185,7 +192,7 @@ impl Reserve {
     #[inline]
     fn reserved_bytes(&self) -> u64 {
         let estimate = self.estimate.load(Relaxed);
-        estimate.saturating_add(estimate / 8)
+        estimate.saturating_add(estimate / ESTIMATE_SLACK_DIVISOR)
     }
 
     /// Returns the free space plus the bytes that a running snapshot has already written.

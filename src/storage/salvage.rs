@@ -116,6 +116,10 @@ mod tests {
     use crate::storage::tests::{flipped, open_with, set_version};
     use crate::storage::{JournalOptions, Sync};
 
+    // The last argument of `options` and `read`.
+    const SALVAGE: bool = true;
+    const NORMAL_START: bool = false;
+
     fn options(salvage: bool) -> JournalOptions {
         JournalOptions { salvage, segment_bytes: 220, ..JournalOptions::new(Sync::Always) }
     }
@@ -130,7 +134,7 @@ mod tests {
     fn filled_directory() -> (tempfile::TempDir, Vec<Vec<u8>>) {
         let folder = tempfile::tempdir().unwrap();
         let directory = Directory::open(folder.path()).unwrap();
-        let (journal, ..) = open_with(&directory, options(false)).unwrap();
+        let (journal, ..) = open_with(&directory, options(NORMAL_START)).unwrap();
         let records: Vec<Vec<u8>> = (0..9).map(|number| vec![number; 60]).collect();
         for record in &records {
             block_on(journal.synced(journal.append(record))).unwrap();
@@ -181,7 +185,7 @@ mod tests {
         }
         let (directory, skipped) = salvage(folder.path());
         assert_eq!(skipped, []);
-        assert_eq!(read(&directory, false).unwrap(), records);
+        assert_eq!(read(&directory, NORMAL_START).unwrap(), records);
     }
 
     /// A foreign or newer directory is refused and left unchanged.
@@ -218,9 +222,9 @@ mod tests {
         }
         let directory = Directory::open(folder.path()).unwrap();
         for _ in 0..2 {
-            let error = read(&directory, false).unwrap_err();
+            let error = read(&directory, NORMAL_START).unwrap_err();
             assert!(matches!(error, StorageError::Incomplete { .. }), "{error}");
-            let left = read(&directory, true).unwrap();
+            let left = read(&directory, SALVAGE).unwrap();
             assert!(!left.is_empty() && left.len() < records.len(), "{left:?}");
         }
     }
@@ -235,11 +239,11 @@ mod tests {
             }
         }
         let directory = Directory::open(folder.path()).unwrap();
-        let error = read(&directory, false).unwrap_err();
+        let error = read(&directory, NORMAL_START).unwrap_err();
         assert!(matches!(error, StorageError::Incomplete { .. }), "{error}");
-        assert!(read(&directory, true).unwrap().is_empty());
+        assert!(read(&directory, SALVAGE).unwrap().is_empty());
         // A normal start keeps failing until a snapshot has been written.
-        let error = read(&directory, false).unwrap_err();
+        let error = read(&directory, NORMAL_START).unwrap_err();
         assert!(matches!(error, StorageError::Incomplete { .. }), "{error}");
     }
 }

@@ -169,10 +169,11 @@ impl Segment {
     /// relative path works if that directory was renamed, or lies below one that this account cannot enter. A
     /// permission error does not show that the file is missing, so it is ignored.
     fn is_gone(&self) -> bool {
+        let (absolute_path, file_id) = &self.identity;
         let mut is_missing = false;
-        for path in [&self.path, &self.identity.0] {
+        for path in [&self.path, absolute_path] {
             match fs::metadata(path) {
-                Ok(found) if system::file_id(&found) == self.identity.1 => return false,
+                Ok(metadata) if system::file_id(&metadata) == *file_id => return false,
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
                 _ => is_missing = true,
             }
@@ -239,7 +240,7 @@ pub(super) enum Ending {
 pub(super) struct Scan {
     pub(super) frames: u64,
     /// The offset after the last valid frame, including any end marker.
-    pub(super) at: usize,
+    pub(super) end_offset: usize,
     pub(super) ending: Ending,
 }
 
@@ -270,7 +271,7 @@ pub(super) fn scan<E>(
             FrameAtOffset::Bad(what) => break classify_tail(file, salt, offset, what),
         }
     };
-    Ok(Scan { frames, at, ending })
+    Ok(Scan { frames, end_offset: offset, ending })
 }
 
 /// Whether a segment whose records stop at `records_end` without an end marker was truncated from outside, as by an interrupted

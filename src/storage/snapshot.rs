@@ -137,7 +137,9 @@ impl SnapshotWriter {
         frame::push(&mut self.buffer, kind, payload, crc32c(payload));
         let offset = self.offset + begin as u64;
         let frame = self.buffer.get_mut(begin..).unwrap_or_default();
-        frame::finish_header(frame, self.salt, offset, 0);
+        // Only a segment's frames record a synced offset.
+        let synced = 0;
+        frame::finish_header(frame, self.salt, offset, synced);
     }
 
     fn flush(&mut self) -> Result<(), StorageError> {
@@ -177,10 +179,10 @@ impl Journal {
         self.mark_snapshot_running()?;
         let begun = self.rotate().map_err(StorageError::from).and_then(|(number, gaps)| {
             let path = self.directory().path();
-            let bytes = |name: &String| path.join(name).metadata().map_or(0, |file| file.len());
-            self.directory()
-                .reserved()
-                .set_replaced(replaced_files(path, number)?.keys().map(bytes).sum());
+            let file_length =
+                |name: &String| path.join(name).metadata().map_or(0, |file| file.len());
+            let replaced_bytes = replaced_files(path, number)?.keys().map(file_length).sum();
+            self.directory().reserved().set_replaced(replaced_bytes);
             // From here on, the writer's `Drop` marks the snapshot as ended.
             SnapshotWriter::create(self.unguarded(), number, gaps)
         });
@@ -298,7 +300,7 @@ pub(super) fn read_snapshot(
                     }
                     Err(reason) => {
                         let path = path.to_owned();
-                        return Err(StorageError::Rejected { path, offset: offset, reason });
+                        return Err(StorageError::Rejected { path, offset, reason });
                     }
                 }
                 progress(length as u64);
@@ -310,10 +312,10 @@ pub(super) fn read_snapshot(
             }
             Item::Footer { .. } => {
                 let what = "the record count does not match the snapshot's trailer";
-                return Err(StorageError::Damaged { path: path.to_owned(), offset: offset, what });
+                return Err(StorageError::Damaged { path: path.to_owned(), offset, what });
             }
             Item::Bad(what) if !salvage => {
-                return Err(StorageError::Damaged { path: path.to_owned(), offset: offset, what });
+                return Err(StorageError::Damaged { path: path.to_owned(), offset, what });
             }
             Item::Bad(what) => {
                 record_skipped(&mut found.skipped, path, offset, what.to_owned());

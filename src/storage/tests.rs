@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::{self, block_on};
 
 use super::directory::file_names;
+use super::frame::{FILE_HEADER_BYTES, FRAME_HEADER_BYTES};
 use super::*;
 use crate::lock::Mutex;
 
@@ -239,7 +240,10 @@ fn a_torn_tail_is_truncated() {
     let (journal, recovery, records) = open(&directory);
     assert_eq!(texts(&records), ["one"]);
     let cut = recovery.cut.unwrap();
-    assert_eq!((cut.path, cut.offset, cut.bytes), (path, 83, 19));
+    // "one" and "two" have frames of the same length, and the second is cut.
+    let frame_bytes = (FRAME_HEADER_BYTES + "one".len()) as u64;
+    let second_offset = FILE_HEADER_BYTES as u64 + frame_bytes;
+    assert_eq!((cut.path, cut.offset, cut.bytes), (path, second_offset, frame_bytes));
     within_deadline(journal.synced(journal.append(b"three"))).unwrap();
     drop(journal);
     let (_, recovery, records) = open(&directory);
@@ -329,7 +333,8 @@ fn a_crash_before_old_files_are_removed_is_recovered() {
     assert_eq!(snapshots.iter().filter(|name| name.starts_with("snapshot-")).count(), 1);
 
     let mut bytes = fs::read(damaged.join(&name)).unwrap();
-    bytes[70] ^= 4;
+    // Damage the header of the snapshot's first frame.
+    bytes[FILE_HEADER_BYTES + 6] ^= 4;
     fs::write(damaged.join(&name), bytes).unwrap();
     let damaged = Directory::open(&damaged).unwrap();
     let (_, recovery, records) = open(&damaged);
@@ -348,12 +353,13 @@ fn damage_is_salvaged() {
     drop(journal);
     let path = segment::segment_path(directory.path(), 1);
     let mut bytes = fs::read(&path).unwrap();
-    let at = bytes.windows(3).position(|window| window == b"two").unwrap();
-    bytes[at] ^= 1;
+    let payload_offset = bytes.windows(3).position(|window| window == b"two").unwrap();
+    let frame_offset = (payload_offset - FRAME_HEADER_BYTES) as u64;
+    bytes[payload_offset] ^= 1;
     fs::write(&path, bytes).unwrap();
     let is_that_damage = |error: StorageError| match error {
         StorageError::Damaged { path: named, offset, .. } => {
-            named == path && offset == at as u64 - 16
+            named == path && offset == frame_offset
         }
         _ => false,
     };
@@ -363,7 +369,7 @@ fn damage_is_salvaged() {
     let (journal, recovery, records) = open_with(&directory, salvage()).unwrap();
     assert_eq!(texts(&records), ["one", "three"]);
     assert_eq!(recovery.skipped.len(), 1);
-    assert_eq!(recovery.skipped[0].offset, at as u64 - 16);
+    assert_eq!(recovery.skipped[0].offset, frame_offset);
     assert_eq!(journal.state(), State::CatchingUp);
     let pending_position = journal.append(b"four");
     wait_until("written", || journal.counts().syncs > 0);
@@ -399,7 +405,11 @@ fn a_rejected_record_is_reported_and_kept() {
     let mut visit = |_: RecoveredFrame<'_>| Err(Rejected("kind 77".to_owned()));
     let opened = Journal::open(&directory, small_segments(Sync::Always), &mut visit, &mut |_| {});
     let error = opened.unwrap_err();
-    assert!(matches!(&error, StorageError::Rejected { offset: 64, .. }), "{error}");
+    let first_offset = FILE_HEADER_BYTES as u64;
+    assert!(
+        matches!(&error, StorageError::Rejected { offset, .. } if *offset == first_offset),
+        "{error}"
+    );
     assert!(error.to_string().contains("kind 77"));
     assert_eq!(texts(&open(&directory).2), ["from the future"]);
 }

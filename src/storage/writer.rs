@@ -184,7 +184,7 @@ impl Writer {
             } else {
                 Waiting::ForBatch
             };
-            let sync_at = self.sync_at();
+            let sync_at = self.next_sync_at();
             match [self.batch_until, sync_at, self.retry_at].into_iter().flatten().min() {
                 Some(until) => queue = shared.work.wait_until(queue, until),
                 None => queue = shared.work.wait(queue),
@@ -203,7 +203,7 @@ impl Writer {
 
     /// Takes the work that is due now, if any.
     fn take_due_work(&mut self, queue: &mut Queue, now: Instant) -> Option<Work> {
-        let sync = self.sync_at().is_some_and(|at| now >= at);
+        let is_sync_due = self.next_sync_at().is_some_and(|at| now >= at);
         if queue.chunks.is_empty() {
             self.batch_until = self.batch_until.filter(|until| now < *until);
         }
@@ -220,7 +220,7 @@ impl Writer {
             || queue.sync_now
             || queue.snapshot_done_at_gap_count.is_some();
         let is_retry_due = self.retry_at.is_some_and(|at| now >= at);
-        if !(sync || is_write_due || is_requested || is_retry_due) {
+        if !(is_sync_due || is_write_due || is_requested || is_retry_due) {
             return None;
         }
         // Open the next batching window now, so that under steady load no append has to wake this thread.
@@ -229,7 +229,7 @@ impl Writer {
         Some(Work {
             chunks: std::mem::take(&mut queue.chunks),
             bytes: queue.bytes,
-            sync: sync || sync_now || self.sync == Sync::Always,
+            sync: is_sync_due || sync_now || self.sync == Sync::Always,
             rotate: std::mem::take(&mut queue.rotate),
             snapshot_done_at_gap_count: queue.snapshot_done_at_gap_count,
             stop: queue.stop,
