@@ -274,8 +274,8 @@ pub(super) fn scan<E>(
     Ok(Scan { frames, end_offset: offset, ending })
 }
 
-/// Whether a segment whose records stop at `records_end` without an end marker was truncated from outside, as by an interrupted
-/// copy. Synced records may then be missing.
+/// Whether a segment whose records stop at `records_end` without an end marker was truncated from outside, as by an
+/// interrupted copy. Synced records may then be missing.
 ///
 /// The writer also truncates a segment when it finishes it. A power failure at that moment can leave a file that is
 /// exactly long enough for the end marker, but lacks it. No record is lost then, so that case does not count.
