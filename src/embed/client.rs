@@ -288,7 +288,8 @@ impl Client {
         Ok(into_strings(answer)?.into_iter().collect())
     }
 
-    /// Lists the keys that begin with `prefix`, or with [`Scan::values`] their values too. The prefix is literal, not a pattern.
+    /// Lists the keys that begin with `prefix`, or with [`Scan::values`] their values too. The prefix is literal, not a
+    /// pattern.
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan {
         Scan::new(self.clone(), prefix.as_ref())
     }
