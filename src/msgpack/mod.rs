@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 /// The limit on nested arrays and maps: enough for any message, with the deepest reply of a script.
 pub(crate) const DEPTH_MAX: usize = 48;
 
-/// The limit on nested enum variants, which need no array between them. A reply has one for each array.
+/// The limit on nested enum variants. Variants can nest with no array between them, so `DEPTH_MAX` does not bound them.
+/// A script's reply nests one variant for each of its arrays.
 const VARIANTS_MAX: usize = 2 * DEPTH_MAX;
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {

@@ -1,7 +1,7 @@
-//! Connects serde to the parser in `rmp`, for exactly the forms that `rmp_serde` writes by default.
+//! A serde `Deserializer` on the MessagePack parser in `rmp`, for exactly the forms that `rmp_serde` writes by default.
 //!
-//! `rmp_serde`'s deserializer offers every MessagePack type to every visitor. For this crate's 700 visitors that is a
-//! quarter of all compiled code. This one reads only the type that a visitor asks for.
+//! `rmp_serde`'s deserializer offers every MessagePack type to every visitor. For this crate's 700 visitors that would
+//! be a quarter of all compiled code. `Reader` reads only the type that a visitor asks for.
 
 use std::io::ErrorKind;
 
@@ -11,7 +11,7 @@ use rmp_serde::decode::Error as Cause;
 use serde::de::value::BorrowedBytesDeserializer;
 use serde::de::{self, DeserializeSeed, Deserializer, Visitor};
 
-/// Boxed, so that the result of each field stays small.
+/// A decoding error. It is boxed, so that the `Result` of each decoded field stays small.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(super) struct Error(pub(super) Box<Cause>);
@@ -33,15 +33,20 @@ fn truncated() -> Error {
     fail(Cause::InvalidDataRead(ErrorKind::UnexpectedEof.into()))
 }
 
+/// The deserializer.
 pub(super) struct Reader<'de> {
+    /// The input that has not been read yet.
     pub(super) rest: &'de [u8],
+    /// The remaining budget for nested arrays and maps. Entering one takes 1, and the budget must stay above 0.
     pub(super) depth_left: usize,
+    /// How many more enum variants may be nested in the current one.
     pub(super) variants_left: usize,
 }
 
 /// The elements of an array, or the entries of a map.
 struct Items<'a, 'de> {
     reader: &'a mut Reader<'de>,
+    /// How many elements or entries have not been read yet.
     left: u32,
 }
 
@@ -87,7 +92,8 @@ impl<'de> Reader<'de> {
         self.open(length)
     }
 
-    /// Enters an array or map of `length` items, after checking the depth limit and the remaining input.
+    /// Enters an array or map of `length` items, after checking the depth limit. Each item takes at least a byte, so a
+    /// `length` beyond the remaining input is refused before a visitor allocates for it.
     fn open(&mut self, length: u32) -> Result<Items<'_, 'de>> {
         if self.depth_left <= 1 {
             return Err(fail(Cause::DepthLimitExceeded));
@@ -100,13 +106,15 @@ impl<'de> Reader<'de> {
 }
 
 impl Items<'_, '_> {
+    /// Leaves the array or map. Fails if the visitor has not read all of its items.
     fn close(self) -> Result<()> {
         self.reader.depth_left += 1;
         if self.left == 0 { Ok(()) } else { Err(de::Error::custom("too many elements")) }
     }
 }
 
-/// Defines methods that ignore their hints and call another.
+/// Defines each listed `Deserializer` method as a call of the method `$to`. Arguments other than the visitor are
+/// ignored.
 macro_rules! forward {
     ($to:ident: $($name:ident($($hint:ty),*))*) => {$(
         fn $name<V: Visitor<'de>>(self, $(_: $hint,)* visitor: V) -> Result<V::Value> {

@@ -19,6 +19,8 @@ struct UnitStruct;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct Id(u128);
 
+/// A recursive type that has every shape. Like a message that a later release has extended, `WithOptionalField` omits
+/// its last field if that is `None`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 enum Shape {
     Unit,
@@ -63,6 +65,7 @@ proptest! {
         let mut bytes = rmp_serde::to_vec(&shape).unwrap();
         prop_assert_eq!(&encode(&shape), &bytes);
         prop_assert!(decode::<Shape>(&bytes[..cut.index(bytes.len())]).is_err());
+        // A byte that follows the value must be left unread, also when the value is skipped.
         bytes.push(7);
         let (mut rest, mut skipped) = (&bytes[..], &bytes[..]);
         prop_assert_eq!(take::<Shape>(&mut rest).unwrap(), shape);
@@ -82,9 +85,11 @@ proptest! {
 
 #[test]
 fn depth_lengths_and_ranges_are_checked() {
+    // 0x91 begins an array of one element.
     let nested = |depth| decode::<IgnoredAny>(&[vec![0x91; depth], vec![0]].concat());
     assert!(nested(DEPTH_MAX - 1).is_ok());
     assert!(matches!(nested(DEPTH_MAX), Err(Error::DepthLimitExceeded)));
+    // An array that declares 4 billion elements, and has one.
     assert!(decode::<Vec<u64>>(&[0xdd, 0xff, 0xff, 0xff, 0xff, 0]).is_err());
     assert!(decode::<(u8, u8)>(&encode(&(1, 2, 3))).is_err());
     assert!(decode::<u8>(&encode(&256)).is_err() && decode::<u64>(&encode(&-1)).is_err());
@@ -104,6 +109,7 @@ fn nested_variants_are_limited() {
     for refused in [decode::<Chain>(&deep), decode_named::<Chain>(&deep)] {
         assert!(matches!(refused, Err(Error::DepthLimitExceeded)));
     }
+    // An array of 256 short chains. Variants side by side do not add up to the limit.
     let siblings = [vec![0xdc, 1, 0], nested(2).repeat(256)].concat();
     assert!(decode::<Vec<Chain>>(&siblings).is_ok());
 }
