@@ -1,8 +1,8 @@
-//! Warns a peer of the latency that an injected link fault is about to add, so that the peer raises its timeouts in
-//! time.
+//! Warns a peer of the latency that an injected link fault (`faults.rs`) is about to add.
 //!
-//! A round-trip measurement would detect such a jump too late. The announcement is a one-byte datagram, which older
-//! versions ignore.
+//! A round-trip measurement would detect such a jump too late for the peer to raise its timeouts. So the node with the
+//! fault first sends an *announcement* of the added delay, and repeats it while the fault lasts. An announcement is a
+//! one-byte datagram, which older versions ignore.
 
 use std::time::{Duration, Instant};
 
@@ -20,11 +20,12 @@ pub(super) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
 const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(10);
 /// How many packets announce a change, in case the link loses some.
 const ANNOUNCEMENT_COPIES: usize = 3;
-/// How long a change waits for those packets to leave. That normally takes well under 1 ms.
+/// How long a change of latency waits for those packets to be sent. That normally takes well under 1 ms.
 const ANNOUNCEMENT_WAIT_MAX: Duration = Duration::from_millis(100);
+/// How often that wait checks whether a packet has been sent.
 const ANNOUNCEMENT_POLL: Duration = Duration::from_micros(100);
 
-/// The announcements of one link.
+/// The fault delays that the two ends of one link have announced.
 #[derive(Default)]
 pub(super) struct AnnouncedDelays {
     added: Mutex<FaultDelays>,
@@ -66,9 +67,11 @@ impl AnnouncedDelays {
         }
     }
 
-    /// Announces the delay in effect if that is due: periodically, and on a new link.
+    /// Repeats the announcement of `delay`, the delay in effect, or makes the first one on a new link. The link calls
+    /// this once per `ANNOUNCEMENT_INTERVAL`.
     pub(super) fn announce_again(&self, connection: &Connection, delay: Duration) {
         let is_due = match self.added.lock().local {
+            // Half an interval is enough, so that a call that comes slightly early is not skipped.
             Some((_, at)) => at.elapsed() >= ANNOUNCEMENT_INTERVAL / 2,
             None => !delay.is_zero(),
         };
@@ -79,11 +82,12 @@ impl AnnouncedDelays {
 
     fn announce(&self, connection: &Connection, delay: Duration) {
         self.added.lock().local = (!delay.is_zero()).then(|| (delay, Instant::now()));
-        // It fails only on a closed connection.
+        // Sending fails only on a closed connection, which needs no announcement.
         connection.send_datagram(Bytes::from(vec![announcement(delay)])).ok();
     }
 }
 
+/// Returns the byte that announces `delay`, rounded down to whole units and capped at the 127 that fit.
 fn announcement(delay: Duration) -> u8 {
     let units = delay.as_millis() / ANNOUNCEMENT_UNIT.as_millis();
     ANNOUNCEMENT_FLAG.saturating_add(u8::try_from(units).unwrap_or(u8::MAX))

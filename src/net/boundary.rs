@@ -1,6 +1,9 @@
 //! The types that `net` shares with the layers above: configuration, events, statistics and errors.
 //!
 //! All of them are plain values, and every bound in [`Limits`] has a default that suits a LAN of ordinary machines.
+//!
+//! A *link* is the QUIC connection to one peer, and a *frame* is one message on a link. Each frame travels on a *lane*
+//! (`Lane`): a *push* carries a live write, an *exchange* is a sequence of related frames, and *talk* is pub/sub.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,7 +39,8 @@ pub struct NetConfig {
     pub cluster: String,
     /// The node's human-readable name. Up to 128 bytes.
     pub name: String,
-    /// The version (wire level) of the protocol that runs over the links. A peer that speaks another one is refused.
+    /// The highest wire level (protocol version) that this node speaks. A peer with no level in common is refused.
+    /// Through the public API, `Net::bind` and `Net::bind_with`, it is also the lowest.
     pub version: u8,
     /// Opaque data of the layers above, sent to each peer in the handshake. Up to 4 KiB.
     pub hello: Vec<u8>,
@@ -55,7 +59,8 @@ pub struct Limits {
     pub push_frame_bytes_max: usize,
     /// The maximum size of an exchange's frame, in bytes: the largest value that may be written, plus a margin.
     pub exchange_frame_bytes_max: usize,
-    /// The capacity of one peer's push queue, in bytes. The next round repairs pushes that do not fit.
+    /// The capacity of one peer's push queue, in bytes. A push that does not fit is dropped, and the next anti-entropy
+    /// round delivers its write.
     pub push_queue_bytes_max: usize,
     /// The total capacity of all exchange queues to one peer, in bytes.
     pub exchange_queue_bytes_max: usize,
@@ -153,8 +158,8 @@ pub enum NetEvent {
         /// The contents. They may share a buffer with other frames, so copy any part that is retained.
         bytes: Bytes,
     },
-    /// Another running node has this node's identity and has been running longer, so this node must shut down. Several
-    /// peers may report this.
+    /// This node is a duplicate and must shut down: another running node has the same identity, and has been running
+    /// longer. Several peers may report this.
     GivesWay {
         /// A human-readable explanation that names the other node.
         why: String,
@@ -261,7 +266,7 @@ pub enum NetError {
     },
 }
 
-/// Refuses names and hellos that peers would refuse.
+/// Fails if peers would refuse this configuration's cluster name, node name or handshake data.
 pub(super) fn check_config(config: &NetConfig) -> Result<(), NetError> {
     for (what, name) in [("cluster name", &config.cluster), ("node name", &config.name)] {
         let problem = match hello::check_name(name) {

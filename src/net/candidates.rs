@@ -1,19 +1,20 @@
-//! The table of addresses that `dial` tries, with their lifetimes and rate limits.
+//! The table of *candidates*: the addresses that a node dials, with their lifetimes and rate limits. Each entry is
+//! owned by one *dial task* (`dial.rs`), which asks this table before every attempt.
 //!
 //! Addresses have three levels of trust. A *seed* is configured by the operator, and is kept for ever, or while its
 //! host name resolves to it. Addresses reported by a member, and addresses discovered on the LAN, where any host can
 //! announce them, are *hints*. Hints are dialled at a bounded rate and expire if unanswered. Each source has its own
 //! quota, so hints cannot displace seeds, and LAN announcements cannot displace members' reports.
 //!
-//! A hint that has led to a link is *confirmed*. After the link is lost it is redialled for a day, and the last few
-//! confirmed hints for ever, so that an isolated node reconnects even without a seed. An address *remembered* from an
-//! earlier run starts as confirmed.
+//! A hint that has led to a link is *confirmed*. After the link is lost, the hint is redialled for a day. The last few
+//! confirmed hints are redialled for ever, so that an isolated node reconnects even without a seed. A member's address
+//! that is *remembered* from an earlier run starts as confirmed.
 //!
 //! Invariant: however many hints arrive, the table size, the tasks (one per entry) and the dials per second are
 //! bounded. Time is passed in as a value, so that tests can show this.
 //!
-//! Hints are not authenticated. A flood can crowd out honest hints while it lasts, but the quota per sender means that
-//! this takes many senders, and seeds are unaffected.
+//! Hints are not authenticated. A flood can crowd out honest hints while it lasts, but that takes many senders, because
+//! each sender has a quota. Seeds are unaffected.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -21,9 +22,9 @@ use std::time::{Duration, Instant};
 
 use crate::protocol::id::NodeId;
 
-/// The maximum number of seeds. Each has a task of about 2 kB.
+/// The maximum number of seeds. Each has a dial task of about 2 kB.
 const SEEDS_MAX: usize = 1024;
-/// The maximum number of addresses reported by members: as many as one of their messages may hold.
+/// The maximum number of addresses reported by members: as many as one member's report may hold.
 const REPORTED_MAX: usize = 1024;
 /// The maximum number of addresses discovered on the LAN: 64 nodes with 4 addresses each. In a larger cluster, the
 /// first linked members report the rest.
@@ -34,9 +35,9 @@ const DISCOVERED_PER_SENDER_MAX: usize = 16;
 pub(super) const HINT_LIFETIME: Duration = Duration::from_secs(120);
 /// How long a confirmed hint is redialled after its link was lost.
 const CONFIRMED_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
-/// How many confirmed addresses are kept even after their lifetime.
+/// A confirmed hint outlasts its lifetime if the table has at most this many confirmed addresses.
 const CONFIRMED_KEPT: usize = 8;
-/// The shortest time between two dials of a hint.
+/// The shortest time between two dials of an unconfirmed hint.
 pub(super) const HINT_DIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The dial rate of all unconfirmed hints together. Each dial is a packet of 1,200 bytes, and the rate is too low to
 /// disturb a host that is dialled by mistake.
@@ -64,15 +65,15 @@ impl Source {
     }
 }
 
-/// Identifies the dial task that owns an entry. An address that is added again gets a new ticket, which ends the old
-/// task.
+/// Identifies the dial task that owns an entry. When the entry gets a new id, or is removed and added again, the task
+/// with the old id stops.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Ticket(u64);
 
 /// The result of adding an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum AddOutcome {
-    /// The caller must spawn a dial task with this ticket.
+    /// The caller must spawn a dial task with this id.
     New(Ticket),
     /// The address was already in the table.
     Known,
@@ -91,6 +92,7 @@ pub(super) enum DialAction {
     Stop,
 }
 
+/// One address's entry in the table.
 #[derive(Debug)]
 struct Candidate {
     ticket: Ticket,
@@ -100,13 +102,15 @@ struct Candidate {
     last_dial: Option<Instant>,
     /// The peer that answered at this address, if any has.
     confirmed_peer: Option<NodeId>,
-    /// The node that was reported to be running at this address and has not linked since, and the time of the report.
+    /// The node that was reported to be running at this address and has not linked since, with the time of the report.
+    /// While a node is expected, an unanswered dial is worth reporting to the operator.
     announced: Option<(NodeId, Instant)>,
-    /// The seed's reference count, since several host names may resolve to one address.
+    /// A seed's reference count, since several host names may resolve to one address. It is 0 for a hint.
     pins: usize,
 }
 
 impl Candidate {
+    /// Returns when the entry's lifetime ends, or `None` for a seed.
     fn expires(&self) -> Option<Instant> {
         let lifetime = match (self.source, self.confirmed_peer) {
             (Source::Seed, _) => return None,
@@ -127,9 +131,10 @@ pub(super) struct Candidates {
 }
 
 impl Candidates {
-    /// Adds an address. An existing entry keeps the more trusted of the two sources.
+    /// Adds an address. An existing entry takes the new source if that is more trusted and has room in its quota.
     pub(super) fn add(&mut self, address: SocketAddr, source: Source, now: Instant) -> AddOutcome {
         if let Some(known) = self.entries.get(&address) {
+            // From the most trusted to the least: `Seed`, `Reported`, `Discovered`, `Remembered`.
             let is_more_trusted = match (known.source, source) {
                 (Source::Seed, _) | (_, Source::Remembered(_)) => false,
                 (Source::Remembered(_), _) => true,
@@ -180,8 +185,8 @@ impl Candidates {
         AddOutcome::New(known.ticket)
     }
 
-    /// Adds a seed that a host name now resolves to; `None` if the table is full. A known address
-    /// gets a new ticket, because it may belong to a different node than before.
+    /// Adds a reference to a seed that a host name resolves to. Returns the id for a new dial task, or `None` if there
+    /// are too many seeds. A known address gets a new task too, because it may belong to a different node than before.
     pub(super) fn pin(&mut self, address: SocketAddr, now: Instant) -> Option<Ticket> {
         self.add(address, Source::Seed, now);
         let seed = self.entries.get_mut(&address).filter(|it| it.source == Source::Seed)?;
@@ -190,8 +195,8 @@ impl Candidates {
         Some(seed.ticket)
     }
 
-    /// Undoes one [`Self::pin`]. After the last, the address is dropped, or becomes a hint if a
-    /// member is still linked there.
+    /// Undoes one [`Self::pin`]. When no reference is left, the address is removed, or becomes a hint if a member is
+    /// still linked there.
     pub(super) fn unpin(&mut self, address: SocketAddr, is_linked: bool, now: Instant) {
         let becomes_hint = is_linked && self.has_room(Source::Reported, now);
         let Some(seed) = self.entries.get_mut(&address) else { return };
@@ -208,7 +213,8 @@ impl Candidates {
         if self.fits(source) {
             return true;
         }
-        // A full table is swept at most once per expired entry. The sweep is linear, and the table is small.
+        // Sweep only if an unconfirmed hint has expired, so at most once per expired entry. The sweep is linear, and
+        // the table is small.
         let expired = |it: &Candidate| it.expires().is_some_and(|at| at <= now);
         if self.entries.values().any(|it| it.confirmed_peer.is_none() && expired(it)) {
             self.entries.retain(|_, it| it.confirmed_peer.is_some() || !expired(it));
@@ -246,6 +252,7 @@ impl Candidates {
             self.entries.remove(&address);
             return DialAction::Stop;
         }
+        // Only unconfirmed hints are rate-limited: first each address, and then all of them together.
         if candidate.source != Source::Seed && candidate.confirmed_peer.is_none() {
             let next = candidate.last_dial.map(|last| last + HINT_DIAL_INTERVAL);
             if let Some(next) = next.filter(|next| *next > now) {
@@ -264,6 +271,7 @@ impl Candidates {
         DialAction::Dial
     }
 
+    /// Whether a hint's lifetime has ended, and it is not one of the last `CONFIRMED_KEPT` confirmed addresses.
     fn should_remove(&self, candidate: &Candidate, now: Instant) -> bool {
         if candidate.expires().is_none_or(|at| at > now) {
             return false;
@@ -310,14 +318,14 @@ impl Candidates {
         self.entries.get(&address)?.source.remembered()
     }
 
-    /// Drops an address, unless it has got a new ticket.
+    /// Removes an address, unless another dial task has taken it over.
     pub(super) fn forget(&mut self, address: SocketAddr, ticket: Ticket) {
         if self.is_current(address, ticket) {
             self.entries.remove(&address);
         }
     }
 
-    /// Whether `ticket` is still the current ticket of `address`.
+    /// Whether the dial task `task_id` still owns `address`.
     pub(super) fn is_current(&self, address: SocketAddr, ticket: Ticket) -> bool {
         self.entries.get(&address).is_some_and(|it| it.ticket == ticket)
     }
@@ -378,8 +386,9 @@ mod tests {
         dials
     }
 
-    /// With 100,000 fake addresses, from one sender or from as many, the table stays bounded. Each hint is dialled at
-    /// most once per second, and all together 64 times. Seeds are unaffected, and the hints expire.
+    /// With 100,000 fake addresses, from one sender or from as many senders, the table stays bounded. Each hint is
+    /// dialled at most once per second, and all together at most 64 times per second. Seeds are unaffected, and the
+    /// hints expire.
     #[test]
     fn a_flood_of_hints_is_bounded_in_memory_and_dials() {
         let began = Instant::now();
@@ -493,6 +502,7 @@ mod tests {
         let mut table = Candidates::default();
         table.add(address(1), Source::Seed, now);
         table.pin(address(2), now).unwrap();
+        // Address 1 is also configured, 2 is also another name's, and a member is linked at 3. Only these remain.
         for number in 0..5_000 {
             let ticket = table.pin(address(number), now).unwrap();
             table.unpin(address(number), number == 3, now);

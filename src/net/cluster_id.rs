@@ -1,16 +1,17 @@
-//! Prevents a node from joining a cluster that its data directory does not belong to.
+//! The *cluster ID check*: prevents a node from joining a cluster that its data directory does not belong to.
 //!
-//! The secret and the cluster name determine the discovery tag of the cluster that a node is *configured* to join. The
-//! node's *original cluster ID* (the `home` fields) is the tag under which its data was first stored. A node is
-//! *changed* if that ID matches none of its current tags. A changed node links only with peers that have the same
-//! original cluster ID or a member in common. The rule is permanent, so nodes that were reconfigured together link with
-//! each other and with no others.
+//! A *cluster ID* is the discovery tag, a hash of the secret and the cluster name. A node's *original cluster ID* (the
+//! `home` fields) is the one under which its data was first stored. A node is *changed* if its configuration gives
+//! another ID, as when its directory is started with another cluster's secret. A changed node links only with peers
+//! that have the same original cluster ID or a member in common. The rule is permanent, so nodes that were reconfigured
+//! together link with each other and with no others.
 //!
-//! An *empty* node links with any peer, and adopts the original cluster ID of the first one that is not empty. It can
-//! therefore join a cluster whose secret has changed, but cannot connect two clusters afterwards.
+//! An *empty* node has no data and knows no other member. It links with any peer, and adopts the original cluster ID of
+//! the first peer that is not empty. An empty node can therefore join a cluster whose secret has changed, but cannot
+//! connect two clusters afterwards.
 //!
-//! Both ends decide from the same two [`ClusterInfo`]s, which are appended to the hellos. The check guards against mistakes,
-//! not against an attacker who holds the secret.
+//! Both ends decide from the same two [`ClusterInfo`]s, which are appended to the hellos (the first messages on a
+//! connection). The check guards against mistakes, not against an attacker who holds the secret.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,8 +23,8 @@ use super::{Net, Secret};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 
-/// The prefix of the refusal message. The refusal shares its close code with other cluster mismatches, so that 0.2.0
-/// can print it.
+/// The prefix of the refusal message, by which this refusal is recognized. It has no close code of its own, because
+/// release 0.2.0 prints the message only for a code that it knows.
 pub(super) const FOREIGN_DATA_PREFIX: &str = "foreign data directory";
 
 /// The maximum number of member ids in a `ClusterInfo`. Both ends send their lowest ids, so that similar rosters overlap.
@@ -49,12 +50,15 @@ impl Membership {
 /// This node's state for the cluster ID check.
 #[derive(Debug)]
 pub(super) struct ClusterIdCheck {
+    /// This node's id.
     id: NodeId,
     /// The configured cluster IDs, one per secret.
     configured_ids: Vec<OriginalClusterId>,
     original_id: OriginalClusterId,
     is_empty: bool,
+    /// Whether the node runs with `--merge`, and so accepts a peer of any cluster.
     merges: bool,
+    /// The other members, as last read from the roster.
     roster: BTreeSet<NodeId>,
     /// The members listed by the peer whose cluster ID this node adopted. The roster learns of them later.
     inherited: BTreeSet<NodeId>,
@@ -90,6 +94,7 @@ impl ClusterIdCheck {
         }
     }
 
+    /// Returns what this node appends to its hello.
     pub(super) fn cluster_info(&self) -> ClusterInfo {
         ClusterInfo {
             home: Some(self.original_id),
@@ -133,6 +138,7 @@ impl ClusterIdCheck {
         std::mem::replace(&mut self.original_id, original_id) != original_id
     }
 
+    /// Returns the other members that this node knows of, in ascending order.
     fn members(&self) -> impl Iterator<Item = NodeId> {
         self.roster.union(&self.inherited).copied()
     }
@@ -192,13 +198,13 @@ impl SharedClusterIdCheck {
 }
 
 impl Net {
-    /// Takes the other members from the roster, and returns what the data directory should record.
+    /// Stores the other members from the roster, and returns what the data directory should record.
     pub(crate) fn update_membership(&self, roster: BTreeSet<NodeId>, has_data: bool) -> Membership {
         self.inner.cluster_check.update_membership(roster, has_data)
     }
 
     /// Marks the node as no longer empty if `has_data` returns true, so that it stops linking with arbitrary clusters.
-    /// Calls after that cost one atomic load.
+    /// Once that has happened, a call costs one atomic load.
     #[inline]
     pub(crate) fn record_has_data(&self, has_data: impl FnOnce() -> bool) {
         self.inner.cluster_check.record_has_data(has_data);
@@ -217,7 +223,8 @@ impl Net {
     pub(super) fn check_cluster_id(&self, peer: NodeId, hello: &Hello) -> Result<(), CloseReason> {
         let id_changed = self.inner.cluster_check.check_and_adopt(self.name(), peer, hello)?;
         if id_changed {
-            // The other peers are empty too, and adopt the new cluster ID in their next handshake.
+            // This node was empty, so the peers that it is linked to are empty too. Close those links, so that the
+            // peers adopt the new cluster ID in their next handshake.
             for link in self.links() {
                 link.close(&CloseReason::new(
                     CloseCode::Replaced,

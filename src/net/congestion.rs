@@ -6,8 +6,8 @@
 //! wrapper therefore
 //! - keeps the window at or above [`WINDOW_BYTES_MIN`], unless queueing delay shows that the loss is due to congestion;
 //! - treats persistent congestion as an ordinary loss;
-//! - adds a *probe allowance* to the window, which grows by 2 packets with every probe of a silent link (see
-//!   `outage.rs`) and is reset when the peer responds.
+//! - adds a *probe allowance* to the window. While a link is silent, `outage.rs` probes it with tiny datagrams. Each
+//!   probe raises the allowance by 2 packets, so that the probe can be sent, and a response resets the allowance.
 //!
 //! Invariant: on a link that merely has little bandwidth this behaves as Cubic, down to the minimum window.
 //!
@@ -28,12 +28,13 @@ use super::outage::OUTAGE_POLL_INTERVAL;
 const WINDOW_BYTES_INITIAL: u64 = 128 << 10;
 /// The minimum window in bytes: about 20 Ethernet packets, or 250 ms of a 1 Mbit/s link.
 const WINDOW_BYTES_MIN: u64 = 32 << 10;
-/// The minimum window in packets, which applies where packets are larger: twice the number that a peer acknowledges at
-/// once.
+/// The minimum window in packets, which exceeds `WINDOW_BYTES_MIN` where packets are large, as on loopback. It is twice
+/// the number of packets that a peer acknowledges at once.
 const WINDOW_PACKETS_MIN: u64 = 16;
 /// The path counts as queueing when the round trip exceeds twice its minimum by this much.
 const QUEUE_DELAY: Duration = Duration::from_millis(20);
-/// The minimum window on a queueing path. It is small because many links may share the queue, as at a relay.
+/// The minimum window on a queueing path, in packets. It is small because many links may share the queue, as at a node
+/// that relays for others.
 const QUEUED_PACKETS_MIN: u64 = 4;
 
 /// How many packets each probe of a silent link adds to the window.
@@ -60,9 +61,12 @@ impl ControllerFactory for CutTolerantCubicFactory {
 #[derive(Clone, Debug)]
 struct CutTolerantCubic {
     cubic: Cubic,
+    /// The current maximum packet size (MTU).
     packet_bytes: u64,
     monitor: Arc<CongestionMonitor>,
+    /// The earliest time at which `monitor` is told again that a packet was sent.
     next_notify_at: Instant,
+    /// Whether the round trip at the last acknowledgement showed queueing; see `QUEUE_DELAY`.
     is_queueing: bool,
 }
 
@@ -71,19 +75,22 @@ struct CutTolerantCubic {
 pub(super) struct CongestionMonitor {
     /// How many probes a silent link may send beyond its window.
     probe_allowance: AtomicU64,
-    /// The smallest round-trip sample since the last `take_sample`; quinn reports samples only to the controller.
-    /// Stored as the bitwise complement of the microseconds, so that 0 means no sample.
+    /// The shortest round trip since the last `take_min_round_trip`; quinn reports single round trips only to the
+    /// controller. Stored as the bitwise complement of the microseconds, so that 0 means none and `fetch_max` keeps the
+    /// shortest.
     sample: AtomicU64,
     /// Notified when the connection sends, at most once per [`OUTAGE_POLL_INTERVAL`].
     pub(super) sent: Event,
 }
 
 impl CongestionMonitor {
+    /// Returns the monitor of the connection's congestion controller.
     pub(super) fn of(connection: &quinn::Connection) -> Arc<Self> {
         let wrapper = connection.congestion_state().into_any().downcast::<CutTolerantCubic>();
         wrapper.map(|wrapper| wrapper.monitor).unwrap_or_default()
     }
 
+    /// Returns the shortest round trip since the last call, or `None` if no packet was acknowledged.
     pub(super) fn take_sample(&self) -> Option<Duration> {
         Some(self.sample.swap(0, Ordering::Relaxed))
             .filter(|it| *it != 0)

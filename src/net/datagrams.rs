@@ -1,9 +1,11 @@
-//! Sends and receives on a UDP socket: with quinn-udp's batches and offloads, or one plain datagram at a time where
-//! the system refuses their socket options.
+//! Sends and receives on a UDP socket. Normally it uses quinn-udp, which batches datagrams and lets the kernel split
+//! and coalesce them (GSO and GRO). If the system refuses the socket options for that, each call handles one plain
+//! datagram.
 //!
-//! A reply must come from the address that was dialled, or QUIC discards it. On macOS quinn-udp names an IPv4 source in a
-//! way that the kernel ignores. So wherever there is no segmentation offload, as on macOS, such a datagram is sent by
-//! [`system::send_from`]. It then has no congestion mark (ECN).
+//! A reply must come from the address that was dialled, or QUIC discards it. So a socket that is bound to all addresses
+//! has to set each reply's source. On macOS, quinn-udp sets an IPv4 source in a way that the kernel ignores. Wherever
+//! there is no GSO, as on macOS, such a datagram is therefore sent by [`system::send_from`]. It then has no congestion
+//! mark (ECN).
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::IpAddr;
@@ -43,6 +45,7 @@ impl Datagrams {
         let Transmit { destination, contents, segment_size, src_ip, .. } = *transmit;
         let sent = match self {
             Self::Batched { state, is_wildcard } => {
+                // Set an IPv4 source ourselves where quinn-udp may fail to: on a system without GSO.
                 if *is_wildcard
                     && state.max_gso_segments() == 1
                     && segment_size.is_none()
@@ -63,7 +66,7 @@ impl Datagrams {
         }
     }
 
-    /// Returns how many buffers were filled, and whether more may be waiting.
+    /// Returns how many buffers were filled, and whether more datagrams may be waiting.
     pub(super) fn receive(
         &self,
         socket: &UdpSocket,
@@ -71,7 +74,8 @@ impl Datagrams {
         metas: &mut [RecvMeta],
     ) -> io::Result<(usize, bool)> {
         if let Self::Batched { state, .. } = self {
-            // On Windows, mio has to see the `WouldBlock`, or it never reports the socket again.
+            // Read through `try_io`, because on Windows mio has to see the `WouldBlock`, or it never reports the socket
+            // again.
             let count = socket.try_io(|| state.recv(socket.into(), buffers, metas))?;
             return Ok((count, system::READS_UNTIL_BLOCKED || count == buffers.len()));
         }
@@ -80,7 +84,7 @@ impl Datagrams {
         Ok((1, true))
     }
 
-    /// How many datagrams one call may send, and how many may arrive in one buffer.
+    /// Returns how many datagrams one call may send (GSO), and how many may arrive in one buffer (GRO).
     pub(super) fn segments_max(&self) -> (usize, usize) {
         match self {
             Self::Batched { state, .. } => (state.max_gso_segments(), state.gro_segments()),

@@ -1,12 +1,13 @@
-//! Dials each candidate address until it is linked, and again whenever the link is lost.
+//! Dials each *candidate*, an address from the table in `candidates.rs`, until it is linked, and again whenever the
+//! link is lost.
 //!
 //! A candidate may be a wrong address, a node that is down, this node itself, or a second address of a linked peer. One
 //! task per candidate dials it with exponential backoff. Jitter keeps two nodes that lost their link from colliding for
-//! ever. While the peer is linked, the task is idle unless its address could replace the link (`paths`). The task ends
-//! when the address turns out to be this node, or when `candidates` has removed it.
+//! ever. While the peer is linked, the task is idle unless its address could give a better link (`paths.rs`). The task
+//! ends when the address turns out to be this node, or when the table has removed the address.
 //!
-//! Invariant: an isolated node reconnects without intervention. A seed is never abandoned, and the backoff stays short
-//! enough that a healed network is noticed within seconds.
+//! Invariant: an isolated node reconnects without intervention. A *seed* (an address that the operator configured) is
+//! never abandoned, and the backoff stays short enough that a healed network is noticed within seconds.
 
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
@@ -45,6 +46,7 @@ const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Exponential backoff between dial attempts.
 struct DialBackoff {
+    /// The backoff after the next failure, before jitter.
     next: Duration,
 }
 
@@ -53,13 +55,15 @@ impl DialBackoff {
         Self { next: BACKOFF_MIN }
     }
 
-    /// Returns how long an attempt stays open beyond [`CONNECT_TIMEOUT`]. That is the backoff that would follow it or, once
-    /// the backoff is at its maximum, enough time for the slowest supported link.
+    /// Returns how long an attempt stays open beyond [`CONNECT_TIMEOUT`], in case the link is just slow. That is the
+    /// shortest backoff that could follow the attempt or, once the backoff is at its maximum, enough time for the
+    /// slowest supported link.
     fn grace(&self) -> Duration {
         if self.next < BACKOFF_MAX { self.next.mul_f64(0.75) } else { 2 * BACKOFF_MAX }
     }
 
-    /// Returns the current backoff with ±25% jitter, and doubles it for the next call.
+    /// Returns the current backoff with ±25% jitter, and doubles it for the next call. `refused` selects the longer
+    /// range that follows a refusal.
     fn next(&mut self, refused: bool) -> Duration {
         let (min, max) = if refused {
             (REFUSED_BACKOFF_MIN, REFUSED_BACKOFF_MAX)
@@ -100,12 +104,14 @@ impl<'a> DialTask<'a> {
         }
     }
 
+    /// Alternates between dialling and waiting while the peer is linked, until the task should end.
     async fn run(&mut self) {
         let (net, address) = (self.net, self.address);
         while self.is_candidate() {
             // An incoming link from this address also confirms the candidate.
             self.known_peer = self.known_peer.or_else(|| net.linked_at(address));
             if self.link().is_some() {
+                // Confirming restarts the address's lifetime in the table, which thus counts from the loss of the link.
                 self.confirm_peer();
                 let since = net.now();
                 let should_replace = self.wait_while_linked().await;
@@ -150,10 +156,12 @@ impl<'a> DialTask<'a> {
         let (began, grace) = (net.now(), self.backoff.grace());
         let Some(outcome) = net.connect(address, self.members_only, grace, healed.as_mut()).await
         else {
+            // An injected fault was lifted during the attempt, so dial again at once.
             self.backoff = DialBackoff::new();
             return ControlFlow::Continue(());
         };
         log::debug!("dialled {address}: {outcome:?}");
+        // The time that the attempt took beyond `CONNECT_TIMEOUT` is deducted from the backoff.
         let mut already_waited = Duration::ZERO;
         match outcome {
             ConnectOutcome::Linked(peer) | ConnectOutcome::AlreadyLinked(peer) => {
@@ -186,13 +194,15 @@ impl<'a> DialTask<'a> {
         }
         let refused = matches!(outcome, ConnectOutcome::Refused);
         let pause = self.backoff.next(refused).saturating_sub(already_waited);
+        // If an injected fault is lifted during the pause, end the pause and reset the backoff.
         if unless(healed, net.pause(pause)).await.is_none() {
             self.backoff = DialBackoff::new();
         }
         ControlFlow::Continue(())
     }
 
-    /// Waits while the candidate's peer is linked. Returns true as soon as this address should replace that link.
+    /// Waits while the candidate's peer is linked. Returns true as soon as this address should replace that link: the
+    /// link takes another path, and either has stalled or is beaten by probes to this address.
     async fn wait_while_linked(&self) -> bool {
         let (net, address) = (self.net, self.address);
         let current = || self.link().filter(|_| self.is_candidate());
@@ -222,7 +232,7 @@ impl<'a> DialTask<'a> {
         false
     }
 
-    /// The direct link at this address, or else any link to the peer that was found there.
+    /// Returns the direct link at this address, or else any link to the peer that was found there.
     fn link(&self) -> Option<Arc<Link>> {
         self.net.direct_link_at(canonical(self.address)).or_else(|| self.net.link(self.known_peer?))
     }
@@ -257,8 +267,9 @@ impl Net {
         DialTask::new(&self, address, ticket).run().await;
     }
 
-    /// Reports an unanswered dial if a node is expected at `address`: it is a seed that never linked, or was announced
-    /// recently. A silent member is merely down, and is reported only if this machine refuses to send to it.
+    /// Reports an unanswered dial to the operator if a node is expected at `address`: the address is a seed that never
+    /// linked, or a node was recently reported to run there. A known peer that is silent is merely down, and is
+    /// reported only if this machine refuses to send to it.
     fn report_unanswered(&self, address: SocketAddr, known_peer: Option<NodeId>) {
         let announced = self.inner.candidates.lock().announced(address, self.now());
         let is_expected = announced.is_some() || (known_peer.is_none() && self.is_seed(address));
@@ -271,7 +282,8 @@ impl Net {
         }
     }
 
-    /// Completes when a fault that drops all packets to `address` is lifted after this call.
+    /// Completes when an injected fault that drops all packets to `address` is lifted after this call. Never completes
+    /// on a node that allows no faults.
     fn wait_for_heal(&self, address: SocketAddr) -> impl Future<Output = ()> {
         let listener = self.inner.faults.as_ref().map(|faults| faults.listen_for_healing(address));
         async move {
@@ -282,8 +294,10 @@ impl Net {
         }
     }
 
-    /// Makes one connection attempt. Returns `None` if `healed` completes during the TLS handshake, because a new
-    /// attempt is then faster.
+    /// Makes one connection attempt. With `members_only`, a node that is not a member is turned away. `extra_timeout`
+    /// extends `CONNECT_TIMEOUT`.
+    ///
+    /// Returns `None` if `healed` completes during the TLS handshake, because a new attempt is then faster.
     pub(super) async fn connect(
         &self,
         address: SocketAddr,
@@ -304,6 +318,7 @@ impl Net {
                 return Some(ConnectOutcome::Lost(error.to_string()));
             }
         };
+        // Slack is the part of a round trip that fixed timeouts do not cover. Allow it for two round trips.
         let limit = CONNECT_TIMEOUT + grace + 2 * slack::of(self.emulated_round_trip(address));
         let connected = unless(healed, unless(self.pause(limit), connecting)).await?;
         Some(match connected {

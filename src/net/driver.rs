@@ -1,21 +1,21 @@
-//! The QUIC thread: a small event loop for the sockets, timers and tasks of all nodes in this process.
+//! The QUIC thread: a small event loop for the sockets, timers and async tasks of all nodes in this process.
 //!
 //! The general executor, on async-io, is too slow for this. There one packet takes six reactor waits, each of which
 //! sets a timer and reads a notification, and two hand-offs to async-io's own thread, which takes over the sockets
-//! whenever the executor has waited for 0.5 ms. Here one iteration polls once, and then runs ready tasks until none is
-//! left. Waking a task from this thread costs no system call. Waking it from another thread costs one, and only if this
-//! thread is parked.
+//! whenever the executor has waited for 0.5 ms. Here one iteration polls the sockets once, and then runs ready tasks
+//! until none is left. Waking a task from this thread costs no system call. Waking it from another thread costs one,
+//! and only if this thread is *parked*, that is, waiting in the poll.
 //!
-//! The messages that a client's write waits for are not delayed by that wake-up: a thread that sends under a [`Cork`]
-//! runs the transmitting tasks inline.
+//! Even that wake-up would delay the messages that a client's write waits for. So a thread may send while it holds a
+//! [`Cork`], a guard that defers wake-ups. When it drops the guard, it runs the transmitting tasks itself (*inline*).
 //!
 //! Invariants:
-//! - Only this thread runs a task, unless the task is marked *portable*. A task never runs on two threads at once, and
-//!   each poll must be short.
+//! - Only this thread runs a task, unless the task is marked *portable*, which lets any thread run it inline. A task
+//!   never runs on two threads at once, and each poll must be short.
 //! - Work of unknown length, such as anything under a shard's lock, is a *job*. Jobs run between tasks, so they hold no
-//!   link's lock, and the `watchdog` can move the event loop to a new thread meanwhile.
-//! - No wake-up is lost between the last check for work and parking: both sides write their own flag before they read
-//!   the other's, in one total order (`SeqCst`).
+//!   link's lock. While a job takes long, `watchdog.rs` can therefore move the event loop to a new thread.
+//! - No wake-up is lost between the last check for work and parking. This thread sets `is_parked` and then checks the
+//!   queues, while a waking thread fills a queue and then checks `is_parked`, in one total order (`SeqCst`).
 //! - A panic ends only the task that panicked.
 //!
 //! Timers are coarse. The poll rounds up to whole milliseconds, which is enough for acknowledgements and loss
@@ -44,24 +44,26 @@ use crate::system;
 /// The maximum number of events per poll. There are few sockets: one per node.
 const EVENTS_MAX: usize = 64;
 
-/// The maximum number of passes over the ready queue before sockets and timers are polled again.
+/// The maximum number of passes before sockets and timers are polled again. A *pass* runs the queued jobs, and then
+/// each task in the ready queue once.
 const PASSES_MAX: usize = 16;
 
-/// For how many passes a wake-up may be deferred: one for a stream's writer task and one for its connection's task.
+/// For how many passes the QUIC thread may put off the wakers of `Cork::defer_wake`. That is enough to transmit a frame
+/// first: one pass for its stream's writer task, and one for its connection's task.
 const DEFERRED_PASSES_MAX: usize = 2;
 
 /// The maximum number of tasks that another thread runs inline: a writer and a connection for each of 8 other voters.
 const INLINE_TASKS_MAX: usize = 16;
 
-/// A postponed timer keeps its registration only if that is early by less than this. Registering again costs far less
-/// than a needless wake-up.
+/// When a timer's deadline is postponed by less than this, the timer keeps its registration and may wake its task
+/// early. Beyond that it registers again, which costs far less than a needless wake-up.
 const EARLY_MAX: Duration = Duration::from_millis(1);
 
 /// The event loop counts as stalled once a timer is this overdue. That is far longer than a busy machine delays a
 /// thread.
 const STALL_TIME: Duration = Duration::from_secs(2);
 
-/// The poll token of a wake-up from another thread. A socket's token is its number.
+/// The poll token of a wake-up from another thread. A socket's token is its id.
 const WAKER_TOKEN: Token = Token(usize::MAX);
 
 static DRIVER: OnceLock<Result<Driver, ErrorKind>> = OnceLock::new();
@@ -69,11 +71,11 @@ static DRIVER: OnceLock<Result<Driver, ErrorKind>> = OnceLock::new();
 thread_local! {
     /// How many [`Cork`]s this thread has.
     static CORKS: Cell<usize> = const { Cell::new(0) };
-    /// Whether this thread has enqueued work while corked.
+    /// Whether this thread has queued a task or job under a cork, and so still has to run it or wake the QUIC thread.
     static HAS_ENQUEUED: Cell<bool> = const { Cell::new(false) };
     /// Whether this thread is running the event loop and is not inside a job.
     static IS_EVENT_LOOP: Cell<bool> = const { Cell::new(false) };
-    /// The wakers to call when this thread uncorks, without duplicates.
+    /// The wakers to call when this thread drops its last cork, without duplicates.
     static DEFERRED: RefCell<VecDeque<Waker>> = const { RefCell::new(VecDeque::new()) };
 }
 
@@ -121,6 +123,7 @@ impl Drop for Cork {
     }
 }
 
+/// Calls the wakers that `Cork::defer_wake` has collected on this thread.
 fn wake_deferred() {
     // `try_with` fails on a thread that is exiting, which has no deferred wakers.
     while let Ok(Some(waker)) = DEFERRED.try_with(|deferred| deferred.borrow_mut().pop_front()) {
@@ -132,14 +135,17 @@ fn wake_deferred() {
 /// The state shared between the QUIC thread and the threads that wake it.
 struct Driver {
     poll: Mutex<mio::Poll>,
+    /// The ready queue: the tasks that were woken and have not run yet.
     ready: Mutex<Vec<Arc<Task>>>,
     jobs: Mutex<VecDeque<Box<dyn FnOnce() + Send>>>,
     watchdog: Watchdog,
     is_parked: AtomicBool,
+    /// Interrupts the poll, to unpark the QUIC thread.
     waker: mio::Waker,
     registry: Registry,
     sockets: Mutex<HashMap<usize, Weak<Readiness>>>,
     next_socket: AtomicUsize,
+    /// The wakers of the registered timers, by wake-up time and timer id.
     timers: Mutex<BTreeMap<(Instant, u64), Waker>>,
     next_timer: AtomicU64,
 }
@@ -177,6 +183,8 @@ fn driver() -> io::Result<&'static Driver> {
     started.as_ref().map_err(|kind| (*kind).into())
 }
 
+/// Starts a thread that calls `run` as soon as the driver is initialized. If the initialization fails, the thread just
+/// ends.
 fn start_thread(name: &str, run: fn(&Driver)) -> io::Result<()> {
     let run = move || DRIVER.wait().iter().for_each(run);
     thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
@@ -208,7 +216,7 @@ pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     start(Box::pin(future), false);
 }
 
-/// Spawns a task that any thread may run. It must only move bytes, and never call a node's handler.
+/// Spawns a task that any thread may run. It must only move bytes, and never call a node's event handler.
 pub(super) fn spawn_portable(future: Pin<Box<dyn Future<Output = ()> + Send>>) {
     start(future, true);
 }
@@ -219,12 +227,14 @@ fn start(future: Pin<Box<dyn Future<Output = ()> + Send>>, is_portable: bool) {
             let (future, queued) = (Mutex::new(Some(future)), AtomicBool::new(true));
             driver.enqueue(Arc::new(Task { future, queued, is_portable }));
         }
-        // Without the driver, a node fails to bind before it spawns any task.
+        // Logging is enough: without the driver, a node fails to bind before it spawns any task.
         Err(error) => log::error!("cannot start the QUIC thread: {error}"),
     }
 }
 
+/// A spawned future. The task is its own waker, and waking puts it into the ready queue.
 struct Task {
+    /// `None` once the future has completed or panicked.
     future: Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>,
     /// Whether the task is in the ready queue.
     queued: AtomicBool,
@@ -247,6 +257,7 @@ impl Wake for Task {
 }
 
 impl Task {
+    /// Polls the future once.
     fn run(self: Arc<Self>) {
         // Clear the flag first, so that a wake-up during the poll queues the task again.
         self.queued.store(false, Ordering::SeqCst);
@@ -269,6 +280,7 @@ impl Driver {
         self.notify();
     }
 
+    /// Wakes the QUIC thread for newly queued work. Under a cork, this is left to whoever drops the cork.
     fn notify(&self) {
         match CORKS.get() {
             0 => self.unpark(),
@@ -307,11 +319,12 @@ impl Driver {
         IS_EVENT_LOOP.set(true);
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut ready = Vec::new();
-        // This thread stays corked, because it checks the ready queue itself.
+        // This thread holds a cork throughout. It checks the ready queue itself, so it need not wake itself.
         let _cork = Cork::new();
         loop {
             let timeout = self.prepare_to_park();
-            // A thread woken here sees the QUIC thread as parked, and may run its tasks inline.
+            // Call the deferred wakers after `prepare_to_park`, so that a thread woken here sees this one as parked and
+            // may run tasks inline. If a waker queues work itself, `unpark` keeps the poll below from blocking.
             HAS_ENQUEUED.set(false);
             wake_deferred();
             if HAS_ENQUEUED.get() {
@@ -340,6 +353,7 @@ impl Driver {
                 if ready.is_empty() {
                     break;
                 }
+                // Deferred wakers normally wait until this thread parks. Do not let a busy loop starve them.
                 deferred_passes += usize::from(DEFERRED.with_borrow(|it| !it.is_empty()));
                 if deferred_passes > DEFERRED_PASSES_MAX {
                     deferred_passes = 0;
@@ -399,6 +413,7 @@ impl Driver {
 pub(super) struct Readiness {
     number: usize,
     readable: AtomicBool,
+    /// The waker of the task that waits to read from the socket.
     reader: Mutex<Option<Waker>>,
 }
 
@@ -412,7 +427,7 @@ impl Readiness {
         let number = driver.next_socket.fetch_add(1, Ordering::Relaxed);
         let readiness = Arc::new(Self {
             number,
-            // A packet may have arrived before the registration.
+            // Start as readable, because a packet may have arrived before the registration.
             readable: AtomicBool::new(true),
             reader: Mutex::default(),
         });
@@ -440,7 +455,7 @@ impl Readiness {
             *reader = Some(cx.waker().clone());
         }
         drop(reader);
-        // Check again, because an event since the first check found no waker.
+        // Check again, because a packet that arrived since the first check found no waker to call.
         if self.readable.load(Ordering::SeqCst) { Poll::Ready(()) } else { Poll::Pending }
     }
 
@@ -477,9 +492,9 @@ pub(crate) fn tick(period: Duration) -> Alarm {
 /// deadline: the timer wakes its task at the old time, and is registered again if that is too early.
 #[derive(Debug)]
 pub(crate) struct Alarm {
-    /// The deadline.
     at: Instant,
-    /// The registration in the driver: its key (wake-up time, never after `at`, and timer id) and its waker.
+    /// This timer's entry in the driver's `timers`: the key (the wake-up time, which is never after the deadline, and
+    /// the timer id) and the waker.
     armed: Option<((Instant, u64), Waker)>,
 }
 
@@ -525,6 +540,7 @@ impl Future for Alarm {
             let is_first = timers.first_key_value().is_some_and(|(first, _)| *first == key);
             drop(timers);
             self.armed = Some((key, waker));
+            // A parked QUIC thread has computed its poll timeout without this timer.
             if is_first {
                 driver.unpark();
             }
@@ -573,7 +589,8 @@ mod tests {
         });
     }
 
-    /// Each job blocks until all later ones and a task with a timer have run.
+    /// Each of three jobs blocks until all three have started and a task with a timer has queued a fourth. So the test
+    /// ends only if the watchdog replaces each blocked thread.
     #[test]
     fn the_event_loop_goes_on_while_jobs_block() {
         let (done, finished) = std::sync::mpsc::channel();

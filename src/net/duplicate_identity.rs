@@ -2,17 +2,17 @@
 //! with the longer uptime stays, and the younger one shuts down.
 //!
 //! Any node that sees both decides: a peer that is linked to one when the other connects, or the two themselves when
-//! they connect. The younger node receives a dedicated close code, and reports it to the layers above as
-//! [`NetEvent::GivesWay`](super::NetEvent). Every node tries to link to every other, so one common peer is enough to
-//! detect a duplicate quickly.
+//! they connect. The younger node receives a dedicated close code, and tells the layers above to shut it down, by the
+//! event [`NetEvent::GivesWay`](super::NetEvent). Every node tries to link to every other, so one common peer is enough
+//! to detect a duplicate quickly.
 //!
 //! Invariant: a node that has crashed and restarted is never treated as a duplicate, although a peer may still hold the
-//! link to its previous run. Both connections must therefore answer two probes before a decision. A dead node's last
-//! packets may arrive late and pass for the first answer, but not for the answer to a later probe. A link that does not
-//! answer is replaced as usual.
+//! link to its previous *run* (the process from one start to its end). Both connections must therefore answer two
+//! probes before a decision. A dead node's last packets may arrive late and pass for the first answer, but not for the
+//! answer to a later probe. A link that does not answer is replaced as usual.
 //!
-//! If the two started within [`UPTIME_TOLERANCE`] of each other, their run ids decide instead, because each peer measures
-//! uptimes slightly differently and all must reach the same decision.
+//! If the two nodes started within [`UPTIME_TOLERANCE`] of each other, their random run ids decide instead, because
+//! each peer measures uptimes slightly differently and all must reach the same decision.
 //!
 //! Duplicates that never have a peer in common are not detected. Each writes under its own origin
 //! (`protocol/shard/recovery.rs`), so no data is lost or mixed up in the meantime.
@@ -107,11 +107,11 @@ impl Net {
         Ok(())
     }
 
-    /// Returns the close reason for a connection that was dialled with this node's own key, either by itself or by a
-    /// duplicate. If this node is the younger duplicate, it also requests its own shutdown.
+    /// Returns the close reason for an incoming connection that has this node's own key. The dialler is either this
+    /// node itself or a duplicate. If this node is the younger duplicate, it also requests its own shutdown.
     ///
-    /// No liveness check is needed: this process started after the previous owner of its directory ended, and has just
-    /// been dialled.
+    /// No liveness check is needed. The dialler cannot be an earlier run of this node, which had ended before this run
+    /// could open the data directory.
     pub(super) fn reject_own_identity(
         &self,
         hello: &Hello,
@@ -122,6 +122,7 @@ impl Net {
         }
         let (ours, theirs) = (self.run_info(), hello.run_info());
         let at = super::emulation::canonical(connection.remote_address());
+        // `DuplicateIdentity` tells the other node that this one yields. `YoungerDuplicate` tells it to shut down.
         let (code, older, uptime) = if ours.yields_to(theirs) {
             (CloseCode::DuplicateIdentity, format!("'{}' at {at}", hello.name), theirs.uptime)
         } else {
@@ -158,7 +159,8 @@ impl Net {
     }
 }
 
-/// Probes a connection, and returns whether the node at its other end is alive.
+/// Probes a connection, and returns whether the node at its other end is alive. Any packet from that node counts as an
+/// answer.
 async fn is_alive(connection: &Connection) -> bool {
     let round_trip = connection.rtt();
     let timeout = (round_trip * ANSWER_ROUND_TRIPS).clamp(ANSWER_TIMEOUT_MIN, ANSWER_TIMEOUT_MAX);
@@ -175,7 +177,7 @@ async fn is_alive(connection: &Connection) -> bool {
                 return false;
             }
             if polls % POLLS_PER_PROBE == 0 {
-                // The link's own probe, which every peer acknowledges and ignores (`outage.rs`).
+                // This is the same probe as in `outage.rs`. Every peer acknowledges it, and otherwise ignores it.
                 connection.send_datagram(Bytes::from_static(b"?")).ok();
             }
             polls += 1;

@@ -1,9 +1,10 @@
-//! Emulates the network that a profile describes, between quinn and the real UDP socket.
+//! Emulates a slow or lossy network between quinn and the real UDP socket. A *profile* describes that network: the
+//! latency, loss and bandwidth between numbered nodes, and a schedule of partitions.
 //!
-//! For each UDP packet that quinn sends, [`LinkState::fate`](crate::protocol::profile::LinkState::fate), which the
-//! simulator also uses, decides whether it is dropped, delayed or duplicated. A delayed packet is handed to the kernel
-//! when it is due. Emulation runs at the sender, per destination, so a node needs to know only its own number in the
-//! profile and the number of the node at each address.
+//! In this file a *link* is the emulated path from this node to one address. For each UDP packet that quinn sends,
+//! [`LinkState::fate`](crate::protocol::profile::LinkState::fate), which the simulator also uses, decides whether the
+//! link drops, delays or duplicates it. A delayed packet is handed to the kernel when it is due. Emulation runs at the
+//! sender, so a node needs to know only its own number in the profile and the number of the node at each address.
 //!
 //! Invariants:
 //! - Each UDP packet gets its own random decision. A batch that the kernel would split (GSO) is split first.
@@ -42,11 +43,11 @@ use crate::text;
 const HELD_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of addresses with their own link state. Further addresses share one.
 const LINKS_MAX: usize = 4096;
-/// Enough for a generated profile with the maximum number of tables and addresses.
+/// The size limit of a profile's file: enough for a generated profile with the maximum number of tables and addresses.
 const PROFILE_BYTES_MAX: u64 = 4 << 20;
 /// How early packets are released, to compensate for timers that fire late.
 const TIMER_LEAD: Duration = Duration::from_micros(60);
-/// How many packets are timed: enough for a steady median.
+/// For how many packets the planned and the actual delay are recorded: enough for a steady median.
 const DELAYS_MAX: usize = 1_000;
 
 /// One node's emulated network. Clones share the same state.
@@ -70,18 +71,21 @@ pub struct EmulationCount {
 
 struct Shared {
     profile: Profile,
-    /// The time origin of the emulated network port.
+    /// The time origin of `State::uplink`.
     created: Instant,
     state: Mutex<State>,
 }
 
-/// The bandwidth that several nodes share, with its own time origin.
+/// The bottlenecks that the emulated nodes of one process may share: a common medium such as Wi-Fi, and each receiver's
+/// downlink.
 struct Medium {
+    /// The time origin of the bottlenecks' rate limiters.
     start: Instant,
     junction: Mutex<SharedBottlenecks>,
 }
 
 struct State {
+    /// The rate limiter for everything that this node sends, if the profile has one.
     port: Option<LinkState>,
     medium: Arc<Medium>,
     /// The time origin of the profile's partition schedule.
@@ -89,6 +93,7 @@ struct State {
     /// This node's number in the profile.
     me: usize,
     rng: fastrand::Rng,
+    /// The number in the profile of the node at each known address.
     node_numbers: HashMap<SocketAddr, usize>,
     links: HashMap<SocketAddr, LinkState>,
     /// The link state shared by all addresses beyond [`LINKS_MAX`].
@@ -101,13 +106,14 @@ struct State {
     /// The waker of the delivery task.
     delivery_waker: Option<Waker>,
     count: EmulationCount,
+    /// The planned and the actual delay of up to `DELAY_SAMPLES_MAX` packets.
     delays: Vec<(Duration, Duration)>,
 }
 
 impl Emulation {
     /// Creates the network that `profile` describes for node number `me`, with the random seed `seed`. The partition
-    /// schedule starts now, unless [`begin`](Self::begin) sets another time. Nodes whose addresses are listed in the
-    /// profile need not be [placed](Self::place).
+    /// schedule starts now, unless [`begin`](Self::begin) sets another time. The profile may list the nodes' addresses;
+    /// for any other address, call [`place`](Self::place).
     pub fn new(profile: Profile, me: usize, seed: u64) -> Self {
         let node_numbers =
             profile.addresses().iter().map(|(address, node)| (canonical(*address), *node));
@@ -133,7 +139,7 @@ impl Emulation {
         Self(Arc::new(Shared { profile, created: Instant::now(), state: Mutex::new(state) }))
     }
 
-    /// Sends over the same medium as another node's emulation, if there is one.
+    /// Makes this node share the bottlenecks of `other`, another node's emulation, if that is given.
     pub(crate) fn sharing_medium_with(self, other: Option<&Self>) -> Self {
         if let Some(medium) = other.map(|it| it.0.state.lock().medium.clone()) {
             self.0.state.lock().medium = medium;
@@ -168,7 +174,7 @@ impl Emulation {
         let mut state = self.0.state.lock();
         state.start = at;
         state.delays.clear();
-        // Link states hold times relative to the old origin.
+        // Link states hold times relative to the old origin, so start with new ones.
         state.links.clear();
         state.overflow_link = LinkState::new(self.0.profile.default_link());
     }
@@ -178,7 +184,8 @@ impl Emulation {
         self.0.state.lock().count
     }
 
-    /// The planned and the actual delay of the first packets that waited for a timer since [`begin`](Self::begin).
+    /// Returns the planned and the actual delay of the first packets that waited for a timer since
+    /// [`begin`](Self::begin).
     pub(crate) fn delays(&self) -> Vec<(Duration, Duration)> {
         self.0.state.lock().delays.clone()
     }
@@ -251,12 +258,13 @@ impl Emulation {
         }
     }
 
-    /// Waits until a packet is due, or [`wake`](Self::wake) is called.
+    /// Waits until the earliest delayed packet is due, or until `send` or `wake_delivery_task` wakes the delivery task.
     async fn next_due(&self, timer: &mut Timer) {
         let mut armed = None;
         let mut polled = false;
         poll_fn(|cx| {
             let mut state = self.0.state.lock();
+            // Whoever wakes this task takes the waker, so a missing waker means that the wait is over.
             if polled && state.delivery_waker.is_none() {
                 return Poll::Ready(());
             }
@@ -314,6 +322,7 @@ impl State {
         }
     }
 
+    /// Queues a packet to be sent after `delay`, or drops it if the delayed packets have reached their memory limit.
     fn hold(&mut self, now: Instant, delay: Duration, transmit: &Transmit<'_>, contents: &[u8]) {
         if self.held_bytes + contents.len() > HELD_BYTES_MAX {
             self.count.queue_full += 1;
@@ -325,7 +334,7 @@ impl State {
             .insert((now + delay, self.last_sequence), (now, Packet::outgoing(transmit, contents)));
     }
 
-    /// Removes and returns the packets that are due by `now`, in order.
+    /// Removes and returns the packets that are due by `now` plus `TIMER_LEAD`, in order, and samples their delays.
     fn take_due(&mut self, now: Instant) -> Vec<Packet> {
         let mut due = Vec::new();
         while let Some(first) = self.held.first_entry()
@@ -378,6 +387,7 @@ mod tests {
         Emulation::new(Profile::parse("test.toml", &text).unwrap(), 0, 7)
     }
 
+    /// Sends `contents` through the emulation, in packets of `segment` bytes. Returns how many packets left at once.
     fn offer(emulation: &Emulation, to: &str, contents: &[u8], segment: Option<usize>) -> usize {
         let sent = std::cell::Cell::new(0);
         let transmit = Transmit {

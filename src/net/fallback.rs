@@ -1,9 +1,9 @@
-//! Detects that a direct link's *sideband* (plain UDP packets sent beside QUIC) is blocked, so that `relay` sends
-//! relayed packets on a QUIC stream instead.
+//! Detects that a direct link's *sideband* (plain UDP packets sent beside QUIC) is blocked. A node that relays for
+//! others normally uses the sideband. While that is blocked, `relay.rs` falls back to a QUIC stream.
 //!
 //! QUIC may pass where the sideband does not: an MTU can be too small for the sideband's overhead, and a firewall can
-//! admit only QUIC. A link therefore sends probes while it relays, of full size if the relayed packets are. Other links
-//! send none.
+//! admit only QUIC. So while a link carries relayed packets, it *checks* its sideband with probes that the peer echoes.
+//! The probes have full size if the relayed packets do. Other links send no probes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,8 +16,8 @@ use super::socket::pause;
 use super::wait::unless;
 use crate::lock::Mutex;
 
-/// The packet size that QUIC requires of every path (RFC 9000, section 14). QUIC's own MTU discovery covers larger
-/// sizes.
+/// The size of a full probe's body: the packet size that QUIC requires of every path (RFC 9000, section 14). The
+/// relayed connection's own MTU discovery covers larger sizes.
 const FULL_PACKET_BYTES: usize = 1200;
 /// How long a check's result is valid: short enough for the stream to take over before a relayed link times out.
 const CHECK_LIFETIME: Duration = Duration::from_secs(3);
@@ -32,11 +32,12 @@ pub(super) struct Fallback(Mutex<State>);
 struct State {
     is_blocked: bool,
     is_checking: bool,
-    /// The size and the time of the last check.
+    /// The probe size and the end time of the last check.
     checked: Option<(usize, Instant)>,
 }
 
-/// Whether `link` should send a relayed packet of this size in its sideband. Starts a check if no recent one covers it.
+/// Whether `link` should send a relayed packet of this size in its sideband. Starts a check in the background, unless
+/// one is running or a recent one used probes that were large enough.
 pub(super) fn sideband_carries(link: &Arc<Link>, bytes: usize) -> bool {
     if link.hops() > 1 || !link.has_sideband() {
         return false;
@@ -53,7 +54,9 @@ pub(super) fn sideband_carries(link: &Arc<Link>, bytes: usize) -> bool {
     !is_blocked
 }
 
-/// Probes the sideband with packets of this size, and stores whether it is blocked.
+/// Probes the sideband with packets of this size, and stores whether it is blocked. An echo shows that it is open.
+/// Without an echo, a blocked sideband stays blocked, and an open one becomes blocked only if QUIC packets still
+/// arrive. Otherwise the whole link is down, and a stream would not help.
 async fn check(link: Arc<Link>, bytes: usize, was_blocked: bool) {
     let probe = link.probes.open(bytes);
     let copies = if was_blocked { 1 } else { PROBES_LOST_MAX };
@@ -61,7 +64,7 @@ async fn check(link: Arc<Link>, bytes: usize, was_blocked: bool) {
     let mut received_before = 0;
     let lost = async {
         for copy in 0..copies {
-            // Lost probes count only if QUIC packets arrive meanwhile. An idle link has none, so elicit one.
+            // Halfway through, start to count arriving QUIC packets. An idle link has none, so elicit one.
             if copy == PROBES_LOST_MAX / 2 {
                 received_before = received();
                 ping(&link);

@@ -1,8 +1,9 @@
-//! Link faults set at run time: cuts, latency and loss on the UDP packets under QUIC.
+//! Link faults that an operator or a test injects at run time: cuts, latency and loss on the UDP packets under QUIC. A
+//! node can also be taken *offline*, which drops all of its packets.
 //!
 //! The node on which a fault is set applies it to both sent and received packets, so the peer needs no setting and this
-//! node can always heal the link. Outgoing packets then pass through the profile's emulated network. Faults are keyed
-//! by node id, and each id's addresses are learned from handshakes.
+//! node can always heal the link. If the node also emulates a network (`emulation.rs`), outgoing packets pass through
+//! that afterwards. Faults are keyed by node id, and each id's addresses are learned from handshakes.
 
 pub(super) mod delay;
 
@@ -84,7 +85,7 @@ impl Table {
         if self.peers.len() >= ADDRESSES_MAX {
             return;
         }
-        // A peer without a data directory restarts at its address under a new id.
+        // A peer without a data directory restarts at its address under a new id. Move its fault to that id.
         let former = self.peers.insert(address, peer).filter(|former| *former != peer);
         if let Some(fault) = former.and_then(|former| self.faults.remove(&former)) {
             self.faults.entry(peer).or_insert(fault);
@@ -100,12 +101,13 @@ impl Faults {
         table.faults.get(&peer).copied().unwrap_or_default()
     }
 
-    /// The fault of the peer at `address`.
+    /// Returns the fault of the peer at `address`, or the default (no fault) if there is none.
     pub(super) fn at(&self, address: SocketAddr) -> LinkFault {
         self.state.lock().table.fault_at(address).unwrap_or_default()
     }
 
-    /// Drops or delays packets that are about to be sent. Returns false if no fault applies to them.
+    /// Drops or delays packets that are about to be sent. Returns false if no fault applies, so that the caller must
+    /// send them itself.
     pub(super) fn intercept_outgoing(&self, transmit: &Transmit<'_>) -> bool {
         if self.is_offline() {
             return true;
@@ -119,7 +121,7 @@ impl Faults {
         true
     }
 
-    /// Drops or delays packets that were just received, and empties the buffers that held them.
+    /// Drops or delays the just received packets to which a fault applies, and sets the length of their buffers to 0.
     pub(super) fn intercept_incoming(&self, buffers: &[IoSliceMut<'_>], metas: &mut [RecvMeta]) {
         if self.is_offline() {
             return metas.iter_mut().for_each(|meta| meta.len = 0);
@@ -139,7 +141,8 @@ impl Faults {
         self.state.lock().outgoing.poll_pop(cx)
     }
 
-    /// Fills the buffers with received packets that are due and returns how many. Wakes `cx` for the next.
+    /// Fills the buffers with delayed incoming packets that are due, and returns how many. Registers `cx` to be woken
+    /// when the next is due.
     pub(super) fn release_incoming(
         &self,
         cx: &mut Context<'_>,
@@ -161,7 +164,7 @@ impl Faults {
         self.state.lock().outgoing.close();
     }
 
-    /// Completes when packets can pass to `address` again, having been blocked at or after this call.
+    /// Completes when packets can pass to `address` again, after they were blocked at the time of this call or later.
     pub(super) fn listen_for_healing(&self, address: SocketAddr) -> impl Future<Output = ()> {
         let is_blocked = move || self.is_offline() || self.at(address).drops_all();
         let mut changed = self.changed.listen();
@@ -182,7 +185,8 @@ impl Faults {
         self.is_offline.load(Ordering::Relaxed)
     }
 
-    /// Replaces a peer's fault and returns the former one. Delayed packets do not outlast the new latency.
+    /// Replaces a peer's fault and returns the former one. The peer's delayed packets become due within the new
+    /// latency, or are dropped if the link is cut.
     fn set(&self, peer: NodeId, fault: LinkFault) -> LinkFault {
         let State { table, outgoing, incoming } = &mut *self.state.lock();
         let latest = Instant::now() + fault.latency;
@@ -222,6 +226,7 @@ impl Net {
         let Some(faults) = &self.inner.faults else { return };
         let link = self.link(peer);
         if let Some(link) = link.filter(|link| faults.at(link.address).latency != fault.latency) {
+            // Warn the peer first, so that it raises its timeouts. The latency applies in both directions.
             link.announced.announce_change(&link.connection, 2 * fault.latency);
         }
         let former = faults.set(peer, fault);
@@ -243,6 +248,7 @@ impl Net {
         let was_offline = faults.is_offline.swap(is_offline, Ordering::Relaxed);
         if is_offline {
             let State { outgoing, incoming, .. } = &mut *faults.state.lock();
+            // Drop all delayed packets.
             outgoing.reschedule(|_, _| None);
             incoming.reschedule(|_, _| None);
         } else if was_offline {
@@ -255,8 +261,8 @@ impl Net {
         self.inner.faults.as_ref().is_some_and(|faults| faults.is_offline())
     }
 
-    /// Dials the selected peers, even those that normally dial this node. They do not know that the fault has changed,
-    /// and may be in a long backoff.
+    /// Adds the selected peers' addresses as dial candidates, even for peers that normally dial this node. Those peers
+    /// do not know that the fault has changed, and may be in a long backoff.
     fn redial(&self, faults: &Faults, wanted: impl Fn(NodeId) -> bool) {
         for address in faults.addresses(wanted) {
             self.hint(address);

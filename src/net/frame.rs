@@ -1,6 +1,7 @@
 //! Encodes and decodes the length-prefixed frames on a QUIC stream.
 //!
-//! A stream begins with one byte for its type and, for an exchange, the exchange's id. Frames follow. Each has a 4-byte
+//! A stream is either a link's *push* stream, for live writes, or carries one *exchange*, a sequence of related frames.
+//! It begins with one byte for its type and, for an exchange, the exchange's id. Frames follow. Each has a 4-byte
 //! big-endian header and then its payload. The header's top bit marks the last frame of an exchange, and the other bits
 //! are the payload's length.
 //!
@@ -77,6 +78,7 @@ impl FrameReader {
     /// When a frame's declared length exceeds the limit. The stream cannot be read any further.
     pub(super) fn next(&mut self) -> Result<Option<Frame>, FrameTooLong> {
         if self.partial.is_empty() {
+            // The fast path: the chunk holds a whole frame, which is returned without copying.
             if let Some((length, last)) = self.header(&self.chunk)?
                 && self.chunk.len() - FRAME_HEADER_BYTES >= length
             {
@@ -118,6 +120,7 @@ impl FrameReader {
 
 /// Encodes `prefix` followed by `frames`, which it drains, and appends the result to `chunks` in write order.
 pub(super) fn encode_frames(prefix: &[u8], frames: &mut Vec<Frame>, chunks: &mut Vec<Bytes>) {
+    // Every header goes into the shared buffer, but only the small payloads do.
     let copied = |frame: &Frame| match frame.bytes.len() {
         length if length <= COPY_BYTES_MAX => FRAME_HEADER_BYTES + length,
         _ => FRAME_HEADER_BYTES,

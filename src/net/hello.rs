@@ -1,19 +1,21 @@
 //! The *hello*, which is the first message on a link, and the reasons for closing a link.
 //!
-//! The TLS certificate identifies the node. The hello adds its wire levels, cluster name, node name and run id, whether
-//! it already has a link to the receiver, and opaque data of the layers above. It is the first frame of the push
-//! stream, and begins with 4 magic bytes, the hello's version and the lowest wire level that the sender accepts. Those
-//! 6 bytes never move, so any two releases can report why they do not link. A later release may append values after the
-//! hello, which older ones ignore. The first such value is the sender's cluster information (`affiliation.rs`).
+//! The TLS certificate identifies the node. The hello adds its wire levels, cluster name, node name and *run id* (a
+//! random number drawn at each start), whether it already has a link to the receiver, and opaque data of the layers
+//! above. The hello is the first frame of the push stream, the long-lived stream that later carries live writes. It
+//! begins with 4 magic bytes, the hello's version and the lowest wire level that the sender accepts. Those 6 bytes
+//! never move, so any two releases can report why they do not link. A later release may append values after the hello,
+//! which older ones ignore. The first such value is the sender's cluster information (`cluster_id.rs`).
 //!
-//! **One link per pair.** The node with the larger id sends its hello first. The other node checks for an existing
-//! link, and answers only on the connection that it keeps. One side thus decides, and links do not flap. A connection
-//! becomes a link only with that answer. The deciding node keeps its existing link, unless the peer has restarted
-//! (another `run_id`), or reports no link although the existing one is older than a handshake takes. In both cases the
-//! existing link is dead and is replaced. `paths.rs` has the other reasons for a replacement.
+//! **One link per pair.** Two nodes may dial each other at the same time, and must then keep the same connection. So
+//! the node with the larger id sends its hello first. The other node checks for an existing link, and answers only on
+//! the connection that it keeps. One side thus decides, and links do not flap. A connection becomes a link only with
+//! that answer. The deciding node keeps its existing link, unless the peer has restarted (another `run_id`), or reports
+//! no link although the existing one is older than a handshake takes. In both cases the existing link is dead and is
+//! replaced. `paths.rs` has the other reasons for a replacement.
 //!
-//! **One process per identity.** `twins.rs` decides between two nodes with the same key. For that, the hello carries
-//! the sender's uptime.
+//! **One process per identity.** `duplicate_identity.rs` decides between two nodes with the same key. For that, the
+//! hello carries the sender's uptime.
 //!
 //! A node that closes a link puts the reason in QUIC's close frame, as text that both sides can print.
 
@@ -49,7 +51,7 @@ pub(super) const HELLO_EXTRA_BYTES_MAX: usize = 4 << 10;
 pub(super) const NAME_BYTES_MAX: usize = 128;
 /// The nesting limit for decoding. A `Hello` and a `ClusterInfo` nest two levels deep.
 const DEPTH_MAX: usize = 4;
-/// How much of a peer's reason is shown.
+/// How many characters of a peer's close reason are shown.
 const REASON_CHARS_MAX: usize = 300;
 
 /// The first message on a connection. Each side sends one, and only then does the connection become a link.
@@ -61,7 +63,7 @@ pub(super) struct Hello {
     pub(super) name: String,
     /// A random number drawn at every start, by which peers detect a restart.
     pub(super) run_id: u64,
-    /// Whether the sender already has a link to the receiver that has not stalled.
+    /// Whether the sender already has a link to the receiver. A link that has stalled (gone silent) does not count.
     pub(super) linked: bool,
     /// Opaque data of the layers above.
     #[serde(with = "serde_bytes")]
@@ -74,7 +76,8 @@ pub(super) struct Hello {
     /// How the sender's cluster is partitioned, if it is.
     #[serde(default)]
     pub(super) layout: Option<Layout>,
-    /// Encoded as a separate value after the hello, because the hello's array cannot grow; 0.2.0 sends none.
+    /// Encoded as a separate value after the hello, because older releases cannot decode a hello with more fields;
+    /// 0.2.0 sends none.
     #[serde(skip)]
     pub(super) cluster_info: Option<ClusterInfo>,
 }
@@ -118,7 +121,7 @@ pub(super) enum CloseCode {
     AlreadyLinked = 2,
     /// The node has dialled itself.
     SelfConnection = 3,
-    /// Another node has the sender's identity.
+    /// Another node has the identity of the node that sends this code.
     DuplicateIdentity = 4,
     /// No common wire level.
     Version = 5,
@@ -195,14 +198,16 @@ impl CloseReason {
         Self::new(CloseCode::HelloTimeout, "timed out waiting for the peer's hello")
     }
 
-    /// Returns the reason for refusing a link that supports only level `reached` while `needed` is in use.
+    /// Returns the reason for refusing a link: one end needs at least wire level `needed`, and the other speaks at most
+    /// `supported`.
     pub(super) fn level_too_low(needed: u8, reached: u8) -> Self {
         let advice = if reached == LEVEL_20 { RESTART_ALL } else { UPGRADE_OLDER };
         let facts = format!("wire level {needed} is in use, but one end speaks at most {reached}");
         Self::new(CloseCode::Version, format!("{facts}; {advice}"))
     }
 
-    /// Whether this is a 0.1.0 peer's refusal of our wire level. That release's message has no upgrade advice.
+    /// Whether this is a 0.1.0 peer's refusal of our wire level. That release's message has no upgrade advice, so this
+    /// node adds it.
     fn is_from_0_1_0(&self) -> bool {
         self.code == CloseCode::Version && self.reason.starts_with("wire version is 1.20 here")
     }
@@ -242,7 +247,7 @@ impl Hello {
                 format!("handshake version is {VERSION} here, peer speaks {hello_version}");
             return Err(CloseReason::new(CloseCode::Version, format!("{reason}: {UPGRADE_OLDER}")));
         }
-        // The rest of a much newer hello may be unreadable.
+        // Check the level before decoding, because the rest of a much newer hello may be unreadable.
         if min > ours.max {
             return Err(CloseReason::level_too_low(min, ours.max));
         }
@@ -270,7 +275,7 @@ impl Hello {
         RunInfo { uptime: Duration::from_millis(self.uptime_ms), run_id: self.run_id }
     }
 
-    /// Refuses a peer whose cluster name or layout differs from that of the local node, which is called `name`.
+    /// Refuses a peer whose cluster name or shard layout differs from the local node's `cluster` and `layout`.
     pub(super) fn check_compatible(
         &self,
         cluster: &str,
@@ -372,12 +377,13 @@ impl ConnectionEnd {
         }
     }
 
-    /// Classifies a TLS alert or transport error code. `by_us` says whether this node raised it, rather than the peer.
+    /// Classifies a TLS alert or a QUIC transport error code. Returns `None` for a code that has no class of its own.
     fn of_code(code: TransportErrorCode, by_us: bool) -> Option<Self> {
-        // RFC 8446, section 6: bad_certificate, unsupported_certificate, certificate_unknown,
-        // unknown_ca, access_denied, decrypt_error; certificate_required; no_application_protocol.
+        // The alerts of RFC 8446, section 6. These are bad_certificate, unsupported_certificate, certificate_unknown,
+        // unknown_ca, access_denied and decrypt_error.
         const CERTIFICATE_ALERTS: [u8; 6] = [42, 43, 46, 48, 49, 51];
         const CERTIFICATE_REQUIRED: u8 = 116;
+        // protocol_version and no_application_protocol.
         const OTHER_PROTOCOL: [u8; 2] = [70, 120];
         let is = |alert: &u8| TransportErrorCode::crypto(*alert) == code;
         let (reason, ours, theirs) = if CERTIFICATE_ALERTS.iter().any(is) {
@@ -393,7 +399,7 @@ impl ConnectionEnd {
         } else if code == TransportErrorCode::APPLICATION_ERROR {
             return Some(Self::Lost("the handshake was abandoned"));
         } else if code == TransportErrorCode::CONNECTION_REFUSED {
-            // A node that is shutting down also sends this code.
+            // This is not counted as a refusal, because a node that is shutting down also sends this code.
             return Some(Self::Lost("the peer is not accepting connections"));
         } else {
             return None;
@@ -441,18 +447,20 @@ impl fmt::Display for RefusedReason {
     }
 }
 
-/// A node's input to the cluster ID check, sent in the handshake. Encoded with field names, so that it can grow.
+/// A node's input to the cluster ID check (`cluster_id.rs`), which keeps a data directory from joining another cluster.
+/// Sent after the hello, and encoded with field names, so that it can grow.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ClusterInfo {
-    /// The node's original cluster ID.
+    /// The node's original cluster ID: the one under which its data was first stored.
     pub(super) home: Option<OriginalClusterId>,
     /// Whether the node now runs with another secret or cluster name than its data was first stored under.
     pub(super) changed: bool,
     /// Whether the node has no data and has not joined a cluster yet.
     pub(super) empty: bool,
-    /// The node runs with `--merge`.
+    /// Whether the node runs with `--merge`, and so accepts a peer of any cluster.
     pub(super) merges: bool,
+    /// The lowest ids among the other members that the node knows of.
     pub(super) members: Vec<NodeId>,
 }
 
@@ -476,26 +484,28 @@ impl RunInfo {
     }
 }
 
-/// The push stream from a peer, after its hello was read from it.
+/// A peer's hello, with the push stream that it was read from.
 pub(super) struct PeerHello {
     pub(super) stream: RecvStream,
+    /// The stream's reader, which may already hold bytes that followed the hello.
     pub(super) reader: FrameReader,
     pub(super) hello: Hello,
     /// The agreed wire level.
     pub(super) level: u8,
 }
 
-/// A cluster ID: the discovery tag of a secret and a cluster name. A node keeps the one under which its data was first
-/// stored.
+/// A cluster ID: the discovery tag, which is a hash of a secret and a cluster name. A node keeps the ID under which its
+/// data was first stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct OriginalClusterId {
     #[serde(with = "serde_bytes")]
     pub(super) tag: [u8; 8],
-    /// There was no secret, so unrelated clusters have the same tag.
+    /// Whether the node had no secret of its own. Unrelated clusters can then have the same tag.
     pub(crate) is_public: bool,
 }
 
-/// Uptimes that differ by less than this count as equal. It is far more than the latencies of two links differ.
+/// Uptimes that differ by less than this count as equal. It is far more than the error that link latencies cause in a
+/// peer's measurement of an uptime.
 pub(super) const UPTIME_TOLERANCE: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -528,6 +538,7 @@ mod tests {
     #[test]
     fn version_and_cluster_mismatches_have_readable_reasons() {
         let mut bytes = hello().to_bytes(7).to_vec();
+        // Byte 5 is the sender's lowest wire level.
         bytes[5] = 9;
         let close_reason = Hello::from_bytes(&bytes, SEVEN).unwrap_err();
         assert_eq!(close_reason.code, CloseCode::Version);
@@ -548,6 +559,7 @@ mod tests {
     /// The advice is logged whichever end sends its hello first.
     #[test]
     fn a_peer_of_0_1_0_calls_for_a_restart_of_all_nodes() {
+        // The hello of 0.1.0, with wire level 20 (0x14).
         let theirs = b"qrmr\x01\x14\x96\xa4blue\xa5alpha\x07\xc2\xc4\x00\x00";
         assert_eq!(Hello::from_bytes(theirs, Levels { min: 20, max: 21 }).unwrap().1, 20);
         let ours = Hello::from_bytes(theirs, Levels::BUILD).unwrap_err();

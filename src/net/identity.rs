@@ -6,9 +6,9 @@
 //! of its public key, read from the connection's certificate and never from a message. The secret therefore lets a node
 //! join, but not impersonate another member.
 //!
-//! During a rotation a node holds two secrets. It trusts both authorities, and issues its certificate from a random
-//! intermediate key that both have signed, so two nodes link if they share any secret. One authority must never sign
-//! the other: holders of the old secret could reuse that certificate.
+//! While the secret is being rotated, a node holds the old and the new secret. It trusts both authorities, and issues
+//! its certificate from a random intermediate key that both have signed, so two nodes link if they share any secret.
+//! One authority must never sign the other, because holders of the old secret could reuse that certificate.
 //!
 //! Invariants:
 //! - A secret appears only in its own file, and never in `Debug` output, logs or errors.
@@ -207,6 +207,7 @@ impl Secret {
         params
             .distinguished_name
             .push(rcgen::DnType::CommonName, format!("quorumor cluster {fingerprint}"));
+        // Allow one intermediate certificate, for a rotation.
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(1));
         params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
         set_unlimited_validity(&mut params);
@@ -281,7 +282,8 @@ pub(super) struct TlsConfigs {
     pub(super) server: rustls::ServerConfig,
 }
 
-/// Sets up mutual TLS 1.3 for `identity` in the cluster of `secret`, and of `second` if given.
+/// Sets up mutual TLS 1.3 for `identity` in the cluster of `secret`, and of `second_secret` if given. `has_aes` says
+/// whether this processor has AES instructions.
 pub(super) fn tls_configs(
     secret: &Secret,
     second: Option<&Secret>,
@@ -357,8 +359,8 @@ pub(super) fn node_id_of_certificate(der: &CertificateDer<'_>) -> Result<NodeId,
     Ok(node_id_of_key(&certificate.subject_public_key_info()))
 }
 
-/// The cryptography in use: ring's, with the fastest cipher first. That is AES-128 on a processor that `has_aes`
-/// instructions, and ChaCha20 on others.
+/// Returns ring's cryptography, with the fastest cipher first. That is AES-128 on a processor with AES instructions,
+/// and ChaCha20 on others.
 fn crypto(has_aes: bool) -> Arc<CryptoProvider> {
     let mut cipher_suites = vec![
         provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
@@ -369,7 +371,8 @@ fn crypto(has_aes: bool) -> Arc<CryptoProvider> {
     // rustls deprecates this because ring has no post-quantum key exchange.
     #[allow(deprecated, reason = "the only constructor of the ring provider")]
     let defaults = provider::default_provider();
-    // The default order depends on the rustls version, and P-384 makes a handshake several times slower.
+    // Put X25519 first. The default order depends on the rustls version, and P-384 makes a handshake several times
+    // slower.
     let kx_groups = vec![
         provider::kx_group::X25519,
         provider::kx_group::SECP256R1,
@@ -378,7 +381,8 @@ fn crypto(has_aes: bool) -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { cipher_suites, kx_groups, ..defaults })
 }
 
-/// The certificates that prove `key` to a peer that trusts any one of `authorities`.
+/// Returns the certificates that prove `key` to a peer that trusts any one of `authorities`. With several authorities,
+/// a random intermediate key signs the leaf, and each authority signs that key.
 fn chain(
     authorities: &[Authority],
     key: &rcgen::KeyPair,
@@ -432,6 +436,7 @@ fn node_id_of_key(public_key_info: &[u8]) -> NodeId {
 
 /// An Ed25519 key pair from its 32-byte seed, in the form of RFC 8410.
 fn ed25519_key(seed: &[u8; 32]) -> Result<rcgen::KeyPair, IdentityError> {
+    // The DER bytes that precede the seed in a PKCS#8 private key for Ed25519.
     const PKCS8_V1_HEAD: [u8; 16] = [
         0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04,
         0x20,
@@ -441,7 +446,7 @@ fn ed25519_key(seed: &[u8; 32]) -> Result<rcgen::KeyPair, IdentityError> {
     Ok(rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&der, &rcgen::PKCS_ED25519)?)
 }
 
-/// A key for one purpose from a secret (HKDF-SHA-256).
+/// Derives the key for one purpose from a secret (HKDF-SHA-256).
 fn derive(secret: &[u8; 32], purpose: &[u8]) -> [u8; 32] {
     let mut key = [0; 32];
     hkdf::Salt::new(hkdf::HKDF_SHA256, b"quorumor")
@@ -470,7 +475,7 @@ fn random() -> Result<[u8; 32], IdentityError> {
     Ok(bytes)
 }
 
-/// Reads the text form; the error never repeats the text.
+/// Parses a secret's text form. The error never quotes the text.
 fn parse(text: &str) -> Result<Secret, &'static str> {
     let digits = text.strip_prefix(SECRET_PREFIX).ok_or(if text.is_empty() {
         "it is empty"

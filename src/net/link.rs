@@ -1,15 +1,20 @@
 //! A link: one connection to one peer, its queues, and the tasks that write and read it.
 //!
-//! Each link has one *push* stream in each direction, which lives as long as the link. Each *exchange* (a sequence of
-//! related frames) has its own stream per direction, so that a bulk transfer never blocks a pushed write. A sender only
-//! puts a frame into a bounded queue and never waits. One task per stream writes the queued frames in batches. The task
-//! that reads a stream calls the handler directly with each frame.
+//! Each link has one *push* stream in each direction, for live writes, which lives as long as the link. Each *exchange*
+//! (a sequence of related frames) has its own stream per direction, so that a bulk transfer never blocks a pushed
+//! write. A sender only puts a frame into a bounded queue and never waits. One *writer* task per stream writes the
+//! queued frames in batches. The task that reads a stream passes each frame directly to the *handler*, the callback of
+//! the layers above.
+//!
+//! A link is *direct*, or *relayed* through other members (`relay.rs`). Its *sideband* consists of authenticated UDP
+//! packets that bypass QUIC (`sideband.rs`).
 //!
 //! Invariants:
 //! - For each link the handler receives `Up` once, then frames, then `Down` once, in this order and never concurrently
 //!   ([`LinkPhase`]).
 //! - A full queue refuses the newest frame. A slow peer blocks only its own writer tasks.
-//! - One-byte datagrams belong to `outage.rs` or `announcement.rs`. Longer ones are frames, or the counts of `loss.rs`.
+//! - One-byte datagrams are probes (`outage.rs`) or announcements of a fault's delay (`announcement.rs`). Longer ones
+//!   are frames, or packet counts (`loss.rs`).
 //! - A peer's input is bounded before it is buffered: each frame by its size limit, and all incomplete frames together
 //!   by [`Limits::receive_bytes_max`](super::Limits).
 
@@ -47,12 +52,12 @@ use crate::protocol::model::level::{LEVEL_23, LEVEL_24, LEVEL_29};
 use crate::protocol::transfer::PIECE_STREAM;
 
 /// The maximum number of a link's exchanges that are being written or are waiting for a stream. It is a few times what
-/// a healthy peer needs, and bounds the tasks for a peer that never reads.
+/// a healthy peer needs, and bounds the number of writer tasks if a peer never reads.
 const WRITERS_MAX: usize = 4 * EXCHANGES_MAX;
 
 /// The size limit of one batch of frames. A larger batch gains nothing, and only delays its first frame.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-/// Chunks read from a stream at a time.
+/// How many chunks are read from a stream at a time.
 const CHUNKS_PER_READ: usize = 32;
 /// After reading this much without a pause, a reader lets other tasks run.
 const READ_BYTES_PER_YIELD: usize = 1 << 20;
@@ -60,23 +65,24 @@ const READ_BYTES_PER_YIELD: usize = 1 << 20;
 const EXCHANGE_IDLE_MAX: Duration = Duration::from_secs(30);
 /// The shortest datagram that is a frame.
 const DATAGRAM_BYTES_MIN: usize = 2;
-/// Live writes have priority over ordinary exchanges.
+/// Live writes have priority over ordinary exchanges, which have QUIC's default priority of 0.
 const PUSH_PRIORITY: i32 = 1;
 /// The frames that a client's write waits for have the highest priority.
 const URGENT_PRIORITY: i32 = 2;
-/// Pub/sub messages have the lowest priority.
+/// Pub/sub messages (`Lane::Talk`) have the lowest priority.
 const PUBSUB_PRIORITY: i32 = -1;
-/// The id of the exchange that carries [`Lane::Talk`]. Other ids are random, and never have this value.
+/// The id of the exchange that carries [`Lane::Talk`]. No other exchange has this id.
 const PUBSUB_EXCHANGE: u64 = u64::MAX;
 
-/// The id of the exchange that `relay` uses, from wire level 23.
+/// The id of the exchange that `relay.rs` uses, from wire level 23. The server uses the two ids above it.
 const RELAY_EXCHANGE: u64 = URGENT_EXCHANGE - 3;
 /// The queue capacity of the relay exchange: 80 ms at 50 Mbit/s. Relayed connections treat a dropped packet as
 /// congestion.
 const RELAY_BYTES_MAX: usize = 512 << 10;
 
-/// The exchanges whose streams open with the link and never idle out. Opening one later could wait until bulk transfers
-/// return their stream credit.
+/// The exchanges whose streams open with the link and never time out. Opening one later could have to wait until bulk
+/// transfers have ended, since QUIC limits the number of open streams. `PIECE_STREAM` carries the pieces of large
+/// values.
 const LONG_LIVED_EXCHANGES: [u64; LONG_LIVED_EXCHANGE_COUNT] =
     [URGENT_EXCHANGE, RELAY_EXCHANGE, PIECE_STREAM.0];
 
@@ -88,23 +94,28 @@ pub(super) struct Link {
     pub(super) run_id: u64,
     /// The wire level agreed in the handshake.
     pub(super) level: u8,
+    /// When the link came up.
     pub(super) since: Instant,
     /// The peer's uptime at the handshake.
     uptime: Duration,
     pub(super) connection: Connection,
+    /// The peer's own address, even if the link is relayed.
     pub(super) address: SocketAddr,
-    /// `None` for a direct link.
+    /// The route through a relay; `None` for a direct link.
     pub(super) route: Option<Route>,
-    /// The connection's addresses, as the socket reports them.
+    /// The connection's addresses, as the socket reports them. Sideband packets are sent with these.
     pub(super) addresses: Addresses,
     /// The keys that authenticate sideband packets; `None` below wire level 24.
     sideband: Option<Keys>,
+    /// The sideband probes that await their echo.
     pub(super) probes: Probes,
+    /// Whether the sideband is blocked, so that relayed packets must fall back to a stream.
     pub(super) fallback: Fallback,
     socket: Weak<Socket>,
     handler: Handler,
     phase: Mutex<LinkPhase>,
     push: Queue,
+    /// The queues of the open exchanges, by exchange id.
     exchanges: Mutex<HashMap<u64, Arc<Queue>>>,
     /// Bytes in all exchange queues together.
     exchange_bytes: AtomicUsize,
@@ -118,11 +129,14 @@ pub(super) struct Link {
     frames_received: AtomicU64,
     /// When something was last read from the peer, in nanoseconds since the link came up.
     last_received_nanos: AtomicU64,
+    /// Whether the link has stalled, that is, the peer has not responded for more than a second.
     pub(super) outage: Outage,
+    /// The delays that injected faults at either end add to the round trip.
     pub(super) announced: AnnouncedDelays,
     monitor: Arc<CongestionMonitor>,
     /// The connection's counters at the last `take_reading`: packets sent, packets lost, bytes sent, bytes received.
     last_counters: Mutex<[u64; 4]>,
+    /// The packets that QUIC has declared lost, but that may only have been reordered.
     suspects: Mutex<Suspects>,
     /// The server's estimate of the link's round trip, once it has supplied one.
     pub(super) estimate: Mutex<Option<Duration>>,
@@ -164,7 +178,8 @@ impl Queue {
         self.state.lock().bytes
     }
 
-    /// Queues a frame if the queue is open, and is empty or stays within `bytes_max`. Returns whether it did.
+    /// Queues a frame, and returns whether it did. Refuses the frame if the queue is closed or would exceed
+    /// `bytes_max`, except that an empty queue takes a frame of any size. An exchange's last frame closes the queue.
     fn put(&self, frame: Frame, bytes_max: usize) -> bool {
         let mut state = self.state.lock();
         let after = state.bytes + frame.bytes.len();
@@ -239,6 +254,7 @@ impl Link {
                 remote: connection.remote_address(),
                 local: connection.local_ip(),
             },
+            // The sideband exists from wire level 24.
             sideband: Keys::of(&connection, net.node_id(), peer)
                 .filter(|_| peer_hello.level >= LEVEL_24),
             probes: Probes::new(net.node_id()),
@@ -270,11 +286,12 @@ impl Link {
         self.route.as_ref().map_or(1, |route| route.to.hops)
     }
 
-    /// The first relay, unless the link is direct.
+    /// Returns the first relay on the path, or `None` if the link is direct.
     pub(super) fn relay(&self) -> Option<NodeId> {
         self.route.as_ref().map(|route| route.relay)
     }
 
+    /// Returns the hops and the round trip by which this link is compared with other paths to the peer.
     pub(super) fn path(&self) -> Path {
         let estimate = *self.estimate.lock();
         // Until there is an estimate, use QUIC's minimum round trip, which the handshake has measured.
@@ -288,6 +305,7 @@ impl Link {
         self.sideband.is_some()
     }
 
+    /// Sends a sideband packet to one of the peer's addresses. Does nothing if the link has no sideband.
     pub(super) fn send_sideband(&self, to: Addresses, packet: Packet<'_>) {
         if let (Some(keys), Some(socket)) = (&self.sideband, self.socket.upgrade()) {
             socket.send_to(to, &keys.seal(packet));
@@ -313,6 +331,9 @@ impl Link {
     }
 
     /// Returns the traffic, loss and round-trip measurements since the last call.
+    ///
+    /// From wire level 29, packets that QUIC declares lost are only suspects, and the peer is asked how many of them
+    /// are really missing (`loss.rs`). A later reading has the answer.
     pub(super) fn take_reading(&self) -> Reading {
         let stats = self.connection.stats();
         let counters = [
@@ -341,6 +362,7 @@ impl Link {
         Reading { suspect_packets: lost_packets, lost_share, ..reading }
     }
 
+    /// Answers the peer's query about missing packets, or records its answer to ours.
     fn receive_count(&self, count: Count) {
         match count {
             Count::Sent(sent) => {
@@ -357,8 +379,8 @@ impl Link {
         RunInfo { uptime: self.uptime.saturating_add(self.since.elapsed()), run_id: self.run_id }
     }
 
-    /// Emits `Up` and spawns the link's tasks. `to_peer` and `stream` are the push streams, on which the hellos were
-    /// exchanged.
+    /// Emits `Up` and spawns the link's tasks. `to_peer` and `from_peer` are the push streams, on which the hellos
+    /// (handshake messages) were exchanged. `hello_extra` is the data that the peer's upper layers put into its hello.
     pub(super) fn start(
         self: &Arc<Self>,
         net: &Net,
@@ -414,7 +436,7 @@ impl Link {
         });
     }
 
-    /// Repeats the announcement of a latency that a fault adds. Never returns.
+    /// Periodically announces to the peer the delay that a local fault adds to the round trip. Never returns.
     async fn keep_announcing(&self, net: &Net) {
         let Some(faults) = &net.inner.faults else { return future::pending().await };
         loop {
@@ -493,7 +515,8 @@ impl Link {
         Sent::Queued
     }
 
-    /// Queues a frame of `relay`, and returns whether there was room.
+    /// Queues a frame in the relay exchange, and returns whether there was room. Only that exchange's own limit
+    /// applies.
     pub(super) fn send_relayed(self: &Arc<Self>, bytes: Bytes) -> bool {
         self.put_exchange(usize::MAX, RELAY_EXCHANGE, Frame { bytes, last: false }, RELAY_BYTES_MAX)
     }
@@ -526,8 +549,8 @@ impl Link {
         queued
     }
 
-    /// Adds a frame to its exchange, which this may open or end. Returns `false` if the queue would exceed `bytes_max`
-    /// or too many exchanges are open.
+    /// Adds a frame to its exchange. The first frame opens the exchange, and the last one ends it. Returns `false` if
+    /// the queue would exceed `bytes_max` or too many exchanges are open.
     fn queue_exchange(self: &Arc<Self>, id: u64, frame: Frame, bytes_max: usize) -> bool {
         let last = frame.last;
         let mut exchanges = self.exchanges.lock();
@@ -562,6 +585,7 @@ impl Link {
             Arc::clone(&link).write_exchange(id, &frames).await;
             link.writers.fetch_sub(1, Ordering::Relaxed);
         };
+        // A thread that sends an urgent frame may run its writer itself, without waking the QUIC thread.
         match id {
             URGENT_EXCHANGE => driver::spawn_portable(Box::pin(writer)),
             _ => driver::spawn(writer),
@@ -583,11 +607,13 @@ impl Link {
             }
             chunks.clear();
         }
-        // The peer reads to the end of the stream before it closes the link, so our last writes arrive.
+        // Finish the stream instead of closing the connection. The peer reads to the end of the stream before it closes
+        // the link, so our last writes arrive.
         stream.finish().ok();
     }
 
-    /// Writes one exchange on a stream of its own.
+    /// Writes one exchange on a stream of its own, until its queue is closed and drained, or has been idle for too
+    /// long.
     async fn write_exchange(self: Arc<Self>, id: u64, queue: &Arc<Queue>) {
         let mut header = [STREAM_EXCHANGE; 9];
         header[1..].copy_from_slice(&id.to_be_bytes());
@@ -606,6 +632,7 @@ impl Link {
         let mut idle_timer = Alarm::new(Instant::now());
         loop {
             idle_timer.set_deadline(Instant::now() + EXCHANGE_IDLE_MAX);
+            // On a timeout this yields a batch of 0 bytes, which ends the loop as a closed queue does.
             let idle = async {
                 if LONG_LIVED_EXCHANGES.contains(&id) {
                     future::pending::<()>().await;
@@ -617,6 +644,7 @@ impl Link {
             if frames.is_empty() {
                 break;
             }
+            // `take` leaves the header empty, so only the first batch has it.
             frame::encode_frames(std::mem::take(&mut header), &mut frames, &mut chunks);
             let written = stream.write_all_chunks(&mut chunks).await;
             self.exchange_bytes.fetch_sub(taken, Ordering::Relaxed);
@@ -654,7 +682,8 @@ impl Link {
         net.on_link_closed(&self, &ConnectionEnd::of(&error));
     }
 
-    /// Hands every datagram to the handler until the connection ends.
+    /// Reads datagrams until the connection ends. Handles announcements and packet counts itself, and passes frames to
+    /// the handler.
     async fn read_datagrams(self: Arc<Self>, net: &Net) {
         while let Ok(bytes) = self.connection.read_datagram().await {
             self.record_receive();
@@ -664,6 +693,7 @@ impl Link {
             if bytes.len() < DATAGRAM_BYTES_MIN {
                 continue;
             }
+            // Packet counts exist from wire level 29.
             if let Some(count) = Count::decode(&bytes).filter(|_| self.level >= LEVEL_29) {
                 self.receive_count(count);
                 continue;
@@ -688,6 +718,7 @@ impl Link {
         self.since + Duration::from_nanos(self.last_received_nanos.load(Ordering::Relaxed))
     }
 
+    /// Reads the stream of an exchange that the peer has opened. Closes the link if the peer violates the protocol.
     async fn read_exchange(self: Arc<Self>, net: &Net, mut stream: RecvStream) {
         let mut header = [0; 9];
         if stream.read_exact(&mut header).await.is_err() {
@@ -704,7 +735,8 @@ impl Link {
         }
     }
 
-    /// Reads frames and hands them to the handler until the stream or the connection ends.
+    /// Reads frames and hands them to the handler until the stream or the connection ends. `exchange` is the id of the
+    /// stream's exchange, or `None` for the push stream.
     ///
     /// # Errors
     /// Returns the close reason to send if the peer violated the protocol.
@@ -762,6 +794,7 @@ impl Link {
             let Some(frame) = frame else { return Ok(true) };
             let lane = match exchange {
                 None => Lane::Push,
+                // From wire level 23, this exchange belongs to `relay.rs`, and the handler does not see it.
                 Some(RELAY_EXCHANGE) if self.level >= LEVEL_23 => {
                     net.receive_relayed(self.peer, &frame.bytes);
                     continue;
@@ -833,6 +866,7 @@ struct PartialFrameGuard<'a> {
 }
 
 impl PartialFrameGuard<'_> {
+    /// Sets this stream's share to `bytes`. Fails if the link's total then exceeds `bytes_max`.
     fn set(&mut self, bytes: usize, bytes_max: usize) -> Result<(), CloseReason> {
         self.link_total.fetch_add(bytes, Ordering::Relaxed);
         let all = self.link_total.fetch_sub(self.bytes, Ordering::Relaxed) - self.bytes;

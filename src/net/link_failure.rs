@@ -1,6 +1,9 @@
 //! Diagnoses why a peer is not linked, and suggests a remedy.
 //!
 //! The log, `/status`, the dashboard and `quorumor doctor` all take their texts from here.
+//!
+//! If a peer refuses the connection, its reason is the cause. If it is silent, a *diagnosis* probes its address from
+//! separate UDP and TCP sockets, and derives the cause from the errors that they report.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
@@ -18,8 +21,8 @@ use crate::system::advice::{DENIED, PERMIT, is_denial};
 
 /// How long a diagnosis waits for an ICMP error. Linux gives up on ARP after 3 seconds.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the TCP probe's result is held back in favour of the UDP probes, because to TCP a firewall's rejection
-/// looks like a missing host.
+/// How long the TCP probe's result is delayed, so that a result of the UDP probes comes first. To TCP, a firewall's
+/// rejection looks like a missing host.
 const TCP_RESULT_DELAY: Duration = Duration::from_secs(2);
 
 /// Why a peer is not linked, and the remedy. The cause may quote the peer, without control characters.
@@ -35,7 +38,7 @@ impl LinkFailure {
     pub(super) const OTHER_CLUSTER: &str = "other_cluster";
     pub(super) const NO_ANSWER: &str = "no_answer";
 
-    /// One end refused the other.
+    /// The failure when one end refused the other.
     pub(super) fn refusal(reason: RefusedReason, cause: &str) -> Self {
         let remedy = match reason {
             RefusedReason::WrongSecret => {
@@ -64,7 +67,7 @@ impl LinkFailure {
         Self::new(reason, cause, remedy)
     }
 
-    /// A node announces a discovery tag that is not ours.
+    /// The failure when a node on the LAN announces the discovery tag of another cluster.
     pub(super) fn other_cluster() -> Self {
         Self::new(
             Self::OTHER_CLUSTER,
@@ -73,7 +76,7 @@ impl LinkFailure {
         )
     }
 
-    /// A name does not resolve, or an address cannot be dialled.
+    /// The failure when a name does not resolve, or an address cannot be dialled.
     pub(super) fn bad_address(error: impl Display) -> Self {
         Self::new(
             "bad_address",
@@ -82,16 +85,16 @@ impl LinkFailure {
         )
     }
 
-    /// Returns a failure if this machine refuses to send from `local` to `address`. Sends a test datagram, which nodes
-    /// ignore.
+    /// Returns a failure if this machine refuses to send from `local` to `address`, as macOS does without its Local
+    /// Network permission. Sends a test datagram, which nodes ignore.
     pub(super) fn denial(local: IpAddr, address: SocketAddr) -> Option<Self> {
-        // A new socket has seen no ICMP error yet.
+        // A new socket has received no ICMP error yet, so an error of its first send comes from this machine.
         let error = bind_towards(local, address).ok()?.send_to(&[0], address).err()?;
         is_denial(&error).then(|| Self::new("denied", DENIED, PERMIT))
     }
 
-    /// Finds out why `address` does not answer a node that listens on `local`. A UDP probe leaves every `interval`,
-    /// because a host sends only about one ICMP error per second.
+    /// Finds out why `address` does not answer a node that listens on `local`. The UDP probe is repeated every
+    /// `interval`, because a host sends only about one ICMP error per second and may not answer the first.
     pub(super) async fn diagnose(local: IpAddr, address: SocketAddr, interval: Duration) -> Self {
         if let Some(denial) = Self::denial(local, address) {
             return denial;
@@ -168,14 +171,15 @@ async fn udp_error(local: IpAddr, address: SocketAddr, interval: Duration) -> io
         };
         let sent = failure(socket.send(&[0]));
         pause(interval).await;
-        // Windows reports an ICMP error only to a read.
+        // Also try a read, because Windows reports an ICMP error only there.
         if let Some(error) = sent.or_else(|| failure(socket.recv(&mut [0; 2048]))) {
             return error;
         }
     }
 }
 
-/// Completes if no host has the address. Linux reports that to TCP sockets, but not to UDP sockets.
+/// Completes only if no host has the address. It tries TCP, because Linux reports that error to TCP sockets but not to
+/// UDP sockets.
 async fn missing_host(address: SocketAddr) -> LinkFailure {
     let connected = async { Async::<TcpStream>::connect(address).await.map(drop) };
     match future::zip(connected, pause(TCP_RESULT_DELAY)).await.0 {

@@ -1,6 +1,7 @@
 //! Maintains the table of linked peers: admits, replaces and removes links.
 //!
-//! The table is keyed by node id, and its lock is never held during a handler call.
+//! The table is keyed by node id. Its lock is never held during a call of the *handler*, the callback of the layers
+//! above.
 //!
 //! Invariants: there is at most one link per peer, and the handler receives `Down` for a link before `Up` for its
 //! replacement.
@@ -20,13 +21,15 @@ use super::listener::hello_timeout;
 use crate::protocol::id::NodeId;
 
 impl Net {
-    /// Admits a link that the peer has decided to keep, replacing any other link to that peer.
+    /// Admits a link on the node with the larger id. The peer has already decided to keep this link, so it replaces any
+    /// other link to that peer.
     pub(super) fn admit(&self, link: &Arc<Link>) -> Result<(), CloseReason> {
         self.insert(self.inner.links.write(), link)
     }
 
     /// Decides, on the node with the smaller id, whether to admit a link. Returns `false` if the existing link to that
-    /// peer is as good. `linked` is the peer's own report of whether it has a link to this node.
+    /// peer still works, and the new link's path is not clearly better. `peer_reports_link` is whether the peer's hello
+    /// (its handshake message) says that it has a link to this node.
     pub(super) fn admit_unless_linked(
         &self,
         link: &Arc<Link>,
@@ -39,7 +42,8 @@ impl Net {
             let hello_in_flight = old.since.elapsed() < hello_timeout(old.round_trip());
             let works = alive && (linked || hello_in_flight) && !old.outage.is_stalled();
             let is_other_path = old.address != link.address || old.relay() != link.relay();
-            // The first round trips of a link measure the handshake's work more than its path.
+            // Hop counts can always be compared. Round trips are compared only once the old link is past its handshake,
+            // because a link's first round trips measure the handshake's work more than its path.
             let is_comparable = old.hops() != link.hops() || !hello_in_flight && is_other_path;
             if works && !(is_comparable && link.path().beats(old.path())) {
                 return Ok(false);
@@ -93,6 +97,8 @@ impl Net {
         Ok(())
     }
 
+    /// Inserts a link into the locked table, unless its wire level is too low or the table is full. Closes the link
+    /// that it replaces, after releasing the lock.
     fn insert(
         &self,
         mut links: RwLockWriteGuard<'_, HashMap<NodeId, Arc<Link>>>,
@@ -132,7 +138,7 @@ impl Net {
         if let Some(reason) = ending.refused_reason() {
             self.inner.refusals.lock().count(reason);
             let failure = LinkFailure::refusal(reason, &ending.to_string());
-            // `mark_down` logs it.
+            // Only record the failure here, because `mark_down` logs it.
             self.inner.unlinked.record(link.address, Some(link.peer), &failure, self.now());
         }
         link.mark_down(self, ending);

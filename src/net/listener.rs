@@ -1,11 +1,13 @@
-//! Accepts connections, exchanges hellos, and decides which connections become links.
+//! Accepts connections, exchanges *hellos* (the first message in each direction), and decides which connections become
+//! links.
 //!
-//! Both ends of every connection run [`Net::handshake`], whichever dialled. `hello.rs` explains the rule "one link per
-//! pair", which is applied here under one lock.
+//! Both ends of every connection run [`Net::handshake`], whichever dialled. Two nodes keep only one link, even if they
+//! dial each other at once: the node with the larger id sends its hello first, and the other node answers only on the
+//! connection that it keeps. `hello.rs` has the details of this rule, "one link per pair".
 //!
 //! Invariant: unauthenticated hosts cost little. Incoming handshakes are bounded in number, bytes and time. When many
 //! are pending, a new client must first validate its address (QUIC retry). Every refusal is counted and reported to the
-//! handler, but an address is logged only once a minute.
+//! handler (the callback of the layers above), but an address is logged only once a minute.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -44,7 +46,8 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// time that a hello can be in flight.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// [`HELLO_TIMEOUT`] for a link with this round trip.
+/// Returns [`HELLO_TIMEOUT`] for a link with this round trip. A slow link gets extra time (*slack*) for two round
+/// trips.
 pub(super) fn hello_timeout(round_trip: Duration) -> Duration {
     HELLO_TIMEOUT + 2 * slack::of(round_trip)
 }
@@ -70,7 +73,9 @@ pub(super) enum ConnectOutcome {
 
 /// Why the exchange of hellos failed.
 pub(super) enum HelloError {
+    /// The connection was lost, or the peer closed it.
     Ended(ConnectionError),
+    /// This node turns the peer away, and has yet to close the connection with this reason.
     Rejected(CloseReason),
 }
 
@@ -129,7 +134,8 @@ impl Net {
         let server = Arc::clone(&self.connection_config(address).server);
         let connecting = match incoming.accept_with(server) {
             Ok(connecting) => connecting,
-            // Not decryptable: usually a delayed packet of an attempt that has ended.
+            // The packet could not be decrypted. It is usually a delayed packet of an attempt that has ended, so it
+            // does not count as a refusal.
             Err(ConnectionError::TransportError(error))
                 if error.code == TransportErrorCode::PROTOCOL_VIOLATION =>
             {
@@ -177,6 +183,8 @@ impl Net {
                         self.report_refusal(address, peer, reason, &close_reason.reason);
                         ConnectOutcome::Refused
                     }
+                    // Not a refusal: the node has dialled itself, or is shutting down. Either way, dialling should
+                    // stop.
                     None => ConnectOutcome::SelfConnection,
                 }
             }
@@ -196,6 +204,7 @@ impl Net {
             return Ok(ConnectOutcome::Lost(reason.to_owned()));
         }
         self.await_recovery(peer).await;
+        // If both ends have the same id, as when a node dials itself, the dialler sends first.
         let sends_first = self.node_id() > peer || (self.node_id() == peer && dialled);
         if sends_first {
             self.initiate_hellos(connection, peer).await
@@ -204,10 +213,11 @@ impl Net {
         }
     }
 
-    /// Records the peer's address in the table of faults, and returns the fault that applies to the connection.
+    /// Records the peer's address in the table of injected faults, and returns the fault that applies to the
+    /// connection.
     fn register_with_faults(&self, connection: &Connection, peer: NodeId) -> Option<LinkFault> {
         let faults = self.inner.faults.as_ref()?;
-        // Faults apply only to the direct path, not to relayed connections.
+        // Faults apply only to the direct path. A relayed connection has a tunnel's alias as its address.
         let is_direct = alias_of(connection.remote_address()).is_none();
         is_direct.then(|| faults.record_address(connection.remote_address(), peer))
     }
@@ -229,7 +239,8 @@ impl Net {
         self.resolve_duplicate_identity(&link).await?;
         let is_peer_empty = peer_hello.hello.cluster_info.as_ref().is_some_and(|info| info.empty);
         if is_peer_empty && was_empty && !self.is_empty() {
-            // This node has adopted a cluster ID since it sent its hello. Reconnect, so that the peer sees that ID.
+            // An empty node (one without data or members) adopts a peer's cluster ID. This node has done so since it
+            // sent its hello. Reconnect, so that the empty peer sees that ID and adopts it too.
             let reason = "joined a cluster; reconnecting";
             connection.close(CloseCode::Replaced.number(), reason.as_bytes());
             return Ok(ConnectOutcome::Lost(reason.to_owned()));
@@ -292,6 +303,7 @@ impl Net {
         Ok(peer_hello)
     }
 
+    /// Encodes this node's hello. `linked` says whether this node has a link to the receiver.
     fn hello(&self, linked: bool) -> Bytes {
         Hello {
             cluster: self.cluster().to_owned(),
@@ -503,6 +515,7 @@ mod tests {
     /// A raw QUIC client that holds the secret but need not follow the protocol.
     struct Rogue {
         connection: Connection,
+        /// Keeps the client's socket open.
         _endpoint: quinn::Endpoint,
     }
 
@@ -514,6 +527,7 @@ mod tests {
             Self::dial_with(client, quic.endpoint, node).await.unwrap()
         }
 
+        /// Dials the node and sends a valid hello, followed by `trailing`. Returns the client and its push stream.
         fn linked(secret: &Secret, node: &Node, trailing: &[u8]) -> (Self, SendStream) {
             let rogue = async_std::task::block_on(Self::dial(secret, node));
             let stream = async_std::task::block_on(rogue.handshake(trailing));
@@ -645,6 +659,7 @@ mod tests {
             for id in 0..10u8 {
                 // The node may close the link before all streams are open.
                 let Ok(mut stream) = rogue.connection.open_uni().await else { break };
+                // Each stream declares a frame of 1 MB, and sends only 20 kB of it.
                 let mut bytes = vec![STREAM_EXCHANGE, 0, 0, 0, 0, 0, 0, 0, id];
                 bytes.extend_from_slice(&1_000_000u32.to_be_bytes());
                 bytes.resize(20_000, 0);
@@ -697,6 +712,7 @@ mod tests {
         async_std::task::block_on(async {
             let rogue = Rogue::dial(&secret, &node).await;
             let mut stream = rogue.connection.open_uni().await.unwrap();
+            // The magic bytes, the hello's version 1, and 99 as the lowest wire level.
             let hello = Bytes::from_static(b"qrmr\x01\x63anything");
             let mut chunks = Vec::new();
             encode_frames(

@@ -6,19 +6,22 @@
 //! answers how many of them are missing. The growth of that number is the number of suspects that were really lost. A
 //! link without suspects sends nothing.
 //!
+//! For example, if there are 10 suspects and the missing packets rise from 50 to 53, then 3 were lost and 7 were late.
+//!
 //! Limitation: the peer counts duplicates too, so each duplicate hides one lost packet.
 
 use bytes::Bytes;
 
-/// The prefix of a [`Count`] datagram. No datagram of the failure detector has the same first byte.
+/// The prefix of a [`PacketCount`] datagram. The failure detector's datagrams share the link, but none has this first
+/// byte.
 const PREFIX: [u8; 4] = *b"\xc1CNT";
 
 /// The largest difference between suspects and missing packets that is carried over to the next answer. Packets that
-/// are reordered around a query cause a difference that the next answer cancels. Duplicates cause one that only grows,
-/// hence the limit.
+/// are reordered around a query cause a difference that the next answer cancels. Duplicates cause a difference that
+/// only grows and would hide later losses, hence the limit.
 const CARRY_PACKETS_MAX: i64 = 32;
 
-/// A datagram about the packets of one direction. If it is lost, the next reading asks again.
+/// A datagram with a query or an answer about the packets of one direction. If it is lost, the next reading asks again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Count {
     /// The query: how many packets the sender has sent on this link.
@@ -30,10 +33,11 @@ pub(super) enum Count {
 /// The suspects of one link.
 #[derive(Debug, Default)]
 pub(super) struct Suspects {
+    /// How many suspects await an answer.
     packets: i64,
-    /// The missing packets that earlier suspects account for.
+    /// How many of the missing packets earlier answers have already accounted for.
     accounted: i64,
-    /// The peer's answer since the last reading.
+    /// The peer's count of missing packets, if it has answered since the last reading.
     missing: Option<i64>,
 }
 
@@ -76,6 +80,7 @@ impl Suspects {
         let suspects = std::mem::take(&mut self.packets);
         let unaccounted = missing.saturating_sub(self.accounted);
         let lost = unaccounted.clamp(0, suspects);
+        // What the suspects cannot explain, in either direction, stays unaccounted for until the next answer.
         let carry = (unaccounted - lost).clamp(-CARRY_PACKETS_MAX, CARRY_PACKETS_MAX);
         self.accounted = missing.saturating_sub(carry);
         Some(lost as f32 / suspects as f32)
@@ -96,12 +101,13 @@ mod tests {
         suspects: Suspects,
         estimate: Estimate,
         now: Time,
+        /// How many packets the peer lacks in total.
         missing: i64,
     }
 
     impl Sender {
-        /// Takes a reading in which QUIC has declared the `lost` and the `late` packets lost. The peer's answer is off by
-        /// `error`, or is lost too.
+        /// Takes a reading in which QUIC has declared the `lost` and the `late` packets lost, and returns the estimated
+        /// loss. The peer's answer is off by `error`; with `None` the answer is lost.
         fn read(&mut self, sent: u64, lost: u64, late: u64, error: Option<i64>) -> f32 {
             let reading = Reading {
                 sent_packets: sent,
@@ -132,6 +138,7 @@ mod tests {
                 for _ in 0..300 {
                     let [lost, late] = [true_loss, late]
                         .map(|share| (0..sent).filter(|_| rng.f32() < share).count() as u64);
+                    // 60% of the queries are answered, with an error of up to 5 packets.
                     let error = (rng.f32() < 0.6).then(|| rng.i64(-5..=5));
                     loss = sender.read(sent, lost, late, error);
                 }

@@ -2,8 +2,8 @@
 //!
 //! A [`Net`] is one node's network endpoint. It has one UDP socket and one QUIC connection (a *link*) to each peer,
 //! dialled or accepted, under mutual TLS derived from the cluster secret. The layers above supply addresses
-//! ([`Net::dial`]) and send frames ([`Net::send`]). One handler receives their link events and incoming frames. Frames
-//! are opaque bytes to this module.
+//! ([`Net::dial`]) and send frames ([`Net::send`]). One callback, the *handler*, receives their link events and
+//! incoming frames. A *frame* is one message, and is opaque bytes to this module.
 //!
 //! The task that reads from a connection calls the handler directly, without a channel or another thread. The handler
 //! must therefore be short and must not block. In return, it gets a frame a few microseconds after the socket does. For
@@ -11,9 +11,10 @@
 //! different links may overlap if the executor has several threads.
 //!
 //! Sending never blocks either. A frame goes into a bounded queue or is refused ([`Sent`]), so a slow peer fills only
-//! its own queue. Frames travel on three kinds of *lane*. *Push* is one ordered stream per direction for live writes.
-//! Each *exchange* has its own stream, so that a bulk transfer and a live write never block each other. A *datagram* is
-//! a single packet that is never retransmitted, for data that is useless when late.
+//! its own queue. Frames travel on four kinds of *lane*. *Push* is one ordered stream per direction for live writes. An
+//! *exchange* is a sequence of related frames with its own stream, so that a bulk transfer and a live write never block
+//! each other. *Talk* is a stream for pub/sub, with the lowest priority. A *datagram* is a single packet that is never
+//! retransmitted, for data that is useless when late.
 //!
 //! The files:
 //! - `identity`: the secret, keys, certificates and ids; `tuning`: QUIC's settings and their reasons.
@@ -152,7 +153,9 @@ struct Inner {
     level_max: u8,
     /// The shard layout, if the cluster is partitioned. Like the cluster name, a peer's must match.
     layout: Option<Layout>,
+    /// The opaque data that the layers above add to this node's hello, its handshake message.
     hello_extra: Vec<u8>,
+    /// The random id and the time of this start of the node.
     run: Run,
     limits: Limits,
     local_address: SocketAddr,
@@ -165,11 +168,13 @@ struct Inner {
     links: RwLock<HashMap<NodeId, Arc<Link>>>,
     /// Notified whenever a link goes up or down, stalls or recovers, and when the node closes.
     links_changed: Event,
+    /// The addresses to dial.
     candidates: Mutex<Candidates>,
     discovery: Discovery,
     quarantine: Quarantine,
     refusals: Mutex<Refusals>,
     cluster_check: SharedClusterIdCheck,
+    /// The peers that were seen but are not linked, each with the reason.
     unlinked: Unlinked,
     relays: relay::Relays,
     tunnels: Arc<tunnels::Tunnels>,
@@ -179,6 +184,7 @@ struct Inner {
     faults: Option<Arc<Faults>>,
     frames_sent: AtomicU64,
     frames_dropped: AtomicU64,
+    /// How many links have come up since the start.
     links_up: AtomicU64,
     closing: AtomicBool,
 }
@@ -198,7 +204,9 @@ pub(crate) struct PeerPolicy<'a> {
     /// The lowest wire level. The highest is [`NetConfig::version`].
     pub(crate) level_min: u8,
     pub(crate) layout: Option<Layout>,
+    /// The other secret that is accepted while the secret is being rotated.
     pub(crate) second_secret: Option<&'a Secret>,
+    /// What the data directory records about its cluster. A peer with another cluster's data is refused.
     pub(crate) membership: Membership,
     /// Whether to accept peers regardless of `membership` (`--merge`).
     pub(crate) merges: bool,
@@ -224,6 +232,7 @@ impl Net {
         handler: Handler,
     ) -> Result<Self, NetError> {
         let level_min = config.version;
+        // Without a data directory to go by, count as having data, so that the node never adopts a peer's cluster ID.
         let membership = Membership { has_data: true, ..Membership::default() };
         let policy =
             PeerPolicy { level_min, layout: None, second_secret, membership, merges: false };
@@ -323,9 +332,9 @@ impl Net {
         self.add_candidate(address, Source::Seed)
     }
 
-    /// Dials an address learned from a member. The address is forgotten if it stays unanswered for a while. Such hints
-    /// are limited in number and in dials per second, and never displace or delay the seeds of [`Net::dial`]. Returns
-    /// `false`, and changes nothing, if there are too many hints already.
+    /// Dials a *hint*: an address learned from a member. The address is forgotten if it stays unanswered for a while.
+    /// Hints are limited in number and in dials per second, and never displace or delay the seeds of [`Net::dial`].
+    /// Returns `false`, and changes nothing, if there are too many hints already.
     pub fn hint(&self, address: SocketAddr) -> bool {
         self.add_candidate(address, Source::Reported)
     }
@@ -340,6 +349,8 @@ impl Net {
         self.add_candidate(address, Source::Remembered(member));
     }
 
+    /// Adds a candidate address at which `node` is reported to be running. Until that node links, an unanswered dial is
+    /// reported to the operator.
     fn add_node_candidate(&self, node: NodeId, address: SocketAddr, source: Source) {
         if self.add_candidate(address, source) && !self.is_linked(node) {
             self.inner.candidates.lock().announce(dialable(address), node, self.now());
@@ -403,7 +414,8 @@ impl Net {
         self.links().iter().map(|link| (link.peer, link.take_reading())).collect()
     }
 
-    /// Returns the delay that faults add to the round trip to `peer`, or `None` if it is not linked.
+    /// Returns the delay that injected faults at both ends add to the round trip to `peer`, or `None` if it is not
+    /// linked.
     pub(crate) fn announced_delay(&self, peer: NodeId) -> Option<Duration> {
         Some(self.inner.links.read().get(&peer)?.announced.delay(self.now()))
     }
@@ -448,7 +460,7 @@ impl Net {
         self.send_goodbye();
         let links = self.links();
         // Each peer reads our push stream to its end and then closes the link. A relayed link needs the link to its
-        // relay for that, so the links with the most hops go first.
+        // relay for that, so the links with the most hops are closed first.
         for hops in (1..=links.iter().map(|link| link.hops()).max().unwrap_or(0)).rev() {
             let with_hops = || links.iter().filter(|link| link.hops() == hops);
             with_hops().for_each(|link| link.finish());
@@ -464,7 +476,8 @@ impl Net {
         let endpoint = self.inner.endpoint.lock().clone();
         self.inner.leave();
         if let Some(endpoint) = endpoint {
-            // A lost close frame is sent again if a packet from the peer arrives during this time.
+            // Linger for three round trips. If a packet from a peer arrives during this time, a lost close frame is
+            // sent again.
             let linger = (round_trip * 3).clamp(CLOSE_LINGER_MIN, CLOSE_MAX);
             future::or(endpoint.wait_idle(), pause(linger)).await;
         }
@@ -472,7 +485,7 @@ impl Net {
             self.on_link_closed(&link, &ConnectionEnd::ClosedLocally);
         }
         self.inner.handler.write().take();
-        // quinn's tasks drop the socket when they next run.
+        // Wait for the port to be free. quinn's tasks drop the socket when they next run.
         let freed = async {
             while self.inner.socket.strong_count() > 0 {
                 pause(CLOSE_POLL).await;
@@ -528,7 +541,7 @@ impl Net {
         self.inner.connection_configs.select(address, self.inner.links.read().len())
     }
 
-    /// The round trip that this node's profile and faults give the link to `address`.
+    /// Returns the round trip that this node's emulated network and injected faults add to the link to `address`.
     fn emulated_round_trip(&self, address: SocketAddr) -> Duration {
         let profile = self.inner.emulation.as_ref().map(|it| it.round_trip(address));
         let fault = self.inner.faults.as_ref().map(|it| 2 * it.at(address).latency);
@@ -555,7 +568,8 @@ impl Net {
         self.inner.links.read().values().find(|it| it.address == address && it.hops() == 1).cloned()
     }
 
-    /// The address of the node behind a connection's address, which may be a tunnel's alias.
+    /// Returns the address of the node behind a connection's address. For a relayed connection, the latter is only the
+    /// alias of its tunnel.
     fn real_address(&self, address: SocketAddr) -> SocketAddr {
         self.inner.tunnels.route(address).map_or(emulation::canonical(address), |it| it.to.address)
     }
@@ -598,7 +612,8 @@ fn new_endpoint(
     quinn::Endpoint::new_with_abstract_socket(config, Some(server), socket, Arc::new(DriverRuntime))
 }
 
-/// The canonical form of an address, which keeps the scope id of a link-local one.
+/// Returns the form in which an address is dialled: an IPv4-mapped address becomes plain IPv4, and a link-local one
+/// keeps its scope id.
 fn dialable(address: SocketAddr) -> SocketAddr {
     match address {
         SocketAddr::V6(scoped) if scoped.scope_id() != 0 => address,

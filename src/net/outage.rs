@@ -1,15 +1,15 @@
 //! Detects that a link has gone silent, and probes it so that it recovers as soon as the network does.
 //!
 //! QUIC retransmits with exponential backoff. After a cut of a few seconds the next retransmission is seconds away, so
-//! the link would stay silent although the network is back. Therefore, while ack-eliciting frames get no response, the
-//! link sends a one-byte datagram every `OUTAGE_POLL_INTERVAL`. The first one that gets through is acknowledged, from which QUIC
-//! learns what was lost and retransmits it at once.
+//! the link would stay silent although the network is back. Therefore, while *ack-eliciting* frames (those that the
+//! peer must acknowledge) get no response, the link sends a *probe*, a one-byte datagram, every `OUTAGE_POLL_INTERVAL`.
+//! The first probe that gets through is acknowledged, from which QUIC learns what was lost and retransmits it at once.
 //!
 //! Invariant: a healthy link is not probed. ACK-only packets are never answered, so only silence after ack-eliciting
 //! frames counts. An answer takes a round trip, so probing starts only after two round trips.
 //!
-//! A link that stays silent has *stalled*, and `paths` may replace it. A healthy link has no timer: it is checked when
-//! it sends, which includes QUIC's retransmissions.
+//! A link that stays silent has *stalled*, and `paths.rs` may replace it. A healthy link has no timer: it is checked
+//! when it sends, which includes QUIC's retransmissions.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -76,6 +76,7 @@ impl Net {
                 self.inner.links_changed.notify(usize::MAX);
             }
             if silent_for > 2 * stats.path.rtt {
+                // The congestion window may be full of lost packets, so make room for the probe.
                 monitor.allow_probe();
                 ping(link);
             }
@@ -89,7 +90,7 @@ impl Net {
     }
 }
 
-/// Makes the peer send an acknowledgement.
+/// Sends a probe, which makes the peer send an acknowledgement.
 pub(super) fn ping(link: &Link) {
     // A probe carries no data, so a failure to send it does no harm.
     link.connection.send_datagram(Bytes::from_static(b"?")).ok();

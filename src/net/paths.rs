@@ -1,8 +1,13 @@
-//! Chooses among the paths to a peer, by one rule: a link is replaced when it has stalled (`outage`), or by a path that
-//! [beats](Path::beats) it.
+//! Chooses among the network paths to a peer. A peer may be reachable at several addresses, such as on a LAN and a VPN,
+//! and through other members that relay packets.
 //!
-//! While a link could be beaten, small probes go to the peer's other addresses (`dial`) and through other relays (`relay`).
-//! A path is dialled only if it would win.
+//! There is one rule: a link is replaced when it has *stalled* (gone silent; see `outage.rs`), or by a path that
+//! [beats](PathCost::beats) it. While a link could be beaten, small probes go to the peer's other addresses (`dial.rs`)
+//! and through other relays (`relay.rs`), and the peer echoes them. A path is dialled only if a whole *series* of
+//! probes beats the link.
+//!
+//! Probes travel in the link's *sideband*: authenticated UDP packets beside QUIC. This file also dispatches the
+//! sideband packets that arrive.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -19,8 +24,9 @@ use crate::protocol::id::NodeId;
 
 /// Round-trip gains up to this margin do not justify a new link, because replacing a link fails the requests in flight.
 const MARGIN: Duration = Duration::from_millis(5);
-/// How many probes in a row must win, so that an unsteady path is left alone, and the time between them.
+/// How many probes in a row must beat the link, so that an unsteady path does not replace it.
 const PROBES: usize = 3;
+/// The time between the probes of a series.
 const PROBE_GAP: Duration = Duration::from_millis(300);
 /// The time between two series of probes. It is also the longest wait for an echo.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(4500);
@@ -28,6 +34,7 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(4500);
 /// The cost of a path to a peer. The better path sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Path {
+    /// The number of direct links on the path: 1 without a relay.
     pub(super) hops: u8,
     /// A link's recent estimate, which excludes queueing delay, or the round trip of a probe.
     pub(super) round_trip: Duration,
@@ -39,6 +46,7 @@ impl Path {
         (self.hops, 2 * self.round_trip + MARGIN) < (other.hops, other.round_trip)
     }
 
+    /// Whether even the best possible path, direct and without delay, would beat this one.
     pub(super) fn can_be_beaten(self) -> bool {
         Self { hops: 1, round_trip: Duration::ZERO }.beats(self)
     }
@@ -51,6 +59,7 @@ impl Net {
         for link in self.links().iter().filter(|it| it.announced.delay(self.now()).is_zero()) {
             let (could_be_beaten, round_trip) = (link.path().can_be_beaten(), estimate(link.peer));
             *link.estimate.lock() = round_trip;
+            // Wake the dial tasks, which start to probe once a link can be beaten.
             if !could_be_beaten && link.path().can_be_beaten() {
                 self.inner.links_changed.notify(usize::MAX);
             }
@@ -62,7 +71,8 @@ impl Net {
         self.link(peer).is_some_and(|link| !link.outage.is_stalled())
     }
 
-    /// Gives a stalled link time to recover before it is replaced, since the peer may have just come back on all paths.
+    /// Gives a stalled link to `peer` a few probes' time to recover before a new connection replaces it, since the peer
+    /// may have just come back on all paths.
     pub(super) async fn await_recovery(&self, peer: NodeId) {
         if let Some(link) = self.link(peer).filter(|link| link.outage.is_stalled()) {
             let pause = self.pause(3 * OUTAGE_POLL_INTERVAL + link.path().round_trip);
@@ -72,6 +82,7 @@ impl Net {
 
     /// Whether a direct link at `address` should replace `link`.
     pub(super) async fn is_better_at(&self, address: SocketAddr, link: &Link) -> bool {
+        // A peer without a sideband cannot be probed, so go by the hops alone.
         if !link.has_sideband() {
             return link.hops() > 1;
         }
@@ -85,7 +96,7 @@ impl Net {
     }
 
     /// Returns a future that sends one probe and yields its round trip, or `None` without a direct link. The future
-    /// never completes if the probe or its echo is lost.
+    /// never completes if the probe or its echo is lost, or the link has no sideband.
     pub(crate) fn ping(&self, peer: NodeId) -> Option<impl Future<Output = Duration> + use<>> {
         let link = self.link(peer).filter(|it| it.route.is_none())?;
         Some(async move {
@@ -106,19 +117,22 @@ impl Net {
             if !is_echoed || !(Path { hops, round_trip: sent.elapsed() }).beats(link.path()) {
                 return false;
             }
-            // An idle link may have become faster too. The acknowledgement lowers its estimate.
+            // An idle link may have become faster too. Elicit an acknowledgement, which lowers its estimate in that
+            // case.
             outage::ping(link);
             self.pause(PROBE_GAP).await;
         }
         true
     }
 
-    /// Handles sideband packets for as long as the socket lives.
+    /// Authenticates and handles the sideband packets that arrive, for as long as the socket lives.
     pub(super) async fn read_sideband(self, inbox: Receiver<(Addresses, Vec<u8>)>) {
         while let Ok((from, bytes)) = inbox.recv().await {
             let Some(packet @ Packet { kind, node, body }) = Packet::parse(&bytes) else {
                 continue;
             };
+            // A relayed packet comes from a direct neighbour, and `node` is its far end. A probe or echo may come by
+            // any path, and `node` is its sender.
             let link = match kind {
                 Kind::To | Kind::From => self.direct_link_at(canonical(from.remote)),
                 Kind::Probe | Kind::Echo => self.link(node),
@@ -145,6 +159,7 @@ mod tests {
     fn each_path_beats_exactly_those_of_a_worse_class() {
         let path = |hops, micros| Path { hops, round_trip: Duration::from_micros(micros) };
         let (lan, vpn) = ([path(1, 100), path(1, 4_000)], [path(1, 25_000), path(1, 40_000)]);
+        // From the best class of paths to the worst.
         let classes = [lan, vpn, [path(2, 200), path(2, 900)], [path(3, 10), path(3, 10)]];
         let ranked = || classes.iter().enumerate().flat_map(|(rank, it)| it.map(|it| (rank, it)));
         for (rank, one) in ranked() {

@@ -1,5 +1,5 @@
-//! Echo probes, sent to a linked peer outside QUIC. They show whether a path carries packets of a given size, and its
-//! round trip.
+//! Echo probes, sent to a linked peer in UDP packets beside QUIC (`sideband.rs`). They show whether a path carries
+//! packets of a given size, and its round trip.
 //!
 //! A probe's body is a nonce and optional padding. The peer echoes the whole body back along the same path.
 
@@ -32,7 +32,7 @@ impl Probes {
         Self { me, pending: Mutex::default() }
     }
 
-    /// Creates a probe whose body has at least `bytes`.
+    /// Creates a pending probe, whose body is padded to `bytes` if the nonce alone is shorter.
     pub(super) fn open(&self, bytes: usize) -> Probe<'_> {
         let (nonce, (sender, echo)) = (fastrand::u64(..).to_be_bytes(), channel::bounded(1));
         self.pending.lock().insert(nonce, sender);
@@ -62,6 +62,7 @@ impl Probe<'_> {
         Packet { kind: Kind::Probe, node: self.probes.me, body: &self.body }
     }
 
+    /// Completes when the echo has arrived.
     pub(super) async fn echoed(&self) {
         self.echo.recv().await.ok();
     }

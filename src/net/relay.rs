@@ -1,12 +1,17 @@
 //! Links members that reach each other only through others, as on Wi-Fi with client isolation.
 //!
-//! After its links have changed, a node queries its peers, one by one, for their peer lists. It dials each listed node
-//! to which it has no link, first directly and then through that peer (`tunnels`). The layers above therefore see a
-//! full mesh on any connected network. A stalled link counts as missing.
+//! If A and C cannot reach each other but both are linked to B, then B acts as a *relay*: it forwards the packets of a
+//! QUIC connection between A and C. That connection is a *relayed link*, and the way through B is its *route*. The
+//! packets travel in B's links: in the *sideband* (UDP packets beside QUIC) where possible, and otherwise in a stream,
+//! the *relay exchange*.
 //!
-//! A relayed link is replaced by the rule in `paths`. From wire level 25, a node probes the route through each peer
-//! that is close enough to offer a better path. No probes are sent if there is only one relay, or all relays are about
-//! equally far.
+//! After its links have changed, a node queries its peers, one by one, for their peer lists. It dials each listed node
+//! to which it has no link, first directly and then through that peer (`tunnels.rs`). The layers above therefore see a
+//! full mesh on any connected network. A link that has stalled (gone silent) counts as missing.
+//!
+//! A relayed link is replaced by a route that *beats* it: one with fewer hops, or with a much shorter round trip
+//! (`paths.rs`). From wire level 25, a node probes the route through each peer that is close enough to offer that. No
+//! probes are sent if there is only one relay, or all relays are about equally far.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -34,31 +39,33 @@ use crate::protocol::model::level::{LEVEL_23, LEVEL_25};
 
 /// The interval between two peer list queries.
 const QUERY_INTERVAL: Duration = Duration::from_millis(500);
-/// The delay before an attempt, per relay on its route, so that shorter routes are tried first.
+/// The delay before a dial attempt, per relay on its route, so that shorter routes are tried first.
 const HOP_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after an attempt that failed, and after one that was refused.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
-/// The maximum length of a route. Each relay adds a layer of QUIC.
+/// The maximum length of a route, in direct links. It is limited because each relay adds a layer of QUIC.
 const HOPS_MAX: u8 = 8;
 /// The limit on concurrent dial attempts, and separately on concurrent route comparisons: enough for a classroom.
 const ATTEMPTS_MAX: usize = 64;
-/// How many series of probes a route gets before its relay is queried again. That query has to queue behind all other
-/// peers.
+/// How many series of probes a route gets for each peer list that offers it. There are several, because the relay's
+/// next query has to queue behind those of all other peers.
 const SERIES_PER_ANSWER: usize = 3;
-/// A sum of ids that matches no node's, which forces an answer to the query.
+/// A sum of ids that matches no node's, which forces an answer to a `Frame::Ask`.
 const NO_SUM: u128 = 0;
 
 /// A message in a link's relay exchange, from wire level 23.
 #[derive(Serialize, Deserialize)]
 enum Frame<'a> {
-    /// A peer list query, with the sum of the ids of the sender and its peers. The receiver answers with `Peers` only
-    /// if its own sum differs.
+    /// A peer list query, with the sum of the ids of the sender and its peers. In a full mesh all nodes have the same
+    /// sum, so the receiver answers with `Peers` only if its own sum differs.
     Ask(u128),
+    /// The answer: the sender's peers.
     Peers(Vec<Remote>),
-    /// A relayed packet: `To` goes from the sender to the relay, and `From` from the relay to the destination. QUIC
-    /// retransmits it if it is lost. Between ends at wire level 25, it may be a probe or an echo.
+    /// A packet for the relay to forward to this node. If the frame is lost, QUIC retransmits it. Between ends at wire
+    /// level 25, the packet may also be a probe or an echo.
     To(NodeId, #[serde(with = "serde_bytes")] &'a [u8]),
+    /// A packet that the relay forwards from this node.
     From(Remote, #[serde(with = "serde_bytes")] &'a [u8]),
 }
 
@@ -66,12 +73,14 @@ enum Frame<'a> {
 #[derive(Default)]
 pub(super) struct Relays {
     is_on: AtomicBool,
+    /// The peers to ask for their peer lists, in order.
     query_queue: Mutex<VecDeque<NodeId>>,
     /// The nodes that are being dialled, each with its route's hop count.
     attempts: Mutex<BTreeSet<(NodeId, u8)>>,
     /// The routes that are being probed, as (linked node, relay). They do not count against the limit on attempts.
     comparisons: Mutex<BTreeSet<(NodeId, NodeId)>>,
-    /// The peers whose link recently closed because the link to their relay did, and when.
+    /// The peers whose link recently closed because the link to their relay did, and when. They are redialled sooner
+    /// than new members.
     cut_off: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
@@ -84,12 +93,14 @@ pub(crate) struct RelayedPeer {
 }
 
 impl Relays {
+    /// Moves `peer` to the front of the query queue.
     fn query_next(&self, peer: NodeId) {
         let mut query_queue = self.query_queue.lock();
         query_queue.retain(|it| *it != peer);
         query_queue.push_front(peer);
     }
 
+    /// Appends `peer` to the query queue, unless it is already queued.
     fn query_later(&self, peer: NodeId) {
         let mut query_queue = self.query_queue.lock();
         if !query_queue.contains(&peer) {
@@ -115,6 +126,7 @@ impl Net {
         driver::spawn(self.unguarded().run_peer_queries());
     }
 
+    /// Returns the peers whose links are relayed, for the status page.
     pub(crate) fn relayed(&self) -> Vec<RelayedPeer> {
         let describe = |link: &Arc<Link>| {
             let through = self.relay_link(link.relay()?)?.name.clone();
@@ -139,6 +151,7 @@ impl Net {
                     }
                 }
             }
+            // Drop a packet that is larger than any that a node sends.
             Ok(Frame::To(_, packet) | Frame::From(_, packet))
                 if packet.len() > LOOPBACK_PACKET_BYTES.into() => {}
             Ok(Frame::To(node, packet)) => self.forward(&link, node, packet),
@@ -147,7 +160,7 @@ impl Net {
         }
     }
 
-    /// Passes a packet on, as the relay.
+    /// As the relay, forwards a packet that came on the link `from` to the node `to`.
     pub(super) fn forward(&self, from: &Link, to: NodeId, body: &[u8]) {
         if let Some(next) = self.relay_link(to) {
             send_packet(
@@ -158,7 +171,8 @@ impl Net {
         }
     }
 
-    /// Delivers a packet that `relay` forwarded from `sender`, if their tunnel is open.
+    /// Delivers a packet that `relay` forwarded from `sender` in its sideband. The packet is dropped unless a tunnel
+    /// for that route is already open.
     pub(super) fn deliver(&self, relay: &Arc<Link>, sender: NodeId, packet: &[u8]) {
         let (tunnels, carrier) = (&self.inner.tunnels, Arc::<Link>::downgrade(relay) as _);
         if let Some(route) = tunnels.route_via(&carrier, sender) {
@@ -175,7 +189,8 @@ impl Net {
         }
     }
 
-    /// Handles a packet from the relay exchange. A probe is echoed without opening a tunnel.
+    /// Handles a packet that came by `route`, in the relay exchange. A QUIC packet goes to the route's tunnel, which is
+    /// opened if necessary. A probe or an echo is handled without opening a tunnel.
     fn receive_via(&self, route: Route, bytes: &[u8]) {
         let Some(packet) = Packet::parse(bytes) else {
             return self.inner.tunnels.deliver(route, bytes);
@@ -187,7 +202,8 @@ impl Net {
         }
     }
 
-    /// Queries one queued peer per interval for its peer list, until the node closes.
+    /// Queries one queued peer per interval for its peer list, until the node closes. All peers are queued whenever the
+    /// set of links has changed, and a relay goes first when it becomes promising.
     async fn run_peer_queries(self) {
         let mut near = BTreeSet::new();
         let (relays, mut previous_state) = (&self.inner.relays, (0, 0));
@@ -201,6 +217,7 @@ impl Net {
                 if has_changed {
                     relays.query_later(link.peer);
                 }
+                // Keep trying the direct path to a peer whose link is relayed.
                 if link.route.is_some() {
                     self.hint(link.address);
                 }
@@ -212,8 +229,9 @@ impl Net {
         }
     }
 
-    /// Asks the first reachable peer in the queue for its peer list, and queues it again if the query cannot be sent.
-    /// A peer answers only if its own sum differs from the one sent, so the `near` relays are sent [`NO_SUM`].
+    /// Asks the first reachable peer in the queue for its peer list, and queues it again if the query cannot be sent. A
+    /// peer answers only if its own sum differs from the one sent. The lists of the `promising` relays are needed in
+    /// any case, so those are sent [`FORCE_ANSWER_SUM`].
     fn query_one_peer(&self, id_sum: u128, near: &BTreeSet<NodeId>) {
         let relays = &self.inner.relays;
         let mut queued = std::iter::from_fn(|| relays.query_queue.lock().pop_front());
@@ -225,7 +243,7 @@ impl Net {
         }
     }
 
-    /// The peers through which a path could beat one of the relayed links.
+    /// Returns the *promising* relays: the peers through which a route could beat one of the relayed links.
     fn near_relays(&self) -> BTreeSet<NodeId> {
         let worst = self.relay_links().filter(|it| can_change_relay(it)).map(|it| it.path()).max();
         let Some(worst) = worst else { return BTreeSet::new() };
@@ -267,10 +285,11 @@ impl Net {
     /// Whether `route` beats `link` in one of a few series of probes.
     async fn route_wins(&self, route: &Route, link: &Link) -> bool {
         if route.to.hops == link.hops() {
-            // `admit_unless_linked` compares round trips only once the link is older than the hello timeout.
+            // Wait until the link is older than the handshake's timeout. Before that, `admit_unless_linked` does not
+            // compare round trips, and would refuse the new link.
             self.pause(hello_timeout(link.round_trip()).saturating_sub(link.since.elapsed())).await;
         }
-        // If all links moved at once, their handshakes would slow down each other's probes.
+        // Start at a random time. If all links moved at once, their handshakes would slow down each other's probes.
         self.pause(PROBE_INTERVAL.mul_f64(fastrand::f64())).await;
         for _ in 0..SERIES_PER_ANSWER {
             if self.is_better(link, route.to.hops, |it| link.send_sideband_via(route, it)).await {
@@ -314,8 +333,8 @@ impl Net {
                 break;
             }
             match self.connect(address, false, Duration::ZERO, future::pending()).await {
-                // Only a refusal through the relay counts: on this side of it, the direct address may be another
-                // node's.
+                // Only a refusal through the relay counts. In this node's network, the direct address may belong to
+                // another node.
                 Some(ConnectOutcome::Refused) if Some(address) == alias => return REFUSED_PAUSE,
                 Some(ConnectOutcome::AlreadyLinked(node)) if node == route.to.node => break,
                 _ => {}
@@ -328,15 +347,19 @@ impl Net {
         self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into())
     }
 
+    /// Returns the links that can carry relayed packets at present: those of wire level 23 or later that have not
+    /// stalled.
     fn relay_links(&self) -> impl Iterator<Item = Arc<Link>> {
         self.links().into_iter().filter(|link| link.level >= LEVEL_23 && !link.outage.is_stalled())
     }
 
+    /// Returns the link to `peer`, if relaying is enabled and the link's wire level supports it.
     fn relay_link(&self, peer: NodeId) -> Option<Arc<Link>> {
         let is_on = self.inner.relays.is_on.load(Ordering::Relaxed);
         self.link(peer).filter(|link| is_on && link.level >= LEVEL_23)
     }
 
+    /// Returns the sum of the ids of this node and its usable peers, a cheap hash of that set.
     fn sum_of_ids(&self) -> u128 {
         self.relay_links().fold(self.node_id().0, |sum, link| sum.wrapping_add(link.peer.0))
     }
@@ -347,17 +370,20 @@ fn can_change_relay(link: &Link) -> bool {
     link.hops() > 1 && link.level >= LEVEL_25
 }
 
-/// Returns a lower bound on the cost of a path with `hops` hops through `relay`.
+/// Returns a lower bound on the cost of a path with `hops` hops through `relay`. Its round trip is at least that to the
+/// relay.
 fn best_case_path(relay: &Link, hops: u8) -> Path {
     Path { hops, ..relay.path() }
 }
 
+/// Queues a frame in the link's relay exchange, and returns whether there was room.
 fn send(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
     link.send_relayed(msgpack::encode(frame).into())
 }
 
-/// Sends a relayed packet in the link's sideband if possible, and otherwise in the relay exchange. Handshakes and
-/// probes (both have long headers) always use the exchange, because only its frames describe the sender.
+/// Sends a relayed packet in the link's sideband if possible, and otherwise as `frame` in the relay exchange.
+/// Handshakes and probes (both have long headers) always use the exchange. Only its frames carry the sender's address
+/// and hops, which the receiver needs to build the route back.
 fn send_packet(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
     if sideband_carries(link, packet.body.len()) && packet.body.first().is_some_and(|it| *it < 0x80)
     {
@@ -374,6 +400,7 @@ fn remote(link: &Link) -> Remote {
 /// Builds the route through `relay` to a node that the relay has described.
 fn route(relay: &Arc<Link>, mut to: Remote) -> Route {
     to.hops = to.hops.saturating_add(relay.hops());
+    // A node that the relay reaches on loopback runs on the relay's machine.
     if to.address.ip().is_loopback() && !relay.address.ip().is_loopback() {
         to.address.set_ip(relay.address.ip());
     }

@@ -1,4 +1,5 @@
-//! Peers given by host name: the dialled addresses follow the name's DNS records.
+//! Dials peers that are given by host name. The name is looked up repeatedly, and its current addresses are kept as
+//! *seeds*: addresses that are dialled for as long as they are configured.
 //!
 //! A failed lookup keeps the previous addresses, so a DNS outage cannot split a cluster.
 
@@ -17,7 +18,7 @@ const UNLINKED_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The pause while all addresses are linked. Lookups continue because the name may gain an
 /// address, or its old address may now belong to another member.
 const LINKED_INTERVAL: Duration = Duration::from_secs(30);
-/// Addresses used per name. One reachable member is enough to learn the others.
+/// The maximum number of addresses used per name. One reachable member is enough to learn the others.
 const ADDRESSES_MAX: usize = 64;
 
 impl Net {
@@ -40,6 +41,7 @@ impl Net {
         task::spawn_blocking(move || lookup(&host, port, local))
     }
 
+    /// Looks up `host` repeatedly and keeps its addresses as seeds, until the node closes.
     async fn keep_resolved(self, host: String, port: u16) {
         let mut seeds = BTreeSet::new();
         let mut interval = UNLINKED_INTERVAL_FIRST;
@@ -62,6 +64,7 @@ impl Net {
             let due = self.now() + LINKED_INTERVAL;
             self.pause(interval).await;
             interval = (interval * 2).min(UNLINKED_INTERVAL_MAX);
+            // While all addresses are linked, wait out the long interval, but notice a lost link within a second.
             while self.are_linked(&seeds) && self.now() < due && !self.is_closing() {
                 interval = UNLINKED_INTERVAL_FIRST;
                 self.pause(interval).await;
@@ -73,6 +76,7 @@ impl Net {
         !seeds.is_empty() && seeds.iter().all(|seed| self.linked_at(*seed).is_some())
     }
 
+    /// Changes a name's `seeds` to the addresses `found`, here and in the table of addresses to dial.
     fn replace_seeds(&self, seeds: &mut BTreeSet<SocketAddr>, found: &BTreeSet<SocketAddr>) {
         for stale in &*seeds - found {
             let is_linked = self.linked_at(stale).is_some();
@@ -87,7 +91,7 @@ impl Net {
             driver::spawn(self.unguarded().keep_dialled(fresh, ticket));
             seeds.insert(fresh);
         }
-        // Ends the idle dial tasks whose tickets were withdrawn.
+        // Wake the idle dial tasks, so that those end whose address was removed or given to a new task.
         self.inner.links_changed.notify(usize::MAX);
     }
 }

@@ -1,5 +1,5 @@
-//! The *sideband*: UDP packets that linked nodes exchange outside QUIC, from wire level 24. It carries relayed packets
-//! and path probes.
+//! The *sideband*: UDP packets that linked nodes exchange outside QUIC, on the same socket, from wire level 24. It
+//! carries the packets that a node relays for others (`relay.rs`), and probes that measure a path (`probes.rs`).
 //!
 //! These packets bypass the link's queues and congestion control, and are never acknowledged. A packet consists of a
 //! byte for its kind, [`VERSION`], a node id, a body, and an HMAC tag under a key from the link's TLS session. These 29
@@ -22,23 +22,24 @@ const VERSION: [u8; 4] = *b"QRMR";
 const TAG_BYTES: usize = 8;
 /// The size of a packet without its body.
 pub(super) const OVERHEAD_BYTES: usize = 1 + VERSION.len() + size_of::<u128>() + TAG_BYTES;
-/// Packets that wait to be handled; further ones are dropped, as by a socket.
+/// The maximum number of packets that wait to be handled. Further ones are dropped, as by a socket.
 const INBOX_MAX: usize = 1024;
 
-/// A packet's type, which also determines the meaning of its `node` field. The values have the bits of a QUIC long
-/// header.
+/// A packet's type, which also determines the meaning of its `node` field. Each value is a valid first byte of a QUIC
+/// long header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
-    /// Asks a relay to pass the body to the node.
+    /// Asks a relay to forward the body to `node`.
     To = 0xc0,
-    /// A relay passes on a body from the node.
+    /// A relay forwards a body that came from `node`.
     From = 0xc1,
-    /// The node asks for an echo of the body.
+    /// The sender, `node`, asks for an echo of the body.
     Probe = 0xc2,
-    /// The node's answer to a probe.
+    /// The sender, `node`, answers a probe.
     Echo = 0xc3,
 }
 
+/// A sideband packet without its tag.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Packet<'a> {
     pub(super) kind: Kind,
@@ -66,7 +67,7 @@ pub(super) struct Inbox {
 }
 
 impl<'a> Packet<'a> {
-    /// Does not check the tag: see [`Keys::verify`].
+    /// Returns `None` if `bytes` is not a sideband packet. Does not check the tag: see [`Keys::verify`].
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (first, rest) = bytes.split_first()?;
         let (node, rest) = rest.strip_prefix(&VERSION)?.split_first_chunk()?;
@@ -78,6 +79,7 @@ impl<'a> Packet<'a> {
 }
 
 impl Keys {
+    /// Derives the keys from the connection's TLS session. Each direction's key depends on its sender's id.
     pub(super) fn of(connection: &Connection, me: NodeId, peer: NodeId) -> Option<Self> {
         let key = |sender: NodeId| {
             let (mut key, label) = ([0; 32], b"EXPORTER-quorumor-sideband");
@@ -87,6 +89,7 @@ impl Keys {
         Some(Self { ours: key(me)?, theirs: key(peer)? })
     }
 
+    /// Encodes a packet and appends its tag.
     pub(super) fn seal(&self, Packet { kind, node, body }: Packet<'_>) -> Vec<u8> {
         let mut bytes = [&[kind as u8][..], &VERSION, &node.0.to_be_bytes(), body].concat();
         bytes.extend(tag(&self.ours, &bytes).to_be_bytes());
@@ -149,6 +152,7 @@ mod tests {
     #[test]
     fn only_the_peers_unchanged_packet_passes() {
         let (bytes, peer) = (keys(1, 2).seal(PACKET), keys(2, 1));
+        // With the 48 bytes of IPv6 and UDP headers, the packet fits IPv6's minimum MTU.
         assert!(bytes.len() + 48 <= 1280);
         assert_eq!(Packet::parse(&bytes), Some(PACKET));
         assert!(peer.verify(&bytes) && !keys(1, 2).verify(&bytes));

@@ -1,11 +1,15 @@
 //! The UDP socket and the runtime that quinn runs on.
 //!
-//! This socket replaces quinn's own socket for async-std. It can insert an emulated network ([`Emulation`]), and
-//! without one it is faster:
+//! This socket replaces quinn's own socket for async-std. It adds four things under QUIC:
+//! - an emulated network ([`Emulation`]), and injected link faults (`faults.rs`), which drop or delay packets;
+//! - *tunnels*, which carry a connection's packets through another member (`tunnels.rs`);
+//! - the *sideband*, non-QUIC packets that share the port (`sideband.rs`).
+//!
+//! Without emulation it is also faster than quinn's socket:
 //! - it sends at once, and pauses briefly only after the kernel has refused a packet;
 //! - it waits for readability only after a read that did not fill all buffers;
-//! - the socket, the timers and all QUIC tasks run on a dedicated thread, `driver`, which needs far fewer system calls
-//!   than the executor.
+//! - the socket, the timers and all QUIC tasks run on a dedicated thread (`driver.rs`), which needs far fewer system
+//!   calls than the executor.
 //!
 //! Invariants: segmentation offload (GSO), receive offload (GRO) and congestion marks (ECN) work as quinn-udp provides
 //! them. A socket error never closes the endpoint, since UDP may lose any packet anyway.
@@ -39,8 +43,8 @@ use crate::task;
 const KERNEL_BUFFER_BYTES: usize = 2 << 20;
 
 /// The most bytes that the kernel coalesces into one buffer (GRO). quinn allocates many such buffers, each for
-/// `max_receive_segments` packets of the maximum size. Without this cap they total 13 MB, which gradually becomes
-/// resident.
+/// `max_receive_segments` packets of the maximum size. Unless that count is capped by this size, they total 13 MB,
+/// which gradually becomes resident.
 const COALESCED_BYTES_MAX: usize = 64 << 10;
 
 /// How long sending pauses after the kernel has refused a packet.
@@ -216,6 +220,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        // An alias is the made-up address of a tunnel. Its packets go to the relay, not to the kernel.
         if alias_of(transmit.destination).is_some() {
             self.tunnels.send(transmit);
             return Ok(());
@@ -237,6 +242,7 @@ impl AsyncUdpSocket for Socket {
         bufs: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        // There are three sources, in this order: tunnels, packets that a fault has delayed, and the kernel.
         if let count @ 1.. = self.tunnels.receive(cx, self.is_ipv6, bufs, metas) {
             return Poll::Ready(Ok(count));
         }
@@ -292,7 +298,8 @@ impl AsyncUdpSocket for Socket {
 /// Makes one connection wait after the kernel has refused a packet.
 ///
 /// It waits for a fixed time rather than for a writability event, because a UDP socket with write interest wakes the
-/// poll for every packet sent. In 1 ms the kernel sends far less than it buffers.
+/// poll for every packet sent. The pause costs no throughput, because in 1 ms the kernel sends far less than it
+/// buffers.
 #[derive(Debug)]
 struct Poller {
     socket: Arc<Socket>,
@@ -323,6 +330,7 @@ impl Runtime for DriverRuntime {
     }
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        // quinn's tasks only move bytes, so any thread may run them.
         driver::spawn_portable(future);
     }
 

@@ -1,8 +1,8 @@
 //! Trial handshakes for `quorumor doctor`: whether a peer would link, without linking.
 //!
-//! The end with the larger id sends its hello first. A trial therefore dials with a throw-away identity
-//! whose id is smaller, reads the peer's hello, applies the node's own checks and closes. The peer never
-//! receives a hello, so it admits nobody.
+//! After the TLS handshake, the end with the larger id sends its *hello*, the message with its cluster's settings, and
+//! waits for the other's. A trial therefore dials with a throw-away identity whose id is smaller, reads the peer's
+//! hello, applies the checks that the node would, and closes. The peer never receives a hello, so it admits nobody.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,13 +27,14 @@ use crate::protocol::wire::level::Levels;
 /// many.
 const DRAWS_MAX: usize = 1 << 16;
 
-/// The time between the probes of a diagnosis. They compete for ICMP errors with the handshake and with a running node.
+/// The time between the UDP probes that diagnose a silent address. It is short because a host sends few ICMP errors,
+/// and the probes compete for them with the handshake and with a running node.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The settings of the node on whose behalf trial handshakes are made.
 pub(crate) struct Trial {
     pub(crate) listen: SocketAddr,
-    /// `None` if it has no identity yet.
+    /// The node's id; `None` if it has no identity yet.
     pub(crate) id: Option<NodeId>,
     pub(crate) name: String,
     pub(crate) cluster: String,
@@ -41,7 +42,9 @@ pub(crate) struct Trial {
     pub(crate) second_secret: Option<Secret>,
     pub(crate) levels: Levels,
     pub(crate) layout: Option<Layout>,
+    /// What the node's data directory records about its cluster.
     pub(crate) membership: Membership,
+    /// Whether the node runs with `--merge`, and so accepts a peer of any cluster.
     pub(crate) merges: bool,
 }
 
@@ -69,10 +72,10 @@ impl Trial {
             .collect()
     }
 
-    /// The name of the peer at `address` if it would link with the node.
+    /// Makes a trial handshake with the peer at `address`. Returns the peer's name if it would link with the node.
     pub(crate) async fn handshake(&self, address: SocketAddr) -> Result<String, LinkFailure> {
         let mut id_bound = NodeId(u128::MAX);
-        // The first connection reveals the peer's id, in case ours is not below it.
+        // The first attempt uses any identity. If its id is not below the peer's, the second attempt uses one that is.
         for _ in 0..2 {
             let mut draws = (0..DRAWS_MAX).filter_map(|_| NodeIdentity::fresh().ok());
             let Some(identity) = draws.find(|it| it.node_id() < id_bound) else { break };
@@ -138,6 +141,7 @@ impl Trial {
         }
     }
 
+    /// Applies the checks of a real handshake to the peer's hello. Returns the peer's name.
     fn check(&self, peer: NodeId, hello: Hello) -> Result<String, CloseReason> {
         hello.check_compatible(&self.cluster, &self.name, self.layout)?;
         if self.id == Some(peer) {
@@ -169,6 +173,7 @@ impl Dialled {
     }
 }
 
+/// Converts a close reason to a failure. One that is not a refusal counts as `Busy`, whose remedy is to try again.
 fn refusal(close_reason: CloseReason) -> LinkFailure {
     LinkFailure::refusal(
         close_reason.code.refused_reason().unwrap_or(RefusedReason::Busy),

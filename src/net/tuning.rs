@@ -30,18 +30,20 @@ const KEEP_ALIVE: Duration = Duration::from_millis(2500);
 /// How many of a node's links use `IDLE_TIMEOUT` and `KEEP_ALIVE` unscaled. Ping traffic grows with the square of the
 /// cluster's size.
 const LINKS_PINGED_OFTEN: usize = 16;
-/// Further links multiply both times by this factor. That does not slow down the failure detector.
+/// Further links multiply both times by this factor. The failure detector has its own probes, so it is not slowed down.
 const FURTHER_LINKS_FACTOR: u32 = 4;
 /// The round trip assumed before the first measurement. Handshake packets count as lost after three times this, which
 /// must exceed the round trip of the slowest profile (200 ms).
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 /// The receive window of one stream. At a round trip of 200 ms it still allows 5 MB/s per stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Exchanges that may be open at once in each direction of a link.
+/// How many exchanges (sequences of related frames, each on its own stream) may be open at once in each direction of a
+/// link.
 pub(super) const EXCHANGES_MAX: usize = 30;
 /// The number of exchanges whose streams stay open as long as the link. They do not count against `EXCHANGES_MAX`.
 pub(super) const LONG_LIVED_EXCHANGE_COUNT: usize = 3;
-/// The maximum number of streams in each direction of a link, including the push stream.
+/// The maximum number of streams in each direction of a link: those of the exchanges, and the push stream for live
+/// writes.
 const STREAMS_MAX: u32 = (EXCHANGES_MAX + LONG_LIVED_EXCHANGE_COUNT + 1) as u32;
 /// The flow control window of a whole link. It exceeds the sum of the stream windows, so no stream can block another.
 const LINK_WINDOW_BYTES: u32 = (STREAMS_MAX + 1) * STREAM_WINDOW_BYTES;
@@ -158,12 +160,13 @@ fn connection_config(
     let mut server = ServerConfig::with_crypto(server);
     server
         .transport_config(transport_config)
-        // A peer that changes its address is redialled. With migration, an attacker who replays a packet could briefly
-        // redirect a connection.
+        // Disable migration, with which an attacker who replays a packet could briefly redirect a connection. A peer
+        // that changes its address is redialled instead.
         .migration(false)
         .max_incoming(INCOMING_MAX)
         .incoming_buffer_size(INCOMING_BYTES_MAX)
         .incoming_buffer_size_total(INCOMING_TOTAL_BYTES_MAX);
+    // Send clients no tokens with which a later connection could skip address validation.
     let mut tokens = ValidationTokenConfig::default();
     tokens.sent(0);
     server.validation_token_config(tokens);
@@ -192,8 +195,10 @@ impl ConnectionIdGenerator for RandomIds {
     }
 }
 
+/// Returns a connection's transport settings, with the idle timeout and the ping interval multiplied by `idle_factor`.
 fn transport(idle_factor: u32) -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
+    // The threshold is the number of packets that may arrive without an immediate acknowledgement.
     acks.ack_eliciting_threshold(VarInt::from_u32(ACK_EVERY_PACKETS - 1))
         .max_ack_delay(Some(ACK_DELAY_MAX));
     let mut transport = TransportConfig::default();

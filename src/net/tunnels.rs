@@ -1,7 +1,8 @@
-//! Carries the packets of a QUIC connection through a third node; `relay` decides when.
+//! Carries the packets of a QUIC connection through a third node, the *relay*; `relay.rs` decides when.
 //!
-//! Each tunnel has an *alias* in 0.0.0.0/8, which no peer has. quinn sends to the alias and receives from it as with any
-//! address, so a relayed link has the same handshake, encryption and streams as a direct one.
+//! A *tunnel* is such a route with an *alias*: a made-up address in 0.0.0.0/8, which no peer has. quinn sends to the
+//! alias and receives from it as with any address, while the socket diverts those packets to this module. So a relayed
+//! link has the same handshake, encryption and streams as a direct one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::IoSliceMut;
@@ -21,12 +22,12 @@ use crate::protocol::id::NodeId;
 
 /// The maximum number of tunnels: a few for each peer that a node can have.
 const TUNNELS_MAX: usize = 1024;
-/// Packets that wait for quinn; further ones are dropped, as by a socket.
+/// The maximum number of packets that wait for quinn. Further ones are dropped, as by a socket.
 const INBOX_MAX: usize = 2048;
-/// How long a tunnel outlasts its last packet: longer than any idle timeout.
+/// How long a tunnel is kept after its last received packet: longer than any idle timeout.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// A node as a relay sees it.
+/// The node at the far end of a route, as a relay describes it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Remote {
     pub(super) node: NodeId,
@@ -35,7 +36,7 @@ pub(super) struct Remote {
     pub(super) hops: u8,
 }
 
-/// The link to a relay.
+/// The link to a relay, which carries a tunnel's packets.
 pub(super) trait Carrier: Send + Sync {
     /// Asks the relay to pass a packet on. It may be dropped.
     fn carry(self: Arc<Self>, to: NodeId, packet: &[u8]);
@@ -53,6 +54,7 @@ pub(super) struct Route {
 #[derive(Default)]
 pub(super) struct Tunnels {
     table: Mutex<Table>,
+    /// The received packets that wait for quinn, each with its tunnel's alias.
     inbox: Mutex<VecDeque<(Ipv4Addr, Bytes)>>,
     receiver: AtomicWaker,
 }
@@ -92,6 +94,7 @@ impl Tunnels {
         Some(alias)
     }
 
+    /// Returns the route behind `address`, if that is the alias of an open tunnel.
     pub(super) fn route(&self, address: SocketAddr) -> Option<Route> {
         let alias = alias_of(address)?;
         self.table.lock().routes.get(&alias).map(|(route, _)| route.clone())
@@ -106,14 +109,14 @@ impl Tunnels {
         }
     }
 
-    /// The open route to `node` through `carrier`.
+    /// Returns the route to `node` through `carrier`, if it has an open tunnel.
     pub(super) fn route_via(&self, carrier: &Weak<dyn Carrier>, node: NodeId) -> Option<Route> {
         let table = self.table.lock();
         let mut routes = table.routes.values().map(|(route, _)| route);
         routes.find(|it| it.to.node == node && it.carrier.ptr_eq(carrier)).cloned()
     }
 
-    /// Queues a packet that has come by `route`.
+    /// Queues a packet that has come by `route` for quinn, and opens a tunnel for the route if necessary.
     pub(super) fn deliver(&self, route: Route, packet: &[u8]) {
         let Some(alias) = self.open(route) else { return };
         let mut inbox = self.inbox.lock();
@@ -124,7 +127,8 @@ impl Tunnels {
         self.receiver.wake();
     }
 
-    /// Fills the buffers with queued packets and returns how many. Wakes `cx` for the next.
+    /// Fills the buffers with queued packets, as if they had come from their aliases, and returns how many. Registers
+    /// `cx` to be woken by the next packet.
     pub(super) fn receive(
         &self,
         cx: &Context<'_>,

@@ -1,8 +1,12 @@
-//! The table of peers that were seen but are not linked, each with its [`LinkFailure`].
+//! The table of peers that were seen but are not linked, each with its [`LinkFailure`]. It tells the operator why, in
+//! the log and in the node's status.
 //!
 //! An entry is removed when the peer links, and expires once the failure is no longer observed. A member that merely
 //! went down gets no entry, because failure detection reports it. A full table accepts no new peers, which also bounds
 //! the log output.
+//!
+//! If a peer is silent, the failure comes from a *diagnosis*, which probes its address and interprets the socket
+//! errors.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -21,7 +25,7 @@ use crate::task;
 
 /// The maximum number of entries, which is more than an operator would read.
 const ENTRIES_MAX: usize = 64;
-/// How many of them may be nodes of other clusters, so that those cannot hide a refusal.
+/// How many entries may be nodes of other clusters, so that those cannot fill the table and hide a refusal.
 pub(super) const OTHER_CLUSTERS_MAX: usize = 16;
 /// How long an entry lasts: longer than the longest pause between dials or mDNS questions.
 const LIFETIME: Duration = Duration::from_secs(160);
@@ -29,9 +33,9 @@ const LIFETIME: Duration = Duration::from_secs(160);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The shortest time between two diagnoses of an address.
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(20);
-/// The time between the probes of a diagnosis. Forged announcements must not cause much traffic.
+/// The time between the probes of a diagnosis. It is long, so that forged mDNS announcements cannot cause much traffic.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// Diagnoses that run at once; each holds two sockets.
+/// The maximum number of diagnoses that run at once. Each holds two sockets.
 const DIAGNOSES_MAX: usize = 8;
 
 /// A peer that was seen and is not linked.
@@ -41,6 +45,7 @@ pub(crate) struct UnlinkedPeer {
     pub(crate) address: String,
     /// Its id, if the handshake or an announcement gave it.
     node: Option<String>,
+    /// Why the peer is not linked, and the remedy.
     #[serde(flatten)]
     pub(crate) obstacle: LinkFailure,
     /// The time since the failure was last observed.
@@ -48,6 +53,7 @@ pub(crate) struct UnlinkedPeer {
 }
 
 pub(super) struct Unlinked {
+    /// Keyed by the peer's address, or by the host name that does not resolve.
     entries: Mutex<BTreeMap<String, Entry>>,
     diagnoses: Arc<Semaphore>,
 }
@@ -55,6 +61,7 @@ pub(super) struct Unlinked {
 struct Entry {
     node: Option<NodeId>,
     failure: LinkFailure,
+    /// When the failure was last observed.
     last_seen: Instant,
     logged: Instant,
 }
@@ -64,7 +71,8 @@ impl Unlinked {
         Self { entries: Mutex::default(), diagnoses: Arc::new(Semaphore::new(DIAGNOSES_MAX)) }
     }
 
-    /// Records a failure, and returns whether it should be logged.
+    /// Records a failure, and returns whether it should be logged: if the entry is new, or its kind has changed and it
+    /// has not been logged for `LOG_INTERVAL`.
     pub(super) fn record(
         &self,
         address: impl Display,
@@ -138,8 +146,9 @@ impl Net {
         }
     }
 
-    /// Diagnoses in the background why `address` did not answer. Reports nothing if the address has a recent entry, or
-    /// an injected fault explains the silence.
+    /// Diagnoses in the background why `address` did not answer, and reports the result. Reports nothing if the address
+    /// has a recent entry, too many diagnoses are running, or an injected fault or the emulated network explains the
+    /// silence.
     pub(super) fn report_silence(&self, address: SocketAddr, node: Option<NodeId>) {
         let last_seen =
             self.inner.unlinked.entries.lock().get(&address.to_string()).map(|it| it.last_seen);
@@ -157,6 +166,7 @@ impl Net {
             let is_cut = net.inner.faults.as_ref().is_some_and(|it| it.at(address).drops_all());
             let is_emulated =
                 net.inner.emulation.is_some() && failure.kind == LinkFailure::NO_ANSWER;
+            // The result is stale if the peer has linked, or another failure was recorded, during the diagnosis.
             let is_stale = net.is_closing()
                 || net
                     .addresses()

@@ -14,7 +14,7 @@ pub(crate) async fn until(changed: &Event, condition: impl Fn() -> bool) {
     }
 }
 
-/// The result of `work`, or `None` if `interruption` completes first.
+/// Runs `work` and returns its result, or cancels it and returns `None` if `interruption` completes first.
 pub(crate) async fn unless<F: Future>(
     interruption: impl Future<Output = ()>,
     work: F,

@@ -1,8 +1,10 @@
-//! Moves the QUIC event loop to a new thread while the old one is held up by a node's work.
+//! Moves the QUIC event loop (`driver.rs`) to a new thread while the old one is busy with long work, so that links stay
+//! alive.
 //!
-//! A peer's message is handled on the thread that has read it, because a hand-off costs more than most messages do.
-//! But any message may start a long command, and no list of such messages would stay complete. So the work is timed
-//! instead of classified. The replaced thread finishes its work and ends.
+//! A peer's message is handled on the thread that has read it, because a hand-off costs more than most messages do. But
+//! any message may start a long command, and no list of such messages would stay complete. So the event loop runs all
+//! such *work* through `Watchdog::run`, and a second thread, the watchdog, times it. If the work takes too long, the
+//! watchdog starts a new thread for the event loop. The replaced thread finishes its work and ends.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,16 +14,20 @@ use std::time::Duration;
 /// The interval of the watchdog's checks. If the same work is running at two checks in a row, its thread is replaced.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The state that the event loop's thread shares with the watchdog's thread.
 #[derive(Default)]
 pub(super) struct Watchdog {
-    /// Counts the starts and ends of work, so it is odd while work is running.
+    /// Counts the starts and ends of work, so it is odd while work is running. Each value is a *step*.
     steps: AtomicU64,
+    /// Whether the watchdog's thread is parked because there is no work to time.
     is_parked: AtomicBool,
+    /// The watchdog's thread.
     thread: OnceLock<Thread>,
 }
 
 impl Watchdog {
-    /// Runs `work`, which can ask whether its thread has been replaced. Returns whether the thread still has the loop.
+    /// Runs `work`, and passes it a function that says whether this thread has been replaced. Returns whether this
+    /// thread still owns the event loop.
     pub(super) fn run(&self, work: impl FnOnce(&dyn Fn() -> bool)) -> bool {
         let begun = self.steps.fetch_add(1, Ordering::SeqCst) + 1;
         if self.is_parked.swap(false, Ordering::SeqCst) {
@@ -41,6 +47,7 @@ impl Watchdog {
             if step.is_multiple_of(2) {
                 self.park_at(step);
             } else if self.end(step) {
+                // The same work has run for a whole interval, and its thread has now lost the event loop.
                 while !replace() {
                     thread::sleep(WATCH_INTERVAL);
                 }
@@ -48,8 +55,9 @@ impl Watchdog {
         }
     }
 
-    /// Tries to end the step `begun`, and returns whether this call did. The worker and the watchdog race here: the
-    /// worker keeps the event loop if it wins, and is replaced otherwise.
+    /// Marks the work that began at `work_step` as ended, and returns whether this call did so first. The working
+    /// thread and the watchdog race here: the working thread keeps the event loop if it wins, and is replaced
+    /// otherwise.
     fn end(&self, begun: u64) -> bool {
         self.steps.compare_exchange(begun, begun + 1, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }

@@ -1,4 +1,5 @@
-//! A one-off mDNS search for nodes on the LAN, which announces nothing.
+//! A one-off mDNS search for nodes on the LAN, for `quorumor doctor` and for joining by invitation. It announces
+//! nothing.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,8 +19,8 @@ use crate::task;
 const QUERY_INTERVAL: Duration = Duration::from_millis(600);
 const QUERIES: usize = 3;
 
-/// Returns the addresses that a node listening at `listen` would discover, each with whether it announces one of
-/// `tags`.
+/// Returns the addresses that a node listening at `listen` would discover. Each maps to whether the node there
+/// announces one of the cluster `tags`.
 pub(in crate::net) async fn browse(listen: SocketAddr, tags: &[Tag]) -> BTreeMap<SocketAddr, bool> {
     let mut local_interfaces = interfaces().unwrap_or_default();
     local_interfaces.retain(|interface| {
@@ -31,6 +32,7 @@ pub(in crate::net) async fn browse(listen: SocketAddr, tags: &[Tag]) -> BTreeMap
     let spawn =
         |(index, family)| task::spawn(query_interface(index, family, listen, tags.to_vec()));
     let mut found = BTreeMap::new();
+    // Collect the tasks first, so that all interfaces are queried concurrently.
     for answers in channels.map(spawn).collect::<Vec<_>>() {
         for (address, is_ours) in answers.await {
             *found.entry(address).or_default() |= is_ours;
@@ -40,7 +42,8 @@ pub(in crate::net) async fn browse(listen: SocketAddr, tags: &[Tag]) -> BTreeMap
     found
 }
 
-/// Queries on one interface. An interface that cannot multicast yields nothing; `Interface::probe` reports why.
+/// Queries on one interface, and returns the addresses found as `browse` does. An interface that cannot multicast
+/// yields nothing; `Interface::probe` reports why.
 async fn query_interface(
     index: u32,
     family: IpFamily,
@@ -58,7 +61,7 @@ async fn query_interface(
     let answers = async {
         let mut buffer = [0; PACKET_BYTES_MAX];
         loop {
-            // Windows reports a packet that is longer than the buffer as an error.
+            // Errors are ignored, because Windows reports one for a packet that is merely longer than the buffer.
             if let Ok((length, from)) = socket.recv_from(&mut buffer).await
                 && let Some(MdnsPacket::Nodes(nodes)) = buffer.get(..length).and_then(message::read)
             {

@@ -4,8 +4,8 @@
 //! to list the nodes. Packets are untrusted input: the parser checks lengths, limits the number of records, and
 //! requires compression pointers to point backward, so that parsing terminates.
 //!
-//! The service instance name consists of the node's id and the cluster's tag, and the TXT record repeats both. The tag
-//! reveals neither the secret nor the cluster's name.
+//! The service instance name consists of the node's id and the cluster's *tag*, and the TXT record repeats both. The
+//! tag is a hash of the secret and the cluster's name, and reveals neither.
 //!
 //! The rest of DNS is not implemented. That includes responses that span several packets, which nodes never send.
 
@@ -79,7 +79,7 @@ pub(super) fn query() -> Vec<u8> {
 }
 
 impl Announcement {
-    /// Encodes the response. With `leaving` it is a goodbye packet, whose TTLs are 0.
+    /// Encodes the response. In a goodbye, which a node sends when it closes, all TTLs are 0.
     pub(super) fn to_bytes(&self, leaving: bool) -> Vec<u8> {
         let ttl = if leaving { 0 } else { TTL_SECONDS };
         let id = HEX.encode(&self.node.0.to_be_bytes());
@@ -90,11 +90,11 @@ impl Announcement {
         let instance = name(&[&instance, service, protocol, local]);
         let host = name(&[&id, local]);
         let addresses = self.addresses.iter().take(ADDRESSES_MAX);
-        // Every record is in the answer section, so the same packet answers a question for any.
+        // Every record is in the answer section, so the same packet answers a question for any of them.
         let records = u16::try_from(3 + addresses.len()).expect("at most 19 records");
         let mut packet = header(FLAGS_AUTHORITATIVE_RESPONSE, 0, records, 0);
         put_record(&mut packet, &service_name, TYPE_PTR, CLASS_IN, ttl, &instance);
-        // The SRV priority and weight are unused.
+        // The SRV data is a priority and a weight, which are unused and 0, then the port and the host name.
         let [high, low] = self.port.to_be_bytes();
         let srv_data = [&[0, 0, 0, 0, high, low], host.as_slice()].concat();
         put_record(&mut packet, &instance, TYPE_SRV, CLASS_FLUSH, ttl, &srv_data);
@@ -115,6 +115,7 @@ impl Announcement {
     }
 }
 
+/// Starts a packet with the DNS header. The query id and the number of authority records are always 0.
 fn header(flags: u16, questions: u16, answers: u16, additional: u16) -> Vec<u8> {
     let mut packet = Vec::with_capacity(512);
     for number in [0, flags, questions, answers, 0, additional] {
@@ -127,7 +128,7 @@ fn put_u16(packet: &mut Vec<u8>, number: u16) {
     packet.extend(number.to_be_bytes());
 }
 
-/// Encodes a string with a length prefix. All of ours are shorter than 64 bytes.
+/// Encodes a label or a TXT entry, with its length prefix. All of ours are shorter than 64 bytes.
 fn text(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len()).expect("short");
     [&[length], text.as_bytes()].concat()
@@ -184,6 +185,7 @@ fn read_response(mut reader: Reader<'_>, questions: u16, records: usize) -> Opti
         reader.name()?;
         reader.take(4)?;
     }
+    // Each node is paired with the host name in its SRV record, and each address with its record's name.
     let mut nodes: Vec<(Vec<u8>, Announcement)> = Vec::new();
     let mut hosts: Vec<(Vec<u8>, IpAddr)> = Vec::new();
     for _ in 0..records.min(RECORDS_MAX) {
@@ -191,7 +193,8 @@ fn read_response(mut reader: Reader<'_>, questions: u16, records: usize) -> Opti
         let [kind, _class, ttl_high, ttl_low, length] = reader.numbers()?;
         let mut data = Reader { packet: reader.packet, at: reader.at };
         let bytes = reader.take(usize::from(length))?;
-        // Skip goodbye records (TTL 0). A node that has left simply stops answering.
+        // Skip goodbye records (TTL 0). Nothing has to be removed for them, because a node that has left stops
+        // answering.
         if (ttl_high, ttl_low) == (0, 0) {
             continue;
         }
@@ -238,12 +241,13 @@ fn instance(name: &[u8]) -> Option<(NodeId, Tag)> {
     Some((NodeId(u128::from_be_bytes(id)), tag))
 }
 
-/// The node that a host name, `<id>.local`, belongs to.
+/// Parses the node id from a host name, `<id>.local`. The first label has the 32 hexadecimal digits of the id.
 fn host(name: &[u8]) -> Option<NodeId> {
     let id = name.strip_prefix(&[32])?.strip_suffix(b"\x05local\0")?;
     Some(NodeId(u128::from_be_bytes(HEX.decode(id).ok()?.try_into().ok()?)))
 }
 
+/// A cursor in a packet. Its methods return `None` if the packet is truncated or malformed.
 struct Reader<'a> {
     packet: &'a [u8],
     at: usize,
@@ -269,11 +273,13 @@ impl<'a> Reader<'a> {
         let mut name = Vec::new();
         // The offset at which parsing resumes after the name. The first pointer sets it.
         let mut resume_at = None;
+        // Where the labels that are being read begin: at the start of the name, or at the last pointer's target.
         let mut part_start = self.at;
         loop {
             let length = *self.take(1)?.first()?;
             match length {
                 0 => break,
+                // A label of this length.
                 1..=63 => {
                     name.push(length);
                     name.extend(self.take(usize::from(length))?.to_ascii_lowercase());
@@ -281,10 +287,11 @@ impl<'a> Reader<'a> {
                         return None;
                     }
                 }
+                // A compression pointer, of two bytes.
                 0b1100_0000.. => {
                     let low = *self.take(1)?.first()?;
                     let target = usize::from(length & 0b0011_1111) << 8 | usize::from(low);
-                    // A pointer must lead to before the current part of the name, which rules out loops.
+                    // A pointer must lead to an offset before the current part of the name, which rules out loops.
                     if target >= part_start {
                         return None;
                     }
@@ -362,11 +369,15 @@ mod tests {
     fn compression_pointers_and_uppercase_names_are_parsed() {
         let mut packet = header(0, 2, 0, 0);
         packet.extend(name(&["_ipp", "_tcp", "LOCAL"]));
+        // Type PTR, class IN.
         packet.extend([0, 12, 0, 1]);
+        // The first name's label `LOCAL` follows the header and two labels of 5 bytes.
         let local = 12 + 5 + 5;
         packet.extend([text("_Quorumor"), text("_UDP")].concat());
+        // A pointer to that label, then type PTR, and class IN with the bit that asks for a unicast answer.
         packet.extend([0xc0, local, 0, 12, 0x80, 1]);
         assert_eq!(read(&packet), Some(MdnsPacket::Query));
+        // Change a letter of the first question.
         packet[15] = b'x';
         assert_eq!(read(&packet), Some(MdnsPacket::Query), "the other question is ignored");
     }
@@ -387,11 +398,13 @@ mod tests {
                 assert!(nodes.iter().all(|node| node.addresses.len() <= ADDRESSES_MAX));
             }
         }
+        // The name at offset 12 is a pointer: to itself, to the next pointer, which leads back, or beyond the packet.
         for target in [12, 14, 200] {
             let mut circle = header(0, 1, 0, 0);
             circle.extend([0xc0, target, 0xc0, 12, 0, 12, 0, 1]);
             assert_eq!(read(&circle), None, "pointer to {target}");
         }
+        // 100 copies of a node's records, without their header of 12 bytes.
         let mut many = header(FLAGS_AUTHORITATIVE_RESPONSE, 0, 0, 65_535);
         let one = announcement().to_bytes(false);
         (0..100).for_each(|_| many.extend(&one[12..]));

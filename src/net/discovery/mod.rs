@@ -11,7 +11,8 @@
 //! Invariants:
 //! - No failure here stops a node. A failing interface is retried, and the others keep working.
 //! - Incoming traffic has a bounded cost. The packets read per second and interface are limited (the kernel drops the
-//!   rest, at no cost to this process), as are the nodes remembered. `candidates` bounds and rate-limits the hints.
+//!   rest, at no cost to this process), as are the nodes remembered. The table in `candidates.rs` limits how many
+//!   discovered addresses are dialled, and how often.
 //! - Outgoing traffic is bounded too: one answer per second and interface, and queries with exponential backoff.
 //!
 //! Why not a library: mdns-sd 0.21, the well-maintained one, caches answers without a bound, scans all of them for each
@@ -73,7 +74,7 @@ const FOUND_MAX: usize = 256;
 /// How long a node counts as found after its last announcement: a few times the maximum query interval.
 const FOUND_LIFETIME: Duration = Duration::from_secs(600);
 
-/// A node with two secrets announces both of its tags within this time.
+/// A node with two secrets, as during a rotation, announces both of its tags within this time.
 const TAGS_APART_MAX: Duration = Duration::from_secs(1);
 
 /// Whether LAN discovery is running.
@@ -100,7 +101,7 @@ pub struct DiscoveryStatus {
     pub candidates: usize,
     /// The nodes that announced this cluster's tag in the last 10 minutes.
     pub found: usize,
-    /// The announcements received from nodes of other clusters. Those nodes are not dialled.
+    /// How many announcements were received from nodes of other clusters. Those nodes are not dialled.
     pub strangers: u64,
     /// The error message, if discovery is failing.
     pub trouble: Option<String>,
@@ -110,6 +111,7 @@ pub struct DiscoveryStatus {
 pub(super) struct Discovery(Mutex<State>);
 
 impl Discovery {
+    /// Starts with only the tag of the second secret, if there is one. `Net::discover` adds the main secret's tag.
     pub(super) fn new(second_secret: Option<&Secret>, cluster: &str) -> Self {
         let tags = second_secret.iter().map(|secret| secret.discovery_tag(cluster)).collect();
         Self(Mutex::new(State { tags, ..State::default() }))
@@ -119,20 +121,25 @@ impl Discovery {
 #[derive(Default)]
 struct State {
     state: DiscoveryState,
-    /// One per secret; the node announces and accepts each.
+    /// This cluster's tags, one per secret. The node announces and accepts each.
     tags: Vec<Tag>,
+    /// Set once the node has said goodbye. It announces nothing after that.
     is_stopped: bool,
     channels: Vec<Arc<Channel>>,
     interfaces: Vec<Interface>,
+    /// The nodes that announced one of our tags, each with the time of its last such announcement.
     found: HashMap<NodeId, Instant>,
     foreign_announcements: u64,
-    /// Nodes that announced another cluster's tag. They are not reported yet, since they may also announce one of ours.
+    /// Nodes that announced another cluster's tag, each with its address and the time of the first such announcement.
+    /// They are reported to the operator only after `BOTH_TAGS_WITHIN`, since they may also announce one of our tags.
     unreported: HashMap<NodeId, (SocketAddr, Instant)>,
+    /// The error message, while discovery is failing.
     failure: Option<String>,
 }
 
 /// The mDNS socket for one interface and IP version.
 struct Channel {
+    /// The interface's index and name.
     index: u32,
     name: String,
     family: IpFamily,
@@ -148,6 +155,7 @@ struct QuerySchedule {
     due: Instant,
     interval: Duration,
     queries_sent: u32,
+    /// Whether the node had no peer at the last call of `take_due_query`.
     alone: bool,
 }
 
@@ -156,15 +164,15 @@ impl QuerySchedule {
         Self { due: now, interval: QUERY_INTERVAL_INITIAL, queries_sent: 0, alone: true }
     }
 
-    /// If a query is due, schedules the next one and returns the number of earlier queries. `alone` means that the node
-    /// has no peer.
+    /// If a query is due, schedules the next one and returns the number of earlier queries. `is_alone` means that the
+    /// node has no peer. Losing the last peer restarts the schedule.
     fn next(&mut self, now: Instant, alone: bool) -> Option<u32> {
         if alone && !self.alone {
             *self = Self::new(now);
         }
         self.alone = alone;
         let longest = if alone { QUERY_INTERVAL_ALONE } else { QUERY_INTERVAL_MAX };
-        // A node that has just lost its last peer must not wait out the long interval.
+        // Never wait longer than the maximum interval plus its jitter of 25%. That maximum is shorter without a peer.
         self.due = self.due.min(now + longest.mul_f64(1.25));
         if self.due > now {
             return None;
@@ -355,7 +363,8 @@ impl Net {
         state.channels = receivers.iter().map(|(channel, _)| Arc::clone(channel)).collect();
         let interfaces_changed = state.interfaces != current_interfaces;
         state.interfaces = current_interfaces;
-        // One working LAN is enough: every Mac has interfaces that refuse multicast.
+        // Discovery fails only if no LAN interface can send, because every Mac has some interfaces that refuse
+        // multicast.
         let on_lan = || state.channels.iter().filter(|it| lans.contains(&it.index));
         let failing = on_lan().all(|it| it.send_failure().is_some());
         let failure = on_lan().find_map(|it| it.send_failure()).or(failure);
@@ -373,6 +382,7 @@ impl Net {
         interfaces_changed
     }
 
+    /// Reads a channel's packets until the task is cancelled: answers queries, and handles announcements.
     async fn listen_on(self, channel: Arc<Channel>) {
         let tags = self.inner.discovery.0.lock().tags.clone();
         let mut limiter = PacketRateLimiter::new(self.now());
@@ -413,6 +423,7 @@ impl Net {
         }
     }
 
+    /// Counts an announcement with another cluster's tag, and keeps its node for `report_foreign_nodes`.
     fn record_foreign_node(&self, node: &Announcement, from: SocketAddr, index: u32) {
         let mut state = self.inner.discovery.0.lock();
         state.foreign_announcements += 1;
@@ -423,7 +434,7 @@ impl Net {
         }
     }
 
-    /// Reports the nodes that have announced none of our tags.
+    /// Reports to the operator the nodes that have announced only another cluster's tag, and are not linked.
     fn report_foreign_nodes(&self) {
         let now = self.now();
         let mut state = self.inner.discovery.0.lock();
@@ -447,7 +458,8 @@ impl Net {
         }
         let mut state = self.inner.discovery.0.lock();
         if node.node == self.node_id() {
-            // Our id at another address means a copy of our data directory. The handshake decides which node stays.
+            // Our id at another address means a copy of our data directory. Dial the copy, so that the handshake
+            // decides which node stays.
             let local = self.local_address();
             let address = address_of(node, from, index, local);
             let copy = address.filter(|it| !is_own(*it, local, &state.interfaces));
@@ -461,6 +473,7 @@ impl Net {
             state.found.insert(node.node, self.now());
         }
         drop(state);
+        // A linked node's other addresses are of no use if its link is already direct and fast.
         if self.link(node.node).is_some_and(|link| !link.path().can_be_beaten()) {
             return;
         }
@@ -494,7 +507,8 @@ impl Net {
         }
     }
 
-    /// This node's addresses on the channel's interface, and no others (RFC 6762, section 6.2).
+    /// Returns this node's announcement for a channel. It lists only the addresses on that channel's interface (RFC
+    /// 6762, section 6.2).
     fn announcement(&self, channel: &Channel, tag: Tag) -> Announcement {
         let local = self.local_address();
         let state = self.inner.discovery.0.lock();
@@ -546,7 +560,8 @@ pub(super) fn is_own(address: SocketAddr, listen: SocketAddr, interfaces: &[Inte
         && (ip == listen.ip() || (listen.ip().is_unspecified() && is_local))
 }
 
-/// The best address of an announced node for a socket bound to `local`: the sender's, if it listens there.
+/// Returns the address at which a socket bound to `local` should dial an announced node: the packet's source `from` if
+/// the node lists it, or else the first usable LAN address.
 fn address_of(
     node: &Announcement,
     from: SocketAddr,
@@ -559,8 +574,9 @@ fn address_of(
     Some(scoped(usable.min_by_key(|ip| *ip != from.ip())?, node.port, index))
 }
 
-/// Whether an address is in a private, shared or link-local range. Only those are taken from records, so that a forged
-/// record cannot make this node dial the internet. On a LAN with public addresses, the packet's source address is used.
+/// Whether an address is in a private, shared (100.64.0.0/10) or link-local range. Only such addresses are taken from
+/// records, so that a forged record cannot make this node dial the internet. On a LAN with public addresses, the
+/// packet's source address is used.
 fn is_lan_address(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(ip) => {
@@ -646,6 +662,7 @@ mod tests {
         let mut schedule = QuerySchedule::new(now);
         let mut queries_sent = 0;
         while now < began + Duration::from_secs(3600) {
+            // For an hour the node has a peer.
             queries_sent += usize::from(schedule.next(now, false).is_some());
             now += Duration::from_secs(1);
         }

@@ -21,8 +21,8 @@ const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
 /// The IP TTL, which lets a receiver check that a packet has passed no router (RFC 6762, section 11).
 const MULTICAST_TTL: u32 = 255;
-/// The maximum number of interfaces in use. A machine with more, such as containers' virtual ones, uses those with the
-/// lowest indexes. Each takes up to two sockets.
+/// The maximum number of interfaces in use, each with up to two sockets. A machine with more interfaces, as for its
+/// containers, uses those with the lowest indexes.
 const INTERFACES_MAX: usize = 64;
 /// How long a probe waits for its own packet to loop back.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,7 +42,8 @@ pub struct Interface {
     pub addresses: Vec<IpAddr>,
 }
 
-/// A socket's IP version. IPv4 also needs the interface's address.
+/// A socket's IP version. For IPv4 it includes the interface's address, by which the socket options select an
+/// interface.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum IpFamily {
     V4(Ipv4Addr),
@@ -59,7 +60,7 @@ pub fn interfaces() -> io::Result<Vec<Interface>> {
     entries.sort_by_key(|entry| (entry.index, entry.ip()));
     let loopbacks = Vec::from_iter(entries.iter().filter(|it| it.is_loopback()).map(|it| it.index));
     for entry in entries {
-        // macOS has `fe80::1` on its loopback interface.
+        // macOS has the link-local `fe80::1` on its loopback interface. That address leads to no other machine either.
         let is_internal =
             entry.is_loopback() || entry.is_link_local() && loopbacks.contains(&entry.index);
         let (Some(index), false, true) = (entry.index, is_internal, entry.is_oper_up()) else {
@@ -79,6 +80,7 @@ pub fn interfaces() -> io::Result<Vec<Interface>> {
 /// Physical interfaces are preferred to virtual ones, and among equals those that have more than a link-local address.
 pub(crate) fn lan_indexes(local_interfaces: &[Interface]) -> Vec<u32> {
     let all = if_addrs::get_if_addrs().unwrap_or_default();
+    // The lowest rank is the best, and `false` sorts before `true`.
     let rank = |interface: &Interface| {
         let is_link_local = |address: &IpAddr| match address {
             IpAddr::V4(ip) => ip.is_link_local(),
@@ -94,9 +96,9 @@ pub(crate) fn lan_indexes(local_interfaces: &[Interface]) -> Vec<u32> {
         .collect()
 }
 
-/// Whether the operating system denies LAN access to a node at `listen`: an mDNS query fails on every physical
-/// interface, and on at least one with a denial. Virtual interfaces are ignored, since every Mac has some that refuse
-/// multicast.
+/// Whether the operating system denies LAN access to a node at `listen`, as macOS does without its Local Network
+/// permission. That is assumed if sending an mDNS query fails on every physical interface, and on at least one with the
+/// error of such a denial. Virtual interfaces are ignored, since every Mac has some that refuse multicast.
 pub(crate) fn is_lan_denied(listen: SocketAddr) -> bool {
     let (all, mut local_interfaces) =
         (if_addrs::get_if_addrs().unwrap_or_default(), interfaces().unwrap_or_default());
@@ -116,7 +118,8 @@ pub(crate) fn is_lan_denied(listen: SocketAddr) -> bool {
 }
 
 impl Interface {
-    /// Whether it is a tunnel, a bridge for guests, or a loopback interface with a further address, as in WSL.
+    /// Whether this is a tunnel, a bridge for containers or virtual machines, or a loopback interface with a further
+    /// address, as in WSL. `system_entries` is the system's list of all addresses.
     fn is_virtual(&self, all: &[if_addrs::Interface]) -> bool {
         VIRTUAL_NAME_PREFIXES.split(' ').any(|it| self.name.starts_with(it))
             || all
@@ -155,7 +158,7 @@ impl Interface {
     }
 }
 
-/// Whether a blocking socket receives a packet that it has `sent` to itself.
+/// Whether a blocking socket receives the packet that it has `sent` to itself, within `PROBE_TIMEOUT`.
 pub(crate) fn receives_own_packet(socket: &UdpSocket, sent: &[u8]) -> io::Result<bool> {
     let deadline = Instant::now() + PROBE_TIMEOUT;
     let mut buffer = [0; message::PACKET_BYTES_MAX];
@@ -191,7 +194,7 @@ pub(super) fn open(index: u32, family: IpFamily) -> io::Result<UdpSocket> {
     if family == IpFamily::V6 {
         socket.set_only_v6(true)?;
     }
-    // Microsoft recommends joining after the bind.
+    // Bind before joining the group, as Microsoft recommends.
     crate::system::bind_to_group(&socket, group(index, family), index)?;
     match family {
         IpFamily::V4(address) => {

@@ -1,4 +1,4 @@
-//! A bounded queue of UDP packets that are released at their due time.
+//! A bounded queue of UDP packets that are released at their due time. It implements the latency of an injected fault.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -23,6 +23,7 @@ pub(in crate::net) struct Packet {
 }
 
 impl Packet {
+    /// Copies `bytes`, one packet of `batch`, with the batch's addresses.
     pub(in crate::net) fn outgoing(batch: &Transmit<'_>, bytes: &[u8]) -> Self {
         Self { remote: batch.destination, local: batch.src_ip, ecn: batch.ecn, bytes: bytes.into() }
     }
@@ -31,6 +32,7 @@ impl Packet {
         Self { remote: batch.addr, local: batch.dst_ip, ecn: batch.ecn, bytes: bytes.into() }
     }
 
+    /// Returns the packet in the form that a socket sends.
     pub(in crate::net) fn transmit(&self) -> Transmit<'_> {
         Transmit {
             destination: self.remote,
@@ -53,11 +55,13 @@ impl Packet {
     }
 }
 
-/// Packets by due time, then by arrival. It has one consumer.
+/// The delayed packets of one direction. Only one task may poll the queue.
 #[derive(Default)]
 pub(super) struct DelayQueue {
+    /// Keyed by due time and sequence number, so that packets with equal due times keep their order.
     packets: BTreeMap<(Instant, u64), Packet>,
     pushed: u64,
+    /// The memory that the packets use.
     bytes: usize,
     alarm: Option<Alarm>,
     consumer: Option<Waker>,
@@ -69,6 +73,7 @@ impl DelayQueue {
         if self.bytes + packet.memory_bytes() > QUEUE_BYTES_MAX {
             return;
         }
+        // If this packet becomes the first, the consumer has to set an earlier alarm.
         if self.packets.first_key_value().is_none_or(|((first, _), _)| due < *first) {
             self.wake();
         }
@@ -77,7 +82,8 @@ impl DelayQueue {
         self.packets.insert((due, self.pushed), packet);
     }
 
-    /// Gives each packet a new due time, from its old one and its remote address; `None` drops it.
+    /// Gives each packet the due time that `new_due` returns for its old due time and its remote address. `None` drops
+    /// the packet.
     pub(super) fn reschedule(&mut self, new_due: impl Fn(Instant, SocketAddr) -> Option<Instant>) {
         self.bytes = 0;
         for ((due, _), packet) in std::mem::take(&mut self.packets) {
@@ -87,7 +93,7 @@ impl DelayQueue {
         }
     }
 
-    /// The first packet once it is due; `None` if the queue is closed.
+    /// Removes and returns the first packet once it is due. Returns `None` if the queue is closed.
     pub(super) fn poll_pop(&mut self, cx: &mut Context<'_>) -> Poll<Option<Packet>> {
         if self.is_closed {
             return Poll::Ready(None);

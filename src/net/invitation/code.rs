@@ -1,4 +1,4 @@
-//! The code that a person carries from the inviter to the new machine.
+//! The invitation code, which a person carries from a member to the machine that is to join.
 //!
 //! It has 12 digits: 4 that name the invitation among others on the LAN, 6 secret ones, and 2 check digits
 //! (ISO 7064, MOD 97-10), so that a typing error does not use up a guess. Only the first 4 are ever sent.
@@ -17,7 +17,7 @@ impl Code {
         Ok(Self::with_check_digits(getrandom::u64()? % 10_000_000_000))
     }
 
-    /// Creates a code from its first 10 digits by appending the check digits.
+    /// Creates a code from its first 10 digits. The appended check digits make the whole code equal to 1 modulo 97.
     pub(super) fn with_check_digits(digits: u64) -> Self {
         Self(digits * 100 + 98 - digits * 100 % 97)
     }

@@ -1,5 +1,5 @@
 //! Classifies why a joining machine found no invitation at each address that it tried, and explains the likeliest
-//! cause.
+//! cause. The *inviter* is the member that has opened an invitation; it listens on TCP.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,23 +10,29 @@ use super::CONNECT_TIMEOUT;
 use crate::net::LinkFailure;
 use crate::system::advice::{DENIED, PERMIT, is_denial};
 
-/// The failure at one address. Variants are ordered from the most informative to the least.
+/// The failure at one address. Variants are ordered from the most informative to the least, so the smallest is reported
+/// as the likeliest cause.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum InviterFailure {
+    /// An inviter answered, but its code has another public part (the first 4 digits).
     OtherCode,
+    /// An inviter answered, but the connection failed before it accepted or rejected the code.
     Interrupted,
-    /// This machine refuses to send there.
+    /// This machine refuses to send there, as macOS does without its Local Network permission.
     Denied,
     /// The remote end closed the connection. An inviter of 0.8.0 or earlier also does this if it has another code.
     HungUp,
+    /// Something accepted the connection, but does not speak the invitation protocol.
     OtherProgram,
     ConnectionRefused,
     TimedOut,
+    /// Connecting failed with this other error.
     Unreachable(String),
+    /// The connection was refused, and the address belongs to this machine.
     OwnAddress,
 }
 
-/// The last result at each address that was tried.
+/// The last failure at each address that was tried.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct InviterFailures(pub(crate) BTreeMap<SocketAddr, InviterFailure>);
 
@@ -35,6 +41,7 @@ impl InviterFailure {
         if is_denied(error, address) {
             return Self::Denied;
         }
+        // An address belongs to this machine if a socket can be bound to it, on any free port.
         address.set_port(0);
         match error.kind() {
             ErrorKind::ConnectionRefused if UdpSocket::bind(address).is_ok() => Self::OwnAddress,
@@ -44,6 +51,7 @@ impl InviterFailure {
         }
     }
 
+    /// Classifies an error that occurred after the connection was established.
     pub(super) fn from_exchange_error(error: &io::Error, address: SocketAddr) -> Self {
         match error.kind() {
             _ if is_denied(error, address) => Self::Denied,
@@ -59,8 +67,9 @@ impl InviterFailure {
 }
 
 impl InviterFailures {
-    /// Formats the likeliest cause with one suggested action, and then a line for each kind of failure. `invite` and
-    /// `peer` are the caller's names for the command that invites and for the option that sets a peer's address.
+    /// Formats the likeliest cause with one suggested action, and then a line for each kind of failure.
+    /// `invite_command` and `peer_option` are the caller's names for the command that invites and for the option that
+    /// sets a peer's address.
     pub(crate) fn explain(&self, invite: &str, peer: &str) -> String {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (address, failure) in &self.0 {
@@ -86,7 +95,7 @@ impl InviterFailures {
                     "a firewall or a wrong address is in the way. Open TCP port {port} on the member that invites"
                 )
             }
-            // The member that refused the connection may not be the inviter.
+            // The member that refused the connection may not be the inviter, so also mention the blocked port.
             (Some(InviterFailure::ConnectionRefused), Some(port)) => {
                 format!(
                     "{expired_advice}; if one still shows this code, open TCP port {port} there"
@@ -124,8 +133,8 @@ impl fmt::Display for InviterFailure {
     }
 }
 
-/// Whether this machine refuses to send to `address`. TCP reports a missing host with the same error, so a test
-/// datagram decides.
+/// Whether this machine refuses to send to `address`. TCP reports a missing host with the same error as such a denial,
+/// so a test datagram decides.
 fn is_denied(error: &io::Error, address: SocketAddr) -> bool {
     is_denial(error) && LinkFailure::denial(Ipv4Addr::UNSPECIFIED.into(), address).is_some()
 }

@@ -1,13 +1,15 @@
 //! Hands a cluster's secret to a machine that knows a short [`Code`].
 //!
 //! The *inviter* has the secret, and the *guest* wants to join. The inviter listens on TCP, at the address where its
-//! member listens on UDP, so that mDNS and `--peer` lead to both.
+//! member listens on UDP, so that mDNS and `--peer` lead to both. The two run the SPAKE2 key exchange, which gives them
+//! the same key only if they have the same code. The code's first digits, its *public part*, only tell invitations
+//! apart.
 //!
 //! | | From | Message |
 //! |---|---|---|
 //! | 1 | Guest | [`MAGIC`], the code's public part, its SPAKE2 message |
 //! | 2 | Inviter | A random id and its SPAKE2 message; an empty message if the public part does not match |
-//! | 3 | Guest | Its name, encrypted with the SPAKE2 key |
+//! | 3 | Guest | The *proof* that it knows the code: its name, encrypted with the SPAKE2 key |
 //! | 4 | Inviter | The encrypted payload (the secret and cluster settings); an empty message if 3 fails to decrypt |
 //!
 //! An eavesdropper cannot test guesses of the code. An active attacker gets one guess per connection: the inviter
@@ -60,7 +62,8 @@ const MESSAGE_BYTES_MAX: usize = 4096;
 /// How long a guest waits for a connection, and then for message 2.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The timeout of an exchange. It includes the time in which the guest waits for its other addresses.
+/// The timeout for the messages on one connection. It includes the time in which the guest waits for its other
+/// addresses before it sends its proof.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause after a failed `accept`, such as with too many open files.
@@ -90,13 +93,14 @@ pub(crate) struct Invitation {
 /// Why an invitation has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum InvitationEnd {
+    /// As many guests were admitted as the invitation allows.
     UsedUp,
     /// [`GUESSES_MAX`] codes were wrong.
     TooManyGuesses,
     Expired,
 }
 
-/// A verified join attempt: the guest's name (`None` if its code was wrong) and its address.
+/// A join attempt whose proof was checked: the guest's name (`None` if its code was wrong) and its address.
 pub(crate) type JoinAttempt = (Option<String>, SocketAddr);
 
 /// Why a guest failed to redeem its code.
@@ -117,8 +121,8 @@ impl Invitation {
         Ok(Self { listener, code, deadline: Deadline::after(lifetime) })
     }
 
-    /// Sends `payload` to each guest with the right code, until `machines` guests are admitted or the invitation ends
-    /// otherwise. Calls `report` for each verified attempt.
+    /// Sends `payload` to each guest with the right code, until `guests_max` guests are admitted or the invitation ends
+    /// otherwise. Calls `report` for each proof that it checks.
     pub(crate) async fn serve(
         self,
         payload: &[u8],
@@ -155,7 +159,7 @@ impl Invitation {
         future::or(verify, expiry).await
     }
 
-    /// Accepts guests, and forwards each one's message 3 to `proofs`. Never completes.
+    /// Accepts guests, and forwards each one's session and proof to `proofs`. Never completes.
     async fn accept(&self, proofs: Sender<(Session, Vec<u8>)>) {
         let (id, permits) = (fastrand::u64(..), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
         loop {
@@ -169,7 +173,7 @@ impl Invitation {
                 if let Ok(proof) =
                     timeout(EXCHANGE_TIMEOUT, answer(stream, address, code, id)).await
                 {
-                    // The invitation may have ended.
+                    // Sending fails if the invitation has ended. The guest's connection is then closed.
                     let _ = proofs.send(proof).await;
                 }
                 drop(permit);
@@ -185,7 +189,7 @@ pub(crate) async fn redeem(
     addresses: &[SocketAddr],
 ) -> Result<(SocketAddr, Vec<u8>), RedeemError> {
     let spawn = |address: &SocketAddr| (*address, task::spawn(handshake(*address, code)));
-    // Keyed by id, since an inviter may have several addresses.
+    // Sessions are keyed by the inviter's id, so that an inviter with several addresses gets only one proof.
     let (mut inviters, mut failures) = (BTreeMap::new(), InviterFailures::default());
     for (address, handshake) in addresses.iter().map(spawn).collect::<Vec<_>>() {
         match handshake.await {
@@ -214,12 +218,12 @@ pub(crate) async fn redeem(
 
 /// Returns the addresses of all nodes, of any cluster, that a node at `listen` would discover on the LAN.
 pub(crate) async fn browse(mut listen: SocketAddr) -> Vec<SocketAddr> {
-    // The inviter may run on this machine.
+    // With port 0, no address is left out as our own. The inviter may run on this machine, at our port.
     listen.set_port(0);
     super::discovery::browse(listen, &[]).await.into_keys().collect()
 }
 
-/// The guest's part of messages 1 and 2. Returns the inviter's id.
+/// The guest's part of messages 1 and 2. Returns the inviter's id and the session.
 async fn handshake(address: SocketAddr, code: Code) -> Result<([u8; 8], Session), InviterFailure> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     let mut stream =
@@ -238,7 +242,7 @@ async fn handshake(address: SocketAddr, code: Code) -> Result<([u8; 8], Session)
     Ok((*id, Session::new(stream, address, exchange, theirs).map_err(to_failure)?))
 }
 
-/// The inviter's part of messages 1 to 3.
+/// The inviter's part of messages 1 to 3. Returns the session and the guest's unchecked proof.
 async fn answer(
     mut stream: TcpStream,
     address: SocketAddr,
@@ -258,6 +262,7 @@ async fn answer(
     Ok((session, proof))
 }
 
+/// Starts the key exchange with `code` as the password. Returns its state, and the message for the other side.
 fn start(side: Side, code: Code) -> (Spake2<Ed25519Group>, Vec<u8>) {
     let (password, guest, inviter) =
         (Password::new(code.to_string()), Identity::new(b"guest"), Identity::new(MAGIC));
@@ -268,6 +273,8 @@ fn start(side: Side, code: Code) -> (Spake2<Ed25519Group>, Vec<u8>) {
 }
 
 impl Session {
+    /// Finishes the key exchange. Fails only if the other side's message is malformed; a wrong code just gives another
+    /// key.
     fn new(
         stream: TcpStream,
         address: SocketAddr,
@@ -289,6 +296,7 @@ impl Session {
         bytes
     }
 
+    /// Returns `None` if the message was not encrypted with this session's key.
     fn open(&self, from: Side, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
         self.key.open_in_place(from.nonce(), Aad::empty(), &mut bytes).ok().map(|it| it.to_vec())
     }
@@ -300,6 +308,7 @@ impl Side {
     }
 }
 
+/// Writes a message with a length prefix of 2 bytes.
 async fn send(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(|_| ErrorKind::InvalidInput)?;
     stream.write_all(&[&length.to_be_bytes(), message].concat()).await

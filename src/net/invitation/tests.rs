@@ -10,7 +10,7 @@ fn code() -> Code {
     Code::with_check_digits(1_234_567_890)
 }
 
-/// Another code with the same public part.
+/// Returns a wrong code with the same public part (the first 4 digits) as `code()`.
 fn guess(number: u64) -> Code {
     Code::with_check_digits(1_234_000_000 + number)
 }
@@ -88,6 +88,7 @@ fn a_recording_shows_no_secret_and_cannot_be_replayed() {
     let relay_address = relay.local_addr().unwrap();
     let guest = std::thread::spawn(move || join(code(), &[relay_address]));
     let mut ends = [relay.accept().unwrap().0, std::net::TcpStream::connect(address).unwrap()];
+    // Pass on and record the four messages. End 0 leads to the guest, and end 1 to the inviter.
     let recorded = [0, 1, 0, 1].map(|from| {
         let mut bytes = vec![0; 2];
         ends[from].read_exact(&mut bytes).unwrap();
@@ -97,9 +98,11 @@ fn a_recording_shows_no_secret_and_cannot_be_replayed() {
         bytes
     });
     assert_eq!(guest.join().unwrap().as_deref(), Ok(PAYLOAD));
+    // "5678" is a part of the code's secret digits.
     for secret in [PAYLOAD, b"5678"] {
         assert_eq!(memchr::memmem::find(&recorded.concat(), secret), None);
     }
+    // Replay the guest's two messages. That counts as a wrong guess, and the real code still works.
     let mut replay = std::net::TcpStream::connect(address).unwrap();
     replay.write_all(&[&recorded[0][..], &recorded[2]].concat()).unwrap();
     replay.read_to_end(&mut Vec::new()).unwrap();
