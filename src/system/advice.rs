@@ -1,8 +1,9 @@
-//! The commands that error messages suggest, in the syntax of this system's shell.
+//! The commands and remedies that error messages suggest, as they apply to this operating system and its shell.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+/// Returns the argument for the system that this program was built for.
 const fn pick<T: Copy>(linux: T, macos: T, windows: T) -> T {
     if cfg!(windows) {
         windows
@@ -61,7 +62,7 @@ pub(crate) fn quoted(argument: &str) -> String {
     }
 }
 
-/// Says who has access to a file with these permission bits.
+/// Describes, for an error message, a file whose permission bits `mode` let other accounts access it.
 pub(crate) fn exposure(mode: u32) -> String {
     if cfg!(windows) {
         "open to other accounts".to_owned()
@@ -77,13 +78,15 @@ pub(crate) fn make_private(path: &Path) -> String {
         return format!("`chmod {} {name}`", if path.is_dir() { 700 } else { 600 });
     }
     let account = std::env::var("USERNAME").unwrap_or_else(|_| "YOUR-ACCOUNT".to_owned());
+    // Full access (F), which a directory's files (OI) and subdirectories (CI) inherit.
     let rights = if path.is_dir() { "(OI)(CI)F" } else { "F" };
     format!(
         "`icacls {name} /reset`, then `icacls {name} /inheritance:r /grant:r \"{account}:{rights}\"`"
     )
 }
 
-/// Whether an immediate send error, as opposed to an ICMP error, looks like macOS denying the Local Network permission.
+/// Whether a send error looks like macOS denying the Local Network permission. The caller must know that the error came
+/// from this machine, and not by ICMP.
 pub(crate) fn is_denial(error: &io::Error) -> bool {
     error.kind() == ErrorKind::HostUnreachable
 }
@@ -95,12 +98,12 @@ pub(crate) const DENIED: &str = "this machine does not let the program send to t
 pub(crate) const PERMIT: &str = "on macOS, allow the app that started it, such as the terminal, under System Settings, \
     Privacy & Security, Local Network; otherwise check the routes and any VPN";
 
-/// What to check if a send to the LAN has failed with `error`.
+/// Returns what the user should check after a send to the LAN has failed with `error`.
 pub(crate) fn allow_lan(error: &io::Error) -> &'static str {
     if is_denial(error) { PERMIT } else { "check the firewall's rules for outgoing UDP" }
 }
 
-/// How to give a directory to this account.
+/// How to make the node's account the owner of a directory.
 pub(crate) fn take_over(path: &Path) -> String {
     format!(
         "{} {} to the node's account",
@@ -111,13 +114,16 @@ pub(crate) fn take_over(path: &Path) -> String {
 
 /// A firewall whose rules name programs, rather than ports as on Linux.
 pub(crate) struct ProgramFirewall {
-    /// A command whose output contains `admitted`, ignoring case, once the program is allowed.
+    /// A command, as program and arguments, whose output contains `admitted`, ignoring case, once this program is
+    /// allowed.
     pub(crate) query: (&'static str, &'static [&'static str]),
+    /// The text to look for in the query's output: the program's path.
     pub(crate) admitted: String,
+    /// The command that allows the program.
     pub(crate) fix: String,
 }
 
-/// The firewall of Windows or macOS, with the rule for `program`.
+/// Returns how to query and change the firewall's rule for `program` on Windows or macOS, and `None` elsewhere.
 pub(crate) fn program_firewall(program: &Path) -> Option<ProgramFirewall> {
     const MACOS: &str = "/usr/libexec/ApplicationFirewall/socketfilterfw";
     let admitted = program.to_string_lossy().into_owned();

@@ -1,13 +1,14 @@
 //! Deadlines for access control, which must also expire while the machine sleeps.
 //!
-//! The monotonic clock stops in sleep on Linux and macOS, and the wall clock can be set back. So the elapsed time is
-//! the greater of the two clocks' readings. Setting the wall clock forward makes a deadline expire early.
+//! On Linux and macOS the monotonic clock stops while the machine sleeps, and the wall clock can be set back. So the
+//! elapsed time is the greater of the two clocks' readings. Setting the wall clock forward makes a deadline expire
+//! early.
 
 use std::time::{Duration, Instant, SystemTime};
 
 use async_io::Timer;
 
-/// How often a wait reads the clocks, since timers stop in sleep too.
+/// How often a wait reads the clocks, since timers also stop while the machine sleeps.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A time limit that expires when either clock reaches it. Check it where access is granted, because a timer fires too
@@ -23,7 +24,7 @@ impl Deadline {
         Self { began: (Instant::now(), SystemTime::now()), length }
     }
 
-    /// The time since it was set.
+    /// The time since the deadline was set.
     pub(crate) fn elapsed(self) -> Duration {
         self.began.0.elapsed().max(self.began.1.elapsed().unwrap_or_default())
     }
@@ -36,7 +37,8 @@ impl Deadline {
         self.left().is_zero()
     }
 
-    /// Completes when it has passed, or up to [`POLL_INTERVAL`] after the machine wakes.
+    /// Completes when the deadline has passed. If that happens during sleep, it completes up to [`POLL_INTERVAL`] after
+    /// the machine wakes.
     pub(crate) async fn wait(self) {
         while !self.has_passed() {
             Timer::after(self.left().min(POLL_INTERVAL)).await;

@@ -1,4 +1,7 @@
-//! Shares the process's limit on open files between clients and the node's own needs.
+//! Shares the process's limit on open files between clients and the node's own needs, so that a flood of connections
+//! cannot leave the node without file descriptors.
+//!
+//! A fixed *reserve* is set aside for the node. Clients get the rest, minus any `ExtraFiles`.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,8 +18,9 @@ static EXTRA: AtomicUsize = AtomicUsize::new(0);
 pub(crate) struct ClientFile(());
 
 impl ClientFile {
-    /// Returns `None` if all are taken.
+    /// Counts a connection, or returns `None` if clients have used up their share.
     pub(crate) fn take() -> Option<Self> {
+        // Create the guard first, so that dropping it undoes the count if there is no room.
         let (taken, file) = (TAKEN.fetch_add(1, Ordering::Relaxed), Self(()));
         (taken < client_files()).then_some(file)
     }
@@ -28,7 +32,8 @@ impl Drop for ClientFile {
     }
 }
 
-/// Takes files out of [`client_files`] until it is dropped, for a need that the reserve does not cover.
+/// Withholds more file descriptors from [`client_files`] until it is dropped, for a need that the reserve does not
+/// cover, such as further event loops.
 pub(crate) struct ExtraFiles(usize);
 
 impl ExtraFiles {
@@ -44,8 +49,8 @@ impl Drop for ExtraFiles {
     }
 }
 
-/// Returns how many file descriptors are withheld from clients. A quarter of them keeps HTTP reachable, and the rest is
-/// for storage and the links.
+/// Returns the reserve: how many file descriptors are withheld from clients. It is a tenth of the limit, from 120 to
+/// 1,024, but at most half. A quarter of the reserve keeps HTTP reachable, and the rest is for storage and the links.
 pub(crate) fn reserved_files() -> usize {
     (files() / 10).clamp(120, 1024).min(files() / 2)
 }

@@ -1,7 +1,8 @@
 //! Everything that differs between Linux, macOS and Windows.
 //!
-//! `unix` and `windows` define the same items, and `advice` has the commands that messages suggest. Outside this module
-//! only tests depend on the operating system. `docs/design.md` names the sources.
+//! `unix` and `windows` define the same items, and `advice` has the commands that error messages suggest. Outside this
+//! module only tests depend on the operating system. `docs/design.md` names the documentation that the Windows code
+//! follows.
 //!
 //! `deadline` has deadlines that also expire while the machine sleeps, `files` divides the limit on open files, and
 //! `sddl` reads Windows access control lists.
@@ -57,10 +58,11 @@ pub(crate) struct Usage {
     pub(crate) system_time: Duration,
 }
 
-/// For how many nanoseconds each thread has run, and for how many it has waited for a core, by thread id.
+/// Returns two times in nanoseconds for each thread, by thread id: how long it has run, and how long it has waited for
+/// a core.
 ///
-/// Only Linux reports that. Elsewhere the one entry is the process's CPU time per core, a lower bound for its
-/// busiest thread.
+/// Only Linux reports that. Elsewhere there is one entry, with the process's CPU time divided by the number of cores.
+/// That is a lower bound for the busiest thread.
 pub(crate) fn runnable_nanos() -> BTreeMap<u64, [u64; 2]> {
     if !cfg!(target_os = "linux") {
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as u128;
@@ -74,6 +76,7 @@ pub(crate) fn runnable_nanos() -> BTreeMap<u64, [u64; 2]> {
 /// Like [`runnable_nanos`] for the process with this id, but empty outside Linux.
 pub(crate) fn thread_nanos(process: impl fmt::Display) -> BTreeMap<u64, [u64; 2]> {
     let read = |thread: fs::DirEntry| {
+        // `schedstat` begins with the time run and the time waited.
         let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
         let mut fields = text.split_whitespace().map(|field| field.parse::<u64>().ok());
         Some((thread.file_name().to_str()?.parse().ok()?, [fields.next()??, fields.next()??]))
@@ -85,15 +88,16 @@ pub(crate) fn thread_nanos(process: impl fmt::Display) -> BTreeMap<u64, [u64; 2]
 /// The unit of CPU times in `/proc`.
 const TICK_NANOS: u64 = 10_000_000;
 
-/// The CPU time of a process, with that of its ended threads. Only Linux reports it here.
+/// Returns the CPU time of a process in nanoseconds, including that of its ended threads. `None` outside Linux.
 pub(crate) fn process_nanos(process: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // The command's name ends with the last `)`. The 12th and 13th fields after it are `utime` and `stime`.
     let user_and_system = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
     user_and_system.map(|it| Some(it.parse::<u64>().ok()? * TICK_NANOS)).sum()
 }
 
-/// Returns the busy time and the total time of all cores. Busy time includes that stolen by the hypervisor. Only Linux
-/// reports it here.
+/// Returns the busy time and the total time of all cores, in nanoseconds. Busy time includes that stolen by the
+/// hypervisor. `None` outside Linux.
 pub(crate) fn machine_nanos() -> Option<[u64; 2]> {
     let text = fs::read_to_string("/proc/stat").ok()?;
     let ticks = Vec::from_iter(text.split_whitespace().skip(1).take(8).flat_map(str::parse::<u64>));
@@ -101,16 +105,17 @@ pub(crate) fn machine_nanos() -> Option<[u64; 2]> {
     Some([user + nice + system + stolen, ticks.iter().sum()].map(|it| it * TICK_NANOS))
 }
 
-/// The memory of the machine, or of the container if that has less. Only Linux reports it here.
+/// Returns the memory of the machine, or of the container if that has less. `None` outside Linux.
 pub(crate) fn memory_bytes() -> Option<u64> {
     let number = |path: &str, at: usize| {
         fs::read_to_string(path).ok()?.split_whitespace().nth(at)?.parse::<u64>().ok()
     };
+    // The file begins with `MemTotal:` and a number of KiB.
     let machine = number("/proc/meminfo", 1)? * 1024;
     Some(number("/sys/fs/cgroup/memory.max", 0).map_or(machine, |limit| limit.min(machine)))
 }
 
-/// An interface's MTU. Only Linux reports it here.
+/// Returns an interface's MTU. `None` outside Linux.
 pub(crate) fn mtu(interface: &str) -> Option<u32> {
     let path = Path::new("/sys/class/net").join(interface).join("mtu");
     fs::read_to_string(path).ok()?.trim().parse().ok()
@@ -119,7 +124,8 @@ pub(crate) fn mtu(interface: &str) -> Option<u32> {
 /// Requests UDP socket buffers of `bytes`, and returns the smaller of the granted send and receive sizes.
 pub(crate) fn granted_buffer_bytes(bytes: usize) -> io::Result<usize> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
-    // Linux lowers a size that is too large. Others refuse it, and keep their default.
+    // Ignore errors, and read back what was granted. Linux lowers a size that is too large, while other systems refuse
+    // it and keep their default.
     let _ = (socket.set_recv_buffer_size(bytes), socket.set_send_buffer_size(bytes));
     let granted = socket.recv_buffer_size()?.min(socket.send_buffer_size()?);
     // Linux reports twice the size, for its own bookkeeping.
@@ -145,8 +151,8 @@ pub(crate) fn is_at_end(stream: &mio::net::TcpStream) -> bool {
     }
 }
 
-/// Whether a file manager or a file system creates this name automatically. The names of all systems count, because
-/// drives are shared between them.
+/// Whether a name is *clutter*: one that a file manager or a file system creates automatically. The names of all
+/// systems count, because drives are shared between them.
 pub(crate) fn is_clutter(name: &str) -> bool {
     const NAMES: &[&str] = &[
         "lost+found",
@@ -172,7 +178,8 @@ pub(crate) fn is_clutter(name: &str) -> bool {
         || NAMES.iter().any(|it| it.eq_ignore_ascii_case(name))
 }
 
-/// Lists a directory's files if it is absent, empty, or has only [clutter](is_clutter). Otherwise returns `None`.
+/// If a directory is absent, empty, or has only files that are [clutter](is_clutter), returns those files. Otherwise
+/// returns `None`.
 pub(crate) fn only_clutter(directory: &Path) -> io::Result<Option<Vec<PathBuf>>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Some(Vec::new())),
@@ -190,7 +197,7 @@ pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     match sync_directory(parent.unwrap_or(Path::new("."))) {
-        // A write-only directory cannot be opened, and some network file systems cannot sync one.
+        // Ignore these errors: a write-only directory cannot be opened, and some network file systems cannot sync one.
         Err(error) if matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported) => {
             Ok(())
         }

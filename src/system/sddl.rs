@@ -1,4 +1,6 @@
-//! Reads Windows access control lists in their text form, SDDL.
+//! Reads Windows access control lists in their text form, SDDL, to check that a secret file is private.
+//!
+//! For example, `D:P(A;;FA;;;SY)` is a list with one entry, which allows (`A`) full access (`FA`) to the system (`SY`).
 //!
 //! Source: Microsoft's "Security Descriptor String Format" and "ACE Strings".
 
@@ -7,13 +9,14 @@ const OWNER: [&str; 2] = ["OW", "CO"];
 
 /// Whether `list` grants access to nobody but the owner and those to whom `allowed` grants it.
 pub(super) fn is_within(list: &str, allowed: &str) -> bool {
-    // Without a list, everybody has access.
+    // A file without a list is open to everybody, so it fails the check.
     let is_list = list.starts_with("D:") && !list.contains("NO_ACCESS_CONTROL");
     is_list
         && grantees(list).all(|it| OWNER.contains(&it) || grantees(allowed).any(|own| own == it))
 }
 
-/// The accounts of the entries that allow something. An entry is `(type;flags;rights;;;account)`.
+/// Returns the accounts to which a list allows anything. An entry is `(type;flags;rights;;;account)`, and the types
+/// that allow end in `A`.
 fn grantees(list: &str) -> impl Iterator<Item = &str> {
     list.split(['(', ')']).filter_map(|entry| match entry.split(';').collect::<Vec<_>>()[..] {
         [kind, _, _, _, _, account, ..] if kind.ends_with('A') => Some(account),

@@ -65,7 +65,7 @@ pub(crate) fn notify_started(socket: &OsStr) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(b"READY=1\n", &address).map(drop)
 }
 
-/// Opens a file that only this account can access, if it has to be created.
+/// Opens a file. If it has to be created, only this account can access it.
 pub(crate) fn open_private(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     options.mode(0o600).open(path)
 }
@@ -85,24 +85,26 @@ pub(crate) fn open_any(path: &Path) -> io::Result<File> {
     File::open(path)
 }
 
-/// The permission bits of a file, if other accounts have access to it.
+/// Returns the permission bits of a file if other accounts have any access to it, and otherwise `None`.
 pub(crate) fn exposed_mode(file: &File) -> io::Result<Option<u32>> {
     Ok(Some(file.metadata()?.permissions().mode() & 0o777).filter(|mode| mode & 0o077 != 0))
 }
 
-/// If this process is root and would lock another account out by writing beside `file`, returns the affected directory
-/// and that account.
+/// Detects that this process is root and would lock another account out, by creating root's files in the directory of
+/// `file`. Returns the affected directory and that account's name.
 ///
-/// The account is the owner of `file`, or else a service account that owns the directory in which it would be created.
+/// The account is the owner of `file`. If `file` does not exist, it is the owner of the nearest existing ancestor, but
+/// only if that is a service account.
 pub(crate) fn locked_out_owner(file: &Path) -> Option<(PathBuf, String)> {
     let file = std::path::absolute(file).ok().filter(|_| geteuid().is_root())?;
     let (path, found) = file.ancestors().find_map(|it| Some((it, it.metadata().ok()?)))?;
     let human_uids = if cfg!(target_os = "macos") { 501..60_000 } else { 1000..60_000 };
+    // A service's directory belongs to no human's account, and is not writable by everybody.
     let is_service = !human_uids.contains(&found.uid()) && found.mode() & 0o002 == 0;
     if found.uid() == 0 || (path != file && !is_service) {
         return None;
     }
-    // Some file systems give every file the same owner.
+    // Some file systems give every file the same owner, so that root locks nobody out. Create a file to find out.
     let directory = if path == file { path.parent()? } else { path };
     let probe = directory.join(format!(".quorumor-owner-{}", std::process::id()));
     let created = create_secret(&probe).ok()?.metadata();
@@ -110,14 +112,15 @@ pub(crate) fn locked_out_owner(file: &Path) -> Option<(PathBuf, String)> {
     (created.ok()?.uid() != found.uid()).then(|| (directory.to_owned(), account_name(found.uid())))
 }
 
-/// Returns an account's name in the form that `sudo -u` accepts.
+/// Returns an account's name, or `#UID` if it has none, in the form that `sudo -u` accepts.
 fn account_name(id: u32) -> String {
     let (accounts, id) = (fs::read_to_string("/etc/passwd").unwrap_or_default(), id.to_string());
     let line = accounts.lines().find(|line| line.split(':').nth(2) == Some(&id));
     line.and_then(|it| it.split(':').next()).map_or_else(|| format!("#{id}"), str::to_owned)
 }
 
-/// Where programs keep this account's state. `None` if that place is another account's, as it can be under sudo.
+/// Returns the directory in which programs keep this account's state. `None` if it belongs to another account, as it
+/// can under sudo.
 pub(crate) fn state_directory() -> Option<PathBuf> {
     let named = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
     let path = named("XDG_STATE_HOME").or_else(|| Some(named("HOME")?.join(".local/state")))?;
@@ -152,25 +155,26 @@ fn fall_back_to_fsync(file: &File, error: io::Error) -> io::Result<()> {
     }
 }
 
-/// Binds a socket that shares the port of `group`, and receives only what arrives for it on one interface.
-/// The caller joins the group there.
+/// Binds a socket to the port of the multicast `group`, which it shares with other sockets. The socket receives only
+/// the group's packets that arrive on one interface, once the caller has joined the group there.
 pub(crate) fn bind_to_group(socket: &Socket, group: SocketAddr, interface: u32) -> io::Result<()> {
     socket.set_reuse_port(true)?;
-    // Other systems deliver a packet only to the sockets that have joined on its interface.
+    // By default Linux also delivers the packets of groups that only other sockets have joined, so turn that off. Other
+    // systems deliver a packet only to the sockets that have joined on its interface.
     #[cfg(target_os = "linux")]
     match group {
         SocketAddr::V4(_) => socket.set_multicast_all_v4(false)?,
         SocketAddr::V6(_) => socket.set_multicast_all_v6(false)?,
     }
-    // Otherwise Linux treats the sockets of all interfaces as one SO_REUSEPORT group, and may pick the wrong one.
-    // Older kernels require a privilege.
+    // Bind to the interface too. Otherwise Linux treats the sockets of all interfaces as one SO_REUSEPORT group, and
+    // may pick the wrong one. Older kernels require a privilege for this, so a failure is only logged.
     if cfg!(target_os = "linux")
         && group.is_ipv4()
         && let Err(error) = socket.bind_device_by_index_v4(std::num::NonZeroU32::new(interface))
     {
         log::debug!("cannot bind the mDNS socket to interface {interface}: {error}");
     }
-    // macOS cannot send from a socket that is bound to a group.
+    // macOS cannot send from a socket that is bound to a group, so there it is bound to all addresses.
     let address = match group {
         _ if cfg!(target_os = "linux") => group,
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, group.port()).into(),
@@ -179,10 +183,12 @@ pub(crate) fn bind_to_group(socket: &Socket, group: SocketAddr, interface: u32) 
     socket.bind(&address.into())
 }
 
-/// Sends a datagram from the address `source` of a socket that is bound to all addresses. On any other socket, macOS
-/// would also undo the binding. `None` on systems where quinn-udp always sets the source.
+/// Sends a datagram with the source address `source`. The socket must be bound to all addresses: on any other socket,
+/// macOS would also undo the binding. The result is always `Some`; the Windows version returns `None` to leave sending
+/// to quinn-udp.
 ///
-/// xnu takes the source only from `IP_PKTINFO` (`udp_check_pktinfo` in `bsd/netinet/udp_usrreq.c`).
+/// The control message is built by hand, because the macOS kernel takes the source only from `IP_PKTINFO`
+/// (`udp_check_pktinfo` in xnu's `bsd/netinet/udp_usrreq.c`).
 pub(crate) fn send_from(
     socket: &Socket,
     source: Ipv4Addr,
@@ -190,13 +196,14 @@ pub(crate) fn send_from(
     bytes: &[u8],
 ) -> Option<io::Result<usize>> {
     const LENGTH: usize = size_of::<cmsghdr>() + size_of::<in_pktinfo>();
+    // The fields of `cmsghdr` are the length, the level and the type. On macOS the length has 32 bits.
     let length: &[u8] = if cfg!(target_os = "macos") {
         &(LENGTH as u32).to_ne_bytes()
     } else {
         &LENGTH.to_ne_bytes()
     };
     let header = [length, &IPPROTO_IP.to_ne_bytes(), &IP_PKTINFO.to_ne_bytes()];
-    // The fields of `in_pktinfo`: any interface, the source, and one for received packets.
+    // The fields of `in_pktinfo`: the interface (0 for any), the source, and an address that only received packets use.
     let fields = [[0; 4], source.octets(), [0; 4]];
     let control =
         Vec::from_iter(header.into_iter().flatten().chain(fields.as_flattened()).copied());
@@ -209,6 +216,7 @@ pub(crate) fn usage() -> Option<Usage> {
     let used = getrusage(UsageWho::RUSAGE_SELF).ok()?;
     let time = |time: TimeVal| Duration::from_micros(time.num_microseconds().unsigned_abs());
     let resident_bytes = memory_stats::memory_stats()?.physical_mem as u64;
+    // `max_rss` is in bytes on macOS, and in KiB on Linux.
     let unit_bytes = if cfg!(target_os = "macos") { 1 } else { 1024 };
     Some(Usage {
         resident_bytes,
@@ -223,7 +231,7 @@ pub(crate) fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Asks for timers with a resolution of 1 ms, which these systems have by default.
+/// Does nothing: Linux and macOS have timers with a resolution of 1 ms by default.
 pub(crate) fn use_fine_timers() {}
 
 /// Whether the terminal window closes when this process ends, as after a double click on Windows.
@@ -234,7 +242,7 @@ pub(crate) fn owns_console() -> bool {
 /// Raises the soft limit on open files as far as the system allows.
 pub(crate) fn raise_open_files_max() {
     let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else { return };
-    // macOS reports no hard limit, but may refuse more than 10,240.
+    // Try 1,048,576 first, and then 10,240. macOS reports no hard limit, but may refuse more than the latter.
     for wanted in [1 << 20, 10_240].map(|most| maximum.unwrap_or(most).min(most)) {
         if wanted <= current
             || setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).is_ok()
@@ -246,7 +254,8 @@ pub(crate) fn raise_open_files_max() {
 
 /// Processes that are killed, with their descendants, when this is dropped or this process ends in any way.
 ///
-/// The group's leader is a shell that waits for the end of its input.
+/// The group's leader is a shell that waits for the end of its input, and then kills the whole group. The input is a
+/// pipe from this process, so it ends even if this process is killed.
 pub(crate) struct ProcessGroup(Child);
 
 impl ProcessGroup {
@@ -254,7 +263,7 @@ impl ProcessGroup {
         Self::with_folder(Path::new(""))
     }
 
-    /// Also removes a temporary folder at the end.
+    /// Like `new`, but the leader also removes a temporary folder before it kills the group.
     pub(crate) fn with_folder(folder: &Path) -> io::Result<Self> {
         // The removal is tried twice, because a process may add a file during the first attempt.
         let script = r#"trap '' HUP INT TERM TTIN TTOU; read -r line
@@ -286,7 +295,8 @@ impl ProcessGroup {
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // This closes the leader's input first, and fails only if the leader is gone.
+        // `wait` closes the leader's input first, which makes the leader kill the group. It fails only if the leader is
+        // gone.
         let _ = self.0.wait();
     }
 }

@@ -29,12 +29,12 @@ use super::sddl;
 /// Whether mio reports a socket as readable again only after a read has returned `WouldBlock`.
 pub(crate) const READS_UNTIL_BLOCKED: bool = true;
 
-/// Returns false: Windows reports a pipe without a reader only at the next write.
+/// Returns false, for "cannot tell": Windows reports that standard output has lost its reader only at the next write.
 pub(crate) fn await_closed_output() -> bool {
     false
 }
 
-/// Returns `None`: here quinn-udp sets a datagram's source.
+/// Sends nothing and returns `None`, because on Windows quinn-udp sets a datagram's source address correctly.
 pub(crate) fn send_from(
     _socket: &Socket,
     _source: Ipv4Addr,
@@ -57,13 +57,14 @@ pub(crate) enum Signal {
     Int,
     /// The console closes, and the process has 5 s left.
     Term,
-    /// Never sent.
+    /// Never sent on Windows.
     Hup,
 }
 
-/// The console events, for one listener at a time.
+/// A stream of console events, with the interface of `async_signal::Signals` on Unix.
 #[derive(Debug)]
 pub(crate) struct Signals {
+    /// Whether `Signal::Int` was requested. Such a stream yields all console events, and any other stream yields none.
     is_listening: bool,
     /// The index of the next event. As on Unix, each listener gets every signal since its creation.
     next: usize,
@@ -105,7 +106,7 @@ fn events() -> MutexGuard<'static, (Vec<Signal>, Vec<Waker>)> {
 fn on_console_event(event: u32) {
     let signal = match event {
         CTRL_C_EVENT | CTRL_BREAK_EVENT => Signal::Int,
-        // Only services get this event, and they get it when any user logs off.
+        // Ignore this event. Only services get it, and they get it when any user logs off.
         CTRL_LOGOFF_EVENT => return,
         _ => Signal::Term,
     };
@@ -115,12 +116,12 @@ fn on_console_event(event: u32) {
     drop(events);
     wakers.into_iter().for_each(Waker::wake);
     if signal == Signal::Term {
-        // Windows ends the process as soon as this returns.
+        // Windows ends the process as soon as this handler returns, so block to give the node time to shut down.
         thread::sleep(Duration::MAX);
     }
 }
 
-/// None: the node does not run as a Windows service.
+/// Returns `None`, because the node does not run as a Windows service.
 #[cfg(feature = "cli")]
 pub(crate) fn service_manager() -> Option<std::ffi::OsString> {
     None
@@ -154,15 +155,16 @@ pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path).map(|()| restrict_if_possible(path))
 }
 
-/// Restricts a path to this account, or logs a warning. FAT has no access control lists, just as it has no modes under
-/// Unix. Reading a secret from it fails with that reason.
+/// Restricts a path to this account, or logs a warning. That fails on FAT, which has no access control lists, just as
+/// it has no modes under Unix. Reading a secret from such a file system fails later, with that reason.
 fn restrict_if_possible(path: &Path) {
     if let Err(error) = private_list().and_then(|list| calls::set_access_list(path, &list)) {
         log::warn!("cannot close {} to other accounts: {error}", path.display());
     }
 }
 
-/// Full access for this account, the system and administrators, and nothing inherited.
+/// Returns an access control list in its text form (SDDL): full access for this account, the system and administrators,
+/// and nothing inherited from the parent.
 fn private_list() -> io::Result<String> {
     Ok(format!("D:P(A;OICI;FA;;;{})(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)", calls::account()?))
 }
@@ -172,13 +174,13 @@ pub(crate) fn open_any(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)
 }
 
-/// Mode 666 if other accounts have access to a file.
+/// Returns the Unix mode 666 as a stand-in if other accounts have access to a file, and otherwise `None`.
 pub(crate) fn exposed_mode(file: &File) -> io::Result<Option<u32>> {
     let allowed = calls::canonical_access_list(&private_list()?)?;
     Ok((!sddl::is_within(&calls::access_list(file)?, &allowed)).then_some(0o666))
 }
 
-/// An elevated program runs under the same account, so it locks nobody out.
+/// Returns `None`. Unlike root on Unix, an elevated program runs under the same account, so its files lock nobody out.
 pub(crate) fn locked_out_owner(_file: &Path) -> Option<(PathBuf, String)> {
     None
 }
@@ -188,15 +190,17 @@ pub(crate) fn state_directory() -> Option<PathBuf> {
     std::env::var_os("LOCALAPPDATA").map(PathBuf::from).filter(|it| it.is_absolute())
 }
 
-/// Renames a file or directory, replacing any file of that name.
+/// Renames a file or directory, replacing any file of that name. Retries for up to 1 s while another program has the
+/// file open.
 pub(crate) fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
     let mut pauses = RENAME_PAUSES_MS.into_iter().map(Duration::from_millis);
     while let Err(error) = fs::rename(&from, &to) {
         let is_busy = has_code(&error, &[ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION]);
+        // Fail with this error unless the file is busy and a pause is left.
         thread::sleep(pauses.next().filter(|_| is_busy).ok_or(error)?);
     }
-    // Flushing a file is the documented way to store its metadata. If the target cannot be opened, it is a directory,
-    // or a file from `create_secret` that its holder flushes.
+    // Flush the target, which is the documented way to store a file's metadata. Skip that if the target cannot be
+    // opened: it is then a directory, or a file from `create_secret` that its holder flushes.
     OpenOptions::new().write(true).open(to).map_or(Ok(()), |file| file.sync_all())
 }
 
@@ -233,8 +237,9 @@ fn has_code(error: &io::Error, codes: &[u32]) -> bool {
     error.raw_os_error().is_some_and(|code| codes.contains(&code.cast_unsigned()))
 }
 
-/// Binds a socket that shares the port of `group`. Windows binds only to local addresses, and delivers a packet
-/// to the sockets that have joined the group on its interface. The caller joins it there.
+/// Binds a socket to the port of the multicast `group`, on all addresses, because Windows binds only to local
+/// addresses. Windows delivers a packet to the sockets that have joined the group on its interface, which is left to
+/// the caller.
 pub(crate) fn bind_to_group(socket: &Socket, group: SocketAddr, _interface: u32) -> io::Result<()> {
     let any: IpAddr = match group {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -248,9 +253,11 @@ pub(crate) fn open_files_max() -> Option<u64> {
     None
 }
 
+/// Does nothing, as there is no limit to raise.
 pub(crate) fn raise_open_files_max() {}
 
-/// The standard library has no stable file id here, so a file counts as the same while its path exists.
+/// Returns 0 for every file. The standard library has no stable file id on Windows, so a file counts as the same while
+/// its path exists.
 pub(crate) fn file_id(_file: &std::fs::Metadata) -> u64 {
     0
 }
@@ -278,6 +285,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");
         drop(create_secret(&path).unwrap());
+        // Add an entry that lets everybody (WD) read the file (FR).
         calls::set_access_list(&path, &(private_list().unwrap() + "(A;;FR;;;WD)")).unwrap();
         assert_eq!(exposed_mode(&File::open(&path).unwrap()).unwrap(), Some(0o666));
     }

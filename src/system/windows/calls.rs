@@ -1,4 +1,6 @@
 //! Safe wrappers of the Windows functions that no maintained crate offers. The crate's only `unsafe` code.
+//!
+//! Access control lists are passed in their text form, SDDL, which `system/sddl.rs` reads.
 
 #![allow(unsafe_code, reason = "foreign functions")]
 
@@ -42,7 +44,7 @@ use windows_sys::core::BOOL;
 
 use crate::system::Usage;
 
-/// Memory that Windows has allocated for a result.
+/// Memory that Windows has allocated for a result. It is freed on drop.
 struct Local<T>(*mut T);
 
 impl<T> Drop for Local<T> {
@@ -52,15 +54,18 @@ impl<T> Drop for Local<T> {
     }
 }
 
+/// Converts the `BOOL` that a Windows function returns to a result. 0 means failure, with the cause in the last error.
 fn check(result: BOOL) -> io::Result<()> {
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
+/// Encodes text as UTF-16 with a terminating NUL.
 fn wide(text: &OsStr) -> Vec<u16> {
     text.encode_wide().chain([0]).collect()
 }
 
-/// Processes that are killed, with their descendants, when this is dropped or this process ends in any way.
+/// Processes that are killed, with their descendants, when this is dropped or this process ends in any way. It is a job
+/// object, which Windows terminates when its handle is closed.
 pub(crate) struct ProcessGroup(OwnedHandle);
 
 impl ProcessGroup {
@@ -77,7 +82,7 @@ impl ProcessGroup {
         Ok(Self(job))
     }
 
-    /// A job object removes no files, so the folder is left to its owner.
+    /// Like `new`. Unlike on Unix, the caller has to remove the folder, because a job object removes no files.
     pub(crate) fn with_folder(_folder: &std::path::Path) -> io::Result<Self> {
         Self::new()
     }
@@ -106,6 +111,8 @@ impl ProcessGroup {
     }
 }
 
+/// Takes ownership of a handle that a Windows function has returned, or fails with the last error if it is null.
+///
 /// # Safety
 /// `handle` must be null, or open and without another owner.
 unsafe fn owned(handle: *mut c_void) -> io::Result<OwnedHandle> {
@@ -114,7 +121,7 @@ unsafe fn owned(handle: *mut c_void) -> io::Result<OwnedHandle> {
     Ok(unsafe { OwnedHandle::from_raw_handle(handle) })
 }
 
-/// Takes the text that `call` returns.
+/// Passes `call` a place for a string pointer, and returns a copy of the string that it stores there.
 ///
 /// # Safety
 /// If it succeeds, `call` must have stored a NUL-terminated string from `LocalAlloc`.
@@ -135,6 +142,7 @@ fn descriptor_of(list: &str) -> io::Result<Local<c_void>> {
     Ok(descriptor)
 }
 
+/// Returns a security descriptor's access control list in SDDL.
 fn list_of(descriptor: &Local<c_void>) -> io::Result<String> {
     let print = ConvertSecurityDescriptorToStringSecurityDescriptorW;
     let part = DACL_SECURITY_INFORMATION;
@@ -205,7 +213,8 @@ pub(crate) fn owns_console() -> bool {
 /// Asks for timers with a resolution of 1 ms instead of 15.6 ms, until the process ends.
 pub(crate) fn use_fine_timers() {
     static ASKED: Once = Once::new();
-    // Windows 11 would ignore the request while the window is hidden. Earlier versions refuse this setting.
+    // Opt out of power throttling of timers, or Windows 11 would ignore the request while the window is hidden. Earlier
+    // versions refuse this setting, which does no harm.
     let honoured = PROCESS_POWER_THROTTLING_STATE {
         Version: PROCESS_POWER_THROTTLING_CURRENT_VERSION,
         ControlMask: PROCESS_POWER_THROTTLING_IGNORE_TIMER_RESOLUTION,
@@ -235,6 +244,7 @@ pub(crate) fn usage() -> Option<Usage> {
         ))
         .ok()?;
     }
+    // A `FILETIME` counts units of 100 ns, in two halves of 32 bits.
     let time = |it: FILETIME| {
         Duration::from_nanos(
             100 * (u64::from(it.dwHighDateTime) << 32 | u64::from(it.dwLowDateTime)),
