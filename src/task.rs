@@ -1,4 +1,5 @@
-//! async-std's tasks, with their futures boxed, so that the executor is compiled once per result type.
+//! Re-exports async-std's tasks. The spawn functions box their argument, so that the executor's code is compiled once
+//! per result type instead of once per future.
 
 use std::pin::Pin;
 
