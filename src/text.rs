@@ -1,4 +1,5 @@
-//! Text that users supply: bounded file reads, encodings, `~` in paths, addresses, and names and counts in output.
+//! Helpers for text from and for users: bounded file reads, encodings, `~` in paths, parsing addresses, and formatting
+//! names, keys and counts for output.
 
 use std::fmt;
 use std::fs::File;
@@ -41,7 +42,8 @@ pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
     Err(io::Error::new(ErrorKind::InvalidData, format!("{problem}; save it as UTF-8")))
 }
 
-/// Like [`decode`], but falls back to Latin-1. For files in which a wrong guess can only affect prose.
+/// Like [`decode`], but falls back to Latin-1. Use it only for files in which a wrong guess of the encoding can affect
+/// nothing but comments and descriptions.
 pub(crate) fn decode_or_latin1(bytes: &[u8]) -> io::Result<String> {
     match decode(bytes) {
         Err(_) if !bytes.contains(&0) => Ok(bytes.iter().copied().map(char::from).collect()),
@@ -49,7 +51,8 @@ pub(crate) fn decode_or_latin1(bytes: &[u8]) -> io::Result<String> {
     }
 }
 
-/// Expands a leading `~`, unless the literal path exists: 0.1.0 created such data directories.
+/// Expands a leading `~` to the home directory, unless the literal path exists. Release 0.1.0 did not expand it, and so
+/// created data directories under a folder named `~`.
 pub(crate) fn expand_home(path: PathBuf) -> PathBuf {
     match (path.strip_prefix("~"), std::env::home_dir()) {
         (Ok(rest), Some(home)) if !path.exists() => home.join(rest),
@@ -70,15 +73,17 @@ pub(crate) fn printable(text: &str) -> String {
     shown
 }
 
-/// The bytes as text, with invalid UTF-8 as `\xNN`.
+/// Returns the bytes as text, with each byte of invalid UTF-8 written as `\xNN`.
 pub(crate) fn lossless(bytes: &[u8]) -> String {
     bytes.utf8_chunks().map(|it| format!("{}{}", it.valid(), it.invalid().escape_ascii())).collect()
 }
 
-/// Up to `bytes_max` bytes of a key or value in quotes, escaped for a terminal.
+/// Returns the first `bytes_max` bytes of a key or value in quotes, escaped for a terminal. Appends `...` if there are
+/// more.
 pub(crate) fn quoted_start(bytes: &[u8], bytes_max: usize) -> String {
     let start = bytes.get(..bytes_max).unwrap_or(bytes);
     let escaped = start.utf8_chunks().map(|chunk| {
+        // `Debug` escapes the text and quotes it. The next line removes those quotes.
         let text = format!("{:?}", chunk.valid());
         format!("{}{}", &text[1..text.len() - 1], chunk.invalid().escape_ascii())
     });
@@ -123,7 +128,7 @@ pub(crate) fn port_only(text: &str) -> Result<Option<u16>, String> {
     is_number.then(|| port(digits)).transpose()
 }
 
-/// Splits `HOST:PORT`, `HOST` or `PORT`. The default host is the loopback address.
+/// Splits `HOST:PORT`, `HOST` or `PORT` into host and port. The default host is the loopback address.
 pub(crate) fn host_and_port(text: &str, default: u16) -> Result<(String, u16), String> {
     let text = text.trim();
     if let Some(port) = port_only(text)? {
@@ -164,12 +169,12 @@ pub(crate) fn short_id(id: impl fmt::Display) -> String {
     format!("{:.8}", id.to_string())
 }
 
-/// A name with the start of an id.
+/// Returns `NAME-ID`, with the short form of the id.
 pub(crate) fn with_id(name: &str, id: impl fmt::Display) -> String {
     format!("{name}-{}", short_id(id))
 }
 
-/// Appends the start of its id to each name that several peers have.
+/// Makes peers' names unique: if several peers have the same name, appends each one's short id to it.
 pub(crate) fn distinguish<'a, I: fmt::Display>(peers: impl Iterator<Item = (I, &'a mut String)>) {
     let peers: Vec<_> = peers.collect();
     let names: Vec<_> = peers.iter().map(|(_, name)| String::clone(name)).collect();
