@@ -62,18 +62,18 @@ impl<'de> Reader<'de> {
     }
 
     /// Consumes the next byte if it is `marker`, and returns whether it was.
-    fn skip(&mut self, marker: Marker) -> bool {
+    fn consume_if(&mut self, marker: Marker) -> bool {
         self.rest.strip_prefix(&[marker.to_u8()]).map(|rest| self.rest = rest).is_some()
     }
 
     #[inline(never)]
-    fn unsigned(&mut self) -> Result<u64> {
+    fn read_unsigned(&mut self) -> Result<u64> {
         parse::read_int(&mut self.rest).map_err(fail)
     }
 
     /// Reads a string or a byte string.
     #[inline(never)]
-    fn bytes(&mut self) -> Result<&'de [u8]> {
+    fn read_bytes(&mut self) -> Result<&'de [u8]> {
         let length = match self.peek()? {
             Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => parse::read_bin_len(&mut self.rest),
             _ => parse::read_str_len(&mut self.rest),
@@ -82,19 +82,19 @@ impl<'de> Reader<'de> {
     }
 
     /// Reads the bytes of a 128-bit integer, which `rmp_serde` writes as a byte string.
-    fn int128_bytes(&mut self) -> Result<[u8; 16]> {
-        self.bytes()?.try_into().map_err(|_| fail(Cause::OutOfRange))
+    fn read_int128_bytes(&mut self) -> Result<[u8; 16]> {
+        self.read_bytes()?.try_into().map_err(|_| fail(Cause::OutOfRange))
     }
 
     #[inline(never)]
-    fn array(&mut self) -> Result<Items<'_, 'de>> {
+    fn enter_array(&mut self) -> Result<Items<'_, 'de>> {
         let length = parse::read_array_len(&mut self.rest).map_err(fail)?;
-        self.open(length)
+        self.enter(length)
     }
 
     /// Enters an array or map of `length` items, after checking the depth limit. Each item takes at least a byte, so a
     /// `length` beyond the remaining input is refused before a visitor allocates for it.
-    fn open(&mut self, length: u32) -> Result<Items<'_, 'de>> {
+    fn enter(&mut self, length: u32) -> Result<Items<'_, 'de>> {
         if self.depth_left <= 1 {
             return Err(fail(Cause::DepthLimitExceeded));
         } else if length as usize > self.rest.len() {
@@ -107,7 +107,7 @@ impl<'de> Reader<'de> {
 
 impl Items<'_, '_> {
     /// Leaves the array or map. Fails if the visitor has not read all of its items.
-    fn close(self) -> Result<()> {
+    fn leave(self) -> Result<()> {
         self.reader.depth_left += 1;
         if self.left == 0 { Ok(()) } else { Err(de::Error::custom("too many elements")) }
     }
@@ -154,7 +154,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
                 self.deserialize_str(visitor)
             }
             Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => {
-                visitor.visit_borrowed_bytes(self.bytes()?)
+                visitor.visit_borrowed_bytes(self.read_bytes()?)
             }
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
                 self.deserialize_seq(visitor)
@@ -165,27 +165,27 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_u64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_u64(self.unsigned()?)
+        visitor.visit_u64(self.read_unsigned()?)
     }
 
     fn deserialize_u128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_u128(u128::from_be_bytes(self.int128_bytes()?))
+        visitor.visit_u128(u128::from_be_bytes(self.read_int128_bytes()?))
     }
 
     fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_i128(i128::from_be_bytes(self.int128_bytes()?))
+        visitor.visit_i128(i128::from_be_bytes(self.read_int128_bytes()?))
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        visitor.visit_borrowed_str(str::from_utf8(self.bytes()?).map_err(fail)?)
+        visitor.visit_borrowed_str(str::from_utf8(self.read_bytes()?).map_err(fail)?)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        if self.skip(Marker::Null) { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.consume_if(Marker::Null) { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value> {
-        self.array()?.close()?;
+        self.enter_array()?.leave()?;
         visitor.visit_unit()
     }
 
@@ -194,17 +194,17 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        let mut items = self.array()?;
+        let mut items = self.enter_array()?;
         let value = visitor.visit_seq(&mut items)?;
-        items.close()?;
+        items.leave()?;
         Ok(value)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         let length = parse::read_map_len(&mut self.rest).map_err(fail)?;
-        let mut items = self.open(length)?;
+        let mut items = self.enter(length)?;
         let value = visitor.visit_map(&mut items)?;
-        items.close()?;
+        items.leave()?;
         Ok(value)
     }
 
@@ -214,8 +214,9 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         _: &[&str],
         visitor: V,
     ) -> Result<V::Value> {
-        let has_content = self.skip(Marker::FixMap(1));
-        visitor.visit_enum(Variant { name: self.bytes()?, content: has_content.then_some(self) })
+        let has_content = self.consume_if(Marker::FixMap(1));
+        visitor
+            .visit_enum(Variant { name: self.read_bytes()?, content: has_content.then_some(self) })
     }
 }
 
@@ -266,7 +267,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
 
     #[inline(never)]
     fn unit_variant(self) -> Result<()> {
-        self.content.map_or(Ok(()), |it| parse::read_nil(&mut it.rest).map_err(fail))
+        self.content.map_or(Ok(()), |reader| parse::read_nil(&mut reader.rest).map_err(fail))
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value> {

@@ -29,7 +29,7 @@ enum Shape {
     Others(Others),
     Address(SocketAddr, Id, UnitStruct),
     Bytes(#[serde(with = "serde_bytes")] Vec<u8>),
-    Grown {
+    WithOptionalField {
         list: Vec<Shape>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         added: Option<u32>,
@@ -43,8 +43,8 @@ fn shapes() -> impl Strategy<Value = Shape> {
         any::<Numbers>().prop_map(Shape::Numbers),
         (-9e9_f32..9e9, -9e99..9e99).prop_map(|(a, b)| Shape::Floats(a, b)),
         any::<Others>().prop_map(Shape::Others),
-        any::<(([u8; 4], u16), u128)>().prop_map(|(at, id)| Shape::Address(
-            at.into(),
+        any::<(([u8; 4], u16), u128)>().prop_map(|(address, id)| Shape::Address(
+            address.into(),
             Id(id),
             UnitStruct
         )),
@@ -53,7 +53,7 @@ fn shapes() -> impl Strategy<Value = Shape> {
     leaves.prop_recursive(3, 40, 20, |inner| {
         prop_oneof![
             (vec(inner.clone(), 0..20), any::<Option<u32>>())
-                .prop_map(|(list, added)| Shape::Grown { list, added }),
+                .prop_map(|(list, added)| Shape::WithOptionalField { list, added }),
             btree_map(any::<u16>(), proptest::option::of(inner), 0..20).prop_map(Shape::Map),
         ]
     })
@@ -74,9 +74,9 @@ proptest! {
     }
 
     #[test]
-    fn corrupted_input_decodes_as_in_rmp_serde(shape in shapes(), at: prop::sample::Index, byte: u8) {
+    fn corrupted_input_decodes_as_in_rmp_serde(shape in shapes(), position: prop::sample::Index, byte: u8) {
         let mut bytes = encode(&shape);
-        *at.get_mut(&mut bytes) = byte;
+        *position.get_mut(&mut bytes) = byte;
         if let (Ok(ours), Ok(theirs)) = (decode::<Shape>(&bytes), rmp_serde::from_slice::<Shape>(&bytes)) {
             prop_assert_eq!(encode(&ours), encode(&theirs));
         }
