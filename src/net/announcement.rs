@@ -28,7 +28,7 @@ const ANNOUNCEMENT_POLL: Duration = Duration::from_micros(100);
 /// The fault delays that the two ends of one link have announced.
 #[derive(Default)]
 pub(super) struct AnnouncedDelays {
-    added: Mutex<FaultDelays>,
+    delays: Mutex<FaultDelays>,
 }
 
 /// The delays that faults at each end add to the round trip, each with the time of its last announcement.
@@ -41,15 +41,16 @@ struct FaultDelays {
 impl AnnouncedDelays {
     /// Returns the total delay that faults at both ends add to the round trip.
     pub(super) fn delay(&self, now: Instant) -> Duration {
-        let FaultDelays { local, by_peer } = *self.added.lock();
-        let by_peer = by_peer.filter(|(_, at)| now < *at + ANNOUNCEMENT_LIFETIME);
+        let FaultDelays { local, by_peer } = *self.delays.lock();
+        let by_peer =
+            by_peer.filter(|(_, announced_at)| now < *announced_at + ANNOUNCEMENT_LIFETIME);
         local.into_iter().chain(by_peer).map(|(delay, _)| delay).sum()
     }
 
     /// Handles a one-byte datagram, which may be an announcement.
     pub(super) fn receive(&self, now: Instant, byte: u8) {
         if let Some(units) = byte.checked_sub(ANNOUNCEMENT_FLAG) {
-            self.added.lock().by_peer = Some((ANNOUNCEMENT_UNIT * u32::from(units), now));
+            self.delays.lock().by_peer = Some((ANNOUNCEMENT_UNIT * u32::from(units), now));
         }
     }
 
@@ -57,11 +58,11 @@ impl AnnouncedDelays {
     /// sent, so that the fault does not delay it. Must not be called on the QUIC thread.
     pub(super) fn announce_change(&self, connection: &Connection, delay: Duration) {
         let deadline = Instant::now() + ANNOUNCEMENT_WAIT_MAX;
-        let sent = || connection.stats().frame_tx.datagram;
+        let datagrams_sent = || connection.stats().frame_tx.datagram;
         for _ in 0..ANNOUNCEMENT_COPIES {
-            let before = sent();
+            let sent_before = datagrams_sent();
             self.announce(connection, delay);
-            while sent() == before && Instant::now() < deadline {
+            while datagrams_sent() == sent_before && Instant::now() < deadline {
                 std::thread::sleep(ANNOUNCEMENT_POLL);
             }
         }
@@ -70,9 +71,9 @@ impl AnnouncedDelays {
     /// Repeats the announcement of `delay`, the delay in effect, or makes the first one on a new link. The link calls
     /// this once per `ANNOUNCEMENT_INTERVAL`.
     pub(super) fn announce_again(&self, connection: &Connection, delay: Duration) {
-        let is_due = match self.added.lock().local {
+        let is_due = match self.delays.lock().local {
             // Half an interval is enough, so that a call that comes slightly early is not skipped.
-            Some((_, at)) => at.elapsed() >= ANNOUNCEMENT_INTERVAL / 2,
+            Some((_, announced_at)) => announced_at.elapsed() >= ANNOUNCEMENT_INTERVAL / 2,
             None => !delay.is_zero(),
         };
         if is_due {
@@ -81,14 +82,14 @@ impl AnnouncedDelays {
     }
 
     fn announce(&self, connection: &Connection, delay: Duration) {
-        self.added.lock().local = (!delay.is_zero()).then(|| (delay, Instant::now()));
+        self.delays.lock().local = (!delay.is_zero()).then(|| (delay, Instant::now()));
         // Sending fails only on a closed connection, which needs no announcement.
-        connection.send_datagram(Bytes::from(vec![announcement(delay)])).ok();
+        connection.send_datagram(Bytes::from(vec![encode_delay(delay)])).ok();
     }
 }
 
 /// Returns the byte that announces `delay`, rounded down to whole units and capped at the 127 that fit.
-fn announcement(delay: Duration) -> u8 {
+fn encode_delay(delay: Duration) -> u8 {
     let units = delay.as_millis() / ANNOUNCEMENT_UNIT.as_millis();
     ANNOUNCEMENT_FLAG.saturating_add(u8::try_from(units).unwrap_or(u8::MAX))
 }
@@ -102,11 +103,11 @@ mod tests {
     #[test]
     fn an_announcement_holds_until_it_is_withdrawn_or_expires() {
         let (now, announced) = (Instant::now(), AnnouncedDelays::default());
-        announced.receive(now, announcement(SLOW));
+        announced.receive(now, encode_delay(SLOW));
         announced.receive(now, b'?');
         assert_eq!(announced.delay(now), SLOW);
         assert_eq!(announced.delay(now + ANNOUNCEMENT_LIFETIME), Duration::ZERO);
-        announced.receive(now, announcement(Duration::ZERO));
+        announced.receive(now, encode_delay(Duration::ZERO));
         assert_eq!(announced.delay(now), Duration::ZERO);
     }
 }

@@ -57,7 +57,7 @@ pub(super) enum Source {
 }
 
 impl Source {
-    fn remembered(self) -> Option<NodeId> {
+    fn remembered_member(self) -> Option<NodeId> {
         match self {
             Self::Remembered(member) => Some(member),
             _ => None,
@@ -68,13 +68,13 @@ impl Source {
 /// Identifies the dial task that owns an entry. When the entry gets a new id, or is removed and added again, the task
 /// with the old id stops.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Ticket(u64);
+pub(super) struct DialTaskId(u64);
 
 /// The result of adding an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum AddOutcome {
     /// The caller must spawn a dial task with this id.
-    New(Ticket),
+    New(DialTaskId),
     /// The address was already in the table.
     Known,
     /// The quota of the address's source is used up.
@@ -95,29 +95,29 @@ pub(super) enum DialAction {
 /// One address's entry in the table.
 #[derive(Debug)]
 struct Candidate {
-    ticket: Ticket,
+    task_id: DialTaskId,
     source: Source,
     /// When the address was added or last linked.
-    since: Instant,
+    lifetime_start: Instant,
     last_dial: Option<Instant>,
     /// The peer that answered at this address, if any has.
     confirmed_peer: Option<NodeId>,
     /// The node that was reported to be running at this address and has not linked since, with the time of the report.
     /// While a node is expected, an unanswered dial is worth reporting to the operator.
-    announced: Option<(NodeId, Instant)>,
+    expected_node: Option<(NodeId, Instant)>,
     /// A seed's reference count, since several host names may resolve to one address. It is 0 for a hint.
     pins: usize,
 }
 
 impl Candidate {
     /// Returns when the entry's lifetime ends, or `None` for a seed.
-    fn expires(&self) -> Option<Instant> {
+    fn expires_at(&self) -> Option<Instant> {
         let lifetime = match (self.source, self.confirmed_peer) {
             (Source::Seed, _) => return None,
             (_, Some(_)) => CONFIRMED_LIFETIME,
             (_, None) => HINT_LIFETIME,
         };
-        Some(self.since + lifetime)
+        Some(self.lifetime_start + lifetime)
     }
 }
 
@@ -125,9 +125,9 @@ impl Candidate {
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
     entries: HashMap<SocketAddr, Candidate>,
-    last_ticket: u64,
+    last_task_id: u64,
     /// The start of the current 1 s rate-limit window, and the number of hints dialled in it.
-    window: Option<(Instant, u32)>,
+    rate_window: Option<(Instant, u32)>,
 }
 
 impl Candidates {
@@ -154,21 +154,21 @@ impl Candidates {
         if !self.has_room(source, now) {
             return AddOutcome::Full;
         }
-        self.last_ticket += 1;
-        let ticket = Ticket(self.last_ticket);
+        self.last_task_id += 1;
+        let task_id = DialTaskId(self.last_task_id);
         let pins = usize::from(source == Source::Seed);
-        let confirmed_peer = source.remembered();
+        let confirmed_peer = source.remembered_member();
         let candidate = Candidate {
-            ticket,
+            task_id,
             source,
-            since: now,
+            lifetime_start: now,
             last_dial: None,
             confirmed_peer,
-            announced: None,
+            expected_node: None,
             pins,
         };
         self.entries.insert(address, candidate);
-        AddOutcome::New(ticket)
+        AddOutcome::New(task_id)
     }
 
     /// Changes the source of a known address. Returns `New` if the address needs a new dial task.
@@ -180,19 +180,19 @@ impl Candidates {
             return AddOutcome::Known;
         }
         // The dial task of a remembered address accepts only members, so a new task replaces it.
-        self.last_ticket += 1;
-        known.ticket = Ticket(self.last_ticket);
-        AddOutcome::New(known.ticket)
+        self.last_task_id += 1;
+        known.task_id = DialTaskId(self.last_task_id);
+        AddOutcome::New(known.task_id)
     }
 
     /// Adds a reference to a seed that a host name resolves to. Returns the id for a new dial task, or `None` if there
     /// are too many seeds. A known address gets a new task too, because it may belong to a different node than before.
-    pub(super) fn pin(&mut self, address: SocketAddr, now: Instant) -> Option<Ticket> {
+    pub(super) fn pin(&mut self, address: SocketAddr, now: Instant) -> Option<DialTaskId> {
         self.add(address, Source::Seed, now);
         let seed = self.entries.get_mut(&address).filter(|it| it.source == Source::Seed)?;
-        self.last_ticket += 1;
-        seed.ticket = Ticket(self.last_ticket);
-        Some(seed.ticket)
+        self.last_task_id += 1;
+        seed.task_id = DialTaskId(self.last_task_id);
+        Some(seed.task_id)
     }
 
     /// Undoes one [`Self::pin`]. When no reference is left, the address is removed, or becomes a hint if a member is
@@ -210,19 +210,19 @@ impl Candidates {
 
     /// Whether another address from `source` fits. Removes expired hints, but only if the quota is used up.
     fn has_room(&mut self, source: Source, now: Instant) -> bool {
-        if self.fits(source) {
+        if self.is_below_quota(source) {
             return true;
         }
         // Sweep only if an unconfirmed hint has expired, so at most once per expired entry. The sweep is linear, and
         // the table is small.
-        let expired = |it: &Candidate| it.expires().is_some_and(|at| at <= now);
+        let expired = |it: &Candidate| it.expires_at().is_some_and(|at| at <= now);
         if self.entries.values().any(|it| it.confirmed_peer.is_none() && expired(it)) {
             self.entries.retain(|_, it| it.confirmed_peer.is_some() || !expired(it));
         }
-        self.fits(source)
+        self.is_below_quota(source)
     }
 
-    fn fits(&self, source: Source) -> bool {
+    fn is_below_quota(&self, source: Source) -> bool {
         let count = |predicate: &dyn Fn(&Source) -> bool| {
             self.entries.values().filter(|it| predicate(&it.source)).count()
         };
@@ -242,13 +242,13 @@ impl Candidates {
     pub(super) fn next_action(
         &mut self,
         address: SocketAddr,
-        ticket: Ticket,
+        task_id: DialTaskId,
         now: Instant,
     ) -> DialAction {
-        let Some(candidate) = self.entries.get(&address).filter(|it| it.ticket == ticket) else {
+        let Some(candidate) = self.entries.get(&address).filter(|it| it.task_id == task_id) else {
             return DialAction::Stop;
         };
-        if self.should_remove(candidate, now) {
+        if self.should_expire(candidate, now) {
             self.entries.remove(&address);
             return DialAction::Stop;
         }
@@ -258,22 +258,22 @@ impl Candidates {
             if let Some(next) = next.filter(|next| *next > now) {
                 return DialAction::WaitUntil(next);
             }
-            let (began, dials) = match self.window {
+            let (began, dials) = match self.rate_window {
                 Some((began, dials)) if now < began + Duration::from_secs(1) => (began, dials),
                 _ => (now, 0),
             };
             if dials >= HINT_DIALS_PER_SECOND {
                 return DialAction::WaitUntil(began + Duration::from_secs(1));
             }
-            self.window = Some((began, dials + 1));
+            self.rate_window = Some((began, dials + 1));
         }
         self.entries.entry(address).and_modify(|it| it.last_dial = Some(now));
         DialAction::Dial
     }
 
     /// Whether a hint's lifetime has ended, and it is not one of the last `CONFIRMED_KEPT` confirmed addresses.
-    fn should_remove(&self, candidate: &Candidate, now: Instant) -> bool {
-        if candidate.expires().is_none_or(|at| at > now) {
+    fn should_expire(&self, candidate: &Candidate, now: Instant) -> bool {
+        if candidate.expires_at().is_none_or(|end| end > now) {
             return false;
         }
         candidate.confirmed_peer.is_none()
@@ -285,49 +285,49 @@ impl Candidates {
     pub(super) fn confirm(
         &mut self,
         address: SocketAddr,
-        ticket: Ticket,
+        task_id: DialTaskId,
         peer: NodeId,
         now: Instant,
     ) {
-        if let Some(candidate) = self.entries.get_mut(&address).filter(|it| it.ticket == ticket) {
+        if let Some(candidate) = self.entries.get_mut(&address).filter(|it| it.task_id == task_id) {
             candidate.confirmed_peer = Some(peer);
-            candidate.since = now;
+            candidate.lifetime_start = now;
         }
     }
 
     /// Records that `node` is reported to be running at a known address.
-    pub(super) fn announce(&mut self, address: SocketAddr, node: NodeId, now: Instant) {
+    pub(super) fn expect_node(&mut self, address: SocketAddr, node: NodeId, now: Instant) {
         self.entries.entry(address).and_modify(|it| it.announced = Some((node, now)));
     }
 
     /// Clears the reports about `node`, once it has linked.
-    pub(super) fn withdraw_announcements(&mut self, node: NodeId) {
+    pub(super) fn clear_expected_node(&mut self, node: NodeId) {
         for candidate in self.entries.values_mut() {
             candidate.announced.take_if(|(announced, _)| *announced == node);
         }
     }
 
     /// Returns the node that was recently reported to be running at `address`.
-    pub(super) fn announced(&self, address: SocketAddr, now: Instant) -> Option<NodeId> {
+    pub(super) fn expected_node(&self, address: SocketAddr, now: Instant) -> Option<NodeId> {
         let (node, at) = self.entries.get(&address)?.announced?;
         (now < at + HINT_LIFETIME).then_some(node)
     }
 
     /// Returns the member that had `address` in an earlier run, unless another source has supplied the address since.
-    pub(super) fn remembered(&self, address: SocketAddr) -> Option<NodeId> {
-        self.entries.get(&address)?.source.remembered()
+    pub(super) fn remembered_member(&self, address: SocketAddr) -> Option<NodeId> {
+        self.entries.get(&address)?.source.remembered_member()
     }
 
     /// Removes an address, unless another dial task has taken it over.
-    pub(super) fn forget(&mut self, address: SocketAddr, ticket: Ticket) {
-        if self.is_current(address, ticket) {
+    pub(super) fn forget(&mut self, address: SocketAddr, task_id: DialTaskId) {
+        if self.is_current(address, task_id) {
             self.entries.remove(&address);
         }
     }
 
     /// Whether the dial task `task_id` still owns `address`.
-    pub(super) fn is_current(&self, address: SocketAddr, ticket: Ticket) -> bool {
-        self.entries.get(&address).is_some_and(|it| it.ticket == ticket)
+    pub(super) fn is_current(&self, address: SocketAddr, task_id: DialTaskId) -> bool {
+        self.entries.get(&address).is_some_and(|it| it.task_id == task_id)
     }
 
     /// Whether the operator configured this address.
@@ -342,7 +342,7 @@ impl Candidates {
     }
 
     /// How many hints are kept.
-    pub(super) fn hints(&self) -> usize {
+    pub(super) fn hint_count(&self) -> usize {
         self.entries.values().filter(|it| it.source != Source::Seed).count()
     }
 }
@@ -359,9 +359,9 @@ mod tests {
         (Ipv4Addr::from(0x0a00_0000 + number), 7400).into()
     }
 
-    fn expect_new(added: AddOutcome) -> Ticket {
+    fn expect_new(added: AddOutcome) -> DialTaskId {
         match added {
-            AddOutcome::New(ticket) => ticket,
+            AddOutcome::New(task_id) => task_id,
             other => panic!("{other:?}"),
         }
     }
@@ -370,15 +370,15 @@ mod tests {
     /// address.
     fn dial_all(
         table: &mut Candidates,
-        tickets: &[(SocketAddr, Ticket)],
+        dial_tasks: &[(SocketAddr, DialTaskId)],
         from: Instant,
         seconds: u32,
     ) -> HashMap<SocketAddr, Vec<Instant>> {
         let mut dials: HashMap<SocketAddr, Vec<Instant>> = HashMap::new();
         for step in 0..seconds * 100 {
             let now = from + Duration::from_millis(10) * step;
-            for (address, ticket) in tickets {
-                if table.next_action(*address, *ticket, now) == DialAction::Dial {
+            for (address, task_id) in dial_tasks {
+                if table.next_action(*address, *task_id, now) == DialAction::Dial {
                     dials.entry(*address).or_default().push(now);
                 }
             }
@@ -395,22 +395,22 @@ mod tests {
         for many_sources in [false, true] {
             let mut table = Candidates::default();
             let seed = (address(1), expect_new(table.add(address(1), Source::Seed, began)));
-            let mut taken = Vec::new();
+            let mut accepted = Vec::new();
             for number in 0..100_000 {
                 let flooder = Ipv4Addr::from(0x0b00_0000 + number).into();
                 let source = Source::Discovered(if many_sources { flooder } else { FLOODER });
                 match table.add(address(1000 + number), source, began) {
-                    AddOutcome::New(ticket) => taken.push((address(1000 + number), ticket)),
+                    AddOutcome::New(task_id) => accepted.push((address(1000 + number), task_id)),
                     added => assert_eq!(added, AddOutcome::Full),
                 }
             }
             let limit = if many_sources { DISCOVERED_MAX } else { DISCOVERED_PER_SENDER_MAX };
-            assert_eq!((taken.len(), table.hints()), (limit, limit));
+            assert_eq!((accepted.len(), table.hint_count()), (limit, limit));
             let seconds = 20;
-            let dials = dial_all(&mut table, &taken, began, seconds);
-            let all: usize = dials.values().map(Vec::len).sum();
+            let dials = dial_all(&mut table, &accepted, began, seconds);
+            let dial_count: usize = dials.values().map(Vec::len).sum();
             let bound = HINT_DIALS_PER_SECOND * seconds;
-            assert!(all > 0 && all <= bound as usize, "{all} dials");
+            assert!(dial_count > 0 && dial_count <= bound as usize, "{dial_count} dials");
             for times in dials.values() {
                 assert!(times.windows(2).all(|two| two[1] - two[0] >= HINT_DIAL_INTERVAL));
             }
@@ -419,12 +419,13 @@ mod tests {
                 DialAction::Dial,
                 "the seed is not held up"
             );
-            let late = began + HINT_LIFETIME;
-            let honest = expect_new(table.add(address(2), Source::Discovered(FLOODER), late));
-            assert_eq!(table.next_action(address(2), honest, late), DialAction::Dial);
-            assert_eq!(table.hints(), 1, "the flood is forgotten");
+            let after_expiry = began + HINT_LIFETIME;
+            let honest =
+                expect_new(table.add(address(2), Source::Discovered(FLOODER), after_expiry));
+            assert_eq!(table.next_action(address(2), honest, after_expiry), DialAction::Dial);
+            assert_eq!(table.hint_count(), 1, "the flood is forgotten");
             assert_eq!(
-                table.next_action(seed.0, seed.1, late),
+                table.next_action(seed.0, seed.1, after_expiry),
                 DialAction::Dial,
                 "a seed is kept for ever"
             );
@@ -447,20 +448,20 @@ mod tests {
 
         let confirmed: Vec<_> = (10..20)
             .map(|number| {
-                let ticket = expect_new(table.add(address(number), Source::Reported, began));
-                table.confirm(address(number), ticket, NodeId(number.into()), began);
-                (address(number), ticket)
+                let task_id = expect_new(table.add(address(number), Source::Reported, began));
+                table.confirm(address(number), task_id, NodeId(number.into()), began);
+                (address(number), task_id)
             })
             .collect();
         let year = began + Duration::from_secs(365 * 24 * 60 * 60);
-        for (address, ticket) in &confirmed {
+        for (address, task_id) in &confirmed {
             assert_eq!(
-                table.next_action(*address, *ticket, began + HINT_LIFETIME),
+                table.next_action(*address, *task_id, began + HINT_LIFETIME),
                 DialAction::Dial
             );
         }
-        let left = confirmed.iter().filter(|(address, ticket)| {
-            table.next_action(*address, *ticket, year) == DialAction::Dial
+        let left = confirmed.iter().filter(|(address, task_id)| {
+            table.next_action(*address, *task_id, year) == DialAction::Dial
         });
         assert_eq!(left.count(), CONFIRMED_KEPT);
         assert_eq!(table.next_action(address(1), seed, year), DialAction::Dial);
@@ -489,10 +490,10 @@ mod tests {
         );
 
         let mut table = Candidates::default();
-        let ticket = expect_new(table.add(address(1), Source::Discovered(FLOODER), now));
+        let task_id = expect_new(table.add(address(1), Source::Discovered(FLOODER), now));
         assert_eq!(table.add(address(1), Source::Seed, now), AddOutcome::Known);
-        assert_eq!(table.next_action(address(1), ticket, now + HINT_LIFETIME), DialAction::Dial);
-        assert_eq!(table.hints(), 0);
+        assert_eq!(table.next_action(address(1), task_id, now + HINT_LIFETIME), DialAction::Dial);
+        assert_eq!(table.hint_count(), 0);
     }
 
     /// A host name whose address keeps changing leaves no stale entries, and never removes another name's seed.
@@ -504,24 +505,24 @@ mod tests {
         table.pin(address(2), now).unwrap();
         // Address 1 is also configured, 2 is also another name's, and a member is linked at 3. Only these remain.
         for number in 0..5_000 {
-            let ticket = table.pin(address(number), now).unwrap();
+            let task_id = table.pin(address(number), now).unwrap();
             table.unpin(address(number), number == 3, now);
-            assert_eq!(table.is_current(address(number), ticket), (1..=3).contains(&number));
+            assert_eq!(table.is_current(address(number), task_id), (1..=3).contains(&number));
         }
-        assert_eq!((table.entries.len(), table.hints()), (3, 1));
+        assert_eq!((table.entries.len(), table.hint_count()), (3, 1));
     }
 
     /// If an address expires and is added again, its old task does not dial alongside the new one.
     #[test]
-    fn a_stale_ticket_stops_its_dial_task() {
+    fn a_dial_task_with_a_stale_id_stops() {
         let began = Instant::now();
         let mut table = Candidates::default();
         let old = expect_new(table.add(address(1), Source::Reported, began));
-        let late = began + HINT_LIFETIME;
-        assert_eq!(table.next_action(address(1), old, late), DialAction::Stop);
-        let fresh = expect_new(table.add(address(1), Source::Reported, late));
-        assert_eq!(table.next_action(address(1), old, late), DialAction::Stop);
-        assert_eq!(table.next_action(address(1), fresh, late), DialAction::Dial);
+        let after_expiry = began + HINT_LIFETIME;
+        assert_eq!(table.next_action(address(1), old, after_expiry), DialAction::Stop);
+        let fresh = expect_new(table.add(address(1), Source::Reported, after_expiry));
+        assert_eq!(table.next_action(address(1), old, after_expiry), DialAction::Stop);
+        assert_eq!(table.next_action(address(1), fresh, after_expiry), DialAction::Dial);
         assert!(table.is_current(address(1), fresh) && !table.is_current(address(1), old));
     }
 }

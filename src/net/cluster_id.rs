@@ -61,7 +61,7 @@ pub(super) struct ClusterIdCheck {
     /// The other members, as last read from the roster.
     roster: BTreeSet<NodeId>,
     /// The members listed by the peer whose cluster ID this node adopted. The roster learns of them later.
-    inherited: BTreeSet<NodeId>,
+    inherited_members: BTreeSet<NodeId>,
 }
 
 impl ClusterIdCheck {
@@ -90,7 +90,7 @@ impl ClusterIdCheck {
             is_empty,
             merges,
             roster: stored.members,
-            inherited: BTreeSet::new(),
+            inherited_members: BTreeSet::new(),
         }
     }
 
@@ -106,41 +106,46 @@ impl ClusterIdCheck {
     }
 
     /// Refuses a peer whose data belongs to another cluster. The message names both nodes, so either end can log it.
-    pub(super) fn check(&self, name: &str, peer: NodeId, hello: &Hello) -> Result<(), CloseReason> {
+    pub(super) fn check_peer(
+        &self,
+        own_name: &str,
+        peer: NodeId,
+        hello: &Hello,
+    ) -> Result<(), CloseReason> {
         let (ours, theirs) = (self.cluster_info(), hello.cluster_info.clone().unwrap_or_default());
         let is_ours = |id: &NodeId| *id == self.id || ours.members.contains(id);
         let is_related = (theirs.home == Some(self.original_id) && !self.original_id.is_public)
             || theirs.members.iter().chain([&peer]).any(is_ours);
         let accepts_any_cluster = [&ours, &theirs].iter().any(|info| info.empty || info.merges);
-        let (moved, other) = match (ours.changed, theirs.changed) {
+        let (changed_node, other_node) = match (ours.changed, theirs.changed) {
             _ if is_related || accepts_any_cluster => return Ok(()),
             (false, false) => return Ok(()),
             (_, true) => (hello.name.as_str(), name),
             (true, false) => (name, hello.name.as_str()),
         };
         let reason = format!(
-            "{FOREIGN_DATA_PREFIX}: '{moved}' holds data from another secret or cluster name, and has no member \
-             in common with '{other}'"
+            "{FOREIGN_DATA_PREFIX}: '{changed_node}' holds data from another secret or cluster name, and has no member \
+             in common with '{other_node}'"
         );
         Err(CloseReason::new(CloseCode::Cluster, reason))
     }
 
     /// Joins the cluster of an accepted peer, if this node is empty and the peer is not. Returns whether the original
     /// cluster ID changed.
-    fn adopt(&mut self, peer: NodeId, theirs: &ClusterInfo) -> bool {
+    fn adopt_cluster_id(&mut self, peer: NodeId, theirs: &ClusterInfo) -> bool {
         if !self.is_empty || theirs.empty {
             return false;
         }
         self.is_empty = false;
         let members = theirs.members.iter().take(LISTED_MEMBERS_MAX).copied().chain([peer]);
-        self.inherited = members.filter(|id| *id != self.id).collect();
+        self.inherited_members = members.filter(|id| *id != self.id).collect();
         let original_id = theirs.home.unwrap_or(self.original_id);
         std::mem::replace(&mut self.original_id, original_id) != original_id
     }
 
     /// Returns the other members that this node knows of, in ascending order.
     fn members(&self) -> impl Iterator<Item = NodeId> {
-        self.roster.union(&self.inherited).copied()
+        self.roster.union(&self.inherited_members).copied()
     }
 }
 
@@ -148,12 +153,12 @@ impl ClusterIdCheck {
 pub(super) struct SharedClusterIdCheck {
     state: Mutex<ClusterIdCheck>,
     /// Set once `record_has_data` has updated `state`, so that later calls skip the lock.
-    had_data: AtomicBool,
+    has_recorded_data: AtomicBool,
 }
 
 impl SharedClusterIdCheck {
     pub(super) fn new(state: ClusterIdCheck) -> Self {
-        Self { state: Mutex::new(state), had_data: AtomicBool::new(false) }
+        Self { state: Mutex::new(state), has_recorded_data: AtomicBool::new(false) }
     }
 
     /// Returns what this node appends to its hello.
@@ -162,17 +167,17 @@ impl SharedClusterIdCheck {
     }
 
     fn update_membership(&self, roster: BTreeSet<NodeId>, has_data: bool) -> Membership {
-        let mut ours = self.state.lock();
-        ours.roster = roster;
-        ours.is_empty &= !has_data;
-        Membership { home: Some(ours.original_id), has_data, members: ours.members().collect() }
+        let mut state = self.state.lock();
+        state.roster = roster;
+        state.is_empty &= !has_data;
+        Membership { home: Some(state.original_id), has_data, members: state.members().collect() }
     }
 
     #[inline]
     fn record_has_data(&self, has_data: impl FnOnce() -> bool) {
-        if !self.had_data.load(Ordering::Relaxed) && has_data() {
+        if !self.has_recorded_data.load(Ordering::Relaxed) && has_data() {
             self.state.lock().is_empty = false;
-            self.had_data.store(true, Ordering::Relaxed);
+            self.has_recorded_data.store(true, Ordering::Relaxed);
         }
     }
 
@@ -191,9 +196,9 @@ impl SharedClusterIdCheck {
         peer: NodeId,
         hello: &Hello,
     ) -> Result<bool, CloseReason> {
-        let mut ours = self.state.lock();
-        ours.check(own_name, peer, hello)?;
-        Ok(ours.adopt(peer, &hello.cluster_info.clone().unwrap_or_default()))
+        let mut state = self.state.lock();
+        state.check_peer(own_name, peer, hello)?;
+        Ok(state.adopt_cluster_id(peer, &hello.cluster_info.clone().unwrap_or_default()))
     }
 }
 

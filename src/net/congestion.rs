@@ -78,9 +78,9 @@ pub(super) struct CongestionMonitor {
     /// The shortest round trip since the last `take_min_round_trip`; quinn reports single round trips only to the
     /// controller. Stored as the bitwise complement of the microseconds, so that 0 means none and `fetch_max` keeps the
     /// shortest.
-    sample: AtomicU64,
+    min_round_trip: AtomicU64,
     /// Notified when the connection sends, at most once per [`OUTAGE_POLL_INTERVAL`].
-    pub(super) sent: Event,
+    pub(super) packet_sent: Event,
 }
 
 impl CongestionMonitor {
@@ -91,7 +91,7 @@ impl CongestionMonitor {
     }
 
     /// Returns the shortest round trip since the last call, or `None` if no packet was acknowledged.
-    pub(super) fn take_sample(&self) -> Option<Duration> {
+    pub(super) fn take_min_round_trip(&self) -> Option<Duration> {
         Some(self.sample.swap(0, Ordering::Relaxed))
             .filter(|it| *it != 0)
             .map(|it| Duration::from_micros(!it))
@@ -112,7 +112,7 @@ impl Controller for CutTolerantCubic {
         self.cubic.on_sent(now, bytes, last_packet_number);
         if now >= self.next_notify_at {
             self.next_notify_at = now + OUTAGE_POLL_INTERVAL;
-            self.monitor.sent.notify(1);
+            self.monitor.packet_sent.notify(1);
         }
     }
 
@@ -125,7 +125,7 @@ impl Controller for CutTolerantCubic {
         rtt: &RttEstimator,
     ) {
         let micros = now.saturating_duration_since(sent).as_micros() as u64;
-        self.monitor.sample.fetch_max(!micros, Ordering::Relaxed);
+        self.monitor.min_round_trip.fetch_max(!micros, Ordering::Relaxed);
         self.is_queueing = rtt.get() > 2 * rtt.min() + QUEUE_DELAY;
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
@@ -189,12 +189,12 @@ mod tests {
         let start = Instant::now();
         let mut controller = Arc::new(CutTolerantCubicFactory).build(start, 1200);
         assert_eq!(controller.window(), WINDOW_BYTES_INITIAL);
-        let later = |n: u32| start + n * Duration::from_secs(1);
-        controller.on_congestion_event(later(2), later(1), true, 1200);
-        let after_one = controller.window();
-        assert!(after_one < WINDOW_BYTES_INITIAL && after_one > WINDOW_BYTES_INITIAL / 2);
+        let at_second = |n: u32| start + n * Duration::from_secs(1);
+        controller.on_congestion_event(at_second(2), at_second(1), true, 1200);
+        let after_one_loss = controller.window();
+        assert!(after_one_loss < WINDOW_BYTES_INITIAL && after_one_loss > WINDOW_BYTES_INITIAL / 2);
         for n in 2..50 {
-            controller.on_congestion_event(later(2 * n), later(2 * n - 1), true, 1200);
+            controller.on_congestion_event(at_second(2 * n), at_second(2 * n - 1), true, 1200);
         }
         assert_eq!(controller.window(), WINDOW_BYTES_MIN);
         let wrapper = controller.clone_box().into_any().downcast::<CutTolerantCubic>().unwrap();

@@ -29,7 +29,7 @@ pub(super) enum Datagrams {
 
 impl Datagrams {
     /// Sets the socket options for batching, or falls back to plain datagrams if the system refuses them.
-    pub(super) fn of(socket: &std::net::UdpSocket) -> Self {
+    pub(super) fn for_socket(socket: &std::net::UdpSocket) -> Self {
         let is_wildcard = socket.local_addr().is_ok_and(|it| it.ip().is_unspecified());
         let batched = |state| Self::Batched { state, is_wildcard };
         UdpSocketState::new(socket.into()).map(batched).unwrap_or_else(|error| {

@@ -19,7 +19,7 @@ use futures_lite::future;
 use quinn::ConnectionError;
 
 use super::Net;
-use super::candidates::{DialAction, Ticket};
+use super::candidates::{DialAction, DialTaskId};
 use super::driver::tick;
 use super::emulation::canonical;
 use super::hello::CloseCode;
@@ -47,31 +47,31 @@ const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Exponential backoff between dial attempts.
 struct DialBackoff {
     /// The backoff after the next failure, before jitter.
-    next: Duration,
+    current: Duration,
 }
 
 impl DialBackoff {
     fn new() -> Self {
-        Self { next: BACKOFF_MIN }
+        Self { current: BACKOFF_MIN }
     }
 
     /// Returns how long an attempt stays open beyond [`CONNECT_TIMEOUT`], in case the link is just slow. That is the
     /// shortest backoff that could follow the attempt or, once the backoff is at its maximum, enough time for the
     /// slowest supported link.
-    fn grace(&self) -> Duration {
-        if self.next < BACKOFF_MAX { self.next.mul_f64(0.75) } else { 2 * BACKOFF_MAX }
+    fn extra_timeout(&self) -> Duration {
+        if self.current < BACKOFF_MAX { self.current.mul_f64(0.75) } else { 2 * BACKOFF_MAX }
     }
 
     /// Returns the current backoff with ±25% jitter, and doubles it for the next call. `refused` selects the longer
     /// range that follows a refusal.
-    fn next(&mut self, refused: bool) -> Duration {
+    fn next_pause(&mut self, refused: bool) -> Duration {
         let (min, max) = if refused {
             (REFUSED_BACKOFF_MIN, REFUSED_BACKOFF_MAX)
         } else {
             (BACKOFF_MIN, BACKOFF_MAX)
         };
-        let pause = self.next.clamp(min, max);
-        self.next = (pause * 2).min(max);
+        let pause = self.current.clamp(min, max);
+        self.current = (pause * 2).min(max);
         pause.mul_f64(0.75 + fastrand::f64() / 2.0)
     }
 }
@@ -80,7 +80,7 @@ impl DialBackoff {
 struct DialTask<'a> {
     net: &'a Net,
     address: SocketAddr,
-    ticket: Ticket,
+    task_id: DialTaskId,
     /// Whether the address is remembered from an earlier run, so that only a member is accepted there.
     members_only: bool,
     /// The peer that was last found at the address.
@@ -91,12 +91,12 @@ struct DialTask<'a> {
 }
 
 impl<'a> DialTask<'a> {
-    fn new(net: &'a Net, address: SocketAddr, ticket: Ticket) -> Self {
-        let known_peer = net.inner.candidates.lock().remembered(address);
+    fn new(net: &'a Net, address: SocketAddr, task_id: DialTaskId) -> Self {
+        let known_peer = net.inner.candidates.lock().remembered_member(address);
         Self {
             net,
             address,
-            ticket,
+            task_id,
             members_only: known_peer.is_some(),
             known_peer,
             was_dialled: false,
@@ -107,23 +107,23 @@ impl<'a> DialTask<'a> {
     /// Alternates between dialling and waiting while the peer is linked, until the task should end.
     async fn run(&mut self) {
         let (net, address) = (self.net, self.address);
-        while self.is_candidate() {
+        while self.owns_candidate() {
             // An incoming link from this address also confirms the candidate.
-            self.known_peer = self.known_peer.or_else(|| net.linked_at(address));
-            if self.link().is_some() {
+            self.known_peer = self.known_peer.or_else(|| net.peer_linked_at(address));
+            if self.current_link().is_some() {
                 // Confirming restarts the address's lifetime in the table, which thus counts from the loss of the link.
                 self.confirm_peer();
-                let since = net.now();
+                let linked_since = net.now();
                 let should_replace = self.wait_while_linked().await;
                 self.confirm_peer();
                 if !should_replace {
-                    self.back_off_after_link(since.elapsed()).await;
+                    self.back_off_after_link(linked_since.elapsed()).await;
                     continue;
                 }
             }
             match self.next_action() {
                 DialAction::Dial => {
-                    if self.attempt().await.is_break() {
+                    if self.dial_once().await.is_break() {
                         return;
                     }
                 }
@@ -149,12 +149,13 @@ impl<'a> DialTask<'a> {
     }
 
     /// Dials once, and backs off if that brings no new link. Returns `Break` if the task should end.
-    async fn attempt(&mut self) -> ControlFlow<()> {
+    async fn dial_once(&mut self) -> ControlFlow<()> {
         let (net, address) = (self.net, self.address);
         let mut healed = pin!(net.wait_for_heal(address));
         // An unanswered attempt stays open during the backoff that follows it, because the link may just be slow.
-        let (began, grace) = (net.now(), self.backoff.grace());
-        let Some(outcome) = net.connect(address, self.members_only, grace, healed.as_mut()).await
+        let (began, extra_timeout) = (net.now(), self.backoff.extra_timeout());
+        let Some(outcome) =
+            net.connect(address, self.members_only, extra_timeout, healed.as_mut()).await
         else {
             // An injected fault was lifted during the attempt, so dial again at once.
             self.backoff = DialBackoff::new();
@@ -179,7 +180,7 @@ impl<'a> DialTask<'a> {
                 return ControlFlow::Break(());
             }
             ConnectOutcome::NotAMember => {
-                net.inner.candidates.lock().forget(address, self.ticket);
+                net.inner.candidates.lock().forget(address, self.task_id);
                 return ControlFlow::Break(());
             }
             ConnectOutcome::Unanswered => {
@@ -193,7 +194,7 @@ impl<'a> DialTask<'a> {
             ConnectOutcome::Refused => {}
         }
         let refused = matches!(outcome, ConnectOutcome::Refused);
-        let pause = self.backoff.next(refused).saturating_sub(already_waited);
+        let pause = self.backoff.next_pause(refused).saturating_sub(already_waited);
         // If an injected fault is lifted during the pause, end the pause and reset the backoff.
         if unless(healed, net.pause(pause)).await.is_none() {
             self.backoff = DialBackoff::new();
@@ -205,7 +206,7 @@ impl<'a> DialTask<'a> {
     /// link takes another path, and either has stalled or is beaten by probes to this address.
     async fn wait_while_linked(&self) -> bool {
         let (net, address) = (self.net, self.address);
-        let current = || self.link().filter(|_| self.is_candidate());
+        let current = || self.link().filter(|_| self.owns_candidate());
         while let Some(link) = current() {
             let is_other_path = link.hops() > 1 || link.address != canonical(address);
             let has_failed = || is_other_path && link.outage.is_stalled();
@@ -233,18 +234,18 @@ impl<'a> DialTask<'a> {
     }
 
     /// Returns the direct link at this address, or else any link to the peer that was found there.
-    fn link(&self) -> Option<Arc<Link>> {
+    fn current_link(&self) -> Option<Arc<Link>> {
         self.net.direct_link_at(canonical(self.address)).or_else(|| self.net.link(self.known_peer?))
     }
 
     /// Whether the node is open, and the table of candidates still assigns the address to this task.
-    fn is_candidate(&self) -> bool {
+    fn owns_candidate(&self) -> bool {
         !self.net.is_closing()
-            && self.net.inner.candidates.lock().is_current(self.address, self.ticket)
+            && self.net.inner.candidates.lock().is_current(self.address, self.task_id)
     }
 
     fn next_action(&self) -> DialAction {
-        self.net.inner.candidates.lock().next_action(self.address, self.ticket, self.net.now())
+        self.net.inner.candidates.lock().next_action(self.address, self.task_id, self.net.now())
     }
 
     /// Records the known peer, if any, in the table of candidates.
@@ -252,7 +253,7 @@ impl<'a> DialTask<'a> {
         if let Some(peer) = self.known_peer {
             self.net.inner.candidates.lock().confirm(
                 self.address,
-                self.ticket,
+                self.task_id,
                 peer,
                 self.net.now(),
             );
@@ -263,8 +264,8 @@ impl<'a> DialTask<'a> {
 impl Net {
     /// Keeps dialling `address` until the node closes, the candidate is removed, or the address turns out to be this
     /// node.
-    pub(super) async fn keep_dialled(self, address: SocketAddr, ticket: Ticket) {
-        DialTask::new(&self, address, ticket).run().await;
+    pub(super) async fn keep_dialled(self, address: SocketAddr, task_id: DialTaskId) {
+        DialTask::new(&self, address, task_id).run().await;
     }
 
     /// Reports an unanswered dial to the operator if a node is expected at `address`: the address is a seed that never
@@ -273,12 +274,12 @@ impl Net {
     fn report_unanswered(&self, address: SocketAddr, known_peer: Option<NodeId>) {
         let announced = self.inner.candidates.lock().announced(address, self.now());
         let is_expected = announced.is_some() || (known_peer.is_none() && self.is_seed(address));
-        if is_expected && self.linked_at(address).is_none() {
+        if is_expected && self.peer_linked_at(address).is_none() {
             self.report_silence(address, announced);
         } else if known_peer.is_some_and(|peer| !self.is_linked(peer))
-            && let Some(denial) = LinkFailure::denial(self.local_address().ip(), address)
+            && let Some(lan_denial) = LinkFailure::lan_denial(self.local_address().ip(), address)
         {
-            self.report(log::Level::Warn, address, known_peer, &denial);
+            self.report_link_failure(log::Level::Warn, address, known_peer, &lan_denial);
         }
     }
 
@@ -302,7 +303,7 @@ impl Net {
         &self,
         address: SocketAddr,
         members_only: bool,
-        grace: Duration,
+        extra_timeout: Duration,
         healed: impl Future<Output = ()>,
     ) -> Option<ConnectOutcome> {
         let Some(endpoint) = self.endpoint() else {
@@ -313,17 +314,23 @@ impl Net {
             Ok(connecting) => connecting,
             Err(error) => {
                 if self.is_seed(address) && !self.is_closing() {
-                    self.report(log::Level::Warn, address, None, &LinkFailure::bad_address(&error));
+                    self.report_link_failure(
+                        log::Level::Warn,
+                        address,
+                        None,
+                        &LinkFailure::bad_address(&error),
+                    );
                 }
                 return Some(ConnectOutcome::Lost(error.to_string()));
             }
         };
         // Slack is the part of a round trip that fixed timeouts do not cover. Allow it for two round trips.
-        let limit = CONNECT_TIMEOUT + grace + 2 * slack::of(self.emulated_round_trip(address));
-        let connected = unless(healed, unless(self.pause(limit), connecting)).await?;
+        let timeout =
+            CONNECT_TIMEOUT + extra_timeout + 2 * slack::of(self.emulated_round_trip(address));
+        let connected = unless(healed, unless(self.pause(timeout), connecting)).await?;
         Some(match connected {
             Some(Ok(connection))
-                if members_only && !peer_of(&connection).is_ok_and(|it| self.is_member(it)) =>
+                if members_only && !peer_of(&connection).is_ok_and(|peer| self.is_member(peer)) =>
             {
                 connection.close(CloseCode::Unanswered.number(), b"another node was expected");
                 ConnectOutcome::NotAMember
@@ -344,11 +351,11 @@ mod tests {
         let mut backoff = DialBackoff::new();
         let mut expected = BACKOFF_MIN;
         for _ in 0..20 {
-            let pause = backoff.next(false);
+            let pause = backoff.next_pause(false);
             assert!(pause >= expected.mul_f64(0.75) && pause <= expected.mul_f64(1.25));
             expected = (expected * 2).min(BACKOFF_MAX);
         }
-        assert!(backoff.next(true) >= REFUSED_BACKOFF_MIN.mul_f64(0.75));
-        assert!(backoff.next(true) >= REFUSED_BACKOFF_MIN.mul_f64(1.5));
+        assert!(backoff.next_pause(true) >= REFUSED_BACKOFF_MIN.mul_f64(0.75));
+        assert!(backoff.next_pause(true) >= REFUSED_BACKOFF_MIN.mul_f64(1.5));
     }
 }

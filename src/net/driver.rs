@@ -57,7 +57,7 @@ const INLINE_TASKS_MAX: usize = 16;
 
 /// When a timer's deadline is postponed by less than this, the timer keeps its registration and may wake its task
 /// early. Beyond that it registers again, which costs far less than a needless wake-up.
-const EARLY_MAX: Duration = Duration::from_millis(1);
+const EARLY_WAKE_MAX: Duration = Duration::from_millis(1);
 
 /// The event loop counts as stalled once a timer is this overdue. That is far longer than a busy machine delays a
 /// thread.
@@ -76,7 +76,7 @@ thread_local! {
     /// Whether this thread is running the event loop and is not inside a job.
     static IS_EVENT_LOOP: Cell<bool> = const { Cell::new(false) };
     /// The wakers to call when this thread drops its last cork, without duplicates.
-    static DEFERRED: RefCell<VecDeque<Waker>> = const { RefCell::new(VecDeque::new()) };
+    static DEFERRED_WAKERS: RefCell<VecDeque<Waker>> = const { RefCell::new(VecDeque::new()) };
 }
 
 /// A guard that defers wake-ups: while a thread holds one, its sends wake no other thread. When the thread drops its
@@ -97,7 +97,7 @@ impl Cork {
         if CORKS.get() == 0 {
             return waker.wake_by_ref();
         }
-        DEFERRED.with_borrow_mut(|deferred| {
+        DEFERRED_WAKERS.with_borrow_mut(|deferred| {
             if !deferred.iter().any(|known| known.will_wake(waker)) {
                 deferred.push_back(waker.clone());
             }
@@ -126,7 +126,9 @@ impl Drop for Cork {
 /// Calls the wakers that `Cork::defer_wake` has collected on this thread.
 fn wake_deferred() {
     // `try_with` fails on a thread that is exiting, which has no deferred wakers.
-    while let Ok(Some(waker)) = DEFERRED.try_with(|deferred| deferred.borrow_mut().pop_front()) {
+    while let Ok(Some(waker)) =
+        DEFERRED_WAKERS.try_with(|deferred| deferred.borrow_mut().pop_front())
+    {
         // As with tasks, a waker's panic must not affect the others.
         let _ = catch_unwind(|| waker.wake());
     }
@@ -144,10 +146,10 @@ struct Driver {
     waker: mio::Waker,
     registry: Registry,
     sockets: Mutex<HashMap<usize, Weak<Readiness>>>,
-    next_socket: AtomicUsize,
+    next_socket_id: AtomicUsize,
     /// The wakers of the registered timers, by wake-up time and timer id.
     timers: Mutex<BTreeMap<(Instant, u64), Waker>>,
-    next_timer: AtomicU64,
+    next_timer_id: AtomicU64,
 }
 
 /// Returns the driver, and starts its threads on the first call.
@@ -167,14 +169,14 @@ fn driver() -> io::Result<&'static Driver> {
                 waker: mio::Waker::new(poll.registry(), WAKER_TOKEN)?,
                 registry: poll.registry().try_clone()?,
                 sockets: Mutex::default(),
-                next_socket: AtomicUsize::new(0),
+                next_socket_id: AtomicUsize::new(0),
                 timers: Mutex::default(),
-                next_timer: AtomicU64::new(0),
+                next_timer_id: AtomicU64::new(0),
                 poll: Mutex::new(poll),
             };
             start_thread("quic", Driver::run)?;
-            start_thread("watchdog", |it| {
-                it.watchdog.watch(|| start_thread("quic", Driver::run).is_ok())
+            start_thread("watchdog", |driver| {
+                driver.watchdog.watch(|| start_thread("quic", Driver::run).is_ok())
             })?;
             Ok(driver)
         };
@@ -221,11 +223,11 @@ pub(super) fn spawn_portable(future: Pin<Box<dyn Future<Output = ()> + Send>>) {
     start(future, true);
 }
 
-fn start(future: Pin<Box<dyn Future<Output = ()> + Send>>, is_portable: bool) {
+fn spawn_task(future: Pin<Box<dyn Future<Output = ()> + Send>>, is_portable: bool) {
     match driver() {
         Ok(driver) => {
-            let (future, queued) = (Mutex::new(Some(future)), AtomicBool::new(true));
-            driver.enqueue(Arc::new(Task { future, queued, is_portable }));
+            let (future, is_queued) = (Mutex::new(Some(future)), AtomicBool::new(true));
+            driver.enqueue(Arc::new(Task { future, is_queued, is_portable }));
         }
         // Logging is enough: without the driver, a node fails to bind before it spawns any task.
         Err(error) => log::error!("cannot start the QUIC thread: {error}"),
@@ -237,7 +239,7 @@ struct Task {
     /// `None` once the future has completed or panicked.
     future: Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>,
     /// Whether the task is in the ready queue.
-    queued: AtomicBool,
+    is_queued: AtomicBool,
     /// Whether any thread may run it.
     is_portable: bool,
 }
@@ -248,7 +250,7 @@ impl Wake for Task {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !self.queued.swap(true, Ordering::SeqCst)
+        if !self.is_queued.swap(true, Ordering::SeqCst)
             && let Ok(driver) = driver()
         {
             driver.enqueue(Arc::clone(self));
@@ -260,7 +262,7 @@ impl Task {
     /// Polls the future once.
     fn run(self: Arc<Self>) {
         // Clear the flag first, so that a wake-up during the poll queues the task again.
-        self.queued.store(false, Ordering::SeqCst);
+        self.is_queued.store(false, Ordering::SeqCst);
         let waker = Waker::from(Arc::clone(&self));
         let mut future = self.future.lock();
         let Some(running) = future.as_mut() else { return };
@@ -298,8 +300,8 @@ impl Driver {
             {
                 return;
             }
-            let Some(at) = ready.iter().position(|task| task.is_portable) else { break };
-            let task = ready.remove(at);
+            let Some(index) = ready.iter().position(|task| task.is_portable) else { break };
+            let task = ready.remove(index);
             drop(ready);
             task.run();
         }
@@ -354,7 +356,7 @@ impl Driver {
                     break;
                 }
                 // Deferred wakers normally wait until this thread parks. Do not let a busy loop starve them.
-                deferred_passes += usize::from(DEFERRED.with_borrow(|it| !it.is_empty()));
+                deferred_passes += usize::from(DEFERRED_WAKERS.with_borrow(|it| !it.is_empty()));
                 if deferred_passes > DEFERRED_PASSES_MAX {
                     deferred_passes = 0;
                     wake_deferred();
@@ -370,15 +372,15 @@ impl Driver {
             return true;
         }
         IS_EVENT_LOOP.set(false);
-        let has_loop = self.watchdog.run(|is_replaced| {
-            let next = || if is_replaced() { None } else { self.jobs.lock().pop_front() };
-            while let Some(job) = next() {
+        let still_owns_loop = self.watchdog.run(|is_replaced| {
+            let next_job = || if is_replaced() { None } else { self.jobs.lock().pop_front() };
+            while let Some(job) = next_job() {
                 // As with tasks, a job's panic must not affect the others.
                 let _ = catch_unwind(AssertUnwindSafe(job));
             }
         });
-        IS_EVENT_LOOP.set(has_loop);
-        has_loop
+        IS_EVENT_LOOP.set(still_owns_loop);
+        still_owns_loop
     }
 
     /// Marks the thread as parked unless work is queued, and returns the poll timeout. `None` means no timeout.
@@ -411,10 +413,10 @@ impl Driver {
 /// Tracks whether a socket is readable.
 #[derive(Debug)]
 pub(super) struct Readiness {
-    number: usize,
-    readable: AtomicBool,
+    socket_id: usize,
+    is_readable: AtomicBool,
     /// The waker of the task that waits to read from the socket.
-    reader: Mutex<Option<Waker>>,
+    reader_waker: Mutex<Option<Waker>>,
 }
 
 impl Readiness {
@@ -422,23 +424,23 @@ impl Readiness {
     ///
     /// # Errors
     /// When the registration fails, or the QUIC thread could not be started.
-    pub(super) fn of(socket: &mut UdpSocket) -> io::Result<Arc<Self>> {
+    pub(super) fn register(socket: &mut UdpSocket) -> io::Result<Arc<Self>> {
         let driver = driver()?;
-        let number = driver.next_socket.fetch_add(1, Ordering::Relaxed);
+        let socket_id = driver.next_socket_id.fetch_add(1, Ordering::Relaxed);
         let readiness = Arc::new(Self {
-            number,
+            socket_id,
             // Start as readable, because a packet may have arrived before the registration.
-            readable: AtomicBool::new(true),
-            reader: Mutex::default(),
+            is_readable: AtomicBool::new(true),
+            reader_waker: Mutex::default(),
         });
-        driver.sockets.lock().insert(number, Arc::downgrade(&readiness));
+        driver.sockets.lock().insert(socket_id, Arc::downgrade(&readiness));
         // Register for reads only. Write interest would raise an event for every packet sent.
-        driver.registry.register(socket, Token(number), Interest::READABLE)?;
+        driver.registry.register(socket, Token(socket_id), Interest::READABLE)?;
         Ok(readiness)
     }
 
     fn on_readable(&self) {
-        self.readable.store(true, Ordering::SeqCst);
+        self.is_readable.store(true, Ordering::SeqCst);
         let reader = self.reader.lock().take();
         if let Some(reader) = reader {
             reader.wake();
@@ -447,7 +449,7 @@ impl Readiness {
 
     /// Returns `Ready` if the socket may be readable, and otherwise registers the waker.
     pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
-        if self.readable.load(Ordering::SeqCst) {
+        if self.is_readable.load(Ordering::SeqCst) {
             return Poll::Ready(());
         }
         let mut reader = self.reader.lock();
@@ -456,24 +458,24 @@ impl Readiness {
         }
         drop(reader);
         // Check again, because a packet that arrived since the first check found no waker to call.
-        if self.readable.load(Ordering::SeqCst) { Poll::Ready(()) } else { Poll::Pending }
+        if self.is_readable.load(Ordering::SeqCst) { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Clears the readable flag. Call it before draining the socket, so that any later packet sets the flag again.
     pub(super) fn clear_readable(&self) {
-        self.readable.store(false, Ordering::SeqCst);
+        self.is_readable.store(false, Ordering::SeqCst);
     }
 
     /// Sets the readable flag again after a read that may have left packets in the socket.
     pub(super) fn set_readable(&self) {
-        self.readable.store(true, Ordering::SeqCst);
+        self.is_readable.store(true, Ordering::SeqCst);
     }
 }
 
 impl Drop for Readiness {
     fn drop(&mut self) {
         if let Ok(driver) = driver() {
-            driver.sockets.lock().remove(&self.number);
+            driver.sockets.lock().remove(&self.socket_id);
         }
     }
 }
@@ -492,24 +494,24 @@ pub(crate) fn tick(period: Duration) -> Alarm {
 /// deadline: the timer wakes its task at the old time, and is registered again if that is too early.
 #[derive(Debug)]
 pub(crate) struct Alarm {
-    at: Instant,
+    deadline: Instant,
     /// This timer's entry in the driver's `timers`: the key (the wake-up time, which is never after the deadline, and
     /// the timer id) and the waker.
-    armed: Option<((Instant, u64), Waker)>,
+    registration: Option<((Instant, u64), Waker)>,
 }
 
 impl Alarm {
-    pub(crate) fn new(at: Instant) -> Self {
-        Self { at, armed: None }
+    pub(crate) fn new(deadline: Instant) -> Self {
+        Self { deadline, registration: None }
     }
 
     /// Changes the deadline. The timer must be polled again afterwards.
-    pub(super) fn set_deadline(&mut self, at: Instant) {
-        self.at = at;
+    pub(super) fn set_deadline(&mut self, deadline: Instant) {
+        self.deadline = deadline;
     }
 
-    fn disarm(&mut self, driver: &Driver) {
-        if let Some((key, _)) = self.armed.take() {
+    fn unregister(&mut self, driver: &Driver) {
+        if let Some((key, _)) = self.registration.take() {
             driver.timers.lock().remove(&key);
         }
     }
@@ -521,25 +523,25 @@ impl Future for Alarm {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let Ok(driver) = driver() else { return Poll::Pending };
         let now = Instant::now();
-        if now >= self.at {
-            self.disarm(driver);
+        if now >= self.deadline {
+            self.unregister(driver);
             return Poll::Ready(());
         }
         let at = self.at;
         let can_keep_registration = self.armed.as_ref().is_some_and(|((armed, _), waker)| {
             *armed > now
-                && (*armed..*armed + EARLY_MAX).contains(&at)
+                && (*armed..*armed + EARLY_WAKE_MAX).contains(&at)
                 && waker.will_wake(cx.waker())
         });
         if !can_keep_registration {
-            self.disarm(driver);
-            let key = (at, driver.next_timer.fetch_add(1, Ordering::Relaxed));
+            self.unregister(driver);
+            let key = (deadline, driver.next_timer_id.fetch_add(1, Ordering::Relaxed));
             let waker = cx.waker().clone();
             let mut timers = driver.timers.lock();
             timers.insert(key, waker.clone());
             let is_first = timers.first_key_value().is_some_and(|(first, _)| *first == key);
             drop(timers);
-            self.armed = Some((key, waker));
+            self.registration = Some((key, waker));
             // A parked QUIC thread has computed its poll timeout without this timer.
             if is_first {
                 driver.unpark();
@@ -551,10 +553,10 @@ impl Future for Alarm {
 
 impl Drop for Alarm {
     fn drop(&mut self) {
-        if self.armed.is_some()
+        if self.registration.is_some()
             && let Ok(driver) = driver()
         {
-            self.disarm(driver);
+            self.unregister(driver);
         }
     }
 }
@@ -568,23 +570,23 @@ mod tests {
     fn a_timer_fires_at_the_last_time_it_was_given() {
         async_std::task::block_on(async {
             let start = Instant::now();
-            let at = |millis| start + Duration::from_millis(millis);
-            let mut alarm = Alarm::new(at(5));
+            let after_millis = |millis| start + Duration::from_millis(millis);
+            let mut alarm = Alarm::new(after_millis(5));
             std::future::poll_fn(|cx| {
                 assert!(Pin::new(&mut alarm).poll(cx).is_pending());
                 Poll::Ready(())
             })
             .await;
             for millis in [40, 20, 60, 30] {
-                alarm.set_deadline(at(millis));
+                alarm.set_deadline(after_millis(millis));
             }
             (&mut alarm).await;
-            assert!(Instant::now() >= at(30));
+            assert!(Instant::now() >= after_millis(30));
             // The timer can be reused after it has fired.
             for millis in [35, 50] {
-                alarm.set_deadline(at(millis));
+                alarm.set_deadline(after_millis(millis));
                 (&mut alarm).await;
-                assert!(Instant::now() >= at(millis));
+                assert!(Instant::now() >= after_millis(millis));
             }
         });
     }
@@ -592,7 +594,7 @@ mod tests {
     /// Each of three jobs blocks until all three have started and a task with a timer has queued a fourth. So the test
     /// ends only if the watchdog replaces each blocked thread.
     #[test]
-    fn the_event_loop_goes_on_while_jobs_block() {
+    fn the_event_loop_continues_while_jobs_block() {
         let (done, finished) = std::sync::mpsc::channel();
         let barrier = Arc::new(std::sync::Barrier::new(4));
         for _ in 0..3 {
@@ -625,7 +627,7 @@ mod tests {
                     futures_lite::future::yield_now().await;
                     ran.send(is_portable || thread::current().name() == Some("quic")).unwrap();
                 };
-                start(Box::pin(task), is_portable);
+                spawn_task(Box::pin(task), is_portable);
             }
             drop(cork);
             for _ in 0..count {

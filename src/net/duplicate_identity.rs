@@ -121,10 +121,14 @@ impl Net {
             return CloseReason::new(CloseCode::SelfConnection, "this is the node itself");
         }
         let (ours, theirs) = (self.run_info(), hello.run_info());
-        let at = super::emulation::canonical(connection.remote_address());
+        let peer_address = super::emulation::canonical(connection.remote_address());
         // `DuplicateIdentity` tells the other node that this one yields. `YoungerDuplicate` tells it to shut down.
         let (code, older, uptime) = if ours.yields_to(theirs) {
-            (CloseCode::DuplicateIdentity, format!("'{}' at {at}", hello.name), theirs.uptime)
+            (
+                CloseCode::DuplicateIdentity,
+                format!("'{}' at {peer_address}", hello.name),
+                theirs.uptime,
+            )
         } else {
             (CloseCode::YoungerDuplicate, format!("'{}'", self.name()), ours.uptime)
         };
@@ -141,11 +145,11 @@ impl Net {
     }
 
     /// Requests a shutdown if the peer closed the connection because this node is the younger duplicate.
-    pub(super) fn yield_if_duplicate(&self, ending: &ConnectionEnd) {
+    pub(super) fn yield_if_duplicate(&self, connection_end: &ConnectionEnd) {
         if let ConnectionEnd::ClosedByPeer(CloseReason {
             code: CloseCode::YoungerDuplicate,
             reason,
-        }) = ending
+        }) = connection_end
         {
             self.request_shutdown(reason.clone());
         }
@@ -170,9 +174,9 @@ async fn is_alive(connection: &Connection) -> bool {
             // Packets that were in flight with the first answer must not count as the second.
             pause(round_trip * 2).await;
         }
-        let before = connection.stats().udp_rx.datagrams;
+        let received_before = connection.stats().udp_rx.datagrams;
         let mut polls = 0;
-        while connection.stats().udp_rx.datagrams == before {
+        while connection.stats().udp_rx.datagrams == received_before {
             if connection.close_reason().is_some() || u128::from(polls) >= polls_max {
                 return false;
             }

@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //! - Each UDP packet gets its own random decision. A batch that the kernel would split (GSO) is split first.
-//! - Delayed packets use bounded memory ([`HELD_BYTES_MAX`]). Further packets are dropped and counted, as by a switch
+//! - Delayed packets use bounded memory ([`DELAYED_BYTES_MAX`]). Further packets are dropped and counted, as by a switch
 //!   whose buffer is full.
 //! - Packets that are due at the same time leave in the order in which they were sent.
 //! - Without a profile, or with one that has no effect, packets bypass this module.
@@ -40,7 +40,7 @@ use crate::protocol::profile::{DropReason, Fate, LinkState, Profile, SharedBottl
 use crate::text;
 
 /// The maximum total size of one node's delayed packets: 0.5 s at 1 Gbit/s.
-const HELD_BYTES_MAX: usize = 64 << 20;
+const DELAYED_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of addresses with their own link state. Further addresses share one.
 const LINKS_MAX: usize = 4096;
 /// The size limit of a profile's file: enough for a generated profile with the maximum number of tables and addresses.
@@ -48,7 +48,7 @@ const PROFILE_BYTES_MAX: u64 = 4 << 20;
 /// How early packets are released, to compensate for timers that fire late.
 const TIMER_LEAD: Duration = Duration::from_micros(60);
 /// For how many packets the planned and the actual delay are recorded: enough for a steady median.
-const DELAYS_MAX: usize = 1_000;
+const DELAY_SAMPLES_MAX: usize = 1_000;
 
 /// One node's emulated network. Clones share the same state.
 #[derive(Clone)]
@@ -81,15 +81,15 @@ struct Shared {
 struct Medium {
     /// The time origin of the bottlenecks' rate limiters.
     start: Instant,
-    junction: Mutex<SharedBottlenecks>,
+    bottlenecks: Mutex<SharedBottlenecks>,
 }
 
 struct State {
     /// The rate limiter for everything that this node sends, if the profile has one.
-    port: Option<LinkState>,
+    uplink: Option<LinkState>,
     medium: Arc<Medium>,
     /// The time origin of the profile's partition schedule.
-    start: Instant,
+    schedule_start: Instant,
     /// This node's number in the profile.
     me: usize,
     rng: fastrand::Rng,
@@ -99,15 +99,15 @@ struct State {
     /// The link state shared by all addresses beyond [`LINKS_MAX`].
     overflow_link: LinkState,
     /// Delayed packets, keyed by due time and sequence number, each with the time at which it was sent.
-    held: BTreeMap<(Instant, u64), (Instant, Packet)>,
-    held_bytes: usize,
+    delayed: BTreeMap<(Instant, u64), (Instant, Packet)>,
+    delayed_bytes: usize,
     /// The last sequence number. It keeps packets with equal due times in order.
     last_sequence: u64,
     /// The waker of the delivery task.
     delivery_waker: Option<Waker>,
     count: EmulationCount,
     /// The planned and the actual delay of up to `DELAY_SAMPLES_MAX` packets.
-    delays: Vec<(Duration, Duration)>,
+    delay_samples: Vec<(Duration, Duration)>,
 }
 
 impl Emulation {
@@ -121,20 +121,20 @@ impl Emulation {
             port: profile.port(me),
             medium: Arc::new(Medium {
                 start: Instant::now(),
-                junction: Mutex::new(SharedBottlenecks::of(&profile)),
+                bottlenecks: Mutex::new(SharedBottlenecks::of(&profile)),
             }),
-            start: Instant::now(),
+            schedule_start: Instant::now(),
             me,
             rng: fastrand::Rng::with_seed(seed),
             node_numbers: node_numbers.take(LINKS_MAX).collect(),
             links: HashMap::new(),
             overflow_link: LinkState::new(profile.default_link()),
-            held: BTreeMap::new(),
-            held_bytes: 0,
+            delayed: BTreeMap::new(),
+            delayed_bytes: 0,
             last_sequence: 0,
             delivery_waker: None,
             count: EmulationCount::default(),
-            delays: Vec::new(),
+            delay_samples: Vec::new(),
         };
         Self(Arc::new(Shared { profile, created: Instant::now(), state: Mutex::new(state) }))
     }
@@ -170,10 +170,10 @@ impl Emulation {
     }
 
     /// Sets the time origin of the schedule by which the profile's partitions begin and end.
-    pub fn begin(&self, at: Instant) {
+    pub fn begin(&self, start: Instant) {
         let mut state = self.0.state.lock();
-        state.start = at;
-        state.delays.clear();
+        state.schedule_start = start;
+        state.delay_samples.clear();
         // Link states hold times relative to the old origin, so start with new ones.
         state.links.clear();
         state.overflow_link = LinkState::new(self.0.profile.default_link());
@@ -187,7 +187,7 @@ impl Emulation {
     /// Returns the planned and the actual delay of the first packets that waited for a timer since
     /// [`begin`](Self::begin).
     pub(crate) fn delays(&self) -> Vec<(Duration, Duration)> {
-        self.0.state.lock().delays.clone()
+        self.0.state.lock().delay_samples.clone()
     }
 
     /// The profile's latency to `address` and back.
@@ -209,13 +209,13 @@ impl Emulation {
         send: impl Fn(&Transmit<'_>) -> io::Result<()>,
     ) {
         let now = Instant::now();
-        let segment = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
+        let packet_size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let mut state = self.0.state.lock();
-        let due_before = state.held.keys().next().map(|(due, _)| *due);
-        for contents in transmit.contents.chunks(segment) {
+        let due_before = state.delayed.keys().next().map(|(due, _)| *due);
+        for contents in transmit.contents.chunks(packet_size) {
             state.offer(&self.0, now, transmit, contents);
         }
-        let wake = match (due_before, state.held.keys().next().map(|(due, _)| *due)) {
+        let wake = match (due_before, state.delayed.keys().next().map(|(due, _)| *due)) {
             (Some(before), Some(after)) if after >= before => None,
             (_, None) => None,
             _ => state.delivery_waker.take(),
@@ -225,14 +225,14 @@ impl Emulation {
         if let Some(waker) = wake {
             waker.wake();
         }
-        let refused = due.iter().filter(|packet| send(&packet.transmit()).is_err()).count();
-        if refused > 0 {
-            self.0.state.lock().count.queue_full += refused as u64;
+        let refused_count = due.iter().filter(|packet| send(&packet.transmit()).is_err()).count();
+        if refused_count > 0 {
+            self.0.state.lock().count.queue_full += refused_count as u64;
         }
     }
 
     /// Returns the delivery task, which sends each delayed packet when it is due, until the socket is dropped.
-    pub(super) fn deliver_for(&self, socket: Weak<Socket>) -> impl Future<Output = ()> + use<> {
+    pub(super) fn delivery_task(&self, socket: Weak<Socket>) -> impl Future<Output = ()> + use<> {
         let emulation = self.clone();
         async move {
             let mut timer = Timer::never();
@@ -245,13 +245,13 @@ impl Emulation {
                     }
                 }
                 drop(socket);
-                emulation.next_due(&mut timer).await;
+                emulation.wait_until_due(&mut timer).await;
             }
         }
     }
 
     /// Wakes the delivery task, so that it notices if its socket has been dropped.
-    pub(super) fn wake(&self) {
+    pub(super) fn wake_delivery_task(&self) {
         let waker = self.0.state.lock().delivery_waker.take();
         if let Some(waker) = waker {
             waker.wake();
@@ -259,22 +259,22 @@ impl Emulation {
     }
 
     /// Waits until the earliest delayed packet is due, or until `send` or `wake_delivery_task` wakes the delivery task.
-    async fn next_due(&self, timer: &mut Timer) {
-        let mut armed = None;
-        let mut polled = false;
+    async fn wait_until_due(&self, timer: &mut Timer) {
+        let mut timer_deadline = None;
+        let mut was_polled = false;
         poll_fn(|cx| {
             let mut state = self.0.state.lock();
             // Whoever wakes this task takes the waker, so a missing waker means that the wait is over.
-            if polled && state.delivery_waker.is_none() {
+            if was_polled && state.delivery_waker.is_none() {
                 return Poll::Ready(());
             }
-            polled = true;
+            was_polled = true;
             state.delivery_waker = Some(cx.waker().clone());
-            let due = state.held.keys().next().map(|(due, _)| *due);
+            let due = state.delayed.keys().next().map(|(due, _)| *due);
             drop(state);
             let Some(due) = due else { return Poll::Pending };
-            if armed != Some(due) {
-                armed = Some(due);
+            if timer_deadline != Some(due) {
+                timer_deadline = Some(due);
                 timer.set_at(due.checked_sub(TIMER_LEAD).unwrap_or(due));
             }
             Pin::new(&mut *timer).poll(cx).map(|_| ())
@@ -286,7 +286,7 @@ impl Emulation {
 impl State {
     /// Lets the link decide whether one packet is dropped, and queues it for delivery if not.
     fn offer(&mut self, shared: &Shared, now: Instant, transmit: &Transmit<'_>, contents: &[u8]) {
-        let since = now.saturating_duration_since(self.start);
+        let schedule_time = now.saturating_duration_since(self.schedule_start);
         let address = canonical(transmit.destination);
         let has_own_link = self.links.len() < LINKS_MAX || self.links.contains_key(&address);
         let node_number = self.node_numbers.get(&address).copied();
@@ -302,9 +302,9 @@ impl State {
         };
         self.count.offered += 1;
         let fate = {
-            let mut junction = self.medium.junction.lock();
+            let mut bottlenecks = self.medium.bottlenecks.lock();
             let [medium, downlink] =
-                junction.hops(self.me, node_number, self.medium.start.elapsed());
+                bottlenecks.hops(self.me, node_number, self.medium.start.elapsed());
             let port = (self.port.as_mut(), now.saturating_duration_since(shared.created), 1);
             link.fate_via([port, medium, downlink], since, contents.len(), &mut self.rng)
         };
@@ -313,38 +313,38 @@ impl State {
             Fate::Drop(DropReason::Cut) => self.count.cut += 1,
             Fate::Drop(DropReason::QueueFull) => self.count.queue_full += 1,
             Fate::Deliver { after, again } => {
-                self.hold(now, after, transmit, contents);
+                self.enqueue(now, after, transmit, contents);
                 if let Some(again) = again {
                     self.count.duplicated += 1;
-                    self.hold(now, again, transmit, contents);
+                    self.enqueue(now, again, transmit, contents);
                 }
             }
         }
     }
 
     /// Queues a packet to be sent after `delay`, or drops it if the delayed packets have reached their memory limit.
-    fn hold(&mut self, now: Instant, delay: Duration, transmit: &Transmit<'_>, contents: &[u8]) {
-        if self.held_bytes + contents.len() > HELD_BYTES_MAX {
+    fn enqueue(&mut self, now: Instant, delay: Duration, transmit: &Transmit<'_>, contents: &[u8]) {
+        if self.delayed_bytes + contents.len() > DELAYED_BYTES_MAX {
             self.count.queue_full += 1;
             return;
         }
-        self.held_bytes += contents.len();
+        self.delayed_bytes += contents.len();
         self.last_sequence += 1;
-        self.held
+        self.delayed
             .insert((now + delay, self.last_sequence), (now, Packet::outgoing(transmit, contents)));
     }
 
     /// Removes and returns the packets that are due by `now` plus `TIMER_LEAD`, in order, and samples their delays.
     fn take_due(&mut self, now: Instant) -> Vec<Packet> {
         let mut due = Vec::new();
-        while let Some(first) = self.held.first_entry()
+        while let Some(first) = self.delayed.first_entry()
             && first.key().0.saturating_duration_since(now) <= TIMER_LEAD
         {
             let ((at, _), (sent, packet)) = first.remove_entry();
-            if self.delays.len() < DELAYS_MAX && at - sent > TIMER_LEAD {
-                self.delays.push((at - sent, now.saturating_duration_since(sent)));
+            if self.delay_samples.len() < DELAY_SAMPLES_MAX && at - sent > TIMER_LEAD {
+                self.delay_samples.push((at - sent, now.saturating_duration_since(sent)));
             }
-            self.held_bytes -= packet.bytes.len();
+            self.delayed_bytes -= packet.bytes.len();
             due.push(packet);
         }
         due
@@ -416,29 +416,29 @@ mod tests {
     }
 
     #[test]
-    fn late_packets_are_held_and_come_out_in_order() {
-        let late = emulation("[default]\nlatency = '10s'\n[[link]]\nfrom=0\nto=1\nlatency='5s'");
-        late.place("127.0.0.1:1".parse().unwrap(), 1);
+    fn delayed_packets_leave_in_the_order_of_their_due_times() {
+        let slow = emulation("[default]\nlatency = '10s'\n[[link]]\nfrom=0\nto=1\nlatency='5s'");
+        slow.place("127.0.0.1:1".parse().unwrap(), 1);
         for (to, byte) in [("127.0.0.1:2", 2), ("127.0.0.1:1", 1), ("127.0.0.1:1", 11)] {
-            assert_eq!(offer(&late, to, &[byte], None), 0);
+            assert_eq!(offer(&slow, to, &[byte], None), 0);
         }
-        let mut state = late.0.state.lock();
+        let mut state = slow.0.state.lock();
         assert!(state.take_due(Instant::now()).is_empty());
         let due = state.take_due(Instant::now() + Duration::from_secs(20));
-        let bytes: Vec<u8> = due.iter().map(|held| held.bytes[0]).collect();
+        let bytes: Vec<u8> = due.iter().map(|delayed| delayed.bytes[0]).collect();
         assert_eq!(bytes, [1, 11, 2]);
-        assert_eq!(state.held_bytes, 0);
+        assert_eq!(state.delayed_bytes, 0);
     }
 
     #[test]
     fn a_late_timer_shows_in_the_delays() {
-        let (late, minute) = (emulation("[default]\nlatency = '60s'"), Duration::from_secs(60));
-        offer(&late, "127.0.0.1:1", &[0; DELAYS_MAX + 1], Some(1));
-        let (due, _) = *late.0.state.lock().held.keys().next().unwrap();
-        late.0.state.lock().take_due(due + 3 * minute);
-        assert_eq!(late.delays(), [(minute, 4 * minute); DELAYS_MAX]);
-        late.begin(Instant::now());
-        assert_eq!(late.delays(), []);
+        let (slow, minute) = (emulation("[default]\nlatency = '60s'"), Duration::from_secs(60));
+        offer(&slow, "127.0.0.1:1", &[0; DELAY_SAMPLES_MAX + 1], Some(1));
+        let (due, _) = *slow.0.state.lock().delayed.keys().next().unwrap();
+        slow.0.state.lock().take_due(due + 3 * minute);
+        assert_eq!(slow.delays(), [(minute, 4 * minute); DELAY_SAMPLES_MAX]);
+        slow.begin(Instant::now());
+        assert_eq!(slow.delays(), []);
     }
 
     #[test]
@@ -463,12 +463,12 @@ mod tests {
 
     #[test]
     fn delayed_packets_use_bounded_memory() {
-        let late = emulation("[default]\nlatency = '60s'");
+        let slow = emulation("[default]\nlatency = '60s'");
         let packet = vec![0; 60_000];
-        for _ in 0..HELD_BYTES_MAX / packet.len() + 10 {
-            offer(&late, "127.0.0.1:1", &packet, None);
+        for _ in 0..DELAYED_BYTES_MAX / packet.len() + 10 {
+            offer(&slow, "127.0.0.1:1", &packet, None);
         }
-        assert_eq!(late.count().queue_full, 10);
-        assert!(late.0.state.lock().held_bytes <= HELD_BYTES_MAX);
+        assert_eq!(slow.count().queue_full, 10);
+        assert!(slow.0.state.lock().delayed_bytes <= DELAYED_BYTES_MAX);
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::driver;
 use super::link::Link;
-use super::outage::{OUTAGE_POLL_INTERVAL, ping};
+use super::outage::{OUTAGE_POLL_INTERVAL, elicit_ack};
 use super::sideband::OVERHEAD_BYTES;
 use super::socket::pause;
 use super::wait::unless;
@@ -18,7 +18,7 @@ use crate::lock::Mutex;
 
 /// The size of a full probe's body: the packet size that QUIC requires of every path (RFC 9000, section 14). The
 /// relayed connection's own MTU discovery covers larger sizes.
-const FULL_PACKET_BYTES: usize = 1200;
+const FULL_PROBE_BYTES: usize = 1200;
 /// How long a check's result is valid: short enough for the stream to take over before a relayed link times out.
 const CHECK_LIFETIME: Duration = Duration::from_secs(3);
 /// How many probes in a row must be lost, so that a full queue is not taken for a blocked path.
@@ -33,7 +33,7 @@ struct State {
     is_blocked: bool,
     is_checking: bool,
     /// The probe size and the end time of the last check.
-    checked: Option<(usize, Instant)>,
+    last_check: Option<(usize, Instant)>,
 }
 
 /// Whether `link` should send a relayed packet of this size in its sideband. Starts a check in the background, unless
@@ -44,12 +44,12 @@ pub(super) fn sideband_carries(link: &Arc<Link>, bytes: usize) -> bool {
     }
     let mut state = link.fallback.0.lock();
     let is_blocked = state.is_blocked;
-    let may_not_fit = is_blocked || bytes + OVERHEAD_BYTES > FULL_PACKET_BYTES;
-    let bytes = if may_not_fit { FULL_PACKET_BYTES } else { 0 };
+    let may_not_fit = is_blocked || bytes + OVERHEAD_BYTES > FULL_PROBE_BYTES;
+    let bytes = if may_not_fit { FULL_PROBE_BYTES } else { 0 };
     let is_covered =
-        state.checked.is_some_and(|(size, at)| bytes <= size && at.elapsed() < CHECK_LIFETIME);
+        state.last_check.is_some_and(|(size, at)| bytes <= size && at.elapsed() < CHECK_LIFETIME);
     if !is_covered && !std::mem::replace(&mut state.is_checking, true) {
-        driver::spawn(check(Arc::clone(link), bytes, is_blocked));
+        driver::spawn(check_sideband(Arc::clone(link), bytes, is_blocked));
     }
     !is_blocked
 }
@@ -57,17 +57,17 @@ pub(super) fn sideband_carries(link: &Arc<Link>, bytes: usize) -> bool {
 /// Probes the sideband with packets of this size, and stores whether it is blocked. An echo shows that it is open.
 /// Without an echo, a blocked sideband stays blocked, and an open one becomes blocked only if QUIC packets still
 /// arrive. Otherwise the whole link is down, and a stream would not help.
-async fn check(link: Arc<Link>, bytes: usize, was_blocked: bool) {
-    let probe = link.probes.open(bytes);
+async fn check_sideband(link: Arc<Link>, probe_bytes: usize, was_blocked: bool) {
+    let probe = link.probes.new_probe(probe_bytes);
     let copies = if was_blocked { 1 } else { PROBES_LOST_MAX };
-    let received = || link.connection.stats().udp_rx.datagrams;
+    let packets_received = || link.connection.stats().udp_rx.datagrams;
     let mut received_before = 0;
-    let lost = async {
+    let send_and_wait = async {
         for copy in 0..copies {
             // Halfway through, start to count arriving QUIC packets. An idle link has none, so elicit one.
             if copy == PROBES_LOST_MAX / 2 {
-                received_before = received();
-                ping(&link);
+                received_before = packets_received();
+                elicit_ack(&link);
             }
             link.send_sideband(link.addresses, probe.packet());
             pause(OUTAGE_POLL_INTERVAL).await;
@@ -75,12 +75,12 @@ async fn check(link: Arc<Link>, bytes: usize, was_blocked: bool) {
         pause(2 * link.round_trip()).await;
     };
     let closed = async { drop(link.connection.closed().await) };
-    let Some(echo) = unless(closed, unless(lost, probe.echoed())).await else { return };
-    let is_blocked = echo.is_none() && (was_blocked || received() > received_before);
+    let Some(echo) = unless(closed, unless(send_and_wait, probe.echoed())).await else { return };
+    let is_blocked = echo.is_none() && (was_blocked || packets_received() > received_before);
     if is_blocked != was_blocked {
         let how = if is_blocked { "a stream, as UDP packets are lost" } else { "UDP again" };
         log::info!("relayed packets to {} use {how}", link.name);
     }
     *link.fallback.0.lock() =
-        State { is_blocked, is_checking: false, checked: Some((bytes, Instant::now())) };
+        State { is_blocked, is_checking: false, last_check: Some((probe_bytes, Instant::now())) };
 }

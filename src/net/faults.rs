@@ -102,7 +102,7 @@ impl Faults {
     }
 
     /// Returns the fault of the peer at `address`, or the default (no fault) if there is none.
-    pub(super) fn at(&self, address: SocketAddr) -> LinkFault {
+    pub(super) fn fault_at(&self, address: SocketAddr) -> LinkFault {
         self.state.lock().table.fault_at(address).unwrap_or_default()
     }
 
@@ -114,8 +114,8 @@ impl Faults {
         }
         let State { table, outgoing, .. } = &mut *self.state.lock();
         let Some(fault) = table.fault_at(transmit.destination) else { return false };
-        let size = transmit.segment_size.unwrap_or(transmit.contents.len());
-        for bytes in survivors(fault, transmit.contents, size) {
+        let packet_size = transmit.segment_size.unwrap_or(transmit.contents.len());
+        for bytes in surviving_packets(fault, transmit.contents, packet_size) {
             outgoing.push(Instant::now() + fault.latency, Packet::outgoing(transmit, bytes));
         }
         true
@@ -130,7 +130,7 @@ impl Faults {
         for (buffer, meta) in buffers.iter().zip(metas) {
             let Some(fault) = table.fault_at(meta.addr) else { continue };
             let batch = buffer.get(..std::mem::take(&mut meta.len)).unwrap_or_default();
-            for bytes in survivors(fault, batch, meta.stride) {
+            for bytes in surviving_packets(fault, batch, meta.stride) {
                 incoming.push(Instant::now() + fault.latency, Packet::incoming(meta, bytes));
             }
         }
@@ -166,7 +166,7 @@ impl Faults {
 
     /// Completes when packets can pass to `address` again, after they were blocked at the time of this call or later.
     pub(super) fn listen_for_healing(&self, address: SocketAddr) -> impl Future<Output = ()> {
-        let is_blocked = move || self.is_offline() || self.at(address).drops_all();
+        let is_blocked = move || self.is_offline() || self.fault_at(address).drops_all();
         let mut changed = self.changed.listen();
         let mut was_blocked = is_blocked();
         async move {
@@ -189,10 +189,10 @@ impl Faults {
     /// latency, or are dropped if the link is cut.
     fn set(&self, peer: NodeId, fault: LinkFault) -> LinkFault {
         let State { table, outgoing, incoming } = &mut *self.state.lock();
-        let latest = Instant::now() + fault.latency;
+        let latest_due = Instant::now() + fault.latency;
         for queue in [outgoing, incoming] {
             queue.reschedule(|due, address| match table.peers.get(&canonical(address)) {
-                Some(owner) if *owner == peer => (!fault.cut).then_some(due.min(latest)),
+                Some(owner) if *owner == peer => (!fault.cut).then_some(due.min(latest_due)),
                 _ => Some(due),
             });
         }
@@ -204,15 +204,19 @@ impl Faults {
         former.unwrap_or_default()
     }
 
-    fn addresses(&self, wanted: impl Fn(NodeId) -> bool) -> Vec<SocketAddr> {
+    fn addresses_of(&self, is_wanted: impl Fn(NodeId) -> bool) -> Vec<SocketAddr> {
         let peers = &self.state.lock().table.peers;
-        peers.iter().filter(|(_, peer)| wanted(**peer)).map(|(address, _)| *address).collect()
+        peers.iter().filter(|(_, peer)| is_wanted(**peer)).map(|(address, _)| *address).collect()
     }
 }
 
 /// Splits a batch into its packets and leaves out those that `fault` drops.
-fn survivors(fault: LinkFault, batch: &[u8], size: usize) -> impl Iterator<Item = &[u8]> {
-    batch.chunks(size.max(1)).filter(move |_| !fault.cut && fastrand::f64() >= fault.loss)
+fn surviving_packets(
+    fault: LinkFault,
+    batch: &[u8],
+    packet_size: usize,
+) -> impl Iterator<Item = &[u8]> {
+    batch.chunks(packet_size.max(1)).filter(move |_| !fault.cut && fastrand::f64() >= fault.loss)
 }
 
 /// On a node that does not allow faults, the setters do nothing.
@@ -225,9 +229,11 @@ impl Net {
     pub(crate) fn set_fault(&self, peer: NodeId, fault: LinkFault) {
         let Some(faults) = &self.inner.faults else { return };
         let link = self.link(peer);
-        if let Some(link) = link.filter(|link| faults.at(link.address).latency != fault.latency) {
+        if let Some(link) =
+            link.filter(|link| faults.fault_at(link.address).latency != fault.latency)
+        {
             // Warn the peer first, so that it raises its timeouts. The latency applies in both directions.
-            link.announced.announce_change(&link.connection, 2 * fault.latency);
+            link.fault_delays.announce_change(&link.connection, 2 * fault.latency);
         }
         let former = faults.set(peer, fault);
         if (former.drops_all() || former.latency != fault.latency) && !fault.drops_all() {
@@ -263,8 +269,8 @@ impl Net {
 
     /// Adds the selected peers' addresses as dial candidates, even for peers that normally dial this node. Those peers
     /// do not know that the fault has changed, and may be in a long backoff.
-    fn redial(&self, faults: &Faults, wanted: impl Fn(NodeId) -> bool) {
-        for address in faults.addresses(wanted) {
+    fn redial(&self, faults: &Faults, is_wanted: impl Fn(NodeId) -> bool) {
+        for address in faults.addresses_of(is_wanted) {
             self.hint(address);
         }
     }

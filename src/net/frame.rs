@@ -79,19 +79,19 @@ impl FrameReader {
     pub(super) fn next(&mut self) -> Result<Option<Frame>, FrameTooLong> {
         if self.partial.is_empty() {
             // The fast path: the chunk holds a whole frame, which is returned without copying.
-            if let Some((length, last)) = self.header(&self.chunk)?
+            if let Some((length, last)) = self.parse_header(&self.chunk)?
                 && self.chunk.len() - FRAME_HEADER_BYTES >= length
             {
                 self.chunk.advance(FRAME_HEADER_BYTES);
                 return Ok(Some(Frame { bytes: self.chunk.split_to(length), last }));
             }
-            self.buffer(self.chunk.len());
+            self.move_to_partial(self.chunk.len());
             return Ok(None);
         }
         // Complete the header first, so that the length is checked before the payload is buffered.
-        self.buffer(FRAME_HEADER_BYTES.saturating_sub(self.partial.len()));
-        let Some((length, last)) = self.header(&self.partial)? else { return Ok(None) };
-        self.buffer(FRAME_HEADER_BYTES + length - self.partial.len());
+        self.move_to_partial(FRAME_HEADER_BYTES.saturating_sub(self.partial.len()));
+        let Some((length, last)) = self.parse_header(&self.partial)? else { return Ok(None) };
+        self.move_to_partial(FRAME_HEADER_BYTES + length - self.partial.len());
         if self.partial.len() < FRAME_HEADER_BYTES + length {
             return Ok(None);
         }
@@ -101,13 +101,13 @@ impl FrameReader {
     }
 
     /// Moves up to `count` bytes from the chunk to the partial frame.
-    fn buffer(&mut self, count: usize) {
+    fn move_to_partial(&mut self, count: usize) {
         let count = count.min(self.chunk.len());
         self.partial.extend_from_slice(&self.chunk.split_to(count));
     }
 
     /// Parses a frame's header into (length, is last). Returns `None` if the header is incomplete.
-    fn header(&self, bytes: &[u8]) -> Result<Option<(usize, bool)>, FrameTooLong> {
+    fn parse_header(&self, bytes: &[u8]) -> Result<Option<(usize, bool)>, FrameTooLong> {
         let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };
         let header = u32::from_be_bytes(*header);
         let claimed = usize::try_from(header & !LAST_FRAME_BIT).unwrap_or(usize::MAX);
@@ -121,12 +121,12 @@ impl FrameReader {
 /// Encodes `prefix` followed by `frames`, which it drains, and appends the result to `chunks` in write order.
 pub(super) fn encode_frames(prefix: &[u8], frames: &mut Vec<Frame>, chunks: &mut Vec<Bytes>) {
     // Every header goes into the shared buffer, but only the small payloads do.
-    let copied = |frame: &Frame| match frame.bytes.len() {
+    let buffered_bytes = |frame: &Frame| match frame.bytes.len() {
         length if length <= COPY_BYTES_MAX => FRAME_HEADER_BYTES + length,
         _ => FRAME_HEADER_BYTES,
     };
     let mut buffer =
-        BytesMut::with_capacity(prefix.len() + frames.iter().map(copied).sum::<usize>());
+        BytesMut::with_capacity(prefix.len() + frames.iter().map(buffered_bytes).sum::<usize>());
     buffer.extend_from_slice(prefix);
     for frame in frames.drain(..) {
         let length = u32::try_from(frame.bytes.len()).expect("frames are limited far below 2 GiB");
@@ -159,7 +159,7 @@ mod tests {
         #[test]
         fn frames_round_trip_with_any_chunking(
             contents in proptest::collection::vec((proptest::collection::vec(any::<u8>(), 0..6000), any::<bool>()), 0..12),
-            cuts in proptest::collection::vec(1usize..3000, 1..20),
+            chunk_sizes in proptest::collection::vec(1usize..3000, 1..20),
         ) {
             let frames: Vec<Frame> = contents
                 .into_iter()
@@ -170,11 +170,11 @@ mod tests {
             let mut stream = Bytes::from(chunks.concat());
             let mut reader = FrameReader::new(6000);
             let mut read = Vec::new();
-            for cut in cuts.iter().cycle() {
+            for chunk_size in chunk_sizes.iter().cycle() {
                 if stream.is_empty() {
                     break;
                 }
-                reader.feed(stream.split_to(*cut.min(&stream.len())));
+                reader.feed(stream.split_to(*chunk_size.min(&stream.len())));
                 read.extend(frames_of(&mut reader));
             }
             prop_assert_eq!(read, frames);

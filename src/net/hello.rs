@@ -34,12 +34,12 @@ use crate::protocol::wire::level::Levels;
 /// The version of the hello and link format. The messages sent over a link are versioned separately, by wire level.
 const VERSION: u8 = 1;
 /// The wire level of 0.1.0, which links only with peers of exactly that level.
-const LEVEL_20: u8 = 20;
+const LEVEL_OF_0_1_0: u8 = 20;
 /// What to do when a peer runs 0.1.0.
-const RESTART_ALL: &str =
+const RESTART_ALL_ADVICE: &str =
     "Quorumor 0.1.0 cannot link with later releases: stop all nodes, upgrade, start them again";
 /// What to do when two later releases have no level in common.
-const UPGRADE_OLDER: &str =
+const UPGRADE_OLDER_ADVICE: &str =
     "upgrade the older node, one release at a time, or start it without --wire-level";
 /// The first bytes of every hello.
 const MAGIC: [u8; 4] = *b"qrmr";
@@ -200,9 +200,11 @@ impl CloseReason {
 
     /// Returns the reason for refusing a link: one end needs at least wire level `needed`, and the other speaks at most
     /// `supported`.
-    pub(super) fn level_too_low(needed: u8, reached: u8) -> Self {
-        let advice = if reached == LEVEL_20 { RESTART_ALL } else { UPGRADE_OLDER };
-        let facts = format!("wire level {needed} is in use, but one end speaks at most {reached}");
+    pub(super) fn level_too_low(needed: u8, supported: u8) -> Self {
+        let advice =
+            if supported == LEVEL_OF_0_1_0 { RESTART_ALL_ADVICE } else { UPGRADE_OLDER_ADVICE };
+        let facts =
+            format!("wire level {needed} is in use, but one end speaks at most {supported}");
         Self::new(CloseCode::Version, format!("{facts}; {advice}"))
     }
 
@@ -223,7 +225,7 @@ impl Hello {
             .and_then(|()| {
                 self.cluster_info
                     .iter()
-                    .try_for_each(|it| rmp_serde::encode::write_named(&mut bytes, it))
+                    .try_for_each(|info| rmp_serde::encode::write_named(&mut bytes, info))
             })
             .expect("writing numbers and texts to memory cannot fail");
         bytes.into_inner().freeze()
@@ -233,7 +235,7 @@ impl Hello {
     ///
     /// # Errors
     /// Returns the close reason to send if there is no common level or the hello is malformed.
-    pub(super) fn from_bytes(bytes: &[u8], ours: Levels) -> Result<(Self, u8), CloseReason> {
+    pub(super) fn from_bytes(bytes: &[u8], our_levels: Levels) -> Result<(Self, u8), CloseReason> {
         let malformed =
             |what: &str| CloseReason::new(CloseCode::Malformed, format!("invalid hello: {what}"));
         let (magic, rest) = bytes.split_first_chunk().ok_or_else(|| malformed("too short"))?;
@@ -245,10 +247,13 @@ impl Hello {
         if hello_version != VERSION {
             let reason =
                 format!("handshake version is {VERSION} here, peer speaks {hello_version}");
-            return Err(CloseReason::new(CloseCode::Version, format!("{reason}: {UPGRADE_OLDER}")));
+            return Err(CloseReason::new(
+                CloseCode::Version,
+                format!("{reason}: {UPGRADE_OLDER_ADVICE}"),
+            ));
         }
         // Check the level before decoding, because the rest of a much newer hello may be unreadable.
-        if min > ours.max {
+        if min > our_levels.max {
             return Err(CloseReason::level_too_low(min, ours.max));
         }
         let mut reader = rmp_serde::Deserializer::from_read_ref(rest);
@@ -279,22 +284,22 @@ impl Hello {
     pub(super) fn check_compatible(
         &self,
         cluster: &str,
-        name: &str,
+        own_name: &str,
         layout: Option<Layout>,
     ) -> Result<(), CloseReason> {
-        self.check_cluster(cluster)?;
-        self.check_layout(name, layout)
+        self.check_cluster_name(cluster)?;
+        self.check_layout(own_name, layout)
     }
 
     /// Refuses a peer with other numbers of shards or replicas, and names both nodes.
-    fn check_layout(&self, name: &str, ours: Option<Layout>) -> Result<(), CloseReason> {
+    fn check_layout(&self, own_name: &str, ours: Option<Layout>) -> Result<(), CloseReason> {
         if self.layout == ours {
             return Ok(());
         }
         let flags =
             |layout: Option<Layout>| layout.map_or("no --shards".to_owned(), |it| it.to_string());
         let reason = format!(
-            "node '{name}' has {}, but node '{}' has {}: start all nodes of a cluster with the same numbers",
+            "node '{own_name}' has {}, but node '{}' has {}: start all nodes of a cluster with the same numbers",
             flags(ours),
             self.name,
             flags(self.layout)
@@ -303,7 +308,7 @@ impl Hello {
     }
 
     /// Refuses a peer with another cluster name. The message has both names, so either end can log it.
-    fn check_cluster(&self, ours: &str) -> Result<(), CloseReason> {
+    fn check_cluster_name(&self, ours: &str) -> Result<(), CloseReason> {
         if self.cluster == ours {
             return Ok(());
         }
@@ -366,34 +371,39 @@ impl ConnectionEnd {
                     None => Self::Lost("closed by the peer without a reason"),
                 }
             }
-            ConnectionError::TransportError(error) => Self::of_code(error.code, true)
+            ConnectionError::TransportError(error) => Self::from_transport_code(error.code, true)
                 .unwrap_or_else(|| {
                     Self::Refused(RefusedReason::Malformed, printable(&error.to_string()))
                 }),
-            ConnectionError::ConnectionClosed(close) => Self::of_code(close.error_code, false)
-                .unwrap_or_else(|| {
+            ConnectionError::ConnectionClosed(close) => {
+                Self::from_transport_code(close.error_code, false).unwrap_or_else(|| {
                     Self::Refused(RefusedReason::Malformed, printable(&close.to_string()))
-                }),
+                })
+            }
         }
     }
 
     /// Classifies a TLS alert or a QUIC transport error code. Returns `None` for a code that has no class of its own.
-    fn of_code(code: TransportErrorCode, by_us: bool) -> Option<Self> {
+    fn from_transport_code(code: TransportErrorCode, raised_by_us: bool) -> Option<Self> {
         // The alerts of RFC 8446, section 6. These are bad_certificate, unsupported_certificate, certificate_unknown,
         // unknown_ca, access_denied and decrypt_error.
         const CERTIFICATE_ALERTS: [u8; 6] = [42, 43, 46, 48, 49, 51];
-        const CERTIFICATE_REQUIRED: u8 = 116;
+        const CERTIFICATE_REQUIRED_ALERT: u8 = 116;
         // protocol_version and no_application_protocol.
-        const OTHER_PROTOCOL: [u8; 2] = [70, 120];
-        let is = |alert: &u8| TransportErrorCode::crypto(*alert) == code;
-        let (reason, ours, theirs) = if CERTIFICATE_ALERTS.iter().any(is) {
-            let ours = "the peer presented a certificate of another cluster secret";
-            let theirs = "the peer says that our certificate is of another cluster secret";
-            (RefusedReason::WrongSecret, ours, theirs)
-        } else if is(&CERTIFICATE_REQUIRED) {
-            let ours = "the peer presented no certificate";
-            (RefusedReason::NoCertificate, ours, "the peer says that we presented no certificate")
-        } else if OTHER_PROTOCOL.iter().any(is) {
+        const OTHER_PROTOCOL_ALERTS: [u8; 2] = [70, 120];
+        let is_alert = |alert: &u8| TransportErrorCode::crypto(*alert) == code;
+        let (reason, our_message, their_message) = if CERTIFICATE_ALERTS.iter().any(is_alert) {
+            let our_message = "the peer presented a certificate of another cluster secret";
+            let their_message = "the peer says that our certificate is of another cluster secret";
+            (RefusedReason::WrongSecret, our_message, their_message)
+        } else if is_alert(&CERTIFICATE_REQUIRED_ALERT) {
+            let our_message = "the peer presented no certificate";
+            (
+                RefusedReason::NoCertificate,
+                our_message,
+                "the peer says that we presented no certificate",
+            )
+        } else if OTHER_PROTOCOL_ALERTS.iter().any(is_alert) {
             let message = "the peer does not speak this version of Quorumor's protocol";
             (RefusedReason::Version, message, message)
         } else if code == TransportErrorCode::APPLICATION_ERROR {
@@ -404,7 +414,10 @@ impl ConnectionEnd {
         } else {
             return None;
         };
-        Some(Self::Refused(reason, if by_us { ours } else { theirs }.to_owned()))
+        Some(Self::Refused(
+            reason,
+            if raised_by_us { our_message } else { their_message }.to_owned(),
+        ))
     }
 
     /// Returns the refusal category, if this is a refusal.
@@ -422,7 +435,7 @@ impl fmt::Display for ConnectionEnd {
         match self {
             Self::ClosedLocally => f.write_str("closed by this node"),
             Self::ClosedByPeer(close_reason) if close_reason.is_from_0_1_0() => {
-                write!(f, "the peer said: {}; {RESTART_ALL}", close_reason.reason)
+                write!(f, "the peer said: {}; {RESTART_ALL_ADVICE}", close_reason.reason)
             }
             Self::ClosedByPeer(close_reason) => write!(f, "the peer said: {}", close_reason.reason),
             Self::Refused(_, message) => f.write_str(message),
@@ -514,7 +527,7 @@ mod tests {
 
     use super::*;
 
-    const SEVEN: Levels = Levels { min: 7, max: 7 };
+    const ONLY_LEVEL_7: Levels = Levels { min: 7, max: 7 };
 
     fn hello() -> Hello {
         Hello {
@@ -532,7 +545,7 @@ mod tests {
 
     #[test]
     fn a_hello_round_trips() {
-        assert_eq!(Hello::from_bytes(&hello().to_bytes(7), SEVEN).unwrap(), (hello(), 7));
+        assert_eq!(Hello::from_bytes(&hello().to_bytes(7), ONLY_LEVEL_7).unwrap(), (hello(), 7));
     }
 
     #[test]
@@ -540,10 +553,10 @@ mod tests {
         let mut bytes = hello().to_bytes(7).to_vec();
         // Byte 5 is the sender's lowest wire level.
         bytes[5] = 9;
-        let close_reason = Hello::from_bytes(&bytes, SEVEN).unwrap_err();
+        let close_reason = Hello::from_bytes(&bytes, ONLY_LEVEL_7).unwrap_err();
         assert_eq!(close_reason.code, CloseCode::Version);
         assert_eq!(close_reason, CloseReason::level_too_low(9, 7));
-        let close_reason = hello().check_cluster("red").unwrap_err();
+        let close_reason = hello().check_cluster_name("red").unwrap_err();
         assert_eq!(close_reason.reason, "cluster is 'red' here, peer says 'blue'");
     }
 
@@ -574,7 +587,10 @@ mod tests {
     fn names_that_would_garble_a_terminal_are_refused() {
         for name in ["\u{1b}[2J", "", &"x".repeat(NAME_BYTES_MAX + 1)] {
             let bytes = Hello { name: name.to_owned(), ..hello() }.to_bytes(7);
-            assert_eq!(Hello::from_bytes(&bytes, SEVEN).unwrap_err().code, CloseCode::Malformed);
+            assert_eq!(
+                Hello::from_bytes(&bytes, ONLY_LEVEL_7).unwrap_err().code,
+                CloseCode::Malformed
+            );
         }
     }
 
@@ -588,18 +604,18 @@ mod tests {
     proptest! {
         /// A hello with any byte changed is decoded or refused, and never causes a panic.
         #[test]
-        fn corrupted_hellos_do_not_panic(at in 0usize..40, byte in any::<u8>()) {
+        fn corrupted_hellos_do_not_panic(index in 0usize..40, byte in any::<u8>()) {
             let mut bytes = hello().to_bytes(7).to_vec();
-            let at = at % bytes.len();
-            bytes[at] = byte;
-            if let Err(close_reason) = Hello::from_bytes(&bytes, SEVEN) {
+            let index = index % bytes.len();
+            bytes[index] = byte;
+            if let Err(close_reason) = Hello::from_bytes(&bytes, ONLY_LEVEL_7) {
                 prop_assert!(close_reason.code.refused_reason().is_some());
             }
         }
 
         #[test]
         fn random_bytes_are_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            prop_assert!(Hello::from_bytes(&bytes, SEVEN).is_err());
+            prop_assert!(Hello::from_bytes(&bytes, ONLY_LEVEL_7).is_err());
         }
     }
 }

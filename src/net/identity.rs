@@ -116,7 +116,7 @@ impl Secret {
     /// # Errors
     /// [`IdentityError::Random`] when that source fails.
     pub fn generate() -> Result<Self, IdentityError> {
-        Ok(Self(random()?))
+        Ok(Self(random_bytes()?))
     }
 
     /// Generates a secret for one run of one process. It is never stored, so no other process can join.
@@ -146,7 +146,7 @@ impl Secret {
         })?;
         let mut lines =
             text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let secret = parse(lines.next().unwrap_or_default())
+        let secret = parse_secret(lines.next().unwrap_or_default())
             .map_err(|problem| IdentityError::Malformed { place: place(), problem })?;
         match lines.next() {
             None => Ok(secret),
@@ -192,13 +192,13 @@ impl Secret {
     /// cluster's name, and reveals neither.
     pub(crate) fn discovery_tag(&self, cluster: &str) -> [u8; 8] {
         let purpose = format!("quorumor discovery tag, version 1: {cluster}");
-        let [a, b, c, d, e, f, g, h, ..] = derive(&self.0, purpose.as_bytes());
+        let [a, b, c, d, e, f, g, h, ..] = derive_key(&self.0, purpose.as_bytes());
         [a, b, c, d, e, f, g, h]
     }
 
     /// Derives the certificate authority, which is the same for every holder of the secret.
     fn authority(&self) -> Result<Authority, IdentityError> {
-        let key = ed25519_key(&derive(&self.0, b"quorumor cluster authority, version 1"))?;
+        let key = ed25519_key(&derive_key(&self.0, b"quorumor cluster authority, version 1"))?;
         let mut params = rcgen::CertificateParams::new(Vec::<String>::new())?;
         // Each authority has a distinct name, so that another cluster's certificate fails with "unknown issuer" rather
         // than "bad signature".
@@ -219,7 +219,7 @@ impl FromStr for Secret {
     type Err = IdentityError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        parse(text.trim())
+        parse_secret(text.trim())
             .map_err(|problem| IdentityError::Malformed { place: "the text".to_owned(), problem })
     }
 }
@@ -236,7 +236,7 @@ impl NodeIdentity {
     /// # Errors
     /// [`IdentityError::Random`] when that source fails.
     pub fn fresh() -> Result<Self, IdentityError> {
-        Self::from_seed(random()?)
+        Self::from_seed(random_bytes()?)
     }
 
     /// Derives an identity deterministically from `seed`. Anyone who knows the seed can impersonate the node.
@@ -244,7 +244,7 @@ impl NodeIdentity {
     /// # Errors
     /// [`IdentityError::Certificate`] if the key cannot be created, which does not happen with 32 bytes.
     pub fn from_seed(seed: [u8; 32]) -> Result<Self, IdentityError> {
-        let key = ed25519_key(&derive(&seed, NODE_KEY_LABEL))?;
+        let key = ed25519_key(&derive_key(&seed, NODE_KEY_LABEL))?;
         let node_id = node_id_of_key(&rcgen::PublicKeyData::subject_public_key_info(&key));
         Ok(Self { seed, node_id })
     }
@@ -261,7 +261,7 @@ impl NodeIdentity {
 
     /// Derives a node-specific key for `purpose`, which stays the same across restarts.
     pub(super) fn derive_key(&self, purpose: &[u8]) -> [u8; 32] {
-        derive(&self.seed, purpose)
+        derive_key(&self.seed, purpose)
     }
 }
 
@@ -286,12 +286,12 @@ pub(super) struct TlsConfigs {
 /// whether this processor has AES instructions.
 pub(super) fn tls_configs(
     secret: &Secret,
-    second: Option<&Secret>,
+    second_secret: Option<&Secret>,
     identity: &NodeIdentity,
     has_aes: bool,
 ) -> Result<TlsConfigs, IdentityError> {
-    let tls = |error: &dyn fmt::Display| IdentityError::Tls(error.to_string());
-    let authorities = std::iter::once(secret).chain(second).map(Secret::authority);
+    let tls_error = |error: &dyn fmt::Display| IdentityError::Tls(error.to_string());
+    let authorities = std::iter::once(secret).chain(second_secret).map(Secret::authority);
     let authorities = authorities.collect::<Result<Vec<_>, _>>()?;
     let key = ed25519_key(&identity.derive_key(NODE_KEY_LABEL))?;
     let chain = chain(&authorities, &key)?;
@@ -300,23 +300,23 @@ pub(super) fn tls_configs(
 
     let mut roots = rustls::RootCertStore::empty();
     for authority in &authorities {
-        roots.add(authority.der().clone()).map_err(|error| tls(&error))?;
+        roots.add(authority.der().clone()).map_err(|error| tls_error(&error))?;
     }
     let roots = Arc::new(roots);
-    let provider = crypto(has_aes);
+    let provider = crypto_provider(has_aes);
 
     let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
         Arc::clone(&roots),
         Arc::clone(&provider),
     )
     .build()
-    .map_err(|error| tls(&error))?;
+    .map_err(|error| tls_error(&error))?;
     let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|error| tls(&error))?
+        .map_err(|error| tls_error(&error))?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain.clone(), private_key())
-        .map_err(|error| tls(&error))?;
+        .map_err(|error| tls_error(&error))?;
     server.alpn_protocols = vec![ALPN.to_vec()];
     // This lets the side without AES instructions choose the cipher, whichever of the two dials.
     server.ignore_client_order = !has_aes;
@@ -326,10 +326,10 @@ pub(super) fn tls_configs(
 
     let mut client = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(|error| tls(&error))?
+        .map_err(|error| tls_error(&error))?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, private_key())
-        .map_err(|error| tls(&error))?;
+        .map_err(|error| tls_error(&error))?;
     client.alpn_protocols = vec![ALPN.to_vec()];
     client.resumption = rustls::client::Resumption::disabled();
     client.enable_early_data = false;
@@ -341,7 +341,7 @@ pub(super) fn tls_configs(
 pub(super) fn tls_without_certificate(secret: &Secret) -> rustls::ClientConfig {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(secret.authority().unwrap().der().clone()).unwrap();
-    let mut client = rustls::ClientConfig::builder_with_provider(crypto(true))
+    let mut client = rustls::ClientConfig::builder_with_provider(crypto_provider(true))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_root_certificates(roots)
@@ -361,13 +361,13 @@ pub(super) fn node_id_of_certificate(der: &CertificateDer<'_>) -> Result<NodeId,
 
 /// Returns ring's cryptography, with the fastest cipher first. That is AES-128 on a processor with AES instructions,
 /// and ChaCha20 on others.
-fn crypto(has_aes: bool) -> Arc<CryptoProvider> {
+fn crypto_provider(has_aes: bool) -> Arc<CryptoProvider> {
     let mut cipher_suites = vec![
         provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
         provider::cipher_suite::TLS13_AES_256_GCM_SHA384,
     ];
-    let at = if has_aes { cipher_suites.len() } else { 0 };
-    cipher_suites.insert(at, provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
+    let chacha_index = if has_aes { cipher_suites.len() } else { 0 };
+    cipher_suites.insert(chacha_index, provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
     // rustls deprecates this because ring has no post-quantum key exchange.
     #[allow(deprecated, reason = "the only constructor of the ring provider")]
     let defaults = provider::default_provider();
@@ -383,12 +383,12 @@ fn crypto(has_aes: bool) -> Arc<CryptoProvider> {
 
 /// Returns the certificates that prove `key` to a peer that trusts any one of `authorities`. With several authorities,
 /// a random intermediate key signs the leaf, and each authority signs that key.
-fn chain(
+fn certificate_chain(
     authorities: &[Authority],
     key: &rcgen::KeyPair,
 ) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     if let [authority] = authorities {
-        return Ok(vec![leaf(authority, key)?]);
+        return Ok(vec![leaf_certificate(authority, key)?]);
     }
     let mut params = rcgen::CertificateParams::new(Vec::<String>::new())?;
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -396,8 +396,8 @@ fn chain(
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
     params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
     set_unlimited_validity(&mut params);
-    let intermediate = Authority::self_signed(params.clone(), ed25519_key(&random()?)?)?;
-    let mut chain = vec![leaf(&intermediate, key)?];
+    let intermediate = Authority::self_signed(params.clone(), ed25519_key(&random_bytes()?)?)?;
+    let mut chain = vec![leaf_certificate(&intermediate, key)?];
     for authority in authorities {
         chain.push(params.signed_by(intermediate.key(), authority)?.der().clone());
     }
@@ -405,7 +405,7 @@ fn chain(
 }
 
 /// A node's certificate for its own key.
-fn leaf(
+fn leaf_certificate(
     authority: &Authority,
     key: &rcgen::KeyPair,
 ) -> Result<CertificateDer<'static>, IdentityError> {
@@ -437,17 +437,17 @@ fn node_id_of_key(public_key_info: &[u8]) -> NodeId {
 /// An Ed25519 key pair from its 32-byte seed, in the form of RFC 8410.
 fn ed25519_key(seed: &[u8; 32]) -> Result<rcgen::KeyPair, IdentityError> {
     // The DER bytes that precede the seed in a PKCS#8 private key for Ed25519.
-    const PKCS8_V1_HEAD: [u8; 16] = [
+    const PKCS8_V1_PREFIX: [u8; 16] = [
         0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04,
         0x20,
     ];
-    let der = [PKCS8_V1_HEAD.as_slice(), seed].concat();
+    let der = [PKCS8_V1_PREFIX.as_slice(), seed].concat();
     let der = PrivatePkcs8KeyDer::from(der);
     Ok(rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&der, &rcgen::PKCS_ED25519)?)
 }
 
 /// Derives the key for one purpose from a secret (HKDF-SHA-256).
-fn derive(secret: &[u8; 32], purpose: &[u8]) -> [u8; 32] {
+fn derive_key(secret: &[u8; 32], purpose: &[u8]) -> [u8; 32] {
     let mut key = [0; 32];
     hkdf::Salt::new(hkdf::HKDF_SHA256, b"quorumor")
         .extract(secret)
@@ -465,18 +465,18 @@ fn sha256(bytes: &[u8]) -> [u8; 32] {
 
 fn checksum(secret: &[u8; 32]) -> [u8; CHECKSUM_BYTES] {
     // Hash a derived value, so that the checksum reveals nothing about the secret itself.
-    let hash = sha256(&derive(secret, b"quorumor secret checksum, version 1"));
+    let hash = sha256(&derive_key(secret, b"quorumor secret checksum, version 1"));
     [hash[0], hash[1], hash[2], hash[3]]
 }
 
-fn random() -> Result<[u8; 32], IdentityError> {
+fn random_bytes() -> Result<[u8; 32], IdentityError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)?;
     Ok(bytes)
 }
 
 /// Parses a secret's text form. The error never quotes the text.
-fn parse(text: &str) -> Result<Secret, &'static str> {
+fn parse_secret(text: &str) -> Result<Secret, &'static str> {
     let digits = text.strip_prefix(SECRET_PREFIX).ok_or(if text.is_empty() {
         "it is empty"
     } else if text.starts_with("quorumor-secret-") {
@@ -587,7 +587,7 @@ mod tests {
         assert_ne!(NodeIdentity::from_seed([4; 32]).unwrap().node_id(), identity.node_id());
         let authority = Secret([1; 32]).authority().unwrap();
         let key = ed25519_key(&identity.derive_key(NODE_KEY_LABEL)).unwrap();
-        let certificate = leaf(&authority, &key).unwrap();
+        let certificate = leaf_certificate(&authority, &key).unwrap();
         assert_eq!(node_id_of_certificate(&certificate).unwrap(), identity.node_id());
         assert!(!format!("{identity:?}").contains("3, 3"));
     }

@@ -36,9 +36,9 @@ use super::driver::{self, Alarm};
 use super::fallback::Fallback;
 use super::frame::{self, Frame, FrameReader, STREAM_EXCHANGE, STREAM_PUSH};
 use super::hello::{CloseCode, CloseReason, ConnectionEnd, PeerHello, RunInfo};
-use super::loss::{Count, Suspects};
+use super::loss::{PacketCount, Suspects};
 use super::outage::Outage;
-use super::paths::Path;
+use super::paths::PathCost;
 use super::probes::Probes;
 use super::sideband::{Addresses, Keys, Packet};
 use super::socket::Socket;
@@ -70,15 +70,15 @@ const PUSH_PRIORITY: i32 = 1;
 /// The frames that a client's write waits for have the highest priority.
 const URGENT_PRIORITY: i32 = 2;
 /// Pub/sub messages (`Lane::Talk`) have the lowest priority.
-const PUBSUB_PRIORITY: i32 = -1;
+const TALK_PRIORITY: i32 = -1;
 /// The id of the exchange that carries [`Lane::Talk`]. No other exchange has this id.
-const PUBSUB_EXCHANGE: u64 = u64::MAX;
+const TALK_EXCHANGE: u64 = u64::MAX;
 
 /// The id of the exchange that `relay.rs` uses, from wire level 23. The server uses the two ids above it.
 const RELAY_EXCHANGE: u64 = URGENT_EXCHANGE - 3;
 /// The queue capacity of the relay exchange: 80 ms at 50 Mbit/s. Relayed connections treat a dropped packet as
 /// congestion.
-const RELAY_BYTES_MAX: usize = 512 << 10;
+const RELAY_QUEUE_BYTES_MAX: usize = 512 << 10;
 
 /// The exchanges whose streams open with the link and never time out. Opening one later could have to wait until bulk
 /// transfers have ended, since QUIC limits the number of open streams. `PIECE_STREAM` carries the pieces of large
@@ -106,7 +106,7 @@ pub(super) struct Link {
     /// The connection's addresses, as the socket reports them. Sideband packets are sent with these.
     pub(super) addresses: Addresses,
     /// The keys that authenticate sideband packets; `None` below wire level 24.
-    sideband: Option<Keys>,
+    sideband_keys: Option<Keys>,
     /// The sideband probes that await their echo.
     pub(super) probes: Probes,
     /// Whether the sideband is blocked, so that relayed packets must fall back to a stream.
@@ -125,21 +125,21 @@ pub(super) struct Link {
     local_close_reason: OnceLock<String>,
     frames_sent: AtomicU64,
     /// The number of running exchange writers, including those of single-frame exchanges.
-    writers: AtomicUsize,
+    writer_count: AtomicUsize,
     frames_received: AtomicU64,
     /// When something was last read from the peer, in nanoseconds since the link came up.
     last_received_nanos: AtomicU64,
     /// Whether the link has stalled, that is, the peer has not responded for more than a second.
     pub(super) outage: Outage,
     /// The delays that injected faults at either end add to the round trip.
-    pub(super) announced: AnnouncedDelays,
+    pub(super) fault_delays: AnnouncedDelays,
     monitor: Arc<CongestionMonitor>,
     /// The connection's counters at the last `take_reading`: packets sent, packets lost, bytes sent, bytes received.
     last_counters: Mutex<[u64; 4]>,
     /// The packets that QUIC has declared lost, but that may only have been reordered.
     suspects: Mutex<Suspects>,
     /// The server's estimate of the link's round trip, once it has supplied one.
-    pub(super) estimate: Mutex<Option<Duration>>,
+    pub(super) round_trip_estimate: Mutex<Option<Duration>>,
 }
 
 /// The link's state as reported to the handler. Its mutex is held during handler calls, which serializes them.
@@ -169,7 +169,7 @@ struct QueueState {
     frames: VecDeque<Frame>,
     bytes: usize,
     /// Whether the queue is closed to new frames. The stream is finished once the queue has drained.
-    ended: bool,
+    is_closed: bool,
     writer: Option<Waker>,
 }
 
@@ -182,12 +182,12 @@ impl Queue {
     /// `bytes_max`, except that an empty queue takes a frame of any size. An exchange's last frame closes the queue.
     fn put(&self, frame: Frame, bytes_max: usize) -> bool {
         let mut state = self.state.lock();
-        let after = state.bytes + frame.bytes.len();
-        if state.ended || (after > bytes_max && state.bytes > 0) {
+        let bytes_after = state.bytes + frame.bytes.len();
+        if state.is_closed || (bytes_after > bytes_max && state.bytes > 0) {
             return false;
         }
-        state.bytes = after;
-        state.ended = frame.last;
+        state.bytes = bytes_after;
+        state.is_closed = frame.last;
         state.frames.push_back(frame);
         let writer = state.writer.take();
         drop(state);
@@ -198,9 +198,9 @@ impl Queue {
     }
 
     /// Closes the queue to new frames.
-    fn end(&self) {
+    fn close(&self) {
         let mut state = self.state.lock();
-        state.ended = true;
+        state.is_closed = true;
         let writer = state.writer.take();
         drop(state);
         if let Some(writer) = writer {
@@ -210,21 +210,21 @@ impl Queue {
 
     /// Waits for frames, moves a batch of them to `batch`, and returns their size in bytes. Leaves `batch` empty if the
     /// queue is closed and drained.
-    async fn take(&self, batch: &mut Vec<Frame>) -> usize {
+    async fn take_batch(&self, batch: &mut Vec<Frame>) -> usize {
         poll_fn(|cx| {
             let mut state = self.state.lock();
-            if state.frames.is_empty() && !state.ended {
+            if state.frames.is_empty() && !state.is_closed {
                 state.writer = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            let mut taken = 0;
-            while taken < BATCH_BYTES_MAX {
+            let mut batch_bytes = 0;
+            while batch_bytes < BATCH_BYTES_MAX {
                 let Some(frame) = state.frames.pop_front() else { break };
-                taken += frame.bytes.len();
+                batch_bytes += frame.bytes.len();
                 batch.push(frame);
             }
-            state.bytes -= taken;
-            Poll::Ready(taken)
+            state.bytes -= batch_bytes;
+            Poll::Ready(batch_bytes)
         })
         .await
     }
@@ -255,17 +255,17 @@ impl Link {
                 local: connection.local_ip(),
             },
             // The sideband exists from wire level 24.
-            sideband: Keys::of(&connection, net.node_id(), peer)
+            sideband_keys: Keys::derive(&connection, net.node_id(), peer)
                 .filter(|_| peer_hello.level >= LEVEL_24),
             probes: Probes::new(net.node_id()),
             fallback: Fallback::default(),
             socket: net.inner.socket.clone(),
             outage: Outage::default(),
-            announced: AnnouncedDelays::default(),
+            fault_delays: AnnouncedDelays::default(),
             monitor: CongestionMonitor::of(&connection),
             last_counters: Mutex::default(),
             suspects: Mutex::default(),
-            estimate: Mutex::default(),
+            round_trip_estimate: Mutex::default(),
             connection,
             handler,
             phase: Mutex::new(LinkPhase::New),
@@ -275,7 +275,7 @@ impl Link {
             partial_bytes: AtomicUsize::new(0),
             local_close_reason: OnceLock::new(),
             frames_sent: AtomicU64::new(0),
-            writers: AtomicUsize::new(0),
+            writer_count: AtomicUsize::new(0),
             frames_received: AtomicU64::new(0),
             last_received_nanos: AtomicU64::new(0),
         })
@@ -292,42 +292,42 @@ impl Link {
     }
 
     /// Returns the hops and the round trip by which this link is compared with other paths to the peer.
-    pub(super) fn path(&self) -> Path {
+    pub(super) fn path_cost(&self) -> PathCost {
         let estimate = *self.estimate.lock();
         // Until there is an estimate, use QUIC's minimum round trip, which the handshake has measured.
-        Path {
+        PathCost {
             hops: self.hops(),
             round_trip: estimate.unwrap_or_else(|| self.connection.min_rtt()),
         }
     }
 
     pub(super) fn has_sideband(&self) -> bool {
-        self.sideband.is_some()
+        self.sideband_keys.is_some()
     }
 
     /// Sends a sideband packet to one of the peer's addresses. Does nothing if the link has no sideband.
     pub(super) fn send_sideband(&self, to: Addresses, packet: Packet<'_>) {
-        if let (Some(keys), Some(socket)) = (&self.sideband, self.socket.upgrade()) {
+        if let (Some(keys), Some(socket)) = (&self.sideband_keys, self.socket.upgrade()) {
             socket.send_to(to, &keys.seal(packet));
         }
     }
 
     /// Sends a sideband packet to the peer through a relay.
     pub(super) fn send_sideband_via(&self, route: &Route, packet: Packet<'_>) {
-        if let (Some(keys), Some(carrier)) = (&self.sideband, route.carrier.upgrade()) {
+        if let (Some(keys), Some(carrier)) = (&self.sideband_keys, route.carrier.upgrade()) {
             carrier.carry(self.peer, &keys.seal(packet));
         }
     }
 
     /// Whether a sideband packet has the peer's authentication tag.
     pub(super) fn verify_sideband(&self, bytes: &[u8]) -> bool {
-        self.sideband.as_ref().is_some_and(|keys| keys.verify(bytes))
+        self.sideband_keys.as_ref().is_some_and(|keys| keys.verify(bytes))
     }
 
     /// Returns the round trip for this layer's timeouts: the larger of QUIC's estimate and the delay announced for
     /// faults.
     pub(super) fn round_trip(&self) -> Duration {
-        self.connection.rtt().max(self.announced.delay(Instant::now()))
+        self.connection.rtt().max(self.fault_delays.delay(Instant::now()))
     }
 
     /// Returns the traffic, loss and round-trip measurements since the last call.
@@ -345,7 +345,7 @@ impl Link {
         let before = std::mem::replace(&mut *self.last_counters.lock(), counters);
         let [sent_packets, lost_packets, sent_bytes, received_bytes] =
             [0, 1, 2, 3].map(|at| counters[at].saturating_sub(before[at]));
-        let sample = self.monitor.take_sample();
+        let sample = self.monitor.take_min_round_trip();
         let reading =
             Reading { sample, sent_packets, sent_bytes, received_bytes, ..Reading::default() };
         if self.level < LEVEL_29 {
@@ -357,20 +357,20 @@ impl Link {
         if !suspects.is_empty() {
             // Exclude lost MTU probes, which occur on a healthy link too.
             let sent = stats.udp_tx.datagrams.saturating_sub(stats.path.lost_plpmtud_probes);
-            self.send_datagram(Count::Sent(sent.cast_signed()).encode());
+            self.send_datagram(PacketCount::Sent(sent.cast_signed()).encode());
         }
         Reading { suspect_packets: lost_packets, lost_share, ..reading }
     }
 
     /// Answers the peer's query about missing packets, or records its answer to ours.
-    fn receive_count(&self, count: Count) {
+    fn on_packet_count(&self, count: PacketCount) {
         match count {
-            Count::Sent(sent) => {
+            PacketCount::Sent(sent) => {
                 let missing =
                     sent.saturating_sub_unsigned(self.connection.stats().udp_rx.datagrams);
-                self.send_datagram(Count::Missing(missing).encode());
+                self.send_datagram(PacketCount::Missing(missing).encode());
             }
-            Count::Missing(missing) => self.suspects.lock().on_answer(missing),
+            PacketCount::Missing(missing) => self.suspects.lock().on_answer(missing),
         }
     }
 
@@ -384,9 +384,9 @@ impl Link {
     pub(super) fn start(
         self: &Arc<Self>,
         net: &Net,
-        extra: Bytes,
+        hello_extra: Bytes,
         to_peer: SendStream,
-        mut stream: RecvStream,
+        mut from_peer: RecvStream,
         mut reader: FrameReader,
     ) {
         {
@@ -406,7 +406,7 @@ impl Link {
                 name: self.name.clone(),
                 address: self.address,
                 round_trip: self.connection.min_rtt(),
-                hello: extra,
+                hello: hello_extra,
             };
             (self.handler)(net, event);
         }
@@ -418,7 +418,7 @@ impl Link {
         driver::spawn(async move {
             // The push stream lives as long as the link. A peer that finishes it is shutting down, and waits for this
             // node to read the rest and close the connection.
-            match link.read(&task_net, &mut stream, &mut reader, None).await {
+            match link.read_frames(&task_net, &mut from_peer, &mut reader, None).await {
                 Ok(ReadEnd::Finished) => link
                     .close(&CloseReason::new(CloseCode::ShuttingDown, "the peer is shutting down")),
                 Ok(ReadEnd::Interrupted) => {}
@@ -440,7 +440,8 @@ impl Link {
     async fn keep_announcing(&self, net: &Net) {
         let Some(faults) = &net.inner.faults else { return future::pending().await };
         loop {
-            self.announced.announce_again(&self.connection, 2 * faults.at(self.address).latency);
+            self.fault_delays
+                .announce_again(&self.connection, 2 * faults.fault_at(self.address).latency);
             driver::tick(ANNOUNCEMENT_INTERVAL).await;
         }
     }
@@ -457,15 +458,15 @@ impl Link {
     }
 
     /// Emits `Down` if the link was ever up, and closes its queues.
-    pub(super) fn mark_down(&self, net: &Net, ending: &ConnectionEnd) {
+    pub(super) fn mark_down(&self, net: &Net, connection_end: &ConnectionEnd) {
         let reason = match self.local_close_reason.get() {
-            Some(reason) if *ending == ConnectionEnd::ClosedLocally => reason.clone(),
-            _ => ending.to_string(),
+            Some(reason) if *connection_end == ConnectionEnd::ClosedLocally => reason.clone(),
+            _ => connection_end.to_string(),
         };
         let mut phase = self.phase.lock();
         if std::mem::replace(&mut *phase, LinkPhase::Down) == LinkPhase::Up {
             // Log a refusal as a warning, because only the peer may have seen its cause.
-            let level = match ending.refused_reason() {
+            let level = match connection_end.refused_reason() {
                 Some(_) => log::Level::Warn,
                 None => log::Level::Info,
             };
@@ -473,9 +474,9 @@ impl Link {
             (self.handler)(net, NetEvent::Down { peer: self.peer, reason });
         }
         drop(phase);
-        self.push.end();
+        self.push.close();
         for queue in self.exchanges.lock().drain().map(|(_, queue)| queue) {
-            queue.end();
+            queue.close();
         }
     }
 
@@ -489,7 +490,7 @@ impl Link {
             }
             Lane::Exchange { id, last } => {
                 bytes.len() <= limits.exchange_frame_bytes_max
-                    && self.put_exchange(
+                    && self.enqueue_within_limits(
                         limits.exchange_queue_bytes_max,
                         id,
                         Frame { bytes, last },
@@ -499,9 +500,9 @@ impl Link {
             Lane::Talk => {
                 let frame = Frame { bytes, last: false };
                 frame.bytes.len() <= limits.push_frame_bytes_max
-                    && self.put_exchange(
+                    && self.enqueue_within_limits(
                         limits.exchange_queue_bytes_max,
-                        PUBSUB_EXCHANGE,
+                        TALK_EXCHANGE,
                         frame,
                         limits.talk_queue_bytes_max,
                     )
@@ -518,7 +519,12 @@ impl Link {
     /// Queues a frame in the relay exchange, and returns whether there was room. Only that exchange's own limit
     /// applies.
     pub(super) fn send_relayed(self: &Arc<Self>, bytes: Bytes) -> bool {
-        self.put_exchange(usize::MAX, RELAY_EXCHANGE, Frame { bytes, last: false }, RELAY_BYTES_MAX)
+        self.enqueue_within_limits(
+            usize::MAX,
+            RELAY_EXCHANGE,
+            Frame { bytes, last: false },
+            RELAY_QUEUE_BYTES_MAX,
+        )
     }
 
     /// Passes a datagram to QUIC. Returns `false` if its size does not suit the path or the send buffer is full.
@@ -531,7 +537,7 @@ impl Link {
 
     /// Queues a frame within two limits: `all_bytes_max` for all exchanges together, and `bytes_max` for this one.
     /// Returns whether the frame was queued.
-    fn put_exchange(
+    fn enqueue_within_limits(
         self: &Arc<Self>,
         all_bytes_max: usize,
         id: u64,
@@ -540,9 +546,9 @@ impl Link {
     ) -> bool {
         let length = frame.bytes.len();
         // Count the bytes before queueing, because the writer may subtract them immediately afterwards.
-        let waiting = self.exchange_bytes.fetch_add(length, Ordering::Relaxed);
-        let fits = waiting == 0 || waiting + length <= all_bytes_max;
-        let queued = fits && self.queue_exchange(id, frame, bytes_max);
+        let queued_bytes = self.exchange_bytes.fetch_add(length, Ordering::Relaxed);
+        let fits = queued_bytes == 0 || queued_bytes + length <= all_bytes_max;
+        let queued = fits && self.enqueue_in_exchange(id, frame, bytes_max);
         if !queued {
             self.exchange_bytes.fetch_sub(length, Ordering::Relaxed);
         }
@@ -551,7 +557,7 @@ impl Link {
 
     /// Adds a frame to its exchange. The first frame opens the exchange, and the last one ends it. Returns `false` if
     /// the queue would exceed `bytes_max` or too many exchanges are open.
-    fn queue_exchange(self: &Arc<Self>, id: u64, frame: Frame, bytes_max: usize) -> bool {
+    fn enqueue_in_exchange(self: &Arc<Self>, id: u64, frame: Frame, bytes_max: usize) -> bool {
         let last = frame.last;
         let mut exchanges = self.exchanges.lock();
         if let Some(queue) = exchanges.get(&id) {
@@ -561,9 +567,9 @@ impl Link {
             }
             return queued;
         }
-        let writers = self.writers.load(Ordering::Relaxed);
-        let is_at_limit =
-            exchanges.len() >= EXCHANGES_MAX + LONG_LIVED_EXCHANGES.len() || writers >= WRITERS_MAX;
+        let writer_count = self.writer_count.load(Ordering::Relaxed);
+        let is_at_limit = exchanges.len() >= EXCHANGES_MAX + LONG_LIVED_EXCHANGES.len()
+            || writer_count >= WRITERS_MAX;
         if is_at_limit && !LONG_LIVED_EXCHANGES.contains(&id) {
             return false;
         }
@@ -578,12 +584,12 @@ impl Link {
 
     /// Starts the task that opens an exchange's stream and writes `queue` to it.
     fn start_writer(self: &Arc<Self>, id: u64, queue: Queue) -> Arc<Queue> {
-        self.writers.fetch_add(1, Ordering::Relaxed);
+        self.writer_count.fetch_add(1, Ordering::Relaxed);
         let queue = Arc::new(queue);
         let (link, frames) = (Arc::clone(self), Arc::clone(&queue));
         let writer = async move {
             Arc::clone(&link).write_exchange(id, &frames).await;
-            link.writers.fetch_sub(1, Ordering::Relaxed);
+            link.writer_count.fetch_sub(1, Ordering::Relaxed);
         };
         // A thread that sends an urgent frame may run its writer itself, without waking the QUIC thread.
         match id {
@@ -597,7 +603,7 @@ impl Link {
     async fn write_pushes(self: Arc<Self>, mut stream: SendStream) {
         let (mut frames, mut chunks) = (Vec::new(), Vec::new());
         loop {
-            self.push.take(&mut frames).await;
+            self.push.take_batch(&mut frames).await;
             if frames.is_empty() {
                 break;
             }
@@ -622,7 +628,7 @@ impl Link {
         let Ok(mut stream) = self.connection.open_uni().await else { return };
         let priority = match id {
             URGENT_EXCHANGE => URGENT_PRIORITY,
-            PUBSUB_EXCHANGE => PUBSUB_PRIORITY,
+            TALK_EXCHANGE => TALK_PRIORITY,
             _ => 0,
         };
         if priority != 0 {
@@ -640,14 +646,14 @@ impl Link {
                 (&mut idle_timer).await;
                 0
             };
-            let taken = future::or(queue.take(&mut frames), idle).await;
+            let batch_bytes = future::or(queue.take_batch(&mut frames), idle).await;
             if frames.is_empty() {
                 break;
             }
             // `take` leaves the header empty, so only the first batch has it.
             frame::encode_frames(std::mem::take(&mut header), &mut frames, &mut chunks);
             let written = stream.write_all_chunks(&mut chunks).await;
-            self.exchange_bytes.fetch_sub(taken, Ordering::Relaxed);
+            self.exchange_bytes.fetch_sub(batch_bytes, Ordering::Relaxed);
             if written.is_err() {
                 break;
             }
@@ -660,7 +666,7 @@ impl Link {
 
     /// Removes an exchange whose writer has stopped, and subtracts its unwritten bytes from the link's total.
     fn remove_exchange(&self, id: u64, queue: &Arc<Queue>) {
-        queue.end();
+        queue.close();
         let mut exchanges = self.exchanges.lock();
         if exchanges.get(&id).is_some_and(|known| Arc::ptr_eq(known, queue)) {
             exchanges.remove(&id);
@@ -688,14 +694,14 @@ impl Link {
         while let Ok(bytes) = self.connection.read_datagram().await {
             self.record_receive();
             if let [byte] = *bytes {
-                self.announced.receive(net.now(), byte);
+                self.fault_delays.receive(net.now(), byte);
             }
             if bytes.len() < DATAGRAM_BYTES_MIN {
                 continue;
             }
             // Packet counts exist from wire level 29.
-            if let Some(count) = Count::decode(&bytes).filter(|_| self.level >= LEVEL_29) {
-                self.receive_count(count);
+            if let Some(count) = PacketCount::decode(&bytes).filter(|_| self.level >= LEVEL_29) {
+                self.on_packet_count(count);
                 continue;
             }
             let phase = self.phase.lock();
@@ -729,7 +735,8 @@ impl Link {
             return self.close(&CloseReason::new(CloseCode::Malformed, message));
         };
         let mut reader = FrameReader::new(net.limits().exchange_frame_bytes_max);
-        let result = self.read(net, &mut stream, &mut reader, Some(u64::from_be_bytes(id))).await;
+        let result =
+            self.read_frames(net, &mut stream, &mut reader, Some(u64::from_be_bytes(id))).await;
         if let Err(close_reason) = result {
             self.close(&close_reason);
         }
@@ -740,7 +747,7 @@ impl Link {
     ///
     /// # Errors
     /// Returns the close reason to send if the peer violated the protocol.
-    async fn read(
+    async fn read_frames(
         &self,
         net: &Net,
         stream: &mut RecvStream,
@@ -749,12 +756,12 @@ impl Link {
     ) -> Result<ReadEnd, CloseReason> {
         let mut chunks: [Bytes; CHUNKS_PER_READ] = std::array::from_fn(|_| Bytes::new());
         let mut partial = PartialFrameGuard { link_total: &self.partial_bytes, bytes: 0 };
-        let mut read = 0;
+        let mut bytes_since_yield = 0;
         loop {
             if !self.dispatch_frames(net, reader, exchange)? {
                 return Ok(ReadEnd::Interrupted);
             }
-            partial.set(reader.partial_bytes(), net.limits().receive_bytes_max)?;
+            partial.update(reader.partial_bytes(), net.limits().receive_bytes_max)?;
             let count = match stream.read_chunks(&mut chunks).await {
                 Ok(Some(count)) => count,
                 Ok(None) => return Ok(ReadEnd::Finished),
@@ -767,14 +774,14 @@ impl Link {
             };
             self.record_receive();
             for chunk in chunks.iter_mut().take(count) {
-                read += chunk.len();
+                bytes_since_yield += chunk.len();
                 reader.feed(std::mem::take(chunk));
                 if !self.dispatch_frames(net, reader, exchange)? {
                     return Ok(ReadEnd::Interrupted);
                 }
             }
-            if read >= READ_BYTES_PER_YIELD {
-                read = 0;
+            if bytes_since_yield >= READ_BYTES_PER_YIELD {
+                bytes_since_yield = 0;
                 future::yield_now().await;
             }
         }
@@ -811,8 +818,8 @@ impl Link {
     }
 
     /// Starts a graceful close: the push queue drains, and the peer then closes the connection.
-    pub(super) fn finish(&self) {
-        self.push.end();
+    pub(super) fn begin_graceful_close(&self) {
+        self.push.close();
     }
 
     /// Opens our push stream and writes our hello to it as its first frame.
@@ -867,12 +874,13 @@ struct PartialFrameGuard<'a> {
 
 impl PartialFrameGuard<'_> {
     /// Sets this stream's share to `bytes`. Fails if the link's total then exceeds `bytes_max`.
-    fn set(&mut self, bytes: usize, bytes_max: usize) -> Result<(), CloseReason> {
+    fn update(&mut self, bytes: usize, bytes_max: usize) -> Result<(), CloseReason> {
         self.link_total.fetch_add(bytes, Ordering::Relaxed);
-        let all = self.link_total.fetch_sub(self.bytes, Ordering::Relaxed) - self.bytes;
+        let total = self.link_total.fetch_sub(self.bytes, Ordering::Relaxed) - self.bytes;
         self.bytes = bytes;
-        if all > bytes_max {
-            let message = format!("{all} bytes of incomplete frames, at most {bytes_max} allowed");
+        if total > bytes_max {
+            let message =
+                format!("{total} bytes of incomplete frames, at most {bytes_max} allowed");
             return Err(CloseReason::new(CloseCode::Malformed, message));
         }
         Ok(())

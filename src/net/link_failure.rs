@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::RefusedReason;
 use super::cluster_id::FOREIGN_DATA_PREFIX;
 use super::socket::pause;
-use crate::system::advice::{DENIED, PERMIT, is_denial};
+use crate::system::advice::{DENIED, PERMIT, is_lan_denial};
 
 /// How long a diagnosis waits for an ICMP error. Linux gives up on ARP after 3 seconds.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -87,17 +87,17 @@ impl LinkFailure {
 
     /// Returns a failure if this machine refuses to send from `local` to `address`, as macOS does without its Local
     /// Network permission. Sends a test datagram, which nodes ignore.
-    pub(super) fn denial(local: IpAddr, address: SocketAddr) -> Option<Self> {
+    pub(super) fn lan_denial(local: IpAddr, address: SocketAddr) -> Option<Self> {
         // A new socket has received no ICMP error yet, so an error of its first send comes from this machine.
         let error = bind_towards(local, address).ok()?.send_to(&[0], address).err()?;
-        is_denial(&error).then(|| Self::new("denied", DENIED, PERMIT))
+        is_lan_denial(&error).then(|| Self::new("denied", DENIED, PERMIT))
     }
 
     /// Finds out why `address` does not answer a node that listens on `local`. The UDP probe is repeated every
     /// `interval`, because a host sends only about one ICMP error per second and may not answer the first.
     pub(super) async fn diagnose(local: IpAddr, address: SocketAddr, interval: Duration) -> Self {
-        if let Some(denial) = Self::denial(local, address) {
-            return denial;
+        if let Some(lan_denial) = Self::lan_denial(local, address) {
+            return lan_denial;
         }
         let timeout = async {
             pause(DIAGNOSIS_TIMEOUT).await;
@@ -108,8 +108,8 @@ impl LinkFailure {
             )
         };
         let rejection =
-            async { Self::from_udp_error(&udp_error(local, address, interval).await, local) };
-        future::or(rejection, future::or(missing_host(address), timeout)).await
+            async { Self::from_udp_error(&await_udp_error(local, address, interval).await, local) };
+        future::or(rejection, future::or(await_missing_host(address), timeout)).await
     }
 
     fn from_udp_error(error: &io::Error, local: IpAddr) -> Self {
@@ -156,7 +156,7 @@ pub(super) fn bind_towards(local: IpAddr, address: SocketAddr) -> io::Result<Udp
 }
 
 /// Sends one-byte datagrams, which a node ignores, until the connected socket reports an error.
-async fn udp_error(local: IpAddr, address: SocketAddr, interval: Duration) -> io::Error {
+async fn await_udp_error(local: IpAddr, address: SocketAddr, interval: Duration) -> io::Error {
     let connect = |socket: UdpSocket| {
         socket.connect(address)?;
         socket.set_nonblocking(true).map(|()| socket)
@@ -166,13 +166,13 @@ async fn udp_error(local: IpAddr, address: SocketAddr, interval: Duration) -> io
         Err(error) => return error,
     };
     loop {
-        let failure = |result: io::Result<usize>| {
-            result.err().filter(|it| it.kind() != ErrorKind::WouldBlock)
+        let error_of = |result: io::Result<usize>| {
+            result.err().filter(|error| error.kind() != ErrorKind::WouldBlock)
         };
-        let sent = failure(socket.send(&[0]));
+        let send_error = error_of(socket.send(&[0]));
         pause(interval).await;
         // Also try a read, because Windows reports an ICMP error only there.
-        if let Some(error) = sent.or_else(|| failure(socket.recv(&mut [0; 2048]))) {
+        if let Some(error) = send_error.or_else(|| error_of(socket.recv(&mut [0; 2048]))) {
             return error;
         }
     }
@@ -180,7 +180,7 @@ async fn udp_error(local: IpAddr, address: SocketAddr, interval: Duration) -> io
 
 /// Completes only if no host has the address. It tries TCP, because Linux reports that error to TCP sockets but not to
 /// UDP sockets.
-async fn missing_host(address: SocketAddr) -> LinkFailure {
+async fn await_missing_host(address: SocketAddr) -> LinkFailure {
     let connected = async { Async::<TcpStream>::connect(address).await.map(drop) };
     match future::zip(connected, pause(TCP_RESULT_DELAY)).await.0 {
         Err(error) if error.kind() == ErrorKind::HostUnreachable => LinkFailure::new(

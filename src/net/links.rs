@@ -24,7 +24,7 @@ impl Net {
     /// Admits a link on the node with the larger id. The peer has already decided to keep this link, so it replaces any
     /// other link to that peer.
     pub(super) fn admit(&self, link: &Arc<Link>) -> Result<(), CloseReason> {
-        self.insert(self.inner.links.write(), link)
+        self.insert_link(self.inner.links.write(), link)
     }
 
     /// Decides, on the node with the smaller id, whether to admit a link. Returns `false` if the existing link to that
@@ -33,14 +33,14 @@ impl Net {
     pub(super) fn admit_unless_linked(
         &self,
         link: &Arc<Link>,
-        linked: bool,
+        peer_reports_link: bool,
     ) -> Result<bool, CloseReason> {
         let links = self.inner.links.write();
         if let Some(old) = links.get(&link.peer) {
             let alive = old.connection.close_reason().is_none() && old.run_id == link.run_id;
             // The peer may not have received our hello on the old link yet, and would then report no link.
             let hello_in_flight = old.since.elapsed() < hello_timeout(old.round_trip());
-            let works = alive && (linked || hello_in_flight) && !old.outage.is_stalled();
+            let works = alive && (peer_reports_link || hello_in_flight) && !old.outage.is_stalled();
             let is_other_path = old.address != link.address || old.relay() != link.relay();
             // Hop counts can always be compared. Round trips are compared only once the old link is past its handshake,
             // because a link's first round trips measure the handshake's work more than its path.
@@ -49,7 +49,7 @@ impl Net {
                 return Ok(false);
             }
         }
-        self.insert(links, link).map(|()| true)
+        self.insert_link(links, link).map(|()| true)
     }
 
     /// The wire level of the link to `peer`.
@@ -99,7 +99,7 @@ impl Net {
 
     /// Inserts a link into the locked table, unless its wire level is too low or the table is full. Closes the link
     /// that it replaces, after releasing the lock.
-    fn insert(
+    fn insert_link(
         &self,
         mut links: RwLockWriteGuard<'_, HashMap<NodeId, Arc<Link>>>,
         link: &Arc<Link>,
@@ -129,21 +129,21 @@ impl Net {
     }
 
     /// Removes a link whose connection has ended, and notifies the handler.
-    pub(super) fn on_link_closed(&self, link: &Arc<Link>, ending: &ConnectionEnd) {
+    pub(super) fn on_link_closed(&self, link: &Arc<Link>, connection_end: &ConnectionEnd) {
         let mut links = self.inner.links.write();
         if links.get(&link.peer).is_some_and(|known| Arc::ptr_eq(known, link)) {
             links.remove(&link.peer);
         }
         drop(links);
-        if let Some(reason) = ending.refused_reason() {
+        if let Some(reason) = connection_end.refused_reason() {
             self.inner.refusals.lock().count(reason);
-            let failure = LinkFailure::refusal(reason, &ending.to_string());
+            let failure = LinkFailure::refusal(reason, &connection_end.to_string());
             // Only record the failure here, because `mark_down` logs it.
             self.inner.unlinked.record(link.address, Some(link.peer), &failure, self.now());
         }
-        link.mark_down(self, ending);
-        self.close_carried_by(link);
-        self.yield_if_duplicate(ending);
+        link.mark_down(self, connection_end);
+        self.close_links_relayed_over(link);
+        self.yield_if_duplicate(connection_end);
         self.inner.links_changed.notify(usize::MAX);
     }
 }

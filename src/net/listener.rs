@@ -74,14 +74,14 @@ pub(super) enum ConnectOutcome {
 /// Why the exchange of hellos failed.
 pub(super) enum HelloError {
     /// The connection was lost, or the peer closed it.
-    Ended(ConnectionError),
+    ConnectionEnded(ConnectionError),
     /// This node turns the peer away, and has yet to close the connection with this reason.
     Rejected(CloseReason),
 }
 
 impl From<ConnectionError> for HelloError {
     fn from(error: ConnectionError) -> Self {
-        Self::Ended(error)
+        Self::ConnectionEnded(error)
     }
 }
 
@@ -103,8 +103,8 @@ impl Net {
     async fn accept_all(&self, endpoint: &quinn::Endpoint) {
         let handshakes = Arc::new(AtomicUsize::new(0));
         while let Some(incoming) = endpoint.accept().await {
-            let waiting = handshakes.load(Ordering::Relaxed);
-            if waiting >= HANDSHAKES_MAX {
+            let pending_handshakes = handshakes.load(Ordering::Relaxed);
+            if pending_handshakes >= HANDSHAKES_MAX {
                 let address = canonical(incoming.remote_address());
                 incoming.refuse();
                 self.report_refusal(
@@ -113,7 +113,7 @@ impl Net {
                     RefusedReason::Busy,
                     "too many connections awaiting a handshake",
                 );
-            } else if waiting >= HANDSHAKES_BEFORE_RETRY && incoming.may_retry() {
+            } else if pending_handshakes >= HANDSHAKES_BEFORE_RETRY && incoming.may_retry() {
                 // This cannot fail, because `may_retry` returned true.
                 incoming.retry().ok();
             } else {
@@ -156,7 +156,7 @@ impl Net {
     /// Exchanges hellos over a connection whose TLS handshake is done, and makes it a link or closes it.
     pub(super) async fn handshake(&self, connection: Connection, dialled: bool) -> ConnectOutcome {
         let address = canonical(connection.remote_address());
-        let result = future::or(self.exchange_hellos(&connection, dialled), async {
+        let result = future::or(self.exchange_hellos(&connection, direction), async {
             self.pause(hello_timeout(connection.min_rtt())).await;
             Err(CloseReason::no_hello().into())
         })
@@ -167,7 +167,7 @@ impl Net {
         let peer = peer_of(&connection).ok();
         match result {
             Ok(outcome) => outcome,
-            Err(HelloError::Ended(error)) => match (ConnectionEnd::of(&error), peer) {
+            Err(HelloError::ConnectionEnded(error)) => match (ConnectionEnd::of(&error), peer) {
                 (
                     ConnectionEnd::ClosedByPeer(CloseReason {
                         code: CloseCode::AlreadyLinked, ..
@@ -203,7 +203,7 @@ impl Net {
             connection.close(CloseCode::Unanswered.number(), reason.as_bytes());
             return Ok(ConnectOutcome::Lost(reason.to_owned()));
         }
-        self.await_recovery(peer).await;
+        self.await_link_recovery(peer).await;
         // If both ends have the same id, as when a node dials itself, the dialler sends first.
         let sends_first = self.node_id() > peer || (self.node_id() == peer && dialled);
         if sends_first {
@@ -230,7 +230,7 @@ impl Net {
     ) -> Result<ConnectOutcome, HelloError> {
         let (was_empty, hello) = (self.is_empty(), self.hello(self.reaches(peer)));
         let to_peer = Link::open_push(connection, hello).await?;
-        let peer_hello = self.read_hello(connection).await?;
+        let peer_hello = self.read_compatible_hello(connection).await?;
         if peer == self.node_id() {
             let message = "a node with our own identity answered";
             return Err(CloseReason::new(CloseCode::DuplicateIdentity, message).into());
@@ -256,7 +256,7 @@ impl Net {
         connection: &Connection,
         peer: NodeId,
     ) -> Result<ConnectOutcome, HelloError> {
-        let peer_hello = self.read_hello(connection).await?;
+        let peer_hello = self.read_compatible_hello(connection).await?;
         if peer == self.node_id() {
             return Err(self.reject_own_identity(&peer_hello.hello, connection).into());
         }
@@ -279,7 +279,7 @@ impl Net {
     ) -> ConnectOutcome {
         let PeerHello { stream, reader, hello, .. } = peer_hello;
         link.start(self, hello.extra.into(), to_peer, stream, reader);
-        self.inner.candidates.lock().withdraw_announcements(link.peer);
+        self.inner.candidates.lock().clear_expected_node(link.peer);
         self.inner.unlinked.clear(link.address, Some(link.peer));
         self.on_link_up();
         ConnectOutcome::Linked(link.peer)
@@ -297,14 +297,17 @@ impl Net {
     }
 
     /// Reads the peer's hello, and checks its cluster name and layout.
-    async fn read_hello(&self, connection: &Connection) -> Result<PeerHello, HelloError> {
+    async fn read_compatible_hello(
+        &self,
+        connection: &Connection,
+    ) -> Result<PeerHello, HelloError> {
         let peer_hello = read_hello(connection, self.levels()).await?;
         peer_hello.hello.check_compatible(self.cluster(), self.name(), self.inner.layout)?;
         Ok(peer_hello)
     }
 
     /// Encodes this node's hello. `linked` says whether this node has a link to the receiver.
-    fn hello(&self, linked: bool) -> Bytes {
+    fn encode_hello(&self, linked: bool) -> Bytes {
         Hello {
             cluster: self.cluster().to_owned(),
             name: self.name().to_owned(),
@@ -326,9 +329,9 @@ impl Net {
         peer: Option<NodeId>,
         error: &ConnectionError,
     ) -> ConnectOutcome {
-        let ending = ConnectionEnd::of(error);
-        self.yield_if_duplicate(&ending);
-        match (&ending, ending.refused_reason()) {
+        let connection_end = ConnectionEnd::of(error);
+        self.yield_if_duplicate(&connection_end);
+        match (&connection_end, connection_end.refused_reason()) {
             (
                 ConnectionEnd::ClosedByPeer(CloseReason {
                     code: CloseCode::SelfConnection, ..
@@ -336,10 +339,10 @@ impl Net {
                 _,
             ) => ConnectOutcome::SelfConnection,
             (_, Some(reason)) => {
-                self.report_refusal(address, peer, reason, &ending.to_string());
+                self.report_refusal(address, peer, reason, &connection_end.to_string());
                 ConnectOutcome::Refused
             }
-            (_, None) => ConnectOutcome::Lost(ending.to_string()),
+            (_, None) => ConnectOutcome::Lost(connection_end.to_string()),
         }
     }
 
@@ -383,7 +386,7 @@ pub(super) async fn read_hello(
     if stream.read_exact(&mut kind).await.is_err() || kind != [STREAM_PUSH] {
         return Err(connection.close_reason().map_or_else(
             || malformed("the first message was not a hello").into(),
-            HelloError::Ended,
+            HelloError::ConnectionEnded,
         ));
     }
     let (hello, level) = loop {
@@ -394,9 +397,10 @@ pub(super) async fn read_hello(
         match stream.read_chunk(HELLO_BYTES_MAX, true).await {
             Ok(Some(chunk)) => reader.feed(chunk.bytes),
             Ok(None) | Err(_) => {
-                return Err(connection
-                    .close_reason()
-                    .map_or_else(|| malformed("incomplete hello").into(), HelloError::Ended));
+                return Err(connection.close_reason().map_or_else(
+                    || malformed("incomplete hello").into(),
+                    HelloError::ConnectionEnded,
+                ));
             }
         }
     };
@@ -528,9 +532,9 @@ mod tests {
         }
 
         /// Dials the node and sends a valid hello, followed by `trailing`. Returns the client and its push stream.
-        fn linked(secret: &Secret, node: &Node, trailing: &[u8]) -> (Self, SendStream) {
+        fn connect_and_link(secret: &Secret, node: &Node, trailing: &[u8]) -> (Self, SendStream) {
             let rogue = async_std::task::block_on(Self::dial(secret, node));
-            let stream = async_std::task::block_on(rogue.handshake(trailing));
+            let stream = async_std::task::block_on(rogue.send_hello(trailing));
             (rogue, stream)
         }
 
@@ -554,7 +558,7 @@ mod tests {
         }
 
         /// Sends a valid hello, followed by the bytes of `trailing` on the same stream.
-        async fn handshake(&self, trailing: &[u8]) -> SendStream {
+        async fn send_hello(&self, trailing: &[u8]) -> SendStream {
             let hello = Hello {
                 cluster: "test".into(),
                 name: "rogue".into(),
@@ -625,7 +629,7 @@ mod tests {
     #[test]
     fn a_frame_of_four_gigabytes_ends_the_link() {
         let (secret, node) = first_node();
-        let rogue = Rogue::linked(&secret, &node, &[0xff; 100]);
+        let rogue = Rogue::connect_and_link(&secret, &node, &[0xff; 100]);
         let reason = node.wait_down(node.wait_up("rogue"));
         assert!(reason.contains("2147483647 bytes was announced"), "{reason}");
         drop(rogue);
@@ -637,7 +641,7 @@ mod tests {
         let (secret, node) = first_node();
         let rogue = async_std::task::block_on(async {
             let rogue = Rogue::dial(&secret, &node).await;
-            let push = rogue.handshake(&[]).await;
+            let push = rogue.send_hello(&[]).await;
             let mut stream = rogue.connection.open_uni().await.unwrap();
             stream.write_all(&[77; 20]).await.unwrap();
             (rogue, push)
@@ -655,7 +659,7 @@ mod tests {
         let node = Node::start(&secret, 1, limits);
         let rogue = async_std::task::block_on(async {
             let rogue = Rogue::dial(&secret, &node).await;
-            let mut streams = vec![rogue.handshake(&[]).await];
+            let mut streams = vec![rogue.send_hello(&[]).await];
             for id in 0..10u8 {
                 // The node may close the link before all streams are open.
                 let Ok(mut stream) = rogue.connection.open_uni().await else { break };
@@ -678,7 +682,7 @@ mod tests {
     #[test]
     fn a_peer_that_never_reads_fills_only_its_own_queue() {
         let (secret, node) = first_node();
-        let rogue = Rogue::linked(&secret, &node, &[]);
+        let rogue = Rogue::connect_and_link(&secret, &node, &[]);
         let id = node.wait_up("rogue");
         let frame = Bytes::from(vec![0; 100_000]);
         let mut queued = 0;

@@ -23,7 +23,7 @@ const CARRY_PACKETS_MAX: i64 = 32;
 
 /// A datagram with a query or an answer about the packets of one direction. If it is lost, the next reading asks again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Count {
+pub(super) enum PacketCount {
     /// The query: how many packets the sender has sent on this link.
     Sent(i64),
     /// The answer: that count minus the packets received.
@@ -34,14 +34,14 @@ pub(super) enum Count {
 #[derive(Debug, Default)]
 pub(super) struct Suspects {
     /// How many suspects await an answer.
-    packets: i64,
+    count: i64,
     /// How many of the missing packets earlier answers have already accounted for.
     accounted: i64,
     /// The peer's count of missing packets, if it has answered since the last reading.
     missing: Option<i64>,
 }
 
-impl Count {
+impl PacketCount {
     pub(super) fn encode(self) -> Bytes {
         let (kind, packets) = match self {
             Self::Sent(packets) => (0, packets),
@@ -67,7 +67,7 @@ impl Suspects {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.packets == 0
+        self.count == 0
     }
 
     pub(super) fn on_answer(&mut self, missing: i64) {
@@ -77,7 +77,7 @@ impl Suspects {
     /// If the peer has answered, removes the suspects and returns the share of them that was lost.
     pub(super) fn resolve(&mut self) -> Option<f32> {
         let missing = self.missing.take().filter(|_| !self.is_empty())?;
-        let suspects = std::mem::take(&mut self.packets);
+        let suspects = std::mem::take(&mut self.count);
         let unaccounted = missing.saturating_sub(self.accounted);
         let lost = unaccounted.clamp(0, suspects);
         // What the suspects cannot explain, in either direction, stays unaccounted for until the next answer.
@@ -108,7 +108,7 @@ mod tests {
     impl Sender {
         /// Takes a reading in which QUIC has declared the `lost` and the `late` packets lost, and returns the estimated
         /// loss. The peer's answer is off by `error`; with `None` the answer is lost.
-        fn read(&mut self, sent: u64, lost: u64, late: u64, error: Option<i64>) -> f32 {
+        fn take_reading(&mut self, sent: u64, lost: u64, late: u64, error: Option<i64>) -> f32 {
             let reading = Reading {
                 sent_packets: sent,
                 suspect_packets: lost + late,
@@ -140,7 +140,7 @@ mod tests {
                         .map(|share| (0..sent).filter(|_| rng.f32() < share).count() as u64);
                     // 60% of the queries are answered, with an error of up to 5 packets.
                     let error = (rng.f32() < 0.6).then(|| rng.i64(-5..=5));
-                    loss = sender.read(sent, lost, late, error);
+                    loss = sender.take_reading(sent, lost, late, error);
                 }
                 assert!((loss - true_loss).abs() < 0.035, "seed {seed}: {loss} for {true_loss}");
             }
@@ -150,15 +150,15 @@ mod tests {
     #[test]
     fn a_loss_counts_against_the_burst_in_which_it_happened() {
         let mut sender = Sender::default();
-        sender.read(5_000, 500, 500, Some(0));
-        let loss = sender.read(0, 0, 0, None);
+        sender.take_reading(5_000, 500, 500, Some(0));
+        let loss = sender.take_reading(0, 0, 0, None);
         assert!((0.04..=0.1).contains(&loss), "{loss}");
     }
 
     #[test]
     fn old_duplicates_hide_no_later_loss() {
         let mut sender = Sender { missing: -100_000, ..Sender::default() };
-        let loss = (0..200).map(|_| sender.read(20, 3, 0, Some(0))).last().unwrap();
+        let loss = (0..200).map(|_| sender.take_reading(20, 3, 0, Some(0))).last().unwrap();
         assert!(loss > 0.12, "{loss}");
     }
 
@@ -166,10 +166,10 @@ mod tests {
     fn extreme_counts_are_safe_and_truncated_datagrams_are_rejected() {
         let mut suspects = Suspects::default();
         for packets in [i64::MIN, i64::MAX, -1, i64::MIN, 0, i64::MAX] {
-            for count in [Count::Sent(packets), Count::Missing(packets)] {
+            for count in [PacketCount::Sent(packets), PacketCount::Missing(packets)] {
                 let bytes = count.encode();
-                assert_eq!(Count::decode(&bytes), Some(count));
-                assert!((0..bytes.len()).all(|end| Count::decode(&bytes[..end]).is_none()));
+                assert_eq!(PacketCount::decode(&bytes), Some(count));
+                assert!((0..bytes.len()).all(|end| PacketCount::decode(&bytes[..end]).is_none()));
             }
             suspects.add(3);
             suspects.on_answer(packets);

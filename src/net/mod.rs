@@ -128,7 +128,7 @@ use socket::{DriverRuntime, Socket, Traffic, pause};
 use unlinked::Unlinked;
 
 /// The timeout for each phase of [`Net::close`], such as draining queued pushes or delivering close frames.
-const CLOSE_MAX: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum time that close frames are given to arrive.
 const CLOSE_LINGER_MIN: Duration = Duration::from_millis(20);
 /// How often [`Net::close`] checks whether the port is free.
@@ -185,8 +185,8 @@ struct Inner {
     frames_sent: AtomicU64,
     frames_dropped: AtomicU64,
     /// How many links have come up since the start.
-    links_up: AtomicU64,
-    closing: AtomicBool,
+    links_up_count: AtomicU64,
+    is_closing: AtomicBool,
 }
 
 struct CloseOnDrop(Weak<Inner>);
@@ -194,7 +194,7 @@ struct CloseOnDrop(Weak<Inner>);
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         if let Some(inner) = self.0.upgrade() {
-            inner.leave();
+            inner.shut_down();
         }
     }
 }
@@ -305,8 +305,8 @@ impl Net {
             faults,
             frames_sent: AtomicU64::new(0),
             frames_dropped: AtomicU64::new(0),
-            links_up: AtomicU64::new(0),
-            closing: AtomicBool::new(false),
+            links_up_count: AtomicU64::new(0),
+            is_closing: AtomicBool::new(false),
         });
         let guard = Arc::new(CloseOnDrop(Arc::downgrade(&inner)));
         let net = Self { inner, _guard: Some(guard) };
@@ -353,7 +353,7 @@ impl Net {
     /// reported to the operator.
     fn add_node_candidate(&self, node: NodeId, address: SocketAddr, source: Source) {
         if self.add_candidate(address, source) && !self.is_linked(node) {
-            self.inner.candidates.lock().announce(dialable(address), node, self.now());
+            self.inner.candidates.lock().expect_node(dialable(address), node, self.now());
         }
     }
 
@@ -366,8 +366,8 @@ impl Net {
         }
         let added = self.inner.candidates.lock().add(address, source, self.now());
         match added {
-            AddOutcome::New(ticket) => {
-                driver::spawn(self.unguarded().keep_dialled(address, ticket));
+            AddOutcome::New(task_id) => {
+                driver::spawn(self.unguarded().keep_dialled(address, task_id));
                 true
             }
             AddOutcome::Known => true,
@@ -417,7 +417,7 @@ impl Net {
     /// Returns the delay that injected faults at both ends add to the round trip to `peer`, or `None` if it is not
     /// linked.
     pub(crate) fn announced_delay(&self, peer: NodeId) -> Option<Duration> {
-        Some(self.inner.links.read().get(&peer)?.announced.delay(self.now()))
+        Some(self.inner.links.read().get(&peer)?.fault_delays.delay(self.now()))
     }
 
     /// Returns, for each linked peer, when data was last received from it.
@@ -463,22 +463,22 @@ impl Net {
         // relay for that, so the links with the most hops are closed first.
         for hops in (1..=links.iter().map(|link| link.hops()).max().unwrap_or(0)).rev() {
             let with_hops = || links.iter().filter(|link| link.hops() == hops);
-            with_hops().for_each(|link| link.finish());
+            with_hops().for_each(|link| link.begin_graceful_close());
             let drained = async {
                 for link in with_hops() {
                     link.connection.closed().await;
                 }
             };
-            future::or(drained, pause(CLOSE_MAX)).await;
+            future::or(drained, pause(CLOSE_TIMEOUT)).await;
         }
         let round_trip = links.iter().map(|link| link.connection.rtt()).max().unwrap_or_default();
         drop(links);
         let endpoint = self.inner.endpoint.lock().clone();
-        self.inner.leave();
+        self.inner.shut_down();
         if let Some(endpoint) = endpoint {
             // Linger for three round trips. If a packet from a peer arrives during this time, a lost close frame is
             // sent again.
-            let linger = (round_trip * 3).clamp(CLOSE_LINGER_MIN, CLOSE_MAX);
+            let linger = (round_trip * 3).clamp(CLOSE_LINGER_MIN, CLOSE_TIMEOUT);
             future::or(endpoint.wait_idle(), pause(linger)).await;
         }
         for link in self.links() {
@@ -491,7 +491,7 @@ impl Net {
                 pause(CLOSE_POLL).await;
             }
         };
-        future::or(freed, pause(CLOSE_MAX)).await;
+        future::or(freed, pause(CLOSE_TIMEOUT)).await;
     }
 }
 
@@ -528,7 +528,7 @@ impl Net {
     }
 
     fn is_closing(&self) -> bool {
-        self.inner.closing.load(Ordering::Acquire)
+        self.inner.is_closing.load(Ordering::Acquire)
     }
 
     /// The endpoint, unless the node is closing.
@@ -544,7 +544,7 @@ impl Net {
     /// Returns the round trip that this node's emulated network and injected faults add to the link to `address`.
     fn emulated_round_trip(&self, address: SocketAddr) -> Duration {
         let profile = self.inner.emulation.as_ref().map(|it| it.round_trip(address));
-        let fault = self.inner.faults.as_ref().map(|it| 2 * it.at(address).latency);
+        let fault = self.inner.faults.as_ref().map(|it| 2 * it.fault_at(address).latency);
         profile.into_iter().chain(fault).sum()
     }
 
@@ -575,13 +575,13 @@ impl Net {
     }
 
     /// Returns the peer that is linked at `address`.
-    fn linked_at(&self, address: SocketAddr) -> Option<NodeId> {
+    fn peer_linked_at(&self, address: SocketAddr) -> Option<NodeId> {
         let links = self.inner.links.read();
         links.values().find(|link| link.address == address).map(|link| link.peer)
     }
 
     fn on_link_up(&self) {
-        self.inner.links_up.fetch_add(1, Ordering::Relaxed);
+        self.inner.links_up_count.fetch_add(1, Ordering::Relaxed);
         self.inner.links_changed.notify(usize::MAX);
     }
 
@@ -623,8 +623,8 @@ fn dialable(address: SocketAddr) -> SocketAddr {
 
 impl Inner {
     /// Closes the endpoint, and with it every link, and ends all tasks.
-    fn leave(&self) {
-        self.closing.store(true, Ordering::Release);
+    fn shut_down(&self) {
+        self.is_closing.store(true, Ordering::Release);
         if let Some(endpoint) = self.endpoint.lock().take() {
             endpoint.close(CloseCode::ShuttingDown.number(), b"shutting down");
         }

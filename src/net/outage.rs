@@ -70,7 +70,7 @@ impl Net {
         let (monitor, mut silence) = (CongestionMonitor::of(&link.connection), Silence::default());
         loop {
             let stats = link.connection.stats();
-            let silent_for = silence.poll(stats.udp_rx.datagrams, ack_eliciting(&stats));
+            let silent_for = silence.poll(stats.udp_rx.datagrams, count_ack_eliciting(&stats));
             let is_stalled = silent_for > STALL_AFTER + 2 * link.round_trip();
             if link.outage.0.swap(is_stalled, Relaxed) != is_stalled {
                 self.inner.links_changed.notify(usize::MAX);
@@ -78,11 +78,11 @@ impl Net {
             if silent_for > 2 * stats.path.rtt {
                 // The congestion window may be full of lost packets, so make room for the probe.
                 monitor.allow_probe();
-                ping(link);
+                elicit_ack(link);
             }
             if silent_for.is_zero() {
                 monitor.reset_probe_allowance();
-                monitor.sent.listen().await;
+                monitor.packet_sent.listen().await;
             } else {
                 driver::tick(OUTAGE_POLL_INTERVAL).await;
             }
@@ -91,13 +91,13 @@ impl Net {
 }
 
 /// Sends a probe, which makes the peer send an acknowledgement.
-pub(super) fn ping(link: &Link) {
+pub(super) fn elicit_ack(link: &Link) {
     // A probe carries no data, so a failure to send it does no harm.
     link.connection.send_datagram(Bytes::from_static(b"?")).ok();
 }
 
 /// Returns the number of ack-eliciting frames sent.
-fn ack_eliciting(stats: &ConnectionStats) -> u64 {
+fn count_ack_eliciting(stats: &ConnectionStats) -> u64 {
     let sent = &stats.frame_tx;
     sent.stream + sent.datagram + sent.ping
 }

@@ -25,7 +25,7 @@ use crate::protocol::id::NodeId;
 /// Round-trip gains up to this margin do not justify a new link, because replacing a link fails the requests in flight.
 const MARGIN: Duration = Duration::from_millis(5);
 /// How many probes in a row must beat the link, so that an unsteady path does not replace it.
-const PROBES: usize = 3;
+const PROBES_PER_SERIES: usize = 3;
 /// The time between the probes of a series.
 const PROBE_GAP: Duration = Duration::from_millis(300);
 /// The time between two series of probes. It is also the longest wait for an echo.
@@ -33,14 +33,14 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(4500);
 
 /// The cost of a path to a peer. The better path sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Path {
+pub(super) struct PathCost {
     /// The number of direct links on the path: 1 without a relay.
     pub(super) hops: u8,
     /// A link's recent estimate, which excludes queueing delay, or the round trip of a probe.
     pub(super) round_trip: Duration,
 }
 
-impl Path {
+impl PathCost {
     /// Whether this path has fewer hops than `other`, or as many and clearly less than half its round trip.
     pub(super) fn beats(self, other: Self) -> bool {
         (self.hops, 2 * self.round_trip + MARGIN) < (other.hops, other.round_trip)
@@ -56,38 +56,39 @@ impl Net {
     /// Stores each link's estimated round trip, by which paths are compared.
     pub(crate) fn record_round_trips(&self, estimate: impl Fn(NodeId) -> Option<Duration>) {
         // Skip links with injected latency. A fault is set per peer, so no other path would avoid it.
-        for link in self.links().iter().filter(|it| it.announced.delay(self.now()).is_zero()) {
-            let (could_be_beaten, round_trip) = (link.path().can_be_beaten(), estimate(link.peer));
+        for link in self.links().iter().filter(|it| it.fault_delays.delay(self.now()).is_zero()) {
+            let (could_be_beaten, round_trip) =
+                (link.path_cost().can_be_beaten(), estimate(link.peer));
             *link.estimate.lock() = round_trip;
             // Wake the dial tasks, which start to probe once a link can be beaten.
-            if !could_be_beaten && link.path().can_be_beaten() {
+            if !could_be_beaten && link.path_cost().can_be_beaten() {
                 self.inner.links_changed.notify(usize::MAX);
             }
         }
     }
 
     /// Whether there is a link to `peer` that has not stalled.
-    pub(super) fn reaches(&self, peer: NodeId) -> bool {
+    pub(super) fn has_working_link(&self, peer: NodeId) -> bool {
         self.link(peer).is_some_and(|link| !link.outage.is_stalled())
     }
 
     /// Gives a stalled link to `peer` a few probes' time to recover before a new connection replaces it, since the peer
     /// may have just come back on all paths.
-    pub(super) async fn await_recovery(&self, peer: NodeId) {
+    pub(super) async fn await_link_recovery(&self, peer: NodeId) {
         if let Some(link) = self.link(peer).filter(|link| link.outage.is_stalled()) {
-            let pause = self.pause(3 * OUTAGE_POLL_INTERVAL + link.path().round_trip);
+            let pause = self.pause(3 * OUTAGE_POLL_INTERVAL + link.path_cost().round_trip);
             unless(pause, link.connection.closed()).await;
         }
     }
 
     /// Whether a direct link at `address` should replace `link`.
-    pub(super) async fn is_better_at(&self, address: SocketAddr, link: &Link) -> bool {
+    pub(super) async fn is_better_direct_path(&self, address: SocketAddr, link: &Link) -> bool {
         // A peer without a sideband cannot be probed, so go by the hops alone.
         if !link.has_sideband() {
             return link.hops() > 1;
         }
         let to = Addresses { remote: address, local: None };
-        self.is_better(link, 1, |probe| link.send_sideband(to, probe)).await
+        self.is_better_path(link, 1, |probe| link.send_sideband(to, probe)).await
     }
 
     /// Whether the link to `peer` is direct rather than relayed; `None` if there is no link.
@@ -100,26 +101,33 @@ impl Net {
     pub(crate) fn ping(&self, peer: NodeId) -> Option<impl Future<Output = Duration> + use<>> {
         let link = self.link(peer).filter(|it| it.route.is_none())?;
         Some(async move {
-            let (probe, sent) = (link.probes.open(0), Instant::now());
+            let (probe, sent_at) = (link.probes.new_probe(0), Instant::now());
             link.send_sideband(link.addresses, probe.packet());
             probe.echoed().await;
-            sent.elapsed()
+            sent_at.elapsed()
         })
     }
 
     /// Probes another path, and returns whether it should replace `link`. The path has `hops` hops, and `send` sends a
     /// probe on it.
-    pub(super) async fn is_better(&self, link: &Link, hops: u8, send: impl Fn(Packet<'_>)) -> bool {
-        for _ in 0..PROBES {
-            let (probe, sent) = (link.probes.open(0), Instant::now());
+    pub(super) async fn is_better_path(
+        &self,
+        link: &Link,
+        hops: u8,
+        send: impl Fn(Packet<'_>),
+    ) -> bool {
+        for _ in 0..PROBES_PER_SERIES {
+            let (probe, sent_at) = (link.probes.new_probe(0), Instant::now());
             send(probe.packet());
             let is_echoed = unless(self.pause(PROBE_INTERVAL), probe.echoed()).await.is_some();
-            if !is_echoed || !(Path { hops, round_trip: sent.elapsed() }).beats(link.path()) {
+            if !is_echoed
+                || !(PathCost { hops, round_trip: sent_at.elapsed() }).beats(link.path_cost())
+            {
                 return false;
             }
             // An idle link may have become faster too. Elicit an acknowledgement, which lowers its estimate in that
             // case.
-            outage::ping(link);
+            outage::elicit_ack(link);
             self.pause(PROBE_GAP).await;
         }
         true
@@ -139,8 +147,8 @@ impl Net {
             };
             let Some(link) = link.filter(|link| link.verify_sideband(&bytes)) else { continue };
             match kind {
-                Kind::To => self.forward(&link, node, body),
-                Kind::From => self.deliver(&link, node, body),
+                Kind::To => self.forward_relayed(&link, node, body),
+                Kind::From => self.deliver_relayed(&link, node, body),
                 Kind::Probe | Kind::Echo => {
                     if let Some(echo) = link.probes.receive(packet) {
                         link.send_sideband(from, echo);
@@ -157,7 +165,7 @@ mod tests {
 
     #[test]
     fn each_path_beats_exactly_those_of_a_worse_class() {
-        let path = |hops, micros| Path { hops, round_trip: Duration::from_micros(micros) };
+        let path = |hops, micros| PathCost { hops, round_trip: Duration::from_micros(micros) };
         let (lan, vpn) = ([path(1, 100), path(1, 4_000)], [path(1, 25_000), path(1, 40_000)]);
         // From the best class of paths to the worst.
         let classes = [lan, vpn, [path(2, 200), path(2, 900)], [path(3, 10), path(3, 10)]];

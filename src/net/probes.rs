@@ -24,7 +24,7 @@ pub(super) struct Probes {
 pub(super) struct Probe<'a> {
     probes: &'a Probes,
     body: Vec<u8>,
-    echo: Receiver<()>,
+    echo_receiver: Receiver<()>,
 }
 
 impl Probes {
@@ -33,24 +33,25 @@ impl Probes {
     }
 
     /// Creates a pending probe, whose body is padded to `bytes` if the nonce alone is shorter.
-    pub(super) fn open(&self, bytes: usize) -> Probe<'_> {
-        let (nonce, (sender, echo)) = (fastrand::u64(..).to_be_bytes(), channel::bounded(1));
+    pub(super) fn new_probe(&self, bytes: usize) -> Probe<'_> {
+        let (nonce, (sender, echo_receiver)) =
+            (fastrand::u64(..).to_be_bytes(), channel::bounded(1));
         self.pending.lock().insert(nonce, sender);
         let mut body = nonce.to_vec();
         body.resize(bytes.max(NONCE_BYTES), 0);
-        Probe { probes: self, body, echo }
+        Probe { probes: self, body, echo_receiver }
     }
 
     /// Handles an authenticated packet from the peer. If it is a probe, returns the echo to send.
     pub(super) fn receive<'a>(&self, packet: Packet<'a>) -> Option<Packet<'a>> {
         if packet.kind == Kind::Echo {
-            self.close(packet.body);
+            self.remove_pending(packet.body);
         }
         (packet.kind == Kind::Probe).then_some(Packet { kind: Kind::Echo, node: self.me, ..packet })
     }
 
     /// Removes the pending probe with this body. That closes its channel, which wakes the task waiting in `echoed`.
-    fn close(&self, body: &[u8]) {
+    fn remove_pending(&self, body: &[u8]) {
         if let Some(nonce) = body.first_chunk::<NONCE_BYTES>() {
             self.pending.lock().remove(nonce);
         }
@@ -64,12 +65,12 @@ impl Probe<'_> {
 
     /// Completes when the echo has arrived.
     pub(super) async fn echoed(&self) {
-        self.echo.recv().await.ok();
+        self.echo_receiver.recv().await.ok();
     }
 }
 
 impl Drop for Probe<'_> {
     fn drop(&mut self) {
-        self.probes.close(&self.body);
+        self.probes.remove_pending(&self.body);
     }
 }

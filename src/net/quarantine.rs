@@ -32,11 +32,11 @@ impl Quarantine {
 
     /// Fails with the close reason for `peer` if it is quarantined.
     pub(super) fn check(&self, peer: NodeId) -> Result<(), CloseReason> {
-        let left = self.peers.lock().get(&peer).map(|until| until.left());
-        match left {
-            Some(left) if !left.is_zero() => Err(CloseReason::new(
+        let time_left = self.peers.lock().get(&peer).map(|until| until.left());
+        match time_left {
+            Some(time_left) if !time_left.is_zero() => Err(CloseReason::new(
                 CloseCode::Quarantined,
-                format!("quarantined for another {} s", left.as_secs() + 1),
+                format!("quarantined for another {} s", time_left.as_secs() + 1),
             )),
             _ => Ok(()),
         }

@@ -17,7 +17,7 @@ const REFUSAL_LOG_ADDRESSES_MAX: usize = 256;
 pub(super) struct Refusals {
     counts: BTreeMap<RefusedReason, u64>,
     /// When a refusal was last logged, by address and reason.
-    logged: HashMap<(IpAddr, RefusedReason), Instant>,
+    last_logged: HashMap<(IpAddr, RefusedReason), Instant>,
 }
 
 impl Refusals {
@@ -33,11 +33,12 @@ impl Refusals {
     /// Counts a refusal, and returns whether it should be logged as a warning.
     pub(super) fn record(&mut self, address: IpAddr, reason: RefusedReason, now: Instant) -> bool {
         self.count(reason);
-        self.logged.retain(|_, at| now.duration_since(*at) < REFUSAL_LOG_INTERVAL);
-        let has_room = self.logged.len() < REFUSAL_LOG_ADDRESSES_MAX;
-        let is_new = !self.logged.contains_key(&(address, reason));
+        self.last_logged
+            .retain(|_, logged_at| now.duration_since(*logged_at) < REFUSAL_LOG_INTERVAL);
+        let has_room = self.last_logged.len() < REFUSAL_LOG_ADDRESSES_MAX;
+        let is_new = !self.last_logged.contains_key(&(address, reason));
         if is_new && has_room {
-            self.logged.insert((address, reason), now);
+            self.last_logged.insert((address, reason), now);
         }
         is_new && has_room
     }

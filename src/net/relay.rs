@@ -26,7 +26,7 @@ use super::fallback::sideband_carries;
 use super::hello::{CloseCode, CloseReason};
 use super::link::Link;
 use super::listener::{ConnectOutcome, hello_timeout};
-use super::paths::{PROBE_INTERVAL, Path};
+use super::paths::{PROBE_INTERVAL, PathCost};
 use super::sideband::{Kind, Packet};
 use super::tuning::{IDLE_TIMEOUT, LOOPBACK_PACKET_BYTES};
 use super::tunnels::{Carrier, Remote, Route, Tunnels};
@@ -47,12 +47,12 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 /// The maximum length of a route, in direct links. It is limited because each relay adds a layer of QUIC.
 const HOPS_MAX: u8 = 8;
 /// The limit on concurrent dial attempts, and separately on concurrent route comparisons: enough for a classroom.
-const ATTEMPTS_MAX: usize = 64;
+const CONCURRENT_TASKS_MAX: usize = 64;
 /// How many series of probes a route gets for each peer list that offers it. There are several, because the relay's
 /// next query has to queue behind those of all other peers.
 const SERIES_PER_ANSWER: usize = 3;
 /// A sum of ids that matches no node's, which forces an answer to a `Frame::Ask`.
-const NO_SUM: u128 = 0;
+const FORCE_ANSWER_SUM: u128 = 0;
 
 /// A message in a link's relay exchange, from wire level 23.
 #[derive(Serialize, Deserialize)]
@@ -72,7 +72,7 @@ enum Frame<'a> {
 /// A node's search for relayed links.
 #[derive(Default)]
 pub(super) struct Relays {
-    is_on: AtomicBool,
+    is_enabled: AtomicBool,
     /// The peers to ask for their peer lists, in order.
     query_queue: Mutex<VecDeque<NodeId>>,
     /// The nodes that are being dialled, each with its route's hop count.
@@ -81,7 +81,7 @@ pub(super) struct Relays {
     comparisons: Mutex<BTreeSet<(NodeId, NodeId)>>,
     /// The peers whose link recently closed because the link to their relay did, and when. They are redialled sooner
     /// than new members.
-    cut_off: Mutex<BTreeMap<NodeId, Instant>>,
+    recently_cut_off: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// A peer that is linked through another.
@@ -122,26 +122,29 @@ impl Carrier for Link {
 impl Net {
     /// Starts to link through peers, and to relay for them.
     pub(crate) fn relay(&self) {
-        self.inner.relays.is_on.store(true, Ordering::Relaxed);
+        self.inner.relays.is_enabled.store(true, Ordering::Relaxed);
         driver::spawn(self.unguarded().run_peer_queries());
     }
 
     /// Returns the peers whose links are relayed, for the status page.
     pub(crate) fn relayed(&self) -> Vec<RelayedPeer> {
-        let describe = |link: &Arc<Link>| {
-            let through = self.relay_link(link.relay()?)?.name.clone();
+        let to_relayed_peer = |link: &Arc<Link>| {
+            let through = self.relay_capable_link(link.relay()?)?.name.clone();
             Some(RelayedPeer { node: link.peer.to_string(), through })
         };
-        self.links().iter().filter_map(describe).collect()
+        self.links().iter().filter_map(to_relayed_peer).collect()
     }
 
     /// Handles a frame of the relay exchange.
     pub(super) fn receive_relayed(&self, from: NodeId, bytes: &[u8]) {
-        let Some(link) = self.relay_link(from) else { return };
+        let Some(link) = self.relay_capable_link(from) else { return };
         match msgpack::decode(bytes) {
             Ok(Frame::Ask(sum)) if sum == self.sum_of_ids() => {}
             Ok(Frame::Ask(_)) => {
-                send(&link, &Frame::Peers(self.relay_links().map(|it| remote(&it)).collect()));
+                send_frame(
+                    &link,
+                    &Frame::Peers(self.usable_relay_links().map(|it| describe_peer(&it)).collect()),
+                );
             }
             Ok(Frame::Peers(peers)) => {
                 for route in peers.into_iter().map(|it| route(&link, it)) {
@@ -154,26 +157,28 @@ impl Net {
             // Drop a packet that is larger than any that a node sends.
             Ok(Frame::To(_, packet) | Frame::From(_, packet))
                 if packet.len() > LOOPBACK_PACKET_BYTES.into() => {}
-            Ok(Frame::To(node, packet)) => self.forward(&link, node, packet),
-            Ok(Frame::From(sender, packet)) => self.receive_via(route(&link, sender), packet),
+            Ok(Frame::To(node, packet)) => self.forward_relayed(&link, node, packet),
+            Ok(Frame::From(sender, packet)) => {
+                self.receive_via(route_through(&link, sender), packet)
+            }
             Err(error) => link.close(&CloseReason::new(CloseCode::Malformed, error.to_string())),
         }
     }
 
     /// As the relay, forwards a packet that came on the link `from` to the node `to`.
-    pub(super) fn forward(&self, from: &Link, to: NodeId, body: &[u8]) {
-        if let Some(next) = self.relay_link(to) {
+    pub(super) fn forward_relayed(&self, from: &Link, to: NodeId, body: &[u8]) {
+        if let Some(next) = self.relay_capable_link(to) {
             send_packet(
                 &next,
                 Packet { kind: Kind::From, node: from.peer, body },
-                &Frame::From(remote(from), body),
+                &Frame::From(describe_peer(from), body),
             );
         }
     }
 
     /// Delivers a packet that `relay` forwarded from `sender` in its sideband. The packet is dropped unless a tunnel
     /// for that route is already open.
-    pub(super) fn deliver(&self, relay: &Arc<Link>, sender: NodeId, packet: &[u8]) {
+    pub(super) fn deliver_relayed(&self, relay: &Arc<Link>, sender: NodeId, packet: &[u8]) {
         let (tunnels, carrier) = (&self.inner.tunnels, Arc::<Link>::downgrade(relay) as _);
         if let Some(route) = tunnels.route_via(&carrier, sender) {
             tunnels.deliver(route, packet);
@@ -181,11 +186,11 @@ impl Net {
     }
 
     /// Closes the relayed links that ran over the link `ended`.
-    pub(super) fn close_carried_by(&self, ended: &Arc<Link>) {
+    pub(super) fn close_links_relayed_over(&self, ended: &Arc<Link>) {
         let is_carried = |it: &Route| std::ptr::addr_eq(it.carrier.as_ptr(), Arc::as_ptr(ended));
         for link in self.links().iter().filter(|link| link.route.as_ref().is_some_and(is_carried)) {
             link.close(&CloseReason::new(CloseCode::Unanswered, "the link to its relay has ended"));
-            self.inner.relays.cut_off.lock().insert(link.peer, self.now());
+            self.inner.relays.recently_cut_off.lock().insert(link.peer, self.now());
         }
     }
 
@@ -205,15 +210,15 @@ impl Net {
     /// Queries one queued peer per interval for its peer list, until the node closes. All peers are queued whenever the
     /// set of links has changed, and a relay goes first when it becomes promising.
     async fn run_peer_queries(self) {
-        let mut near = BTreeSet::new();
+        let mut promising = BTreeSet::new();
         let (relays, mut previous_state) = (&self.inner.relays, (0, 0));
         while !self.is_closing() {
             let id_sum = self.sum_of_ids();
-            let links_up = self.inner.links_up.load(Ordering::Relaxed);
-            relays.cut_off.lock().retain(|_, since| since.elapsed() < IDLE_TIMEOUT);
-            let has_changed = previous_state != (id_sum, links_up);
-            previous_state = (id_sum, links_up);
-            for link in self.relay_links() {
+            let links_up_count = self.inner.links_up_count.load(Ordering::Relaxed);
+            relays.recently_cut_off.lock().retain(|_, since| since.elapsed() < IDLE_TIMEOUT);
+            let has_changed = previous_state != (id_sum, links_up_count);
+            previous_state = (id_sum, links_up_count);
+            for link in self.usable_relay_links() {
                 if has_changed {
                     relays.query_later(link.peer);
                 }
@@ -222,9 +227,9 @@ impl Net {
                     self.hint(link.address);
                 }
             }
-            let were_near = std::mem::replace(&mut near, self.near_relays());
-            near.difference(&were_near).for_each(|peer| relays.query_next(*peer));
-            self.query_one_peer(id_sum, &near);
+            let were_promising = std::mem::replace(&mut promising, self.promising_relays());
+            promising.difference(&were_promising).for_each(|peer| relays.query_next(*peer));
+            self.query_one_peer(id_sum, &promising);
             driver::tick(QUERY_INTERVAL).await;
         }
     }
@@ -232,23 +237,27 @@ impl Net {
     /// Asks the first reachable peer in the queue for its peer list, and queues it again if the query cannot be sent. A
     /// peer answers only if its own sum differs from the one sent. The lists of the `promising` relays are needed in
     /// any case, so those are sent [`FORCE_ANSWER_SUM`].
-    fn query_one_peer(&self, id_sum: u128, near: &BTreeSet<NodeId>) {
+    fn query_one_peer(&self, id_sum: u128, promising: &BTreeSet<NodeId>) {
         let relays = &self.inner.relays;
         let mut queued = std::iter::from_fn(|| relays.query_queue.lock().pop_front());
-        let Some(peer) = queued.find(|peer| self.reaches(*peer)) else { return };
-        let Some(link) = self.relay_link(peer) else { return };
-        let sum = if near.contains(&link.peer) { NO_SUM } else { id_sum };
-        if !send(&link, &Frame::Ask(sum)) {
+        let Some(peer) = queued.find(|peer| self.has_working_link(*peer)) else { return };
+        let Some(link) = self.relay_capable_link(peer) else { return };
+        let sum = if promising.contains(&link.peer) { FORCE_ANSWER_SUM } else { id_sum };
+        if !send_frame(&link, &Frame::Ask(sum)) {
             relays.query_later(link.peer);
         }
     }
 
     /// Returns the *promising* relays: the peers through which a route could beat one of the relayed links.
-    fn near_relays(&self) -> BTreeSet<NodeId> {
-        let worst = self.relay_links().filter(|it| can_change_relay(it)).map(|it| it.path()).max();
-        let Some(worst) = worst else { return BTreeSet::new() };
-        self.relay_links()
-            .filter(|relay| best_case_path(relay, relay.hops().saturating_add(1)).beats(worst))
+    fn promising_relays(&self) -> BTreeSet<NodeId> {
+        let worst_cost = self
+            .usable_relay_links()
+            .filter(|it| can_change_relay(it))
+            .map(|it| it.path_cost())
+            .max();
+        let Some(worst_cost) = worst_cost else { return BTreeSet::new() };
+        self.usable_relay_links()
+            .filter(|relay| best_case_path(relay, relay.hops().saturating_add(1)).beats(worst_cost))
             .map(|relay| relay.peer)
             .collect()
     }
@@ -257,12 +266,12 @@ impl Net {
     /// queried again, which repeats the comparison.
     fn compare_route(&self, link: Arc<Link>, relay: &Arc<Link>, route: Route) {
         let (key, hops) = ((link.peer, relay.peer), route.to.hops);
-        let is_other = can_change_relay(&link) && link.relay() != Some(relay.peer);
-        if !is_other || !best_case_path(relay, hops).beats(link.path()) {
+        let is_other_relay = can_change_relay(&link) && link.relay() != Some(relay.peer);
+        if !is_other_relay || !best_case_path(relay, hops).beats(link.path_cost()) {
             return;
         }
         let mut comparisons = self.inner.relays.comparisons.lock();
-        if comparisons.len() >= ATTEMPTS_MAX {
+        if comparisons.len() >= CONCURRENT_TASKS_MAX {
             return self.inner.relays.query_later(relay.peer);
         }
         if !comparisons.insert(key) {
@@ -273,7 +282,7 @@ impl Net {
             let ended = future::or(link.connection.closed(), relay.connection.closed());
             let ended = async { drop(ended.await) };
             if unless(ended, net.route_wins(&route, &link)).await == Some(true)
-                && let Some(alias) = net.alias(&route)
+                && let Some(open_tunnel) = net.open_tunnel(&route)
             {
                 net.connect(alias, false, Duration::ZERO, future::pending()).await;
             }
@@ -292,7 +301,10 @@ impl Net {
         // Start at a random time. If all links moved at once, their handshakes would slow down each other's probes.
         self.pause(PROBE_INTERVAL.mul_f64(fastrand::f64())).await;
         for _ in 0..SERIES_PER_ANSWER {
-            if self.is_better(link, route.to.hops, |it| link.send_sideband_via(route, it)).await {
+            if self
+                .is_better_path(link, route.to.hops, |probe| link.send_sideband_via(route, probe))
+                .await
+            {
                 return true;
             }
             self.pause(PROBE_INTERVAL).await;
@@ -308,16 +320,16 @@ impl Net {
             return;
         }
         let mut attempts = self.inner.relays.attempts.lock();
-        if attempts.len() >= ATTEMPTS_MAX || !attempts.insert((node, hops)) {
+        if attempts.len() >= CONCURRENT_TASKS_MAX || !attempts.insert((node, hops)) {
             return self.inner.relays.query_later(route.relay);
         }
         let net = self.unguarded();
         driver::spawn(async move {
             // Wait one hop less for a known peer. Only a new member needs time to set up its direct links.
-            let is_new =
-                !net.is_linked(node) && !net.inner.relays.cut_off.lock().contains_key(&node);
+            let is_new = !net.is_linked(node)
+                && !net.inner.relays.recently_cut_off.lock().contains_key(&node);
             net.pause(HOP_PAUSE * u32::from(hops - 1).saturating_sub((!is_new).into())).await;
-            net.pause(net.attempt(&route, is_new).await).await;
+            net.pause(net.dial_via_relay(&route, is_new).await).await;
             net.inner.relays.attempts.lock().remove(&(node, hops));
             net.inner.relays.query_later(route.relay);
         });
@@ -325,11 +337,11 @@ impl Net {
 
     /// Dials a node through its relay, after trying its direct address if it `is_new`. Returns the pause before the
     /// next attempt.
-    async fn attempt(&self, route: &Route, is_new: bool) -> Duration {
+    async fn dial_via_relay(&self, route: &Route, is_new: bool) -> Duration {
         let alias = self.alias(route);
         let direct = is_new.then_some(route.to.address);
         for address in direct.into_iter().chain(alias) {
-            if self.reaches(route.to.node) {
+            if self.has_working_link(route.to.node) {
                 break;
             }
             match self.connect(address, false, Duration::ZERO, future::pending()).await {
@@ -340,28 +352,28 @@ impl Net {
                 _ => {}
             }
         }
-        if self.reaches(route.to.node) { Duration::ZERO } else { RETRY_PAUSE }
+        if self.has_working_link(route.to.node) { Duration::ZERO } else { RETRY_PAUSE }
     }
 
-    fn alias(&self, route: &Route) -> Option<SocketAddr> {
+    fn open_tunnel(&self, route: &Route) -> Option<SocketAddr> {
         self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into())
     }
 
     /// Returns the links that can carry relayed packets at present: those of wire level 23 or later that have not
     /// stalled.
-    fn relay_links(&self) -> impl Iterator<Item = Arc<Link>> {
+    fn usable_relay_links(&self) -> impl Iterator<Item = Arc<Link>> {
         self.links().into_iter().filter(|link| link.level >= LEVEL_23 && !link.outage.is_stalled())
     }
 
     /// Returns the link to `peer`, if relaying is enabled and the link's wire level supports it.
-    fn relay_link(&self, peer: NodeId) -> Option<Arc<Link>> {
-        let is_on = self.inner.relays.is_on.load(Ordering::Relaxed);
-        self.link(peer).filter(|link| is_on && link.level >= LEVEL_23)
+    fn relay_capable_link(&self, peer: NodeId) -> Option<Arc<Link>> {
+        let is_enabled = self.inner.relays.is_enabled.load(Ordering::Relaxed);
+        self.link(peer).filter(|link| is_enabled && link.level >= LEVEL_23)
     }
 
     /// Returns the sum of the ids of this node and its usable peers, a cheap hash of that set.
     fn sum_of_ids(&self) -> u128 {
-        self.relay_links().fold(self.node_id().0, |sum, link| sum.wrapping_add(link.peer.0))
+        self.usable_relay_links().fold(self.node_id().0, |sum, link| sum.wrapping_add(link.peer.0))
     }
 }
 
@@ -372,12 +384,12 @@ fn can_change_relay(link: &Link) -> bool {
 
 /// Returns a lower bound on the cost of a path with `hops` hops through `relay`. Its round trip is at least that to the
 /// relay.
-fn best_case_path(relay: &Link, hops: u8) -> Path {
-    Path { hops, ..relay.path() }
+fn best_case_path(relay: &Link, hops: u8) -> PathCost {
+    PathCost { hops, ..relay.path_cost() }
 }
 
 /// Queues a frame in the link's relay exchange, and returns whether there was room.
-fn send(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
+fn send_frame(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
     link.send_relayed(msgpack::encode(frame).into())
 }
 
@@ -389,16 +401,16 @@ fn send_packet(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
     {
         link.send_sideband(link.addresses, packet);
     } else {
-        send(link, frame);
+        send_frame(link, frame);
     }
 }
 
-fn remote(link: &Link) -> Remote {
+fn describe_peer(link: &Link) -> Remote {
     Remote { node: link.peer, address: link.address, hops: link.hops() }
 }
 
 /// Builds the route through `relay` to a node that the relay has described.
-fn route(relay: &Arc<Link>, mut to: Remote) -> Route {
+fn route_through(relay: &Arc<Link>, mut to: Remote) -> Route {
     to.hops = to.hops.saturating_add(relay.hops());
     // A node that the relay reaches on loopback runs on the relay's machine.
     if to.address.ip().is_loopback() && !relay.address.ip().is_loopback() {

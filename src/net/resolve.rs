@@ -53,43 +53,48 @@ impl Net {
                     log::info!("peer {name} resolves to {found:?}");
                     self.replace_seeds(&mut seeds, found);
                 }
-                Err(error) if !self.are_linked(&seeds) => {
-                    self.report(log::Level::Warn, &name, None, &LinkFailure::bad_address(error));
+                Err(error) if !self.are_all_linked(&seeds) => {
+                    self.report_link_failure(
+                        log::Level::Warn,
+                        &name,
+                        None,
+                        &LinkFailure::bad_address(error),
+                    );
                 }
                 _ => {}
             }
             if resolved.is_ok() {
                 self.inner.unlinked.clear(&name, None);
             }
-            let due = self.now() + LINKED_INTERVAL;
+            let lookup_due_at = self.now() + LINKED_INTERVAL;
             self.pause(interval).await;
             interval = (interval * 2).min(UNLINKED_INTERVAL_MAX);
             // While all addresses are linked, wait out the long interval, but notice a lost link within a second.
-            while self.are_linked(&seeds) && self.now() < due && !self.is_closing() {
+            while self.are_all_linked(&seeds) && self.now() < lookup_due_at && !self.is_closing() {
                 interval = UNLINKED_INTERVAL_FIRST;
                 self.pause(interval).await;
             }
         }
     }
 
-    fn are_linked(&self, seeds: &BTreeSet<SocketAddr>) -> bool {
-        !seeds.is_empty() && seeds.iter().all(|seed| self.linked_at(*seed).is_some())
+    fn are_all_linked(&self, seeds: &BTreeSet<SocketAddr>) -> bool {
+        !seeds.is_empty() && seeds.iter().all(|seed| self.peer_linked_at(*seed).is_some())
     }
 
     /// Changes a name's `seeds` to the addresses `found`, here and in the table of addresses to dial.
     fn replace_seeds(&self, seeds: &mut BTreeSet<SocketAddr>, found: &BTreeSet<SocketAddr>) {
         for stale in &*seeds - found {
-            let is_linked = self.linked_at(stale).is_some();
+            let is_linked = self.peer_linked_at(stale).is_some();
             self.inner.candidates.lock().unpin(stale, is_linked, self.now());
             self.inner.unlinked.clear(stale, None);
             seeds.remove(&stale);
         }
-        for fresh in found - seeds {
-            let Some(ticket) = self.inner.candidates.lock().pin(fresh, self.now()) else {
+        for added in found - seeds {
+            let Some(task_id) = self.inner.candidates.lock().pin(added, self.now()) else {
                 continue;
             };
-            driver::spawn(self.unguarded().keep_dialled(fresh, ticket));
-            seeds.insert(fresh);
+            driver::spawn(self.unguarded().keep_dialled(added, task_id));
+            seeds.insert(added);
         }
         // Wake the idle dial tasks, so that those end whose address was removed or given to a new task.
         self.inner.links_changed.notify(usize::MAX);

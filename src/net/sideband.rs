@@ -2,7 +2,7 @@
 //! carries the packets that a node relays for others (`relay.rs`), and probes that measure a path (`probes.rs`).
 //!
 //! These packets bypass the link's queues and congestion control, and are never acknowledged. A packet consists of a
-//! byte for its kind, [`VERSION`], a node id, a body, and an HMAC tag under a key from the link's TLS session. These 29
+//! byte for its kind, [`SIDEBAND_VERSION`], a node id, a body, and an HMAC tag under a key from the link's TLS session. These 29
 //! bytes of overhead and QUIC's smallest full packet fit an IPv6 MTU of 1280. A replay does no harm: QUIC drops
 //! duplicates, and a probe's nonce is accepted only once.
 
@@ -18,10 +18,10 @@ use super::tuning::LOOPBACK_PACKET_BYTES;
 use crate::protocol::id::NodeId;
 
 /// Occupies the version field of a QUIC long header, so that no QUIC packet is mistaken for a sideband packet.
-const VERSION: [u8; 4] = *b"QRMR";
+const SIDEBAND_VERSION: [u8; 4] = *b"QRMR";
 const TAG_BYTES: usize = 8;
 /// The size of a packet without its body.
-pub(super) const OVERHEAD_BYTES: usize = 1 + VERSION.len() + size_of::<u128>() + TAG_BYTES;
+pub(super) const OVERHEAD_BYTES: usize = 1 + SIDEBAND_VERSION.len() + size_of::<u128>() + TAG_BYTES;
 /// The maximum number of packets that wait to be handled. Further ones are dropped, as by a socket.
 const INBOX_MAX: usize = 1024;
 
@@ -70,7 +70,7 @@ impl<'a> Packet<'a> {
     /// Returns `None` if `bytes` is not a sideband packet. Does not check the tag: see [`Keys::verify`].
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (first, rest) = bytes.split_first()?;
-        let (node, rest) = rest.strip_prefix(&VERSION)?.split_first_chunk()?;
+        let (node, rest) = rest.strip_prefix(&SIDEBAND_VERSION)?.split_first_chunk()?;
         let kinds = [Kind::To, Kind::From, Kind::Probe, Kind::Echo];
         let kind = kinds.into_iter().find(|kind| *kind as u8 == *first)?;
         let (body, _) = rest.split_last_chunk::<TAG_BYTES>()?;
@@ -80,7 +80,7 @@ impl<'a> Packet<'a> {
 
 impl Keys {
     /// Derives the keys from the connection's TLS session. Each direction's key depends on its sender's id.
-    pub(super) fn of(connection: &Connection, me: NodeId, peer: NodeId) -> Option<Self> {
+    pub(super) fn derive(connection: &Connection, me: NodeId, peer: NodeId) -> Option<Self> {
         let key = |sender: NodeId| {
             let (mut key, label) = ([0; 32], b"EXPORTER-quorumor-sideband");
             connection.export_keying_material(&mut key, label, &sender.0.to_be_bytes()).ok()?;
@@ -91,8 +91,9 @@ impl Keys {
 
     /// Encodes a packet and appends its tag.
     pub(super) fn seal(&self, Packet { kind, node, body }: Packet<'_>) -> Vec<u8> {
-        let mut bytes = [&[kind as u8][..], &VERSION, &node.0.to_be_bytes(), body].concat();
-        bytes.extend(tag(&self.ours, &bytes).to_be_bytes());
+        let mut bytes =
+            [&[kind as u8][..], &SIDEBAND_VERSION, &node.0.to_be_bytes(), body].concat();
+        bytes.extend(compute_tag(&self.ours, &bytes).to_be_bytes());
         bytes
     }
 
@@ -100,12 +101,12 @@ impl Keys {
     pub(super) fn verify(&self, bytes: &[u8]) -> bool {
         let parts = bytes.split_last_chunk();
         parts.is_some_and(|(message, received_tag)| {
-            tag(&self.theirs, message) == u64::from_be_bytes(*received_tag)
+            compute_tag(&self.theirs, message) == u64::from_be_bytes(*received_tag)
         })
     }
 }
 
-fn tag(key: &hmac::Key, message: &[u8]) -> u64 {
+fn compute_tag(key: &hmac::Key, message: &[u8]) -> u64 {
     u64::from_be_bytes(
         *hmac::sign(key, message).as_ref().first_chunk().expect("SHA-256 has 32 bytes"),
     )
@@ -156,11 +157,11 @@ mod tests {
         assert!(bytes.len() + 48 <= 1280);
         assert_eq!(Packet::parse(&bytes), Some(PACKET));
         assert!(peer.verify(&bytes) && !keys(1, 2).verify(&bytes));
-        for at in 0..bytes.len() {
+        for index in 0..bytes.len() {
             let mut changed = bytes.clone();
-            changed[at] ^= 1;
-            assert!(!peer.verify(&changed) && !peer.verify(&bytes[..at]), "{at}");
-            assert_eq!(Packet::parse(&bytes[..at]).is_some(), at >= 29);
+            changed[index] ^= 1;
+            assert!(!peer.verify(&changed) && !peer.verify(&bytes[..index]), "{index}");
+            assert_eq!(Packet::parse(&bytes[..index]).is_some(), index >= 29);
         }
     }
 

@@ -127,7 +127,8 @@ impl Socket {
         faults: Option<Arc<Faults>>,
         traffic: Arc<Traffic>,
     ) -> io::Result<Arc<Self>> {
-        let (datagrams, options) = (Datagrams::of(&socket), socket2::SockRef::from(&socket));
+        let (datagrams, options) =
+            (Datagrams::for_socket(&socket), socket2::SockRef::from(&socket));
         // Best effort: without the larger buffers bursts may be lost and are then sent again.
         for result in [
             options.set_recv_buffer_size(KERNEL_BUFFER_BYTES),
@@ -140,7 +141,7 @@ impl Socket {
         socket.set_nonblocking(true)?;
         let mut io = mio::net::UdpSocket::from_std(socket);
         let socket = Arc::new(Self {
-            readiness: Readiness::of(&mut io)?,
+            readiness: Readiness::register(&mut io)?,
             tunnels: Arc::default(),
             sideband: Inbox::new(),
             is_ipv6: io.local_addr()?.is_ipv6(),
@@ -152,7 +153,7 @@ impl Socket {
             is_buffer_full: AtomicBool::new(false),
         });
         if let Some(emulation) = &socket.emulation {
-            task::spawn(emulation.deliver_for(Arc::downgrade(&socket)));
+            task::spawn(emulation.delivery_task(Arc::downgrade(&socket)));
         }
         if let Some(faults) = socket.faults.clone() {
             driver::spawn(Self::send_delayed(Arc::downgrade(&socket), faults));
@@ -173,7 +174,9 @@ impl Socket {
     /// Sends a sideband packet, bypassing quinn. It may be lost.
     pub(super) fn send_to(&self, to: Addresses, contents: &[u8]) {
         let destination = match to.remote {
-            SocketAddr::V4(it) if self.is_ipv6 => (it.ip().to_ipv6_mapped(), it.port()).into(),
+            SocketAddr::V4(address) if self.is_ipv6 => {
+                (address.ip().to_ipv6_mapped(), address.port()).into()
+            }
             other => other,
         };
         let transmit =
@@ -200,7 +203,7 @@ impl Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         if let Some(emulation) = &self.emulation {
-            emulation.wake();
+            emulation.wake_delivery_task();
         }
         if let Some(faults) = &self.faults {
             faults.close();
@@ -216,7 +219,7 @@ impl fmt::Debug for Socket {
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Poller { socket: self, waiting: None })
+        Box::pin(Poller { socket: self, pause_timer: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -303,18 +306,18 @@ impl AsyncUdpSocket for Socket {
 #[derive(Debug)]
 struct Poller {
     socket: Arc<Socket>,
-    waiting: Option<Alarm>,
+    pause_timer: Option<Alarm>,
 }
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.waiting.is_none() && !self.socket.is_buffer_full.load(Ordering::Relaxed) {
+        if self.pause_timer.is_none() && !self.socket.is_buffer_full.load(Ordering::Relaxed) {
             return Poll::Ready(Ok(()));
         }
-        let waiting =
-            self.waiting.get_or_insert_with(|| Alarm::new(Instant::now() + BUFFER_FULL_PAUSE));
-        ready!(Future::poll(Pin::new(waiting), cx));
-        self.waiting = None;
+        let pause_timer =
+            self.pause_timer.get_or_insert_with(|| Alarm::new(Instant::now() + BUFFER_FULL_PAUSE));
+        ready!(Future::poll(Pin::new(pause_timer), cx));
+        self.pause_timer = None;
         self.socket.is_buffer_full.store(false, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }
@@ -325,8 +328,8 @@ impl UdpPoller for Poller {
 pub(super) struct DriverRuntime;
 
 impl Runtime for DriverRuntime {
-    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        Box::pin(Alarm::new(at))
+    fn new_timer(&self, deadline: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        Box::pin(Alarm::new(deadline))
     }
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
@@ -340,8 +343,8 @@ impl Runtime for DriverRuntime {
 }
 
 impl AsyncTimer for Alarm {
-    fn reset(mut self: Pin<&mut Self>, at: Instant) {
-        self.set_deadline(at);
+    fn reset(mut self: Pin<&mut Self>, deadline: Instant) {
+        self.set_deadline(deadline);
     }
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {

@@ -25,7 +25,7 @@ use crate::protocol::wire::level::Levels;
 
 /// How many random identities are generated to find an id below the peer's. The search fails for about one peer in this
 /// many.
-const DRAWS_MAX: usize = 1 << 16;
+const IDENTITY_DRAWS_MAX: usize = 1 << 16;
 
 /// The time between the UDP probes that diagnose a silent address. It is short because a host sends few ICMP errors,
 /// and the probes compete for them with the handshake and with a running node.
@@ -58,7 +58,7 @@ impl Trial {
         let local_interfaces = interfaces().unwrap_or_default();
         Ok(found
             .into_iter()
-            .filter(|at| !discovery::is_own(*at, self.listen, &local_interfaces))
+            .filter(|address| !discovery::is_own_address(*address, self.listen, &local_interfaces))
             .collect())
     }
 
@@ -77,13 +77,13 @@ impl Trial {
         let mut id_bound = NodeId(u128::MAX);
         // The first attempt uses any identity. If its id is not below the peer's, the second attempt uses one that is.
         for _ in 0..2 {
-            let mut draws = (0..DRAWS_MAX).filter_map(|_| NodeIdentity::fresh().ok());
+            let mut draws = (0..IDENTITY_DRAWS_MAX).filter_map(|_| NodeIdentity::fresh().ok());
             let Some(identity) = draws.find(|it| it.node_id() < id_bound) else { break };
             let diagnosis = async {
                 Err(LinkFailure::diagnose(self.listen.ip(), address, PROBE_INTERVAL).await)
             };
             let dialled = future::or(self.connect(&identity, address), diagnosis).await?;
-            let peer = peer_of(&dialled.1).map_err(refusal)?;
+            let peer = peer_of(&dialled.1).map_err(refusal_failure)?;
             let result = if identity.node_id() < peer {
                 Some(self.read_and_check_hello(&dialled.1, peer).await)
             } else {
@@ -135,14 +135,14 @@ impl Trial {
             Err(CloseReason::no_hello().into())
         };
         match future::or(read_hello(connection, self.levels), timeout).await {
-            Ok(peer_hello) => self.check(peer, peer_hello.hello).map_err(refusal),
-            Err(HelloError::Rejected(close_reason)) => Err(refusal(close_reason)),
-            Err(HelloError::Ended(error)) => Err(connection_failure(&error)),
+            Ok(peer_hello) => self.check_hello(peer, peer_hello.hello).map_err(refusal_failure),
+            Err(HelloError::Rejected(close_reason)) => Err(refusal_failure(close_reason)),
+            Err(HelloError::ConnectionEnded(error)) => Err(connection_failure(&error)),
         }
     }
 
     /// Applies the checks of a real handshake to the peer's hello. Returns the peer's name.
-    fn check(&self, peer: NodeId, hello: Hello) -> Result<String, CloseReason> {
+    fn check_hello(&self, peer: NodeId, hello: Hello) -> Result<String, CloseReason> {
         hello.check_compatible(&self.cluster, &self.name, self.layout)?;
         if self.id == Some(peer) {
             let reason = format!(
@@ -160,7 +160,7 @@ impl Trial {
             self.membership.clone(),
             self.merges,
         )
-        .check(&self.name, peer, &hello)?;
+        .check_peer(&self.name, peer, &hello)?;
         Ok(hello.name)
     }
 }
@@ -169,12 +169,12 @@ impl Dialled {
     /// Closes with a code that the peer does not count as a refusal.
     async fn close(self) {
         self.1.close(CloseCode::Unanswered.number(), b"a trial by `quorumor doctor`");
-        future::or(self.0.wait_idle(), pause(super::CLOSE_MAX)).await;
+        future::or(self.0.wait_idle(), pause(super::CLOSE_TIMEOUT)).await;
     }
 }
 
 /// Converts a close reason to a failure. One that is not a refusal counts as `Busy`, whose remedy is to try again.
-fn refusal(close_reason: CloseReason) -> LinkFailure {
+fn refusal_failure(close_reason: CloseReason) -> LinkFailure {
     LinkFailure::refusal(
         close_reason.code.refused_reason().unwrap_or(RefusedReason::Busy),
         &close_reason.reason,
@@ -182,9 +182,9 @@ fn refusal(close_reason: CloseReason) -> LinkFailure {
 }
 
 fn connection_failure(error: &ConnectionError) -> LinkFailure {
-    let ending = ConnectionEnd::of(error);
+    let connection_end = ConnectionEnd::of(error);
     LinkFailure::refusal(
-        ending.refused_reason().unwrap_or(RefusedReason::Busy),
-        &ending.to_string(),
+        connection_end.refused_reason().unwrap_or(RefusedReason::Busy),
+        &connection_end.to_string(),
     )
 }

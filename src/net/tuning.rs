@@ -97,11 +97,11 @@ pub(super) struct ConnectionConfig {
 }
 
 impl ConnectionConfigs {
-    /// Returns the configuration for a connection with `address`, on a node that already has `links` links.
-    pub(super) fn select(&self, address: SocketAddr, links: usize) -> &ConnectionConfig {
+    /// Returns the configuration for a connection with `address`, on a node that already has `link_count` links.
+    pub(super) fn select(&self, address: SocketAddr, link_count: usize) -> &ConnectionConfig {
         let [first, further] =
             if canonical(address).ip().is_loopback() { &self.loopback } else { &self.network };
-        if links < LINKS_PINGED_OFTEN { first } else { further }
+        if link_count < LINKS_PINGED_OFTEN { first } else { further }
     }
 }
 
@@ -111,20 +111,20 @@ impl ConnectionConfigs {
 /// bytes as on a real network.
 pub(super) fn quic_configs(
     secret: &Secret,
-    second: Option<&Secret>,
+    second_secret: Option<&Secret>,
     identity: &NodeIdentity,
     emulated: bool,
 ) -> Result<QuicConfigs, IdentityError> {
-    let tls = tls_configs(secret, second, identity, crate::system::has_aes_instructions())?;
-    let no_suite =
+    let tls = tls_configs(secret, second_secret, identity, crate::system::has_aes_instructions())?;
+    let to_tls_error =
         |error: quinn::crypto::rustls::NoInitialCipherSuite| IdentityError::Tls(error.to_string());
-    let client = Arc::new(QuicClientConfig::try_from(tls.client).map_err(no_suite)?);
-    let server = Arc::new(QuicServerConfig::try_from(tls.server).map_err(no_suite)?);
+    let client = Arc::new(QuicClientConfig::try_from(tls.client).map_err(to_tls_error)?);
+    let server = Arc::new(QuicServerConfig::try_from(tls.server).map_err(to_tls_error)?);
     let mut mtu_discovery = MtuDiscoveryConfig::default();
     mtu_discovery.upper_bound(NETWORK_PACKET_BYTES_MAX).minimum_change(MTU_DISCOVERY_STEP_BYTES);
     let configs_for = |has_large_mtu: bool| {
         [1, FURTHER_LINKS_FACTOR].map(|factor| {
-            let mut transport_config = transport(factor);
+            let mut transport_config = new_transport_config(factor);
             if has_large_mtu {
                 transport_config.initial_mtu(LOOPBACK_PACKET_BYTES).mtu_discovery_config(None)
             } else {
@@ -142,7 +142,7 @@ pub(super) fn quic_configs(
     let reset_key =
         hmac::Key::new(hmac::HMAC_SHA256, &identity.derive_key(b"quic stateless reset"));
     let mut endpoint = EndpointConfig::new(Arc::new(reset_key));
-    endpoint.cid_generator(|| Box::new(RandomIds));
+    endpoint.cid_generator(|| Box::new(RandomConnectionIds));
     endpoint
         .max_udp_payload_size(LOOPBACK_PACKET_BYTES)
         .map_err(|error| IdentityError::Tls(error.to_string()))?;
@@ -174,9 +174,9 @@ fn connection_config(
 }
 
 /// Generates connection ids of 8 random bytes.
-struct RandomIds;
+struct RandomConnectionIds;
 
-impl ConnectionIdGenerator for RandomIds {
+impl ConnectionIdGenerator for RandomConnectionIds {
     fn generate_cid(&mut self) -> ConnectionId {
         let mut bytes = [0; CONNECTION_ID_BYTES];
         if getrandom::fill(&mut bytes).is_err() {
@@ -196,7 +196,7 @@ impl ConnectionIdGenerator for RandomIds {
 }
 
 /// Returns a connection's transport settings, with the idle timeout and the ping interval multiplied by `idle_factor`.
-fn transport(idle_factor: u32) -> TransportConfig {
+fn new_transport_config(idle_factor: u32) -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
     // The threshold is the number of packets that may arrive without an immediate acknowledgement.
     acks.ack_eliciting_threshold(VarInt::from_u32(ACK_EVERY_PACKETS - 1))

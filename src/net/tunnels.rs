@@ -25,7 +25,7 @@ const TUNNELS_MAX: usize = 1024;
 /// The maximum number of packets that wait for quinn. Further ones are dropped, as by a socket.
 const INBOX_MAX: usize = 2048;
 /// How long a tunnel is kept after its last received packet: longer than any idle timeout.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const TUNNEL_IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// The node at the far end of a route, as a relay describes it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -56,13 +56,13 @@ pub(super) struct Tunnels {
     table: Mutex<Table>,
     /// The received packets that wait for quinn, each with its tunnel's alias.
     inbox: Mutex<VecDeque<(Ipv4Addr, Bytes)>>,
-    receiver: AtomicWaker,
+    receiver_waker: AtomicWaker,
 }
 
 #[derive(Default)]
 struct Table {
     /// The routes by alias, each with the time of its last use.
-    routes: BTreeMap<Ipv4Addr, (Route, Instant)>,
+    tunnels_by_alias: BTreeMap<Ipv4Addr, (Route, Instant)>,
     last_alias: u32,
 }
 
@@ -87,7 +87,7 @@ impl Tunnels {
             *known = (route, now);
             return Some(*alias);
         }
-        routes.retain(|_, (_, used)| now.duration_since(*used) < IDLE_MAX);
+        routes.retain(|_, (_, used)| now.duration_since(*used) < TUNNEL_IDLE_MAX);
         *last_alias = *last_alias % 0x00ff_ffff + 1;
         let alias = Some(Ipv4Addr::from(*last_alias)).filter(|_| routes.len() < TUNNELS_MAX)?;
         routes.insert(alias, (route, now));
@@ -97,7 +97,7 @@ impl Tunnels {
     /// Returns the route behind `address`, if that is the alias of an open tunnel.
     pub(super) fn route(&self, address: SocketAddr) -> Option<Route> {
         let alias = alias_of(address)?;
-        self.table.lock().routes.get(&alias).map(|(route, _)| route.clone())
+        self.table.lock().tunnels_by_alias.get(&alias).map(|(route, _)| route.clone())
     }
 
     /// Sends packets that are addressed to an alias.
@@ -124,7 +124,7 @@ impl Tunnels {
             inbox.push_back((alias, Bytes::copy_from_slice(packet)));
         }
         drop(inbox);
-        self.receiver.wake();
+        self.receiver_waker.wake();
     }
 
     /// Fills the buffers with queued packets, as if they had come from their aliases, and returns how many. Registers
@@ -136,7 +136,7 @@ impl Tunnels {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> usize {
-        self.receiver.register(cx.waker());
+        self.receiver_waker.register(cx.waker());
         let mut inbox = self.inbox.lock();
         let count = inbox.len().min(buffers.len()).min(metas.len());
         for ((alias, packet), (buffer, meta)) in

@@ -55,7 +55,7 @@ pub(crate) struct UnlinkedPeer {
 pub(super) struct Unlinked {
     /// Keyed by the peer's address, or by the host name that does not resolve.
     entries: Mutex<BTreeMap<String, Entry>>,
-    diagnoses: Arc<Semaphore>,
+    diagnosis_permits: Arc<Semaphore>,
 }
 
 struct Entry {
@@ -63,12 +63,15 @@ struct Entry {
     failure: LinkFailure,
     /// When the failure was last observed.
     last_seen: Instant,
-    logged: Instant,
+    last_logged: Instant,
 }
 
 impl Unlinked {
     pub(super) fn new() -> Self {
-        Self { entries: Mutex::default(), diagnoses: Arc::new(Semaphore::new(DIAGNOSES_MAX)) }
+        Self {
+            entries: Mutex::default(),
+            diagnosis_permits: Arc::new(Semaphore::new(DIAGNOSES_MAX)),
+        }
     }
 
     /// Records a failure, and returns whether it should be logged: if the entry is new, or its kind has changed and it
@@ -84,9 +87,10 @@ impl Unlinked {
         let is_other_cluster = |failure: &LinkFailure| failure.kind == LinkFailure::OTHER_CLUSTER;
         let mut entries = self.entries.lock();
         entries.retain(|_, entry| now.duration_since(entry.last_seen) < LIFETIME);
-        let others = entries.values().filter(|entry| is_other_cluster(&entry.failure)).count();
+        let other_cluster_count =
+            entries.values().filter(|entry| is_other_cluster(&entry.failure)).count();
         let is_full = entries.len() >= ENTRIES_MAX
-            || (is_other_cluster(failure) && others >= OTHER_CLUSTERS_MAX);
+            || (is_other_cluster(failure) && other_cluster_count >= OTHER_CLUSTERS_MAX);
         let logged = match entries.get(&address) {
             None if is_full => return false,
             None => None,
@@ -133,7 +137,7 @@ impl Net {
     }
 
     /// Records a failure, and logs it if it is new.
-    pub(super) fn report(
+    pub(super) fn report_link_failure(
         &self,
         level: log::Level,
         address: impl Display,
@@ -157,13 +161,14 @@ impl Net {
         {
             return;
         }
-        let Some(permit) = self.inner.unlinked.diagnoses.try_acquire_arc() else { return };
+        let Some(permit) = self.inner.unlinked.diagnosis_permits.try_acquire_arc() else { return };
         let (net, began) = (self.unguarded(), self.now());
         task::spawn(async move {
             let failure =
                 LinkFailure::diagnose(net.local_address().ip(), address, PROBE_INTERVAL).await;
             drop(permit);
-            let is_cut = net.inner.faults.as_ref().is_some_and(|it| it.at(address).drops_all());
+            let is_cut =
+                net.inner.faults.as_ref().is_some_and(|it| it.fault_at(address).drops_all());
             let is_emulated =
                 net.inner.emulation.is_some() && failure.kind == LinkFailure::NO_ANSWER;
             // The result is stale if the peer has linked, or another failure was recorded, during the diagnosis.
@@ -175,7 +180,7 @@ impl Net {
                 || (net.inner.unlinked.entries.lock().get(&address.to_string()))
                     .is_some_and(|entry| entry.last_seen > began);
             if !is_cut && !is_emulated && !is_stale {
-                net.report(log::Level::Info, address, node, &failure);
+                net.report_link_failure(log::Level::Info, address, node, &failure);
             }
         });
     }
@@ -191,7 +196,7 @@ mod tests {
         let (table, now) = (Unlinked::new(), Instant::now());
         let refusal = LinkFailure::refusal(RefusedReason::WrongSecret, "another secret");
         let count_logged = |from: usize, failure: &LinkFailure, now| {
-            (from..from + 1000).filter(|at| table.record(at, None, failure, now)).count()
+            (from..from + 1000).filter(|address| table.record(address, None, failure, now)).count()
         };
         assert_eq!(count_logged(0, &LinkFailure::other_cluster(), now), OTHER_CLUSTERS_MAX);
         assert_eq!(count_logged(1000, &refusal, now), ENTRIES_MAX - OTHER_CLUSTERS_MAX);

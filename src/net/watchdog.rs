@@ -18,7 +18,7 @@ pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(super) struct Watchdog {
     /// Counts the starts and ends of work, so it is odd while work is running. Each value is a *step*.
-    steps: AtomicU64,
+    step_counter: AtomicU64,
     /// Whether the watchdog's thread is parked because there is no work to time.
     is_parked: AtomicBool,
     /// The watchdog's thread.
@@ -29,26 +29,26 @@ impl Watchdog {
     /// Runs `work`, and passes it a function that says whether this thread has been replaced. Returns whether this
     /// thread still owns the event loop.
     pub(super) fn run(&self, work: impl FnOnce(&dyn Fn() -> bool)) -> bool {
-        let begun = self.steps.fetch_add(1, Ordering::SeqCst) + 1;
+        let work_step = self.step_counter.fetch_add(1, Ordering::SeqCst) + 1;
         if self.is_parked.swap(false, Ordering::SeqCst) {
             self.thread.wait().unpark();
         }
-        work(&|| self.steps.load(Ordering::SeqCst) != begun);
-        self.end(begun)
+        work(&|| self.step_counter.load(Ordering::SeqCst) != work_step);
+        self.try_end_work(work_step)
     }
 
-    /// Runs the watchdog on this thread, and never returns. `replace` starts a new event loop thread, and returns
+    /// Runs the watchdog on this thread, and never returns. `replace_thread` starts a new event loop thread, and returns
     /// whether it succeeded.
-    pub(super) fn watch(&self, replace: impl Fn() -> bool) {
+    pub(super) fn watch(&self, replace_thread: impl Fn() -> bool) {
         self.thread.get_or_init(thread::current);
         loop {
-            let step = self.steps.load(Ordering::SeqCst);
+            let step = self.step_counter.load(Ordering::SeqCst);
             thread::sleep(WATCH_INTERVAL);
             if step.is_multiple_of(2) {
-                self.park_at(step);
-            } else if self.end(step) {
+                self.park_until_work(step);
+            } else if self.try_end_work(step) {
                 // The same work has run for a whole interval, and its thread has now lost the event loop.
-                while !replace() {
+                while !replace_thread() {
                     thread::sleep(WATCH_INTERVAL);
                 }
             }
@@ -58,14 +58,16 @@ impl Watchdog {
     /// Marks the work that began at `work_step` as ended, and returns whether this call did so first. The working
     /// thread and the watchdog race here: the working thread keeps the event loop if it wins, and is replaced
     /// otherwise.
-    fn end(&self, begun: u64) -> bool {
-        self.steps.compare_exchange(begun, begun + 1, Ordering::SeqCst, Ordering::SeqCst).is_ok()
+    fn try_end_work(&self, work_step: u64) -> bool {
+        self.step_counter
+            .compare_exchange(work_step, work_step + 1, Ordering::SeqCst, Ordering::SeqCst)
+            .is_ok()
     }
 
     /// Parks the watchdog until work begins, unless some has begun since `step`.
-    fn park_at(&self, step: u64) {
+    fn park_until_work(&self, step: u64) {
         self.is_parked.store(true, Ordering::SeqCst);
-        if self.steps.load(Ordering::SeqCst) == step {
+        if self.step_counter.load(Ordering::SeqCst) == step {
             thread::park();
         }
         self.is_parked.store(false, Ordering::SeqCst);

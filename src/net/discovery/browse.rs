@@ -10,7 +10,7 @@ use futures_lite::future;
 
 use super::message::{self, MdnsPacket, PACKET_BYTES_MAX, Tag};
 use super::sockets::{self, IpFamily};
-use super::{FOUND_MAX, address_of, interfaces, is_own};
+use super::{FOUND_MAX, best_address, interfaces, is_own_address};
 use crate::net::socket::pause;
 use crate::task;
 
@@ -26,47 +26,53 @@ pub(in crate::net) async fn browse(listen: SocketAddr, tags: &[Tag]) -> BTreeMap
     local_interfaces.retain(|interface| {
         listen.ip().is_unspecified() || interface.addresses.contains(&listen.ip())
     });
-    let channels = local_interfaces.iter().flat_map(|interface| {
+    let families_by_interface = local_interfaces.iter().flat_map(|interface| {
         interface.families().into_iter().map(|family| (interface.index, family))
     });
-    let spawn =
+    let spawn_query =
         |(index, family)| task::spawn(query_interface(index, family, listen, tags.to_vec()));
     let mut found = BTreeMap::new();
     // Collect the tasks first, so that all interfaces are queried concurrently.
-    for answers in channels.map(spawn).collect::<Vec<_>>() {
-        for (address, is_ours) in answers.await {
+    for query in families_by_interface.map(spawn_query).collect::<Vec<_>>() {
+        for (address, is_ours) in query.await {
             *found.entry(address).or_default() |= is_ours;
         }
     }
-    found.retain(|address, _| !is_own(*address, listen, &local_interfaces));
+    found.retain(|address, _| !is_own_address(*address, listen, &local_interfaces));
     found
 }
 
 /// Queries on one interface, and returns the addresses found as `browse` does. An interface that cannot multicast
 /// yields nothing; `Interface::probe` reports why.
 async fn query_interface(
-    index: u32,
+    interface_index: u32,
     family: IpFamily,
     listen: SocketAddr,
     tags: Vec<Tag>,
 ) -> BTreeMap<SocketAddr, bool> {
     let mut found = BTreeMap::new();
-    let Ok(socket) = sockets::open(index, family).and_then(Async::new) else { return found };
-    let queries = async {
+    let Ok(socket) = sockets::open(interface_index, family).and_then(Async::new) else {
+        return found;
+    };
+    let send_queries = async {
         for _ in 0..QUERIES {
-            socket.get_ref().send_to(&message::query(), sockets::group(index, family)).ok();
+            socket
+                .get_ref()
+                .send_to(&message::encode_query(), sockets::group_address(interface_index, family))
+                .ok();
             pause(QUERY_INTERVAL).await;
         }
     };
-    let answers = async {
+    let collect_answers = async {
         let mut buffer = [0; PACKET_BYTES_MAX];
         loop {
             // Errors are ignored, because Windows reports one for a packet that is merely longer than the buffer.
             if let Ok((length, from)) = socket.recv_from(&mut buffer).await
-                && let Some(MdnsPacket::Nodes(nodes)) = buffer.get(..length).and_then(message::read)
+                && let Some(MdnsPacket::Nodes(nodes)) =
+                    buffer.get(..length).and_then(message::parse_packet)
             {
                 for node in nodes {
-                    let address = address_of(&node, from, index, listen);
+                    let address = best_address(&node, from, interface_index, listen);
                     if let Some(address) = address.filter(|_| found.len() < FOUND_MAX) {
                         *found.entry(address).or_default() |= tags.contains(&node.tag);
                     }
@@ -76,6 +82,6 @@ async fn query_interface(
             future::yield_now().await;
         }
     };
-    future::or(queries, answers).await;
+    future::or(send_queries, collect_answers).await;
     found
 }

@@ -70,9 +70,9 @@ pub(super) enum MdnsPacket {
 }
 
 /// Encodes the PTR query for all nodes.
-pub(super) fn query() -> Vec<u8> {
-    let mut packet = header(0, 1, 0, 0);
-    packet.extend(name(&SERVICE));
+pub(super) fn encode_query() -> Vec<u8> {
+    let mut packet = encode_header(0, 1, 0, 0);
+    packet.extend(encode_name(&SERVICE));
     put_u16(&mut packet, TYPE_PTR);
     put_u16(&mut packet, CLASS_IN);
     packet
@@ -80,29 +80,32 @@ pub(super) fn query() -> Vec<u8> {
 
 impl Announcement {
     /// Encodes the response. In a goodbye, which a node sends when it closes, all TTLs are 0.
-    pub(super) fn to_bytes(&self, leaving: bool) -> Vec<u8> {
-        let ttl = if leaving { 0 } else { TTL_SECONDS };
+    pub(super) fn to_bytes(&self, is_goodbye: bool) -> Vec<u8> {
+        let ttl = if is_goodbye { 0 } else { TTL_SECONDS };
         let id = HEX.encode(&self.node.0.to_be_bytes());
         let tag = HEX.encode(&self.tag);
         let instance = format!("{id}-{tag}");
         let [service, protocol, local] = SERVICE;
-        let service_name = name(&SERVICE);
-        let instance = name(&[&instance, service, protocol, local]);
-        let host = name(&[&id, local]);
+        let service_name = encode_name(&SERVICE);
+        let instance = encode_name(&[&instance, service, protocol, local]);
+        let host = encode_name(&[&id, local]);
         let addresses = self.addresses.iter().take(ADDRESSES_MAX);
         // Every record is in the answer section, so the same packet answers a question for any of them.
         let records = u16::try_from(3 + addresses.len()).expect("at most 19 records");
-        let mut packet = header(FLAGS_AUTHORITATIVE_RESPONSE, 0, records, 0);
+        let mut packet = encode_header(FLAGS_AUTHORITATIVE_RESPONSE, 0, records, 0);
         put_record(&mut packet, &service_name, TYPE_PTR, CLASS_IN, ttl, &instance);
         // The SRV data is a priority and a weight, which are unused and 0, then the port and the host name.
         let [high, low] = self.port.to_be_bytes();
         let srv_data = [&[0, 0, 0, 0, high, low], host.as_slice()].concat();
         put_record(&mut packet, &instance, TYPE_SRV, CLASS_FLUSH, ttl, &srv_data);
         // The SRV record ends with the host name. Later records use a compression pointer to it.
-        let host_at = u16::try_from(packet.len() - host.len()).expect("within a packet");
-        let host = (0xc000 | host_at).to_be_bytes();
-        let txt_entries =
-            [b"\x03v=1".to_vec(), text(&format!("node={id}")), text(&format!("tag={tag}"))];
+        let host_offset = u16::try_from(packet.len() - host.len()).expect("within a packet");
+        let host = (0xc000 | host_offset).to_be_bytes();
+        let txt_entries = [
+            b"\x03v=1".to_vec(),
+            encode_text(&format!("node={id}")),
+            encode_text(&format!("tag={tag}")),
+        ];
         put_record(&mut packet, &instance, TYPE_TXT, CLASS_FLUSH, ttl, &txt_entries.concat());
         for address in addresses {
             let (kind, octets) = match address {
@@ -116,7 +119,7 @@ impl Announcement {
 }
 
 /// Starts a packet with the DNS header. The query id and the number of authority records are always 0.
-fn header(flags: u16, questions: u16, answers: u16, additional: u16) -> Vec<u8> {
+fn encode_header(flags: u16, questions: u16, answers: u16, additional: u16) -> Vec<u8> {
     let mut packet = Vec::with_capacity(512);
     for number in [0, flags, questions, answers, 0, additional] {
         put_u16(&mut packet, number);
@@ -134,8 +137,8 @@ fn text(text: &str) -> Vec<u8> {
     [&[length], text.as_bytes()].concat()
 }
 
-fn name(labels: &[&str]) -> Vec<u8> {
-    let mut name: Vec<u8> = labels.iter().flat_map(|label| text(label)).collect();
+fn encode_name(labels: &[&str]) -> Vec<u8> {
+    let mut name: Vec<u8> = labels.iter().flat_map(|label| encode_text(label)).collect();
     name.push(0);
     name
 }
@@ -150,9 +153,9 @@ fn put_record(packet: &mut Vec<u8>, name: &[u8], kind: u16, class: u16, ttl: u32
 }
 
 /// Parses an untrusted packet. Returns `None` if it is malformed.
-pub(super) fn read(packet: &[u8]) -> Option<MdnsPacket> {
-    let mut reader = Reader { packet, at: 0 };
-    let [_, flags, questions, answers, authorities, additional] = reader.numbers()?;
+pub(super) fn parse_packet(packet: &[u8]) -> Option<MdnsPacket> {
+    let mut reader = Reader { packet, offset: 0 };
+    let [_, flags, questions, answers, authorities, additional] = reader.read_u16s()?;
     if flags & FLAG_RESPONSE == 0 {
         return read_query(reader, questions);
     }
@@ -165,15 +168,15 @@ fn read_query(mut reader: Reader<'_>, questions: u16) -> Option<MdnsPacket> {
     let mut nodes = Vec::new();
     for _ in 0..usize::from(questions).min(RECORDS_MAX) {
         let name = reader.name()?;
-        let [kind, _class] = reader.numbers()?;
+        let [kind, _class] = reader.read_u16s()?;
         if matches!(kind, TYPE_PTR | TYPE_ANY) && is_service(&name) {
             return Some(MdnsPacket::Query);
         }
         if matches!(kind, TYPE_SRV | TYPE_TXT | TYPE_ANY) {
-            nodes.extend(instance(&name).map(|(node, _)| node));
+            nodes.extend(parse_instance_name(&name).map(|(node, _)| node));
         }
         if matches!(kind, TYPE_A | TYPE_AAAA | TYPE_ANY) {
-            nodes.extend(host(&name));
+            nodes.extend(parse_host_name(&name));
         }
     }
     Some(if nodes.is_empty() { MdnsPacket::Other } else { MdnsPacket::Lookup(nodes) })
@@ -182,7 +185,7 @@ fn read_query(mut reader: Reader<'_>, questions: u16) -> Option<MdnsPacket> {
 /// Parses the body of a response: skips its questions, and pairs each announced node with its host's addresses.
 fn read_response(mut reader: Reader<'_>, questions: u16, records: usize) -> Option<MdnsPacket> {
     for _ in 0..usize::from(questions).min(RECORDS_MAX) {
-        reader.name()?;
+        reader.read_name()?;
         reader.take(4)?;
     }
     // Each node is paired with the host name in its SRV record, and each address with its record's name.
@@ -190,8 +193,8 @@ fn read_response(mut reader: Reader<'_>, questions: u16, records: usize) -> Opti
     let mut hosts: Vec<(Vec<u8>, IpAddr)> = Vec::new();
     for _ in 0..records.min(RECORDS_MAX) {
         let name = reader.name()?;
-        let [kind, _class, ttl_high, ttl_low, length] = reader.numbers()?;
-        let mut data = Reader { packet: reader.packet, at: reader.at };
+        let [kind, _class, ttl_high, ttl_low, length] = reader.read_u16s()?;
+        let mut data = Reader { packet: reader.packet, offset: reader.offset };
         let bytes = reader.take(usize::from(length))?;
         // Skip goodbye records (TTL 0). Nothing has to be removed for them, because a node that has left stops
         // answering.
@@ -200,9 +203,9 @@ fn read_response(mut reader: Reader<'_>, questions: u16, records: usize) -> Opti
         }
         match kind {
             TYPE_SRV if nodes.len() < NODES_MAX => {
-                let Some((node, tag)) = instance(&name) else { continue };
-                let [_priority, _weight, port] = data.numbers()?;
-                let host = data.name()?;
+                let Some((node, tag)) = parse_instance_name(&name) else { continue };
+                let [_priority, _weight, port] = data.read_u16s()?;
+                let host = data.read_name()?;
                 nodes.push((host, Announcement { node, tag, port, addresses: Vec::new() }));
             }
             TYPE_A => hosts.push((name, Ipv4Addr::from(<[u8; 4]>::try_from(bytes).ok()?).into())),
@@ -216,33 +219,34 @@ fn read_response(mut reader: Reader<'_>, questions: u16, records: usize) -> Opti
         return Some(MdnsPacket::Other);
     }
     let nodes = nodes.into_iter().map(|(host, node)| {
-        let own = hosts.iter().filter(|(name, _)| *name == host).map(|(_, address)| *address);
-        Announcement { addresses: own.take(ADDRESSES_MAX).collect(), ..node }
+        let host_addresses =
+            hosts.iter().filter(|(name, _)| *name == host).map(|(_, address)| *address);
+        Announcement { addresses: host_addresses.take(ADDRESSES_MAX).collect(), ..node }
     });
     Some(MdnsPacket::Nodes(nodes.collect()))
 }
 
 /// Whether a name, in lowercase wire format (length-prefixed labels), is the service name.
-fn is_service(wanted: &[u8]) -> bool {
-    wanted == name(&SERVICE)
+fn is_service(name: &[u8]) -> bool {
+    name == encode_name(&SERVICE)
 }
 
 /// Parses the node id and the tag from a service instance name.
-fn instance(name: &[u8]) -> Option<(NodeId, Tag)> {
+fn parse_instance_name(name: &[u8]) -> Option<(NodeId, Tag)> {
     let (length, rest) = name.split_first()?;
     let (label, service) = rest.split_at_checked(usize::from(*length))?;
     if !is_service(service) {
         return None;
     }
-    let at = label.iter().position(|byte| *byte == b'-')?;
-    let (id, tag) = (label.get(..at)?, label.get(at + 1..)?);
+    let dash = label.iter().position(|byte| *byte == b'-')?;
+    let (id, tag) = (label.get(..dash)?, label.get(dash + 1..)?);
     let id = <[u8; 16]>::try_from(HEX.decode(id).ok()?).ok()?;
     let tag = Tag::try_from(HEX.decode(tag).ok()?).ok()?;
     Some((NodeId(u128::from_be_bytes(id)), tag))
 }
 
 /// Parses the node id from a host name, `<id>.local`. The first label has the 32 hexadecimal digits of the id.
-fn host(name: &[u8]) -> Option<NodeId> {
+fn parse_host_name(name: &[u8]) -> Option<NodeId> {
     let id = name.strip_prefix(&[32])?.strip_suffix(b"\x05local\0")?;
     Some(NodeId(u128::from_be_bytes(HEX.decode(id).ok()?.try_into().ok()?)))
 }
@@ -250,17 +254,17 @@ fn host(name: &[u8]) -> Option<NodeId> {
 /// A cursor in a packet. Its methods return `None` if the packet is truncated or malformed.
 struct Reader<'a> {
     packet: &'a [u8],
-    at: usize,
+    offset: usize,
 }
 
 impl<'a> Reader<'a> {
     fn take(&mut self, length: usize) -> Option<&'a [u8]> {
-        let bytes = self.packet.get(self.at..)?.get(..length)?;
-        self.at += length;
+        let bytes = self.packet.get(self.offset..)?.get(..length)?;
+        self.offset += length;
         Some(bytes)
     }
 
-    fn numbers<const COUNT: usize>(&mut self) -> Option<[u16; COUNT]> {
+    fn read_u16s<const COUNT: usize>(&mut self) -> Option<[u16; COUNT]> {
         let mut numbers = [0; COUNT];
         for number in &mut numbers {
             *number = u16::from_be_bytes(self.take(2)?.try_into().ok()?);
@@ -269,12 +273,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a name, follows its compression pointers, and converts it to lowercase.
-    fn name(&mut self) -> Option<Vec<u8>> {
+    fn read_name(&mut self) -> Option<Vec<u8>> {
         let mut name = Vec::new();
         // The offset at which parsing resumes after the name. The first pointer sets it.
         let mut resume_at = None;
         // Where the labels that are being read begin: at the start of the name, or at the last pointer's target.
-        let mut part_start = self.at;
+        let mut part_start = self.offset;
         loop {
             let length = *self.take(1)?.first()?;
             match length {
@@ -295,16 +299,16 @@ impl<'a> Reader<'a> {
                     if target >= part_start {
                         return None;
                     }
-                    resume_at.get_or_insert(self.at);
+                    resume_at.get_or_insert(self.offset);
                     part_start = target;
-                    self.at = target;
+                    self.offset = target;
                 }
                 _ => return None,
             }
         }
         name.push(0);
         if let Some(resume_at) = resume_at {
-            self.at = resume_at;
+            self.offset = resume_at;
         }
         Some(name)
     }
@@ -325,11 +329,14 @@ mod tests {
 
     #[test]
     fn packets_round_trip() {
-        assert_eq!(read(&query()), Some(MdnsPacket::Query));
+        assert_eq!(parse_packet(&encode_query()), Some(MdnsPacket::Query));
         let sent = announcement();
-        assert_eq!(read(&sent.to_bytes(false)), Some(MdnsPacket::Nodes(vec![sent.clone()])));
         assert_eq!(
-            read(&sent.to_bytes(true)),
+            parse_packet(&sent.to_bytes(false)),
+            Some(MdnsPacket::Nodes(vec![sent.clone()]))
+        );
+        assert_eq!(
+            parse_packet(&sent.to_bytes(true)),
             Some(MdnsPacket::Other),
             "a goodbye announces no node"
         );
@@ -338,20 +345,21 @@ mod tests {
             Announcement { addresses: many_addresses.clone(), ..sent.clone() }.to_bytes(false);
         assert!(bytes.len() < 1232, "{} bytes fit into any packet", bytes.len());
         let expected = Announcement { addresses: many_addresses[..ADDRESSES_MAX].to_vec(), ..sent };
-        assert_eq!(read(&bytes), Some(MdnsPacket::Nodes(vec![expected])));
+        assert_eq!(parse_packet(&bytes), Some(MdnsPacket::Nodes(vec![expected])));
     }
 
     #[test]
     fn questions_for_single_records_name_their_node() {
         let id = "0123456789ABCDEF0011223344556677";
-        let instance = name(&[&format!("{id}-0908070605040302"), "_quorumor", "_udp", "local"]);
+        let instance =
+            encode_name(&[&format!("{id}-0908070605040302"), "_quorumor", "_udp", "local"]);
         for (name, answered) in [
             (instance, &[TYPE_SRV, TYPE_TXT, TYPE_ANY][..]),
-            (name(&[id, "local"]), &[TYPE_A, TYPE_AAAA, TYPE_ANY]),
-            (name(&["printer", "local"]), &[]),
+            (encode_name(&[id, "local"]), &[TYPE_A, TYPE_AAAA, TYPE_ANY]),
+            (encode_name(&["printer", "local"]), &[]),
         ] {
             for kind in [TYPE_A, TYPE_AAAA, TYPE_PTR, TYPE_SRV, TYPE_TXT, TYPE_ANY] {
-                let mut packet = [header(0, 1, 0, 0), name.clone()].concat();
+                let mut packet = [encode_header(0, 1, 0, 0), name.clone()].concat();
                 put_u16(&mut packet, kind);
                 put_u16(&mut packet, CLASS_IN);
                 let expected = if answered.contains(&kind) {
@@ -359,7 +367,7 @@ mod tests {
                 } else {
                     MdnsPacket::Other
                 };
-                assert_eq!(read(&packet), Some(expected), "type {kind}");
+                assert_eq!(parse_packet(&packet), Some(expected), "type {kind}");
             }
         }
     }
@@ -367,19 +375,19 @@ mod tests {
     /// Other programs use compression pointers and uppercase names, and put several questions in one packet.
     #[test]
     fn compression_pointers_and_uppercase_names_are_parsed() {
-        let mut packet = header(0, 2, 0, 0);
-        packet.extend(name(&["_ipp", "_tcp", "LOCAL"]));
+        let mut packet = encode_header(0, 2, 0, 0);
+        packet.extend(encode_name(&["_ipp", "_tcp", "LOCAL"]));
         // Type PTR, class IN.
         packet.extend([0, 12, 0, 1]);
         // The first name's label `LOCAL` follows the header and two labels of 5 bytes.
-        let local = 12 + 5 + 5;
-        packet.extend([text("_Quorumor"), text("_UDP")].concat());
+        let local_offset = 12 + 5 + 5;
+        packet.extend([encode_text("_Quorumor"), encode_text("_UDP")].concat());
         // A pointer to that label, then type PTR, and class IN with the bit that asks for a unicast answer.
-        packet.extend([0xc0, local, 0, 12, 0x80, 1]);
-        assert_eq!(read(&packet), Some(MdnsPacket::Query));
+        packet.extend([0xc0, local_offset, 0, 12, 0x80, 1]);
+        assert_eq!(parse_packet(&packet), Some(MdnsPacket::Query));
         // Change a letter of the first question.
         packet[15] = b'x';
-        assert_eq!(read(&packet), Some(MdnsPacket::Query), "the other question is ignored");
+        assert_eq!(parse_packet(&packet), Some(MdnsPacket::Query), "the other question is ignored");
     }
 
     /// Truncating a packet at any byte or flipping any bit causes no panic, and the result stays within the limits.
@@ -388,27 +396,27 @@ mod tests {
     fn malformed_packets_are_rejected_or_bounded() {
         let good = announcement().to_bytes(false);
         for length in 0..good.len() {
-            assert_eq!(read(&good[..length]), None, "cut at {length}");
+            assert_eq!(parse_packet(&good[..length]), None, "cut at {length}");
         }
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            if let Some(MdnsPacket::Nodes(nodes)) = read(&bad) {
+            if let Some(MdnsPacket::Nodes(nodes)) = parse_packet(&bad) {
                 assert!(nodes.len() <= NODES_MAX);
                 assert!(nodes.iter().all(|node| node.addresses.len() <= ADDRESSES_MAX));
             }
         }
         // The name at offset 12 is a pointer: to itself, to the next pointer, which leads back, or beyond the packet.
         for target in [12, 14, 200] {
-            let mut circle = header(0, 1, 0, 0);
+            let mut circle = encode_header(0, 1, 0, 0);
             circle.extend([0xc0, target, 0xc0, 12, 0, 12, 0, 1]);
-            assert_eq!(read(&circle), None, "pointer to {target}");
+            assert_eq!(parse_packet(&circle), None, "pointer to {target}");
         }
         // 100 copies of a node's records, without their header of 12 bytes.
-        let mut many = header(FLAGS_AUTHORITATIVE_RESPONSE, 0, 0, 65_535);
+        let mut many = encode_header(FLAGS_AUTHORITATIVE_RESPONSE, 0, 0, 65_535);
         let one = announcement().to_bytes(false);
         (0..100).for_each(|_| many.extend(&one[12..]));
-        let Some(MdnsPacket::Nodes(nodes)) = read(&many) else {
+        let Some(MdnsPacket::Nodes(nodes)) = parse_packet(&many) else {
             panic!("it is long, but well formed")
         };
         assert_eq!(nodes.len(), NODES_MAX);

@@ -62,7 +62,7 @@ const QUERY_INTERVAL_ALONE: Duration = Duration::from_secs(10);
 /// long partitions. In a cluster of 100 nodes they cause at most 83 answers per second.
 const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(120);
 /// How many of the first queries are accompanied by an unsolicited announcement, in case one is lost.
-const ANNOUNCEMENTS: u32 = 3;
+const QUERIES_WITH_ANNOUNCEMENT: u32 = 3;
 /// The range of an answer's random delay, so that not all nodes answer at once (RFC 6762, section 6).
 const ANSWER_DELAY_MS: std::ops::Range<u64> = 20..120;
 /// The minimum interval between two answers on an interface (RFC 6762, section 6).
@@ -75,7 +75,7 @@ const FOUND_MAX: usize = 256;
 const FOUND_LIFETIME: Duration = Duration::from_secs(600);
 
 /// A node with two secrets, as during a rotation, announces both of its tags within this time.
-const TAGS_APART_MAX: Duration = Duration::from_secs(1);
+const BOTH_TAGS_WITHIN: Duration = Duration::from_secs(1);
 
 /// Whether LAN discovery is running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
@@ -132,7 +132,7 @@ struct State {
     foreign_announcements: u64,
     /// Nodes that announced another cluster's tag, each with its address and the time of the first such announcement.
     /// They are reported to the operator only after `BOTH_TAGS_WITHIN`, since they may also announce one of our tags.
-    unreported: HashMap<NodeId, (SocketAddr, Instant)>,
+    unreported_foreign: HashMap<NodeId, (SocketAddr, Instant)>,
     /// The error message, while discovery is failing.
     failure: Option<String>,
 }
@@ -152,35 +152,41 @@ struct Channel {
 
 /// Schedules queries with exponential backoff.
 struct QuerySchedule {
-    due: Instant,
+    next_query_at: Instant,
     interval: Duration,
     queries_sent: u32,
     /// Whether the node had no peer at the last call of `take_due_query`.
-    alone: bool,
+    is_alone: bool,
 }
 
 impl QuerySchedule {
     fn new(now: Instant) -> Self {
-        Self { due: now, interval: QUERY_INTERVAL_INITIAL, queries_sent: 0, alone: true }
+        Self {
+            next_query_at: now,
+            interval: QUERY_INTERVAL_INITIAL,
+            queries_sent: 0,
+            is_alone: true,
+        }
     }
 
     /// If a query is due, schedules the next one and returns the number of earlier queries. `is_alone` means that the
     /// node has no peer. Losing the last peer restarts the schedule.
-    fn next(&mut self, now: Instant, alone: bool) -> Option<u32> {
-        if alone && !self.alone {
+    fn take_due_query(&mut self, now: Instant, is_alone: bool) -> Option<u32> {
+        if is_alone && !self.is_alone {
             *self = Self::new(now);
         }
-        self.alone = alone;
-        let longest = if alone { QUERY_INTERVAL_ALONE } else { QUERY_INTERVAL_MAX };
+        self.is_alone = is_alone;
+        let interval_max = if is_alone { QUERY_INTERVAL_ALONE } else { QUERY_INTERVAL_MAX };
         // Never wait longer than the maximum interval plus its jitter of 25%. That maximum is shorter without a peer.
-        self.due = self.due.min(now + longest.mul_f64(1.25));
-        if self.due > now {
+        self.next_query_at = self.next_query_at.min(now + interval_max.mul_f64(1.25));
+        if self.next_query_at > now {
             return None;
         }
         let queries_sent = self.queries_sent;
         self.queries_sent = self.queries_sent.saturating_add(1);
-        self.due = now + self.interval.min(longest).mul_f64(0.75 + fastrand::f64() / 2.0);
-        self.interval = (self.interval * 2).min(longest);
+        self.next_query_at =
+            now + self.interval.min(interval_max).mul_f64(0.75 + fastrand::f64() / 2.0);
+        self.interval = (self.interval * 2).min(interval_max);
         Some(queries_sent)
     }
 }
@@ -197,7 +203,7 @@ impl PacketRateLimiter {
     }
 
     /// Counts a packet, and returns how long to wait before reading the next.
-    fn count(&mut self, now: Instant) -> Duration {
+    fn count_packet(&mut self, now: Instant) -> Duration {
         let second = Duration::from_secs(1);
         if now >= self.window_start + second {
             *self = Self::new(now);
@@ -232,7 +238,7 @@ impl Net {
         DiscoveryStatus {
             state: state.state,
             channels: state.channels.len(),
-            candidates: self.inner.candidates.lock().hints(),
+            candidates: self.inner.candidates.lock().hint_count(),
             found: state.found.len(),
             strangers: state.foreign_announcements,
             trouble: state.failure.clone(),
@@ -261,11 +267,11 @@ impl Net {
                 schedule = QuerySchedule::new(self.now());
             }
             self.report_foreign_nodes();
-            let alone = self.links().is_empty();
-            if let Some(queries_sent) = schedule.next(self.now(), alone) {
+            let is_alone = self.links().is_empty();
+            if let Some(queries_sent) = schedule.take_due_query(self.now(), is_alone) {
                 for (channel, _) in &receivers {
-                    channel.send(&message::query());
-                    if queries_sent < ANNOUNCEMENTS {
+                    channel.send(&message::encode_query());
+                    if queries_sent < QUERIES_WITH_ANNOUNCEMENT {
                         self.announce(channel);
                     }
                 }
@@ -291,14 +297,17 @@ impl Net {
             failure = Some(format!("cannot list network interfaces: {error}"));
             Vec::new()
         });
-        let own = self.local_address().ip();
-        if !own.is_unspecified() {
-            current_interfaces.retain(|interface| interface.addresses.contains(&own));
+        let listen_ip = self.local_address().ip();
+        if !listen_ip.is_unspecified() {
+            current_interfaces.retain(|interface| interface.addresses.contains(&listen_ip));
         }
         let wanted: Vec<_> = current_interfaces
             .iter()
-            .flat_map(|it| {
-                it.families().into_iter().map(|family| (it.index, it.name.clone(), family))
+            .flat_map(|interface| {
+                interface
+                    .families()
+                    .into_iter()
+                    .map(|family| (interface.index, interface.name.clone(), family))
             })
             .collect();
         let mut kept = Vec::new();
@@ -314,9 +323,9 @@ impl Net {
             }
         }
         *receivers = kept;
-        let before = receivers.len();
+        let kept_count = receivers.len();
         for (index, name, family) in wanted {
-            if receivers.iter().any(|(it, _)| (it.index, it.family) == (index, family)) {
+            if receivers.iter().any(|(open, _)| (open.index, open.family) == (index, family)) {
                 continue;
             }
             let opened = sockets::open(index, family).and_then(Async::new);
@@ -332,7 +341,7 @@ impl Net {
                         last_announced,
                         failures: Mutex::new(None),
                     });
-                    let receiver = self.unguarded().listen_on(Arc::clone(&channel));
+                    let receiver = self.unguarded().receive_packets(Arc::clone(&channel));
                     receivers.push((channel, task::spawn(receiver)));
                 }
                 Err(error) => {
@@ -340,7 +349,7 @@ impl Net {
                 }
             }
         }
-        let has_new_channel = receivers.len() > before;
+        let has_new_channel = receivers.len() > kept_count;
         if current_interfaces.is_empty() && failure.is_none() {
             failure = Some("no network interface is up".to_owned());
         }
@@ -366,11 +375,11 @@ impl Net {
         // Discovery fails only if no LAN interface can send, because every Mac has some interfaces that refuse
         // multicast.
         let on_lan = || state.channels.iter().filter(|it| lans.contains(&it.index));
-        let failing = on_lan().all(|it| it.send_failure().is_some());
+        let is_failing = on_lan().all(|it| it.send_failure().is_some());
         let failure = on_lan().find_map(|it| it.send_failure()).or(failure);
-        let started_failing = failing && state.state != DiscoveryState::Failing;
-        state.state = if failing { DiscoveryState::Failing } else { DiscoveryState::On };
-        state.failure = failure.filter(|_| failing);
+        let started_failing = is_failing && state.state != DiscoveryState::Failing;
+        state.state = if is_failing { DiscoveryState::Failing } else { DiscoveryState::On };
+        state.failure = failure.filter(|_| is_failing);
         let reason = state.failure.clone().unwrap_or_default();
         drop(state);
         if started_failing {
@@ -383,40 +392,43 @@ impl Net {
     }
 
     /// Reads a channel's packets until the task is cancelled: answers queries, and handles announcements.
-    async fn listen_on(self, channel: Arc<Channel>) {
+    async fn receive_packets(self, channel: Arc<Channel>) {
         let tags = self.inner.discovery.0.lock().tags.clone();
         let mut limiter = PacketRateLimiter::new(self.now());
         let mut buffer = [0; PACKET_BYTES_MAX];
         loop {
             match channel.socket.recv_from(&mut buffer).await {
-                Ok((length, from)) => match message::read(buffer.get(..length).unwrap_or_default())
-                {
-                    Some(MdnsPacket::Query) if channel.may_answer(self.now()) => {
-                        pause(Duration::from_millis(fastrand::u64(ANSWER_DELAY_MS))).await;
-                        self.announce(&channel);
-                    }
-                    // Only this node has these records, so the answer needs no random delay.
-                    Some(MdnsPacket::Lookup(nodes))
-                        if nodes.contains(&self.node_id()) && channel.may_answer(self.now()) =>
-                    {
-                        self.announce(&channel);
-                    }
-                    Some(MdnsPacket::Nodes(nodes)) => {
-                        let (ours, others): (Vec<_>, Vec<_>) =
-                            nodes.into_iter().partition(|node| tags.contains(&node.tag));
-                        for node in &others {
-                            self.record_foreign_node(node, from, channel.index);
+                Ok((length, from)) => {
+                    match message::parse_packet(buffer.get(..length).unwrap_or_default()) {
+                        Some(MdnsPacket::Query) if channel.may_answer(self.now()) => {
+                            pause(Duration::from_millis(fastrand::u64(ANSWER_DELAY_MS))).await;
+                            self.announce(&channel);
                         }
-                        for node in &ours {
-                            self.on_announcement(node, from, channel.index);
+                        // Only this node has these records, so the answer needs no random delay.
+                        Some(MdnsPacket::Lookup(nodes))
+                            if nodes.contains(&self.node_id())
+                                && channel.may_answer(self.now()) =>
+                        {
+                            self.announce(&channel);
                         }
+                        Some(MdnsPacket::Nodes(nodes)) => {
+                            let (ours, others): (Vec<_>, Vec<_>) =
+                                nodes.into_iter().partition(|node| tags.contains(&node.tag));
+                            for node in &others {
+                                self.record_foreign_node(node, from, channel.index);
+                            }
+                            for node in &ours {
+                                self.on_announcement(node, from, channel.index);
+                            }
+                        }
+                        Some(MdnsPacket::Query | MdnsPacket::Lookup(_) | MdnsPacket::Other)
+                        | None => {}
                     }
-                    Some(MdnsPacket::Query | MdnsPacket::Lookup(_) | MdnsPacket::Other) | None => {}
-                },
+                }
                 Err(error) => log::debug!("{}: {error}", channel.name),
             }
             // Errors count too, so that a persistent error does not cause a busy loop.
-            let delay = limiter.count(self.now());
+            let delay = limiter.count_packet(self.now());
             if !delay.is_zero() {
                 pause(delay).await;
             }
@@ -424,13 +436,13 @@ impl Net {
     }
 
     /// Counts an announcement with another cluster's tag, and keeps its node for `report_foreign_nodes`.
-    fn record_foreign_node(&self, node: &Announcement, from: SocketAddr, index: u32) {
+    fn record_foreign_node(&self, node: &Announcement, from: SocketAddr, interface_index: u32) {
         let mut state = self.inner.discovery.0.lock();
         state.foreign_announcements += 1;
-        if let Some(address) = address_of(node, from, index, self.local_address())
-            && state.unreported.len() < OTHER_CLUSTERS_MAX
+        if let Some(address) = best_address(node, from, interface_index, self.local_address())
+            && state.unreported_foreign.len() < OTHER_CLUSTERS_MAX
         {
-            state.unreported.entry(node.node).or_insert((address, self.now()));
+            state.unreported_foreign.entry(node.node).or_insert((address, self.now()));
         }
     }
 
@@ -439,20 +451,25 @@ impl Net {
         let now = self.now();
         let mut state = self.inner.discovery.0.lock();
         let mut due: Vec<_> = state
-            .unreported
-            .extract_if(|_, (_, last_seen)| *last_seen + TAGS_APART_MAX <= now)
+            .unreported_foreign
+            .extract_if(|_, (_, last_seen)| *last_seen + BOTH_TAGS_WITHIN <= now)
             .collect();
         due.retain(|(node, (_, last_seen))| {
-            state.found.get(node).is_none_or(|found| *found + TAGS_APART_MAX < *last_seen)
+            state.found.get(node).is_none_or(|found| *found + BOTH_TAGS_WITHIN < *last_seen)
         });
         drop(state);
         for (node, (address, _)) in due.into_iter().filter(|(node, _)| !self.is_linked(*node)) {
-            self.report(log::Level::Info, address, Some(node), &LinkFailure::other_cluster());
+            self.report_link_failure(
+                log::Level::Info,
+                address,
+                Some(node),
+                &LinkFailure::other_cluster(),
+            );
         }
     }
 
     /// Handles an announcement with one of our tags: adds the node's addresses as dial candidates.
-    fn on_announcement(&self, node: &Announcement, from: SocketAddr, index: u32) {
+    fn on_announcement(&self, node: &Announcement, from: SocketAddr, interface_index: u32) {
         if node.port == 0 {
             return;
         }
@@ -461,8 +478,8 @@ impl Net {
             // Our id at another address means a copy of our data directory. Dial the copy, so that the handshake
             // decides which node stays.
             let local = self.local_address();
-            let address = address_of(node, from, index, local);
-            let copy = address.filter(|it| !is_own(*it, local, &state.interfaces));
+            let address = best_address(node, from, interface_index, local);
+            let copy = address.filter(|it| !is_own_address(*it, local, &state.interfaces));
             drop(state);
             if let Some(copy) = copy {
                 self.add_candidate(copy, Source::Discovered(from.ip()));
@@ -474,19 +491,19 @@ impl Net {
         }
         drop(state);
         // A linked node's other addresses are of no use if its link is already direct and fast.
-        if self.link(node.node).is_some_and(|link| !link.path().can_be_beaten()) {
+        if self.link(node.node).is_some_and(|link| !link.path_cost().can_be_beaten()) {
             return;
         }
         let advertised = node.addresses.iter().filter(|it| is_lan_address(**it));
         let sender = from.ip();
         let others = advertised.copied().filter(|address| *address != sender);
         for address in std::iter::once(sender).chain(others) {
-            let fits = match self.local_address().ip() {
+            let is_reachable = match self.local_address().ip() {
                 IpAddr::V4(_) => address.is_ipv4(),
                 IpAddr::V6(_) => true,
             };
-            if fits && !address.is_loopback() {
-                let address = scoped(address, node.port, index);
+            if is_reachable && !address.is_loopback() {
+                let address = scoped_address(address, node.port, interface_index);
                 self.add_node_candidate(node.node, address, Source::Discovered(sender));
             }
         }
@@ -500,23 +517,23 @@ impl Net {
         self.send_records(channel, false);
     }
 
-    fn send_records(&self, channel: &Channel, leaving: bool) {
+    fn send_records(&self, channel: &Channel, is_goodbye: bool) {
         let tags = self.inner.discovery.0.lock().tags.clone();
         for tag in tags {
-            channel.send(&self.announcement(channel, tag).to_bytes(leaving));
+            channel.send(&self.own_announcement(channel, tag).to_bytes(is_goodbye));
         }
     }
 
     /// Returns this node's announcement for a channel. It lists only the addresses on that channel's interface (RFC
     /// 6762, section 6.2).
-    fn announcement(&self, channel: &Channel, tag: Tag) -> Announcement {
+    fn own_announcement(&self, channel: &Channel, tag: Tag) -> Announcement {
         let local = self.local_address();
         let state = self.inner.discovery.0.lock();
         let interface = state.interfaces.iter().filter(|it| it.index == channel.index);
-        let all = interface.flat_map(|it| &it.addresses).copied();
-        let fits = |address: &IpAddr| local.is_ipv6() || address.is_ipv4();
+        let interface_addresses = interface.flat_map(|it| &it.addresses).copied();
+        let is_served = |address: &IpAddr| local.is_ipv6() || address.is_ipv4();
         let addresses = if local.ip().is_unspecified() {
-            all.filter(fits).take(ADDRESSES_MAX).collect()
+            interface_addresses.filter(is_served).take(ADDRESSES_MAX).collect()
         } else {
             vec![local.ip()]
         };
@@ -527,13 +544,14 @@ impl Net {
 impl Channel {
     /// Sends without blocking, and records any failure. A later query or announcement makes up for an unsent packet.
     fn send(&self, packet: &[u8]) {
-        let sent = self.socket.get_ref().send_to(packet, sockets::group(self.index, self.family));
+        let sent =
+            self.socket.get_ref().send_to(packet, sockets::group_address(self.index, self.family));
         if let Err(error) = &sent {
             log::debug!("cannot send mDNS on {}: {error}", self.name);
         }
         let mut failures = self.failures.lock();
-        let before = failures.as_ref().map_or(0, |(count, _)| *count);
-        *failures = sent.err().map(|error| (before.saturating_add(1), error));
+        let failures_before = failures.as_ref().map_or(0, |(count, _)| *count);
+        *failures = sent.err().map(|error| (failures_before.saturating_add(1), error));
     }
 
     /// Returns an error message if sending has failed several times in a row.
@@ -553,7 +571,11 @@ impl Channel {
 }
 
 /// Whether `address` leads to the socket bound to `listen`, on a machine with these interfaces.
-pub(super) fn is_own(address: SocketAddr, listen: SocketAddr, interfaces: &[Interface]) -> bool {
+pub(super) fn is_own_address(
+    address: SocketAddr,
+    listen: SocketAddr,
+    interfaces: &[Interface],
+) -> bool {
     let ip = address.ip();
     let is_local = ip.is_loopback() || interfaces.iter().any(|it| it.addresses.contains(&ip));
     address.port() == listen.port()
@@ -562,16 +584,16 @@ pub(super) fn is_own(address: SocketAddr, listen: SocketAddr, interfaces: &[Inte
 
 /// Returns the address at which a socket bound to `local` should dial an announced node: the packet's source `from` if
 /// the node lists it, or else the first usable LAN address.
-fn address_of(
+fn best_address(
     node: &Announcement,
     from: SocketAddr,
-    index: u32,
+    interface_index: u32,
     local: SocketAddr,
 ) -> Option<SocketAddr> {
     let usable = node.addresses.iter().copied().filter(|ip| {
         (local.is_ipv6() || ip.is_ipv4()) && (*ip == from.ip() || is_lan_address(*ip))
     });
-    Some(scoped(usable.min_by_key(|ip| *ip != from.ip())?, node.port, index))
+    Some(scoped_address(usable.min_by_key(|ip| *ip != from.ip())?, node.port, interface_index))
 }
 
 /// Whether an address is in a private, shared (100.64.0.0/10) or link-local range. Only such addresses are taken from
@@ -580,18 +602,18 @@ fn address_of(
 fn is_lan_address(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(ip) => {
-            let shared = ip.octets()[0] == 100 && ip.octets()[1] & 0b1100_0000 == 64;
-            ip.is_private() || ip.is_link_local() || shared
+            let is_shared = ip.octets()[0] == 100 && ip.octets()[1] & 0b1100_0000 == 64;
+            ip.is_private() || ip.is_link_local() || is_shared
         }
         IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
     }
 }
 
-/// Builds a socket address. A link-local IPv6 address gets the interface `index` as its scope id.
-fn scoped(address: IpAddr, port: u16, index: u32) -> SocketAddr {
+/// Builds a socket address. A link-local IPv6 address gets the interface `interface_index` as its scope id.
+fn scoped_address(address: IpAddr, port: u16, interface_index: u32) -> SocketAddr {
     match address {
         IpAddr::V6(ip) if ip.is_unicast_link_local() => {
-            SocketAddrV6::new(ip, port, 0, index).into()
+            SocketAddrV6::new(ip, port, 0, interface_index).into()
         }
         _ => SocketAddr::new(address, port),
     }
@@ -621,10 +643,10 @@ mod tests {
     /// all nodes of a cluster.
     #[test]
     fn a_tag_belongs_to_one_cluster() {
-        let (one, other) = (Secret::generate().unwrap(), Secret::generate().unwrap());
-        assert_eq!(one.discovery_tag("a"), one.clone().discovery_tag("a"));
-        assert_ne!(one.discovery_tag("a"), one.discovery_tag("b"));
-        assert_ne!(one.discovery_tag("a"), other.discovery_tag("a"));
+        let (secret, other) = (Secret::generate().unwrap(), Secret::generate().unwrap());
+        assert_eq!(secret.discovery_tag("a"), secret.clone().discovery_tag("a"));
+        assert_ne!(secret.discovery_tag("a"), secret.discovery_tag("b"));
+        assert_ne!(secret.discovery_tag("a"), other.discovery_tag("a"));
     }
 
     /// After 100,000 fake announcements, the numbers of candidates and found nodes are bounded, which also bounds the
@@ -663,12 +685,12 @@ mod tests {
         let mut queries_sent = 0;
         while now < began + Duration::from_secs(3600) {
             // For an hour the node has a peer.
-            queries_sent += usize::from(schedule.next(now, false).is_some());
+            queries_sent += usize::from(schedule.take_due_query(now, false).is_some());
             now += Duration::from_secs(1);
         }
         assert!((20..60).contains(&queries_sent), "{queries_sent} in an hour");
-        assert_eq!(schedule.next(now, true), Some(0));
-        assert_eq!(schedule.next(now, true), None);
+        assert_eq!(schedule.take_due_query(now, true), Some(0));
+        assert_eq!(schedule.take_due_query(now, true), None);
     }
 
     #[test]
@@ -676,9 +698,9 @@ mod tests {
         let began = Instant::now();
         let mut limiter = PacketRateLimiter::new(began);
         for _ in 1..PACKETS_PER_SECOND {
-            assert_eq!(limiter.count(began), Duration::ZERO);
+            assert_eq!(limiter.count_packet(began), Duration::ZERO);
         }
-        assert_eq!(limiter.count(began), Duration::from_secs(1));
-        assert_eq!(limiter.count(began + Duration::from_secs(1)), Duration::ZERO);
+        assert_eq!(limiter.count_packet(began), Duration::from_secs(1));
+        assert_eq!(limiter.count_packet(began + Duration::from_secs(1)), Duration::ZERO);
     }
 }

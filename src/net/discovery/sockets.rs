@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::message;
-use crate::system::advice::is_denial;
+use crate::system::advice::is_lan_denial;
 
 /// The port of multicast DNS (RFC 6762).
 const PORT: u16 = 5353;
@@ -79,19 +79,19 @@ pub fn interfaces() -> io::Result<Vec<Interface>> {
 ///
 /// Physical interfaces are preferred to virtual ones, and among equals those that have more than a link-local address.
 pub(crate) fn lan_indexes(local_interfaces: &[Interface]) -> Vec<u32> {
-    let all = if_addrs::get_if_addrs().unwrap_or_default();
+    let system_entries = if_addrs::get_if_addrs().unwrap_or_default();
     // The lowest rank is the best, and `false` sorts before `true`.
-    let rank = |interface: &Interface| {
+    let rank_as_lan = |interface: &Interface| {
         let is_link_local = |address: &IpAddr| match address {
             IpAddr::V4(ip) => ip.is_link_local(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
-        (interface.is_virtual(&all), interface.addresses.iter().all(is_link_local))
+        (interface.is_virtual(&system_entries), interface.addresses.iter().all(is_link_local))
     };
-    let best = local_interfaces.iter().map(rank).min();
+    let best = local_interfaces.iter().map(rank_as_lan).min();
     local_interfaces
         .iter()
-        .filter(|interface| Some(rank(interface)) == best)
+        .filter(|interface| Some(rank_as_lan(interface)) == best)
         .map(|interface| interface.index)
         .collect()
 }
@@ -100,29 +100,31 @@ pub(crate) fn lan_indexes(local_interfaces: &[Interface]) -> Vec<u32> {
 /// permission. That is assumed if sending an mDNS query fails on every physical interface, and on at least one with the
 /// error of such a denial. Virtual interfaces are ignored, since every Mac has some that refuse multicast.
 pub(crate) fn is_lan_denied(listen: SocketAddr) -> bool {
-    let (all, mut local_interfaces) =
+    let (system_entries, mut local_interfaces) =
         (if_addrs::get_if_addrs().unwrap_or_default(), interfaces().unwrap_or_default());
     local_interfaces.retain(|interface| {
         listen.ip().is_unspecified() || interface.addresses.contains(&listen.ip())
     });
-    let send_query =
-        |index, family| open(index, family)?.send_to(&message::query(), group(index, family));
+    let send_query = |index, family| {
+        open(index, family)?.send_to(&message::encode_query(), group_address(index, family))
+    };
     let lans = lan_indexes(&local_interfaces);
-    let real = local_interfaces
-        .iter()
-        .filter(|interface| lans.contains(&interface.index) && !interface.is_virtual(&all));
-    let sent = Vec::from_iter(real.flat_map(|interface| {
+    let physical = local_interfaces.iter().filter(|interface| {
+        lans.contains(&interface.index) && !interface.is_virtual(&system_entries)
+    });
+    let send_results = Vec::from_iter(physical.flat_map(|interface| {
         interface.families().into_iter().map(|family| send_query(interface.index, family))
     }));
-    sent.iter().all(Result::is_err) && sent.iter().any(|it| it.as_ref().is_err_and(is_denial))
+    send_results.iter().all(Result::is_err)
+        && send_results.iter().any(|it| it.as_ref().is_err_and(is_lan_denial))
 }
 
 impl Interface {
     /// Whether this is a tunnel, a bridge for containers or virtual machines, or a loopback interface with a further
     /// address, as in WSL. `system_entries` is the system's list of all addresses.
-    fn is_virtual(&self, all: &[if_addrs::Interface]) -> bool {
+    fn is_virtual(&self, system_entries: &[if_addrs::Interface]) -> bool {
         VIRTUAL_NAME_PREFIXES.split(' ').any(|it| self.name.starts_with(it))
-            || all
+            || system_entries
                 .iter()
                 .any(|it| it.index == Some(self.index) && (it.is_p2p() || it.is_loopback()))
     }
@@ -140,10 +142,10 @@ impl Interface {
     /// Tests multicast on this interface by sending a query and waiting for it to loop back. Returns one result per IP
     /// version, which is `Ok(false)` if nothing came back within 1 s.
     pub fn probe(&self) -> Vec<(&'static str, io::Result<bool>)> {
-        let name = |family| if matches!(family, IpFamily::V6) { "IPv6" } else { "IPv4" };
+        let version_name = |family| if matches!(family, IpFamily::V6) { "IPv6" } else { "IPv4" };
         self.families()
             .into_iter()
-            .map(|family| (name(family), self.probe_family(family)))
+            .map(|family| (version_name(family), self.probe_family(family)))
             .collect()
     }
 
@@ -153,7 +155,7 @@ impl Interface {
         // A random nonzero query id makes the packet recognizable, since nodes always send id 0.
         query.splice(..2, fastrand::u16(1..).to_be_bytes());
         socket.set_nonblocking(false)?;
-        socket.send_to(&query, group(self.index, family))?;
+        socket.send_to(&query, group_address(self.index, family))?;
         receives_own_packet(&socket, &query)
     }
 }
@@ -163,11 +165,11 @@ pub(crate) fn receives_own_packet(socket: &UdpSocket, sent: &[u8]) -> io::Result
     let deadline = Instant::now() + PROBE_TIMEOUT;
     let mut buffer = [0; message::PACKET_BYTES_MAX];
     loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        if time_left.is_zero() {
             return Ok(false);
         }
-        socket.set_read_timeout(Some(left))?;
+        socket.set_read_timeout(Some(time_left))?;
         match socket.recv_from(&mut buffer) {
             Ok((length, _)) if buffer.get(..length) == Some(sent) => return Ok(true),
             Ok(_) => {}
@@ -179,7 +181,7 @@ pub(crate) fn receives_own_packet(socket: &UdpSocket, sent: &[u8]) -> io::Result
 }
 
 /// Returns the address of the mDNS multicast group on an interface.
-pub(super) fn group(index: u32, family: IpFamily) -> SocketAddr {
+pub(super) fn group_address(index: u32, family: IpFamily) -> SocketAddr {
     match family {
         IpFamily::V4(_) => (GROUP_V4, PORT).into(),
         IpFamily::V6 => SocketAddrV6::new(GROUP_V6, PORT, 0, index).into(),
@@ -195,7 +197,7 @@ pub(super) fn open(index: u32, family: IpFamily) -> io::Result<UdpSocket> {
         socket.set_only_v6(true)?;
     }
     // Bind before joining the group, as Microsoft recommends.
-    crate::system::bind_to_group(&socket, group(index, family), index)?;
+    crate::system::bind_to_group(&socket, group_address(index, family), index)?;
     match family {
         IpFamily::V4(address) => {
             socket.join_multicast_v4(&GROUP_V4, &address)?;

@@ -60,7 +60,7 @@ impl Packet {
 pub(super) struct DelayQueue {
     /// Keyed by due time and sequence number, so that packets with equal due times keep their order.
     packets: BTreeMap<(Instant, u64), Packet>,
-    pushed: u64,
+    last_sequence: u64,
     /// The memory that the packets use.
     bytes: usize,
     alarm: Option<Alarm>,
@@ -75,11 +75,11 @@ impl DelayQueue {
         }
         // If this packet becomes the first, the consumer has to set an earlier alarm.
         if self.packets.first_key_value().is_none_or(|((first, _), _)| due < *first) {
-            self.wake();
+            self.wake_consumer();
         }
         self.bytes += packet.memory_bytes();
-        self.pushed += 1;
-        self.packets.insert((due, self.pushed), packet);
+        self.last_sequence += 1;
+        self.packets.insert((due, self.last_sequence), packet);
     }
 
     /// Gives each packet the due time that `new_due` returns for its old due time and its remote address. `None` drops
@@ -111,10 +111,10 @@ impl DelayQueue {
 
     pub(super) fn close(&mut self) {
         self.is_closed = true;
-        self.wake();
+        self.wake_consumer();
     }
 
-    fn wake(&mut self) {
+    fn wake_consumer(&mut self) {
         if let Some(consumer) = self.consumer.take() {
             consumer.wake();
         }

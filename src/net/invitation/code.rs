@@ -70,16 +70,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parsing_ignores_separators_and_detects_single_typos(digits in 0..10_000_000_000_u64, at in 0..11_usize, by in 1..10_u8) {
+        fn parsing_ignores_separators_and_detects_single_typos(digits in 0..10_000_000_000_u64, index in 0..11_usize, offset in 1..10_u8) {
             let code = Code::with_check_digits(digits);
             for separator in ["-", "", " ", "\u{2013}"] {
                 prop_assert_eq!(format!(" {code}\r\n").replace('-', separator).parse(), Ok(code));
             }
-            let right = code.to_string().replace('-', "").into_bytes();
-            let (mut changed, mut swapped) = (right.clone(), right.clone());
-            changed[at] = b'0' + (changed[at] - b'0' + by) % 10;
-            swapped.swap(at, at + 1);
-            for wrong in [changed, swapped, right[1..].to_vec()].into_iter().filter(|it| *it != right) {
+            let correct = code.to_string().replace('-', "").into_bytes();
+            let (mut changed, mut swapped) = (correct.clone(), correct.clone());
+            changed[index] = b'0' + (changed[index] - b'0' + offset) % 10;
+            swapped.swap(index, index + 1);
+            for wrong in [changed, swapped, correct[1..].to_vec()].into_iter().filter(|it| *it != correct) {
                 prop_assert!(str::from_utf8(&wrong).unwrap().parse::<Code>().is_err());
             }
         }

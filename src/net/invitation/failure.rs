@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use super::CONNECT_TIMEOUT;
 use crate::net::LinkFailure;
-use crate::system::advice::{DENIED, PERMIT, is_denial};
+use crate::system::advice::{DENIED, PERMIT, is_lan_denial};
 
 /// The failure at one address. Variants are ordered from the most informative to the least, so the smallest is reported
 /// as the likeliest cause.
@@ -70,20 +70,25 @@ impl InviterFailures {
     /// Formats the likeliest cause with one suggested action, and then a line for each kind of failure.
     /// `invite_command` and `peer_option` are the caller's names for the command that invites and for the option that
     /// sets a peer's address.
-    pub(crate) fn explain(&self, invite: &str, peer: &str) -> String {
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
+    pub(crate) fn explain(&self, invite_command: &str, peer_option: &str) -> String {
+        let mut addresses_by_failure = BTreeMap::<_, Vec<_>>::new();
         for (address, failure) in &self.0 {
-            groups.entry(failure).or_default().push(*address);
+            addresses_by_failure.entry(failure).or_default().push(*address);
         }
         let is_blocked = |failure: &InviterFailure| {
             matches!(failure, InviterFailure::TimedOut | InviterFailure::Unreachable(_))
         };
-        let blocked_port =
-            self.0.iter().find(|(_, failure)| is_blocked(failure)).map(|(it, _)| it.port());
+        let blocked_port = self
+            .0
+            .iter()
+            .find(|(_, failure)| is_blocked(failure))
+            .map(|(address, _)| address.port());
         let likeliest = self.0.values().min();
-        let expired_advice =
-            format!("the code is probably used up or has expired. Run {invite} on a member");
-        let peer_advice = format!("Run {invite} on a member, and name its address with {peer}");
+        let expired_advice = format!(
+            "the code is probably used up or has expired. Run {invite_command} on a member"
+        );
+        let peer_advice =
+            format!("Run {invite_command} on a member, and name its address with {peer_option}");
         let summary = match (likeliest, blocked_port) {
             (None, _) => format!("no member was found. {peer_advice}"),
             (Some(InviterFailure::Denied), _) => format!("{DENIED}. To fix: {PERMIT}"),
@@ -104,7 +109,7 @@ impl InviterFailures {
             _ => format!("{expired_advice} for a new one"),
         };
         let mut text = format!("found no invitation: {summary}.");
-        for (failure, addresses) in groups {
+        for (failure, addresses) in addresses_by_failure {
             let addresses = Vec::from_iter(addresses.iter().map(ToString::to_string));
             text += &format!("\n  TCP {}: {failure}", addresses.join(", "));
         }
@@ -136,7 +141,7 @@ impl fmt::Display for InviterFailure {
 /// Whether this machine refuses to send to `address`. TCP reports a missing host with the same error as such a denial,
 /// so a test datagram decides.
 fn is_denied(error: &io::Error, address: SocketAddr) -> bool {
-    is_denial(error) && LinkFailure::denial(Ipv4Addr::UNSPECIFIED.into(), address).is_some()
+    is_lan_denial(error) && LinkFailure::lan_denial(Ipv4Addr::UNSPECIFIED.into(), address).is_some()
 }
 
 #[cfg(test)]

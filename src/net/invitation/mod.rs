@@ -126,22 +126,25 @@ impl Invitation {
     pub(crate) async fn serve(
         self,
         payload: &[u8],
-        machines: usize,
+        guests_max: usize,
         mut report: impl FnMut(JoinAttempt),
     ) -> InvitationEnd {
         let (sender, proofs) = channel::bounded(CONNECTIONS_MAX);
         let verify = async {
-            let (mut admitted, mut wrong) = (0, 0);
-            while admitted < machines
-                && wrong < GUESSES_MAX
+            let (mut admitted, mut wrong_guesses) = (0, 0);
+            while admitted < guests_max
+                && wrong_guesses < GUESSES_MAX
                 && let Ok((mut session, proof)) = proofs.recv().await
             {
                 if self.deadline.has_passed() {
                     return InvitationEnd::Expired;
                 }
                 let name = Session::open(&session, Side::Guest, proof);
-                let reply =
-                    if name.is_some() { session.seal(Side::Inviter, payload) } else { Vec::new() };
+                let reply = if name.is_some() {
+                    session.encrypt(Side::Inviter, payload)
+                } else {
+                    Vec::new()
+                };
                 *(if name.is_some() { &mut admitted } else { &mut wrong }) += 1;
                 // The attempt counts even if sending fails, because the guest may have read the reply.
                 let _ = timeout(EXCHANGE_TIMEOUT, send(&mut session.stream, &reply)).await;
@@ -150,18 +153,22 @@ impl Invitation {
                     session.address,
                 ));
             }
-            if admitted == machines { InvitationEnd::UsedUp } else { InvitationEnd::TooManyGuesses }
+            if admitted == guests_max {
+                InvitationEnd::UsedUp
+            } else {
+                InvitationEnd::TooManyGuesses
+            }
         };
         let expiry = async {
-            future::or(self.deadline.wait(), self.accept(sender.clone())).await;
+            future::or(self.deadline.wait(), self.accept_guests(sender.clone())).await;
             InvitationEnd::Expired
         };
         future::or(verify, expiry).await
     }
 
     /// Accepts guests, and forwards each one's session and proof to `proofs`. Never completes.
-    async fn accept(&self, proofs: Sender<(Session, Vec<u8>)>) {
-        let (id, permits) = (fastrand::u64(..), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    async fn accept_guests(&self, proofs: Sender<(Session, Vec<u8>)>) {
+        let (inviter_id, permits) = (fastrand::u64(..), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
         loop {
             let permit = permits.acquire_arc().await;
             let Ok((stream, address)) = self.listener.accept().await else {
@@ -171,7 +178,7 @@ impl Invitation {
             let (code, proofs) = (self.code, proofs.clone());
             task::spawn(async move {
                 if let Ok(proof) =
-                    timeout(EXCHANGE_TIMEOUT, answer(stream, address, code, id)).await
+                    timeout(EXCHANGE_TIMEOUT, answer_guest(stream, address, code, inviter_id)).await
                 {
                     // Sending fails if the invitation has ended. The guest's connection is then closed.
                     let _ = proofs.send(proof).await;
@@ -188,32 +195,32 @@ pub(crate) async fn redeem(
     name: &str,
     addresses: &[SocketAddr],
 ) -> Result<(SocketAddr, Vec<u8>), RedeemError> {
-    let spawn = |address: &SocketAddr| (*address, task::spawn(handshake(*address, code)));
+    let spawn = |address: &SocketAddr| (*address, task::spawn(exchange_keys(*address, code)));
     // Sessions are keyed by the inviter's id, so that an inviter with several addresses gets only one proof.
     let (mut inviters, mut failures) = (BTreeMap::new(), InviterFailures::default());
-    for (address, handshake) in addresses.iter().map(spawn).collect::<Vec<_>>() {
-        match handshake.await {
-            Ok((id, session)) => _ = inviters.entry(id).or_insert(session),
+    for (address, key_exchange) in addresses.iter().map(spawn).collect::<Vec<_>>() {
+        match key_exchange.await {
+            Ok((inviter_id, session)) => _ = inviters.entry(inviter_id).or_insert(session),
             Err(failure) => _ = failures.0.insert(address, failure),
         }
     }
-    let mut is_wrong = false;
+    let mut is_code_wrong = false;
     for mut session in inviters.into_values().take(INVITERS_MAX) {
-        let proof = session.seal(Side::Guest, name.as_bytes());
+        let proof = session.encrypt(Side::Guest, name.as_bytes());
         let exchange = async {
             send(&mut session.stream, &proof).await?;
             receive(&mut session.stream).await
         };
         match timeout(EXCHANGE_TIMEOUT, exchange)
             .await
-            .map(|reply| session.open(Side::Inviter, reply))
+            .map(|reply| session.decrypt(Side::Inviter, reply))
         {
             Ok(Some(payload)) => return Ok((session.address, payload)),
-            Ok(None) => is_wrong = true,
+            Ok(None) => is_code_wrong = true,
             Err(_) => _ = failures.0.insert(session.address, InviterFailure::Interrupted),
         }
     }
-    Err(if is_wrong { RedeemError::WrongCode } else { RedeemError::NoInviter(failures) })
+    Err(if is_code_wrong { RedeemError::WrongCode } else { RedeemError::NoInviter(failures) })
 }
 
 /// Returns the addresses of all nodes, of any cluster, that a node at `listen` would discover on the LAN.
@@ -224,13 +231,16 @@ pub(crate) async fn browse(mut listen: SocketAddr) -> Vec<SocketAddr> {
 }
 
 /// The guest's part of messages 1 and 2. Returns the inviter's id and the session.
-async fn handshake(address: SocketAddr, code: Code) -> Result<([u8; 8], Session), InviterFailure> {
+async fn exchange_keys(
+    address: SocketAddr,
+    code: Code,
+) -> Result<([u8; 8], Session), InviterFailure> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     let mut stream =
         connected.map_err(|error| InviterFailure::from_connect_error(&error, address))?;
-    let (exchange, own) = start(Side::Guest, code);
+    let (spake2, our_message) = start_spake2(Side::Guest, code);
     let reply = timeout(CONNECT_TIMEOUT, async {
-        send(&mut stream, &[MAGIC, &code.public_part(), &own].concat()).await?;
+        send(&mut stream, &[MAGIC, &code.public_part(), &our_message].concat()).await?;
         receive(&mut stream).await
     });
     let to_failure = |error| InviterFailure::from_exchange_error(&error, address);
@@ -238,32 +248,33 @@ async fn handshake(address: SocketAddr, code: Code) -> Result<([u8; 8], Session)
     if reply.is_empty() {
         return Err(InviterFailure::OtherCode);
     }
-    let (id, theirs) = reply.split_first_chunk().ok_or(InviterFailure::OtherProgram)?;
-    Ok((*id, Session::new(stream, address, exchange, theirs).map_err(to_failure)?))
+    let (inviter_id, their_message) =
+        reply.split_first_chunk().ok_or(InviterFailure::OtherProgram)?;
+    Ok((*inviter_id, Session::new(stream, address, spake2, their_message).map_err(to_failure)?))
 }
 
 /// The inviter's part of messages 1 to 3. Returns the session and the guest's unchecked proof.
-async fn answer(
+async fn answer_guest(
     mut stream: TcpStream,
     address: SocketAddr,
     code: Code,
-    id: u64,
+    inviter_id: u64,
 ) -> io::Result<(Session, Vec<u8>)> {
-    let hello = receive(&mut stream).await?;
-    let rest = hello.strip_prefix(MAGIC).ok_or(ErrorKind::InvalidData)?;
-    let Some(theirs) = rest.strip_prefix(&code.public_part()) else {
+    let request = receive(&mut stream).await?;
+    let rest = request.strip_prefix(MAGIC).ok_or(ErrorKind::InvalidData)?;
+    let Some(their_message) = rest.strip_prefix(&code.public_part()) else {
         send(&mut stream, &[]).await?;
         return Err(ErrorKind::InvalidData.into());
     };
-    let (exchange, own) = start(Side::Inviter, code);
-    let mut session = Session::new(stream, address, exchange, theirs)?;
-    send(&mut session.stream, &[&id.to_be_bytes()[..], &own].concat()).await?;
+    let (spake2, our_message) = start_spake2(Side::Inviter, code);
+    let mut session = Session::new(stream, address, spake2, their_message)?;
+    send(&mut session.stream, &[&inviter_id.to_be_bytes()[..], &our_message].concat()).await?;
     let proof = receive(&mut session.stream).await?;
     Ok((session, proof))
 }
 
 /// Starts the key exchange with `code` as the password. Returns its state, and the message for the other side.
-fn start(side: Side, code: Code) -> (Spake2<Ed25519Group>, Vec<u8>) {
+fn start_spake2(side: Side, code: Code) -> (Spake2<Ed25519Group>, Vec<u8>) {
     let (password, guest, inviter) =
         (Password::new(code.to_string()), Identity::new(b"guest"), Identity::new(MAGIC));
     match side {
@@ -278,17 +289,17 @@ impl Session {
     fn new(
         stream: TcpStream,
         address: SocketAddr,
-        exchange: Spake2<Ed25519Group>,
-        theirs: &[u8],
+        spake2: Spake2<Ed25519Group>,
+        their_message: &[u8],
     ) -> io::Result<Self> {
-        let key = exchange
-            .finish(theirs)
+        let key = spake2
+            .finish(their_message)
             .ok()
             .and_then(|key| UnboundKey::new(&CHACHA20_POLY1305, &key).ok());
         Ok(Self { stream, address, key: LessSafeKey::new(key.ok_or(ErrorKind::InvalidData)?) })
     }
 
-    fn seal(&self, from: Side, message: &[u8]) -> Vec<u8> {
+    fn encrypt(&self, from: Side, message: &[u8]) -> Vec<u8> {
         let mut bytes = message.to_vec();
         self.key
             .seal_in_place_append_tag(from.nonce(), Aad::empty(), &mut bytes)
@@ -297,7 +308,7 @@ impl Session {
     }
 
     /// Returns `None` if the message was not encrypted with this session's key.
-    fn open(&self, from: Side, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+    fn decrypt(&self, from: Side, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
         self.key.open_in_place(from.nonce(), Aad::empty(), &mut bytes).ok().map(|it| it.to_vec())
     }
 }

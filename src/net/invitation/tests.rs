@@ -18,13 +18,13 @@ fn guess(number: u64) -> Code {
 type ServeOutcome = (InvitationEnd, Vec<Option<String>>);
 
 /// Opens an invitation. Returns its address, and a task that yields why it ended and the guest name of each attempt.
-fn invite(code: Code, machines: usize) -> (SocketAddr, task::JoinHandle<ServeOutcome>) {
+fn invite(code: Code, guests_max: usize) -> (SocketAddr, task::JoinHandle<ServeOutcome>) {
     let opening = Invitation::open(([127, 0, 0, 1], 0).into(), code, Duration::from_secs(600));
     let invitation = task::block_on(opening).unwrap();
     let address = invitation.listener.local_addr().unwrap();
     let serving = task::spawn(async move {
         let mut names = Vec::new();
-        (invitation.serve(PAYLOAD, machines, |(name, _)| names.push(name)).await, names)
+        (invitation.serve(PAYLOAD, guests_max, |(name, _)| names.push(name)).await, names)
     });
     (address, serving)
 }
@@ -84,10 +84,10 @@ fn other_invitations_and_noise_cost_no_guess() {
 #[test]
 fn a_recording_shows_no_secret_and_cannot_be_replayed() {
     let (address, serving) = invite(code(), 2);
-    let relay = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let relay_address = relay.local_addr().unwrap();
-    let guest = std::thread::spawn(move || join(code(), &[relay_address]));
-    let mut ends = [relay.accept().unwrap().0, std::net::TcpStream::connect(address).unwrap()];
+    let proxy = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy_address = proxy.local_addr().unwrap();
+    let guest = std::thread::spawn(move || join(code(), &[proxy_address]));
+    let mut ends = [proxy.accept().unwrap().0, std::net::TcpStream::connect(address).unwrap()];
     // Pass on and record the four messages. End 0 leads to the guest, and end 1 to the inviter.
     let recorded = [0, 1, 0, 1].map(|from| {
         let mut bytes = vec![0; 2];
