@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 /// Returns the argument for the system that this program was built for.
-const fn pick<T: Copy>(linux: T, macos: T, windows: T) -> T {
+const fn for_this_system<T: Copy>(linux: T, macos: T, windows: T) -> T {
     if cfg!(windows) {
         windows
     } else if cfg!(target_os = "macos") {
@@ -15,25 +15,25 @@ const fn pick<T: Copy>(linux: T, macos: T, windows: T) -> T {
 }
 
 /// How to synchronize the clock.
-pub(crate) const SET_CLOCK: &str = pick(
+pub(crate) const SET_CLOCK: &str = for_this_system(
     "`timedatectl set-ntp true`, or install chrony",
     "turn on automatic time in System Settings",
     "turn on automatic time in Settings, or run `w32tm /resync`",
 );
 
 /// What to do if no network interface is up.
-pub(crate) const CONNECT: &str = pick(
+pub(crate) const CONNECT: &str = for_this_system(
     "`ip -brief address` lists them; plug a cable in, or `ip link set NAME up`",
     "`ifconfig` lists them; connect to Wi-Fi or plug a cable in",
     "`ipconfig` lists them; connect to Wi-Fi or plug a cable in",
 );
 
 /// The command that shows the routes.
-pub(crate) const ROUTES: &str = pick("`ip route`", "`netstat -rn`", "`route print`");
+pub(crate) const ROUTES: &str = for_this_system("`ip route`", "`netstat -rn`", "`route print`");
 
 /// The command that shows which programs listen.
 pub(crate) const LISTENERS: &str =
-    pick("`ss -lpn` as root", "`sudo lsof -nPi`", "`netstat -abn` as administrator");
+    for_this_system("`ss -lpn` as root", "`sudo lsof -nPi`", "`netstat -abn` as administrator");
 
 /// The names of Python 3, best first. On Windows, `python3` is often only a link to the Store.
 pub(crate) const PYTHON: &[&str] =
@@ -50,9 +50,9 @@ pub(crate) fn raise_buffers(bytes: usize) -> String {
 
 /// Quotes an argument for the shell, if necessary.
 pub(crate) fn quoted(argument: &str) -> String {
-    let plain = if cfg!(windows) { "-._/:\\" } else { "-._/:" };
+    let plain_characters = if cfg!(windows) { "-._/:\\" } else { "-._/:" };
     if !argument.is_empty()
-        && argument.chars().all(|it| it.is_ascii_alphanumeric() || plain.contains(it))
+        && argument.chars().all(|it| it.is_ascii_alphanumeric() || plain_characters.contains(it))
     {
         argument.to_owned()
     } else if cfg!(windows) {
@@ -87,11 +87,11 @@ pub(crate) fn make_private(path: &Path) -> String {
 
 /// Whether a send error looks like macOS denying the Local Network permission. The caller must know that the error came
 /// from this machine, and not by ICMP.
-pub(crate) fn is_denial(error: &io::Error) -> bool {
+pub(crate) fn is_lan_denial(error: &io::Error) -> bool {
     error.kind() == ErrorKind::HostUnreachable
 }
 
-/// The cause to report after [`is_denial`].
+/// The cause to report after [`is_lan_denial`].
 pub(crate) const DENIED: &str = "this machine does not let the program send to the local network";
 
 /// The remedy for `DENIED`. A route can cause the same error, on any system.
@@ -100,14 +100,14 @@ pub(crate) const PERMIT: &str = "on macOS, allow the app that started it, such a
 
 /// Returns what the user should check after a send to the LAN has failed with `error`.
 pub(crate) fn allow_lan(error: &io::Error) -> &'static str {
-    if is_denial(error) { PERMIT } else { "check the firewall's rules for outgoing UDP" }
+    if is_lan_denial(error) { PERMIT } else { "check the firewall's rules for outgoing UDP" }
 }
 
 /// How to make the node's account the owner of a directory.
 pub(crate) fn take_over(path: &Path) -> String {
     format!(
         "{} {} to the node's account",
-        pick("`chown -R`", "`chown -R`", "grant"),
+        for_this_system("`chown -R`", "`chown -R`", "grant"),
         path.display()
     )
 }

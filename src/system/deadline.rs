@@ -53,10 +53,13 @@ mod tests {
     #[test]
     fn either_clock_ends_a_deadline() {
         let (hour, now) = (Duration::from_secs(3600), SystemTime::now());
-        let with = |wall, length| Deadline { began: (Instant::now(), wall), length };
-        assert!(!with(now, hour).has_passed() && !with(now, Duration::MAX).has_passed());
-        assert!(with(now - 12 * hour, hour).has_passed());
-        let set_back = with(now + 12 * hour, Duration::from_millis(5));
+        let deadline_since = |wall, length| Deadline { began: (Instant::now(), wall), length };
+        assert!(
+            !deadline_since(now, hour).has_passed()
+                && !deadline_since(now, Duration::MAX).has_passed()
+        );
+        assert!(deadline_since(now - 12 * hour, hour).has_passed());
+        let set_back = deadline_since(now + 12 * hour, Duration::from_millis(5));
         futures_lite::future::block_on(set_back.wait());
         assert!((set_back.length..hour).contains(&set_back.elapsed()));
     }

@@ -75,14 +75,14 @@ pub(crate) fn runnable_nanos() -> BTreeMap<u64, [u64; 2]> {
 
 /// Like [`runnable_nanos`] for the process with this id, but empty outside Linux.
 pub(crate) fn thread_nanos(process: impl fmt::Display) -> BTreeMap<u64, [u64; 2]> {
-    let read = |thread: fs::DirEntry| {
+    let read_thread = |thread: fs::DirEntry| {
         // `schedstat` begins with the time run and the time waited.
         let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
         let mut fields = text.split_whitespace().map(|field| field.parse::<u64>().ok());
         Some((thread.file_name().to_str()?.parse().ok()?, [fields.next()??, fields.next()??]))
     };
     let threads = fs::read_dir(format!("/proc/{process}/task"));
-    threads.into_iter().flatten().flatten().filter_map(read).collect()
+    threads.into_iter().flatten().flatten().filter_map(read_thread).collect()
 }
 
 /// The unit of CPU times in `/proc`.
@@ -107,12 +107,12 @@ pub(crate) fn machine_nanos() -> Option<[u64; 2]> {
 
 /// Returns the memory of the machine, or of the container if that has less. `None` outside Linux.
 pub(crate) fn memory_bytes() -> Option<u64> {
-    let number = |path: &str, at: usize| {
-        fs::read_to_string(path).ok()?.split_whitespace().nth(at)?.parse::<u64>().ok()
+    let read_number = |path: &str, index: usize| {
+        fs::read_to_string(path).ok()?.split_whitespace().nth(index)?.parse::<u64>().ok()
     };
     // The file begins with `MemTotal:` and a number of KiB.
-    let machine = number("/proc/meminfo", 1)? * 1024;
-    Some(number("/sys/fs/cgroup/memory.max", 0).map_or(machine, |limit| limit.min(machine)))
+    let machine = read_number("/proc/meminfo", 1)? * 1024;
+    Some(read_number("/sys/fs/cgroup/memory.max", 0).map_or(machine, |limit| limit.min(machine)))
 }
 
 /// Returns an interface's MTU. `None` outside Linux.
@@ -185,11 +185,11 @@ pub(crate) fn only_clutter(directory: &Path) -> io::Result<Option<Vec<PathBuf>>>
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Some(Vec::new())),
         entries => entries?,
     };
-    let clutter = |entry: fs::DirEntry| {
+    let clutter_path = |entry: fs::DirEntry| {
         let path = entry.path();
         (is_clutter(&entry.file_name().to_string_lossy()) && path.is_file()).then_some(path)
     };
-    entries.map(|entry| entry.map(clutter)).collect()
+    entries.map(|entry| entry.map(clutter_path)).collect()
 }
 
 /// Syncs the directory that contains `path`, so that a new file's name survives a power cut.

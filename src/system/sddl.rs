@@ -5,14 +5,15 @@
 //! Source: Microsoft's "Security Descriptor String Format" and "ACE Strings".
 
 /// The aliases that stand for a file's owner.
-const OWNER: [&str; 2] = ["OW", "CO"];
+const OWNER_ALIASES: [&str; 2] = ["OW", "CO"];
 
 /// Whether `list` grants access to nobody but the owner and those to whom `allowed` grants it.
 pub(super) fn is_within(list: &str, allowed: &str) -> bool {
     // A file without a list is open to everybody, so it fails the check.
     let is_list = list.starts_with("D:") && !list.contains("NO_ACCESS_CONTROL");
     is_list
-        && grantees(list).all(|it| OWNER.contains(&it) || grantees(allowed).any(|own| own == it))
+        && grantees(list)
+            .all(|it| OWNER_ALIASES.contains(&it) || grantees(allowed).any(|own| own == it))
 }
 
 /// Returns the accounts to which a list allows anything. An entry is `(type;flags;rights;;;account)`, and the types

@@ -97,33 +97,36 @@ pub(crate) fn exposed_mode(file: &File) -> io::Result<Option<u32>> {
 /// only if that is a service account.
 pub(crate) fn locked_out_owner(file: &Path) -> Option<(PathBuf, String)> {
     let file = std::path::absolute(file).ok().filter(|_| geteuid().is_root())?;
-    let (path, found) = file.ancestors().find_map(|it| Some((it, it.metadata().ok()?)))?;
+    let (existing, metadata) = file.ancestors().find_map(|it| Some((it, it.metadata().ok()?)))?;
     let human_uids = if cfg!(target_os = "macos") { 501..60_000 } else { 1000..60_000 };
     // A service's directory belongs to no human's account, and is not writable by everybody.
-    let is_service = !human_uids.contains(&found.uid()) && found.mode() & 0o002 == 0;
-    if found.uid() == 0 || (path != file && !is_service) {
+    let is_service = !human_uids.contains(&metadata.uid()) && metadata.mode() & 0o002 == 0;
+    if metadata.uid() == 0 || (existing != file && !is_service) {
         return None;
     }
     // Some file systems give every file the same owner, so that root locks nobody out. Create a file to find out.
-    let directory = if path == file { path.parent()? } else { path };
+    let directory = if existing == file { existing.parent()? } else { existing };
     let probe = directory.join(format!(".quorumor-owner-{}", std::process::id()));
     let created = create_secret(&probe).ok()?.metadata();
     fs::remove_file(&probe).ok()?;
-    (created.ok()?.uid() != found.uid()).then(|| (directory.to_owned(), account_name(found.uid())))
+    (created.ok()?.uid() != metadata.uid())
+        .then(|| (directory.to_owned(), account_name(metadata.uid())))
 }
 
 /// Returns an account's name, or `#UID` if it has none, in the form that `sudo -u` accepts.
-fn account_name(id: u32) -> String {
-    let (accounts, id) = (fs::read_to_string("/etc/passwd").unwrap_or_default(), id.to_string());
-    let line = accounts.lines().find(|line| line.split(':').nth(2) == Some(&id));
-    line.and_then(|it| it.split(':').next()).map_or_else(|| format!("#{id}"), str::to_owned)
+fn account_name(uid: u32) -> String {
+    let (accounts, uid) = (fs::read_to_string("/etc/passwd").unwrap_or_default(), uid.to_string());
+    let line = accounts.lines().find(|line| line.split(':').nth(2) == Some(&uid));
+    line.and_then(|it| it.split(':').next()).map_or_else(|| format!("#{uid}"), str::to_owned)
 }
 
 /// Returns the directory in which programs keep this account's state. `None` if it belongs to another account, as it
 /// can under sudo.
 pub(crate) fn state_directory() -> Option<PathBuf> {
-    let named = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
-    let path = named("XDG_STATE_HOME").or_else(|| Some(named("HOME")?.join(".local/state")))?;
+    let absolute_path_in =
+        |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
+    let path = absolute_path_in("XDG_STATE_HOME")
+        .or_else(|| Some(absolute_path_in("HOME")?.join(".local/state")))?;
     let owner = path.ancestors().find_map(|it| it.metadata().ok())?.uid();
     (owner == geteuid().as_raw()).then_some(path)
 }
@@ -243,7 +246,7 @@ pub(crate) fn owns_console() -> bool {
 pub(crate) fn raise_open_files_max() {
     let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else { return };
     // Try 1,048,576 first, and then 10,240. macOS reports no hard limit, but may refuse more than the latter.
-    for wanted in [1 << 20, 10_240].map(|most| maximum.unwrap_or(most).min(most)) {
+    for wanted in [1 << 20, 10_240].map(|target| maximum.unwrap_or(target).min(target)) {
         if wanted <= current
             || setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).is_ok()
         {

@@ -158,14 +158,14 @@ pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
 /// Restricts a path to this account, or logs a warning. That fails on FAT, which has no access control lists, just as
 /// it has no modes under Unix. Reading a secret from such a file system fails later, with that reason.
 fn restrict_if_possible(path: &Path) {
-    if let Err(error) = private_list().and_then(|list| calls::set_access_list(path, &list)) {
+    if let Err(error) = private_access_list().and_then(|list| calls::set_access_list(path, &list)) {
         log::warn!("cannot close {} to other accounts: {error}", path.display());
     }
 }
 
 /// Returns an access control list in its text form (SDDL): full access for this account, the system and administrators,
 /// and nothing inherited from the parent.
-fn private_list() -> io::Result<String> {
+fn private_access_list() -> io::Result<String> {
     Ok(format!("D:P(A;OICI;FA;;;{})(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)", calls::account()?))
 }
 
@@ -176,7 +176,7 @@ pub(crate) fn open_any(path: &Path) -> io::Result<File> {
 
 /// Returns the Unix mode 666 as a stand-in if other accounts have access to a file, and otherwise `None`.
 pub(crate) fn exposed_mode(file: &File) -> io::Result<Option<u32>> {
-    let allowed = calls::canonical_access_list(&private_list()?)?;
+    let allowed = calls::canonical_access_list(&private_access_list()?)?;
     Ok((!sddl::is_within(&calls::access_list(file)?, &allowed)).then_some(0o666))
 }
 
@@ -286,7 +286,7 @@ mod tests {
         let path = folder.path().join("secret");
         drop(create_secret(&path).unwrap());
         // Add an entry that lets everybody (WD) read the file (FR).
-        calls::set_access_list(&path, &(private_list().unwrap() + "(A;;FR;;;WD)")).unwrap();
+        calls::set_access_list(&path, &(private_access_list().unwrap() + "(A;;FR;;;WD)")).unwrap();
         assert_eq!(exposed_mode(&File::open(&path).unwrap()).unwrap(), Some(0o666));
     }
 }

@@ -45,9 +45,9 @@ use windows_sys::core::BOOL;
 use crate::system::Usage;
 
 /// Memory that Windows has allocated for a result. It is freed on drop.
-struct Local<T>(*mut T);
+struct LocalMemory<T>(*mut T);
 
-impl<T> Drop for Local<T> {
+impl<T> Drop for LocalMemory<T> {
     fn drop(&mut self) {
         // SAFETY: The pointer is null, or from a function whose documentation requires `LocalFree`.
         unsafe { LocalFree(self.0.cast()) };
@@ -60,7 +60,7 @@ fn check(result: BOOL) -> io::Result<()> {
 }
 
 /// Encodes text as UTF-16 with a terminating NUL.
-fn wide(text: &OsStr) -> Vec<u16> {
+fn to_wide_string(text: &OsStr) -> Vec<u16> {
     text.encode_wide().chain([0]).collect()
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct ProcessGroup(OwnedHandle);
 impl ProcessGroup {
     pub(crate) fn new() -> io::Result<Self> {
         // SAFETY: Both arguments are optional, and the result is null or a new handle.
-        let job = unsafe { owned(CreateJobObjectW(ptr::null(), ptr::null())) }?;
+        let job = unsafe { into_owned_handle(CreateJobObjectW(ptr::null(), ptr::null())) }?;
         let mut limits = JOBOBJECT_EXTENDED_LIMIT_INFORMATION::default();
         limits.BasicLimitInformation.LimitFlags = JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE;
         let (class, size) = (JobObjectExtendedLimitInformation, size_of_val(&limits) as u32);
@@ -104,8 +104,9 @@ impl ProcessGroup {
     /// Adds a process, and those that it starts from now on.
     pub(crate) fn adopt(&self, process: u32) -> io::Result<()> {
         // SAFETY: The result is null or a new handle.
-        let process =
-            unsafe { owned(OpenProcess(PROCESS_SET_QUOTA | PROCESS_TERMINATE, 0, process)) }?;
+        let process = unsafe {
+            into_owned_handle(OpenProcess(PROCESS_SET_QUOTA | PROCESS_TERMINATE, 0, process))
+        }?;
         // SAFETY: Both handles are open.
         check(unsafe { AssignProcessToJobObject(self.0.as_raw_handle(), process.as_raw_handle()) })
     }
@@ -115,7 +116,7 @@ impl ProcessGroup {
 ///
 /// # Safety
 /// `handle` must be null, or open and without another owner.
-unsafe fn owned(handle: *mut c_void) -> io::Result<OwnedHandle> {
+unsafe fn into_owned_handle(handle: *mut c_void) -> io::Result<OwnedHandle> {
     check(BOOL::from(!handle.is_null()))?;
     // SAFETY: The caller guarantees that the handle is open and has no other owner.
     Ok(unsafe { OwnedHandle::from_raw_handle(handle) })
@@ -126,16 +127,17 @@ unsafe fn owned(handle: *mut c_void) -> io::Result<OwnedHandle> {
 /// # Safety
 /// If it succeeds, `call` must have stored a NUL-terminated string from `LocalAlloc`.
 unsafe fn returned_text(call: impl FnOnce(*mut *mut u16) -> BOOL) -> io::Result<String> {
-    let mut text = Local(null_mut());
+    let mut text = LocalMemory(null_mut());
     check(call(&raw mut text.0))?;
     // SAFETY: Reading stops at the NUL.
-    let units = (0..).map(|at| unsafe { text.0.add(at).read() }).take_while(|unit| *unit != 0);
+    let units =
+        (0..).map(|index| unsafe { text.0.add(index).read() }).take_while(|unit| *unit != 0);
     Ok(String::from_utf16_lossy(&units.collect::<Vec<_>>()))
 }
 
 /// A security descriptor with the access control list that `list` describes in SDDL.
-fn descriptor_of(list: &str) -> io::Result<Local<c_void>> {
-    let (list, mut descriptor) = (wide(list.as_ref()), Local(null_mut()));
+fn parse_descriptor(list: &str) -> io::Result<LocalMemory<c_void>> {
+    let (list, mut descriptor) = (to_wide_string(list.as_ref()), LocalMemory(null_mut()));
     let parse = ConvertStringSecurityDescriptorToSecurityDescriptorW;
     // SAFETY: `list` ends with NUL, and the size is optional.
     check(unsafe { parse(list.as_ptr(), SDDL_REVISION_1, &raw mut descriptor.0, null_mut()) })?;
@@ -143,7 +145,7 @@ fn descriptor_of(list: &str) -> io::Result<Local<c_void>> {
 }
 
 /// Returns a security descriptor's access control list in SDDL.
-fn list_of(descriptor: &Local<c_void>) -> io::Result<String> {
+fn format_access_list(descriptor: &LocalMemory<c_void>) -> io::Result<String> {
     let print = ConvertSecurityDescriptorToStringSecurityDescriptorW;
     let part = DACL_SECURITY_INFORMATION;
     // SAFETY: Both callers pass a descriptor from Windows, and the length is optional.
@@ -152,19 +154,19 @@ fn list_of(descriptor: &Local<c_void>) -> io::Result<String> {
 
 /// `list` as Windows spells it, with aliases for well-known accounts.
 pub(super) fn canonical_access_list(list: &str) -> io::Result<String> {
-    list_of(&descriptor_of(list)?)
+    format_access_list(&parse_descriptor(list)?)
 }
 
 /// A file's access control list, in SDDL.
 pub(super) fn access_list(file: &File) -> io::Result<String> {
     let (handle, part) = (file.as_raw_handle(), DACL_SECURITY_INFORMATION);
-    let (mut descriptor, no_account, no_list) = (Local(null_mut()), null_mut(), null_mut());
+    let (mut descriptor, no_account, no_list) = (LocalMemory(null_mut()), null_mut(), null_mut());
     let out = &raw mut descriptor.0;
     // SAFETY: The handle is open, and the pointers to the descriptor's parts are optional.
     match unsafe {
         GetSecurityInfo(handle, SE_FILE_OBJECT, part, no_account, no_account, no_list, no_list, out)
     } {
-        0 => list_of(&descriptor),
+        0 => format_access_list(&descriptor),
         code => Err(io::Error::from_raw_os_error(code.cast_signed())),
     }
 }
@@ -172,7 +174,8 @@ pub(super) fn access_list(file: &File) -> io::Result<String> {
 /// Replaces the access control list of a file or directory.
 pub(super) fn set_access_list(path: &Path, list: &str) -> io::Result<()> {
     // Canonicalize, because only that form of a path may exceed 260 characters.
-    let (path, descriptor) = (wide(path.canonicalize()?.as_os_str()), descriptor_of(list)?);
+    let (path, descriptor) =
+        (to_wide_string(path.canonicalize()?.as_os_str()), parse_descriptor(list)?);
     let part = DACL_SECURITY_INFORMATION | PROTECTED_DACL_SECURITY_INFORMATION;
     // SAFETY: `path` ends with NUL, and the descriptor is valid.
     check(unsafe { SetFileSecurityW(path.as_ptr(), part, descriptor.0) })
@@ -245,9 +248,9 @@ pub(crate) fn usage() -> Option<Usage> {
         .ok()?;
     }
     // A `FILETIME` counts units of 100 ns, in two halves of 32 bits.
-    let time = |it: FILETIME| {
+    let time = |file_time: FILETIME| {
         Duration::from_nanos(
-            100 * (u64::from(it.dwHighDateTime) << 32 | u64::from(it.dwLowDateTime)),
+            100 * (u64::from(file_time.dwHighDateTime) << 32 | u64::from(file_time.dwLowDateTime)),
         )
     };
     Some(Usage {
