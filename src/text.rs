@@ -30,9 +30,9 @@ pub(crate) fn read_bounded(file: File, bytes_max: u64) -> io::Result<Vec<u8>> {
 /// Decodes UTF-8, or UTF-16 with a byte order mark. The mark is removed; line endings are kept.
 pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
     let decoded = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)),
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
+        _ => decode_utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)),
     };
     let problem = match decoded {
         Ok(text) if !text.contains('\0') => return Ok(text),
@@ -62,15 +62,15 @@ pub(crate) fn expand_home(path: PathBuf) -> PathBuf {
 
 /// Escapes control characters, so that a name cannot send commands to a terminal.
 pub(crate) fn printable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
+    let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_control() {
-            shown.extend(character.escape_default())
+            escaped.extend(character.escape_default())
         } else {
-            shown.push(character)
+            escaped.push(character)
         }
     }
-    shown
+    escaped
 }
 
 /// Returns the bytes as text, with each byte of invalid UTF-8 written as `\xNN`.
@@ -105,16 +105,16 @@ pub(crate) fn counted<N: fmt::Display + PartialEq + From<u8>>(number: N, noun: &
     format!("{number} {noun}{}", if number == N::from(1) { "" } else { "s" })
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, String> {
+fn decode_utf8(bytes: &[u8]) -> Result<String, String> {
     str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
         let newlines = bytes.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n');
         format!("line {} is not valid UTF-8", newlines.count() + 1)
     })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let (pairs, rest) = bytes.as_chunks();
-    match char::decode_utf16(pairs.iter().copied().map(unit)).collect() {
+    match char::decode_utf16(pairs.iter().copied().map(to_code_unit)).collect() {
         Ok(text) if rest.is_empty() => Ok(text),
         _ => Err("the file is not valid UTF-16".to_owned()),
     }
@@ -125,11 +125,11 @@ pub(crate) fn port_only(text: &str) -> Result<Option<u16>, String> {
     let text = text.trim();
     let digits = text.strip_prefix(':').unwrap_or(text);
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    is_number.then(|| port(digits)).transpose()
+    is_number.then(|| parse_port(digits)).transpose()
 }
 
 /// Splits `HOST:PORT`, `HOST` or `PORT` into host and port. The default host is the loopback address.
-pub(crate) fn host_and_port(text: &str, default: u16) -> Result<(String, u16), String> {
+pub(crate) fn host_and_port(text: &str, default_port: u16) -> Result<(String, u16), String> {
     let text = text.trim();
     if let Some(port) = port_only(text)? {
         return Ok((Ipv4Addr::LOCALHOST.to_string(), port));
@@ -139,17 +139,17 @@ pub(crate) fn host_and_port(text: &str, default: u16) -> Result<(String, u16), S
     }
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     if bare.parse::<IpAddr>().is_ok() {
-        return Ok((bare.to_owned(), default));
+        return Ok((bare.to_owned(), default_port));
     }
     if let Some((scheme, _)) = text.split_once("://") {
         return Err(format!("{text:?} is not an address: expected HOST:PORT, without {scheme}://"));
     }
     let (host, port) = match text.rsplit_once(':') {
-        Some((host, digits)) => (host, port(digits)?),
-        None => (text, default),
+        Some((host, digits)) => (host, parse_port(digits)?),
+        None => (text, default_port),
     };
-    let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-    if host.is_empty() || !host.bytes().all(is_name) {
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    if host.is_empty() || !host.bytes().all(is_name_byte) {
         return Err(format!("{text:?} is not an address: expected HOST or HOST:PORT"));
     }
     Ok((host.to_owned(), port))
@@ -160,7 +160,7 @@ pub(crate) fn address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-fn port(text: &str) -> Result<u16, String> {
+fn parse_port(text: &str) -> Result<u16, String> {
     text.parse().map_err(|_| format!("{text:?} is not a port: expected 0 to 65535"))
 }
 
