@@ -23,6 +23,7 @@ fn main() -> std::process::ExitCode {
 fn keep_purging() {
     loop {
         std::thread::sleep(PURGE_INTERVAL);
-        mimalloc::collect(true);
+        let force = true;
+        mimalloc::collect(force);
     }
 }
