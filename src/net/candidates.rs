@@ -42,6 +42,8 @@ pub(super) const HINT_DIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The dial rate of all unconfirmed hints together. Each dial is a packet of 1,200 bytes, and the rate is too low to
 /// disturb a host that is dialled by mistake.
 const HINT_DIALS_PER_SECOND: u32 = 64;
+/// The period over which `HINT_DIALS_PER_SECOND` is counted.
+const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Where an address comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -215,9 +217,12 @@ impl Candidates {
         }
         // Sweep only if an unconfirmed hint has expired, so at most once per expired entry. The sweep is linear, and
         // the table is small.
-        let expired = |it: &Candidate| it.expires_at().is_some_and(|at| at <= now);
-        if self.entries.values().any(|it| it.confirmed_peer.is_none() && expired(it)) {
-            self.entries.retain(|_, it| it.confirmed_peer.is_some() || !expired(it));
+        let is_expired_hint = |candidate: &Candidate| {
+            candidate.confirmed_peer.is_none()
+                && candidate.expires_at().is_some_and(|end| end <= now)
+        };
+        if self.entries.values().any(is_expired_hint) {
+            self.entries.retain(|_, candidate| !is_expired_hint(candidate));
         }
         self.is_below_quota(source)
     }
@@ -258,14 +263,14 @@ impl Candidates {
             if let Some(next) = next.filter(|next| *next > now) {
                 return DialAction::WaitUntil(next);
             }
-            let (began, dials) = match self.rate_window {
-                Some((began, dials)) if now < began + Duration::from_secs(1) => (began, dials),
+            let (window_start, dials) = match self.rate_window {
+                Some((start, dials)) if now < start + RATE_WINDOW => (start, dials),
                 _ => (now, 0),
             };
             if dials >= HINT_DIALS_PER_SECOND {
-                return DialAction::WaitUntil(began + Duration::from_secs(1));
+                return DialAction::WaitUntil(window_start + RATE_WINDOW);
             }
-            self.rate_window = Some((began, dials + 1));
+            self.rate_window = Some((window_start, dials + 1));
         }
         self.entries.entry(address).and_modify(|it| it.last_dial = Some(now));
         DialAction::Dial
@@ -297,20 +302,20 @@ impl Candidates {
 
     /// Records that `node` is reported to be running at a known address.
     pub(super) fn expect_node(&mut self, address: SocketAddr, node: NodeId, now: Instant) {
-        self.entries.entry(address).and_modify(|it| it.announced = Some((node, now)));
+        self.entries.entry(address).and_modify(|it| it.expected_node = Some((node, now)));
     }
 
     /// Clears the reports about `node`, once it has linked.
     pub(super) fn clear_expected_node(&mut self, node: NodeId) {
         for candidate in self.entries.values_mut() {
-            candidate.announced.take_if(|(announced, _)| *announced == node);
+            candidate.expected_node.take_if(|(expected, _)| *expected == node);
         }
     }
 
     /// Returns the node that was recently reported to be running at `address`.
     pub(super) fn expected_node(&self, address: SocketAddr, now: Instant) -> Option<NodeId> {
-        let (node, at) = self.entries.get(&address)?.announced?;
-        (now < at + HINT_LIFETIME).then_some(node)
+        let (node, reported_at) = self.entries.get(&address)?.expected_node?;
+        (now < reported_at + HINT_LIFETIME).then_some(node)
     }
 
     /// Returns the member that had `address` in an earlier run, unless another source has supplied the address since.
@@ -394,7 +399,7 @@ mod tests {
         let began = Instant::now();
         for many_sources in [false, true] {
             let mut table = Candidates::default();
-            let seed = (address(1), expect_new(table.add(address(1), Source::Seed, began)));
+            let seed_task = expect_new(table.add(address(1), Source::Seed, began));
             let mut accepted = Vec::new();
             for number in 0..100_000 {
                 let flooder = Ipv4Addr::from(0x0b00_0000 + number).into();
@@ -415,7 +420,7 @@ mod tests {
                 assert!(times.windows(2).all(|two| two[1] - two[0] >= HINT_DIAL_INTERVAL));
             }
             assert_eq!(
-                table.next_action(seed.0, seed.1, began),
+                table.next_action(address(1), seed_task, began),
                 DialAction::Dial,
                 "the seed is not held up"
             );
@@ -425,7 +430,7 @@ mod tests {
             assert_eq!(table.next_action(address(2), honest, after_expiry), DialAction::Dial);
             assert_eq!(table.hint_count(), 1, "the flood is forgotten");
             assert_eq!(
-                table.next_action(seed.0, seed.1, after_expiry),
+                table.next_action(address(1), seed_task, after_expiry),
                 DialAction::Dial,
                 "a seed is kept for ever"
             );
@@ -506,7 +511,8 @@ mod tests {
         // Address 1 is also configured, 2 is also another name's, and a member is linked at 3. Only these remain.
         for number in 0..5_000 {
             let task_id = table.pin(address(number), now).unwrap();
-            table.unpin(address(number), number == 3, now);
+            let is_linked = number == 3;
+            table.unpin(address(number), is_linked, now);
             assert_eq!(table.is_current(address(number), task_id), (1..=3).contains(&number));
         }
         assert_eq!((table.entries.len(), table.hint_count()), (3, 1));

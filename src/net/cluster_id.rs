@@ -113,15 +113,16 @@ impl ClusterIdCheck {
         hello: &Hello,
     ) -> Result<(), CloseReason> {
         let (ours, theirs) = (self.cluster_info(), hello.cluster_info.clone().unwrap_or_default());
-        let is_ours = |id: &NodeId| *id == self.id || ours.members.contains(id);
-        let is_related = (theirs.home == Some(self.original_id) && !self.original_id.is_public)
-            || theirs.members.iter().chain([&peer]).any(is_ours);
+        let is_our_member = |id: &NodeId| *id == self.id || ours.members.contains(id);
+        // Clusters without a secret share their (public) ID by accident, so such an ID proves nothing.
+        let has_same_id = theirs.home == Some(self.original_id) && !self.original_id.is_public;
+        let is_related = has_same_id || theirs.members.iter().chain([&peer]).any(is_our_member);
         let accepts_any_cluster = [&ours, &theirs].iter().any(|info| info.empty || info.merges);
         let (changed_node, other_node) = match (ours.changed, theirs.changed) {
             _ if is_related || accepts_any_cluster => return Ok(()),
             (false, false) => return Ok(()),
-            (_, true) => (hello.name.as_str(), name),
-            (true, false) => (name, hello.name.as_str()),
+            (_, true) => (hello.name.as_str(), own_name),
+            (true, false) => (own_name, hello.name.as_str()),
         };
         let reason = format!(
             "{FOREIGN_DATA_PREFIX}: '{changed_node}' holds data from another secret or cluster name, and has no member \

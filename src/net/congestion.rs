@@ -92,9 +92,8 @@ impl CongestionMonitor {
 
     /// Returns the shortest round trip since the last call, or `None` if no packet was acknowledged.
     pub(super) fn take_min_round_trip(&self) -> Option<Duration> {
-        Some(self.sample.swap(0, Ordering::Relaxed))
-            .filter(|it| *it != 0)
-            .map(|it| Duration::from_micros(!it))
+        let complement = self.min_round_trip.swap(0, Ordering::Relaxed);
+        (complement != 0).then(|| Duration::from_micros(!complement))
     }
 
     /// Enlarges the window so that the next probe can be sent even if the window is full.
@@ -147,7 +146,9 @@ impl Controller for CutTolerantCubic {
         _is_persistent_congestion: bool,
         lost_bytes: u64,
     ) {
-        self.cubic.on_congestion_event(now, sent, false, lost_bytes);
+        // What QUIC takes for persistent congestion is usually a cut, so Cubic is told of an ordinary loss.
+        let is_persistent_congestion = false;
+        self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {

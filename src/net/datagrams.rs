@@ -77,11 +77,13 @@ impl Datagrams {
             // Read through `try_io`, because on Windows mio has to see the `WouldBlock`, or it never reports the socket
             // again.
             let count = socket.try_io(|| state.recv(socket.into(), buffers, metas))?;
-            return Ok((count, system::READS_UNTIL_BLOCKED || count == buffers.len()));
+            let may_have_more = system::READS_UNTIL_BLOCKED || count == buffers.len();
+            return Ok((count, may_have_more));
         }
         let (len, addr) = socket.recv_from(&mut buffers[0])?;
         metas[0] = RecvMeta { addr, len, stride: len, ecn: None, dst_ip: None };
-        Ok((1, true))
+        let may_have_more = true;
+        Ok((1, may_have_more))
     }
 
     /// Returns how many datagrams one call may send (GSO), and how many may arrive in one buffer (GRO).

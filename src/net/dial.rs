@@ -26,7 +26,7 @@ use super::hello::CloseCode;
 use super::identity::SERVER_NAME;
 use super::link::Link;
 use super::link_failure::LinkFailure;
-use super::listener::{ConnectOutcome, peer_of};
+use super::listener::{ConnectOutcome, Direction, peer_of};
 use super::paths::PROBE_INTERVAL;
 use super::wait::{unless, until};
 use crate::protocol::id::NodeId;
@@ -43,6 +43,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// operator has changed something.
 const REFUSED_BACKOFF_MIN: Duration = Duration::from_secs(5);
 const REFUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// Jitter multiplies a backoff by a random factor from this to 1.25.
+const JITTER_FACTOR_MIN: f64 = 0.75;
 
 /// Exponential backoff between dial attempts.
 struct DialBackoff {
@@ -59,7 +61,11 @@ impl DialBackoff {
     /// shortest backoff that could follow the attempt or, once the backoff is at its maximum, enough time for the
     /// slowest supported link.
     fn extra_timeout(&self) -> Duration {
-        if self.current < BACKOFF_MAX { self.current.mul_f64(0.75) } else { 2 * BACKOFF_MAX }
+        if self.current < BACKOFF_MAX {
+            self.current.mul_f64(JITTER_FACTOR_MIN)
+        } else {
+            2 * BACKOFF_MAX
+        }
     }
 
     /// Returns the current backoff with ±25% jitter, and doubles it for the next call. `refused` selects the longer
@@ -72,7 +78,7 @@ impl DialBackoff {
         };
         let pause = self.current.clamp(min, max);
         self.current = (pause * 2).min(max);
-        pause.mul_f64(0.75 + fastrand::f64() / 2.0)
+        pause.mul_f64(JITTER_FACTOR_MIN + fastrand::f64() / 2.0)
     }
 }
 
@@ -144,7 +150,8 @@ impl<'a> DialTask<'a> {
         if lifetime > BACKOFF_MAX || !self.was_dialled {
             self.backoff = DialBackoff::new();
         }
-        self.net.pause(self.backoff.next(false)).await;
+        let refused = false;
+        self.net.pause(self.backoff.next_pause(refused)).await;
         self.was_dialled = false;
     }
 
@@ -206,27 +213,29 @@ impl<'a> DialTask<'a> {
     /// link takes another path, and either has stalled or is beaten by probes to this address.
     async fn wait_while_linked(&self) -> bool {
         let (net, address) = (self.net, self.address);
-        let current = || self.link().filter(|_| self.owns_candidate());
-        while let Some(link) = current() {
+        let current_link = || self.current_link().filter(|_| self.owns_candidate());
+        while let Some(link) = current_link() {
             let is_other_path = link.hops() > 1 || link.address != canonical(address);
-            let has_failed = || is_other_path && link.outage.is_stalled();
-            let is_gone = || current().is_none_or(|it| !Arc::ptr_eq(&it, &link));
-            let better = async {
+            let other_path_stalled = || is_other_path && link.outage.is_stalled();
+            let is_gone = || current_link().is_none_or(|current| !Arc::ptr_eq(&current, &link));
+            let probe_until_better = async {
                 loop {
                     until(&net.inner.links_changed, || {
-                        is_other_path && link.path().can_be_beaten()
+                        is_other_path && link.path_cost().can_be_beaten()
                     })
                     .await;
-                    let next = tick(PROBE_INTERVAL);
-                    if net.is_better_at(address, &link).await {
+                    let next_series = tick(PROBE_INTERVAL);
+                    if net.is_better_direct_path(address, &link).await {
                         return;
                     }
-                    next.await;
+                    next_series.await;
                 }
             };
-            let changed = until(&net.inner.links_changed, || is_gone() || has_failed());
-            let changed = future::or(changed, net.wait_for_heal(address));
-            if unless(changed, better).await.is_some() || !is_gone() && has_failed() {
+            let link_failed = until(&net.inner.links_changed, || is_gone() || other_path_stalled());
+            // Lifting an injected fault interrupts the probes too, so that they start again at once.
+            let interruption = future::or(link_failed, net.wait_for_heal(address));
+            let is_beaten = unless(interruption, probe_until_better).await.is_some();
+            if is_beaten || (!is_gone() && other_path_stalled()) {
                 return true;
             }
         }
@@ -272,10 +281,11 @@ impl Net {
     /// linked, or a node was recently reported to run there. A known peer that is silent is merely down, and is
     /// reported only if this machine refuses to send to it.
     fn report_unanswered(&self, address: SocketAddr, known_peer: Option<NodeId>) {
-        let announced = self.inner.candidates.lock().announced(address, self.now());
-        let is_expected = announced.is_some() || (known_peer.is_none() && self.is_seed(address));
+        let expected_node = self.inner.candidates.lock().expected_node(address, self.now());
+        let is_expected =
+            expected_node.is_some() || (known_peer.is_none() && self.is_seed(address));
         if is_expected && self.peer_linked_at(address).is_none() {
-            self.report_silence(address, announced);
+            self.report_silence(address, expected_node);
         } else if known_peer.is_some_and(|peer| !self.is_linked(peer))
             && let Some(lan_denial) = LinkFailure::lan_denial(self.local_address().ip(), address)
         {
@@ -335,7 +345,7 @@ impl Net {
                 connection.close(CloseCode::Unanswered.number(), b"another node was expected");
                 ConnectOutcome::NotAMember
             }
-            Some(Ok(connection)) => self.handshake(connection, true).await,
+            Some(Ok(connection)) => self.handshake(connection, Direction::Dialled).await,
             None | Some(Err(ConnectionError::TimedOut)) => ConnectOutcome::Unanswered,
             Some(Err(error)) => self.on_connect_error(address, None, &error),
         })

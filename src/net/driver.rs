@@ -201,8 +201,8 @@ pub(crate) fn is_event_loop() -> bool {
 /// Returns how long the event loop has been stalled, if it is. A running node always has a timer, so a stall shows as
 /// an overdue timer.
 pub(crate) fn stalled_for() -> Option<Duration> {
-    let (due, _) = *driver().ok()?.timers.lock().first_key_value()?.0;
-    Some(due.elapsed()).filter(|it| *it >= STALL_TIME)
+    let (earliest_wake, _) = *driver().ok()?.timers.lock().first_key_value()?.0;
+    Some(earliest_wake.elapsed()).filter(|overdue| *overdue >= STALL_TIME)
 }
 
 /// Runs `job` on the event loop's thread after the tasks that are ready. It may take any time.
@@ -215,12 +215,14 @@ pub(crate) fn spawn_job(job: impl FnOnce() + Send + 'static) {
 
 /// Spawns a task on the QUIC thread.
 pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
-    start(Box::pin(future), false);
+    let is_portable = false;
+    spawn_task(Box::pin(future), is_portable);
 }
 
 /// Spawns a task that any thread may run. It must only move bytes, and never call a node's event handler.
 pub(super) fn spawn_portable(future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-    start(future, true);
+    let is_portable = true;
+    spawn_task(future, is_portable);
 }
 
 fn spawn_task(future: Pin<Box<dyn Future<Output = ()> + Send>>, is_portable: bool) {
@@ -295,9 +297,9 @@ impl Driver {
     fn run_inline(&self) {
         for _ in 0..INLINE_TASKS_MAX {
             let mut ready = self.ready.lock();
-            if ready.is_empty() && self.jobs.lock().is_empty()
-                || !self.is_parked.load(Ordering::SeqCst)
-            {
+            let is_idle = ready.is_empty() && self.jobs.lock().is_empty();
+            // A QUIC thread that is awake finds the queued work by itself.
+            if is_idle || !self.is_parked.load(Ordering::SeqCst) {
                 return;
             }
             let Some(index) = ready.iter().position(|task| task.is_portable) else { break };
@@ -356,7 +358,8 @@ impl Driver {
                     break;
                 }
                 // Deferred wakers normally wait until this thread parks. Do not let a busy loop starve them.
-                deferred_passes += usize::from(DEFERRED_WAKERS.with_borrow(|it| !it.is_empty()));
+                let has_deferred = DEFERRED_WAKERS.with_borrow(|wakers| !wakers.is_empty());
+                deferred_passes += usize::from(has_deferred);
                 if deferred_passes > DEFERRED_PASSES_MAX {
                     deferred_passes = 0;
                     wake_deferred();
@@ -390,8 +393,8 @@ impl Driver {
             self.is_parked.store(false, Ordering::SeqCst);
             return Some(Duration::ZERO);
         }
-        let next = self.timers.lock().first_key_value().map(|((at, _), _)| *at);
-        next.map(|at| at.saturating_duration_since(Instant::now()))
+        let next_wake = self.timers.lock().first_key_value().map(|((wake_at, _), _)| *wake_at);
+        next_wake.map(|wake_at| wake_at.saturating_duration_since(Instant::now()))
     }
 
     /// Wakes the tasks whose timers are due.
@@ -441,9 +444,9 @@ impl Readiness {
 
     fn on_readable(&self) {
         self.is_readable.store(true, Ordering::SeqCst);
-        let reader = self.reader.lock().take();
-        if let Some(reader) = reader {
-            reader.wake();
+        let waker = self.reader_waker.lock().take();
+        if let Some(waker) = waker {
+            waker.wake();
         }
     }
 
@@ -452,11 +455,11 @@ impl Readiness {
         if self.is_readable.load(Ordering::SeqCst) {
             return Poll::Ready(());
         }
-        let mut reader = self.reader.lock();
-        if reader.as_ref().is_none_or(|reader| !reader.will_wake(cx.waker())) {
-            *reader = Some(cx.waker().clone());
+        let mut registered = self.reader_waker.lock();
+        if registered.as_ref().is_none_or(|waker| !waker.will_wake(cx.waker())) {
+            *registered = Some(cx.waker().clone());
         }
-        drop(reader);
+        drop(registered);
         // Check again, because a packet that arrived since the first check found no waker to call.
         if self.is_readable.load(Ordering::SeqCst) { Poll::Ready(()) } else { Poll::Pending }
     }
@@ -482,10 +485,10 @@ impl Drop for Readiness {
 
 /// Waits for the next multiple of `period` on a clock that the whole process shares, so that periodic tasks wake together.
 pub(crate) fn tick(period: Duration) -> Alarm {
-    static EPOCH: OnceLock<Instant> = OnceLock::new();
-    let (epoch, now) = (*EPOCH.get_or_init(Instant::now), Instant::now());
-    let past = (now - epoch).as_nanos() % period.as_nanos();
-    Alarm::new(now + period - Duration::from_nanos_u128(past))
+    static CLOCK_ZERO: OnceLock<Instant> = OnceLock::new();
+    let (clock_zero, now) = (*CLOCK_ZERO.get_or_init(Instant::now), Instant::now());
+    let nanos_since_tick = (now - clock_zero).as_nanos() % period.as_nanos();
+    Alarm::new(now + period - Duration::from_nanos_u128(nanos_since_tick))
 }
 
 /// A timer on the QUIC thread. An async-io timer would cost about 10 wake-ups of async-io's thread.
@@ -527,12 +530,13 @@ impl Future for Alarm {
             self.unregister(driver);
             return Poll::Ready(());
         }
-        let at = self.at;
-        let can_keep_registration = self.armed.as_ref().is_some_and(|((armed, _), waker)| {
-            *armed > now
-                && (*armed..*armed + EARLY_WAKE_MAX).contains(&at)
-                && waker.will_wake(cx.waker())
-        });
+        let deadline = self.deadline;
+        let can_keep_registration =
+            self.registration.as_ref().is_some_and(|((wake_at, _), waker)| {
+                let has_fired = *wake_at <= now;
+                let is_close_enough = (*wake_at..*wake_at + EARLY_WAKE_MAX).contains(&deadline);
+                !has_fired && is_close_enough && waker.will_wake(cx.waker())
+            });
         if !can_keep_registration {
             self.unregister(driver);
             let key = (deadline, driver.next_timer_id.fetch_add(1, Ordering::Relaxed));

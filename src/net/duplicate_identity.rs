@@ -214,14 +214,15 @@ mod tests {
         /// same decision, except at the very edge of the tolerance.
         #[test]
         fn exactly_one_node_yields(
-            uptimes in (0u64..10_000, 0u64..10_000),
-            runs in (any::<u64>(), any::<u64>()),
+            (one_uptime, other_uptime) in (0u64..10_000, 0u64..10_000),
+            (one_id, other_id) in (any::<u64>(), any::<u64>()),
             later in 0u64..100_000,
         ) {
-            prop_assume!(runs.0 != runs.1);
-            let (one, other) = (run_info(uptimes.0, runs.0), run_info(uptimes.1, runs.1));
+            prop_assume!(one_id != other_id);
+            let (one, other) = (run_info(one_uptime, one_id), run_info(other_uptime, other_id));
             prop_assert_ne!(one.yields_to(other), other.yields_to(one));
-            let (one_later, other_later) = (run_info(uptimes.0 + later, runs.0), run_info(uptimes.1 + later, runs.1));
+            let one_later = run_info(one_uptime + later, one_id);
+            let other_later = run_info(other_uptime + later, other_id);
             prop_assert_eq!(one_later.yields_to(other_later), one.yields_to(other));
         }
     }

@@ -118,7 +118,7 @@ impl Emulation {
         let node_numbers =
             profile.addresses().iter().map(|(address, node)| (canonical(*address), *node));
         let state = State {
-            port: profile.port(me),
+            uplink: profile.port(me),
             medium: Arc::new(Medium {
                 start: Instant::now(),
                 bottlenecks: Mutex::new(SharedBottlenecks::of(&profile)),
@@ -165,7 +165,7 @@ impl Emulation {
     /// Changes this node's number in the profile. The caller should also update the other nodes' numbers with `place`.
     pub fn renumber(&self, me: usize) {
         let mut state = self.0.state.lock();
-        (state.me, state.port) = (me, self.0.profile.port(me));
+        (state.me, state.uplink) = (me, self.0.profile.port(me));
         state.links.clear();
     }
 
@@ -211,18 +211,19 @@ impl Emulation {
         let now = Instant::now();
         let packet_size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let mut state = self.0.state.lock();
-        let due_before = state.delayed.keys().next().map(|(due, _)| *due);
+        let first_due_before = state.first_due();
         for contents in transmit.contents.chunks(packet_size) {
             state.offer(&self.0, now, transmit, contents);
         }
-        let wake = match (due_before, state.delayed.keys().next().map(|(due, _)| *due)) {
+        // The delivery task has to reset its timer only if the earliest due time has become earlier.
+        let delivery_waker = match (first_due_before, state.first_due()) {
             (Some(before), Some(after)) if after >= before => None,
             (_, None) => None,
             _ => state.delivery_waker.take(),
         };
         let due = state.take_due(now);
         drop(state);
-        if let Some(waker) = wake {
+        if let Some(waker) = delivery_waker {
             waker.wake();
         }
         let refused_count = due.iter().filter(|packet| send(&packet.transmit()).is_err()).count();
@@ -270,7 +271,7 @@ impl Emulation {
             }
             was_polled = true;
             state.delivery_waker = Some(cx.waker().clone());
-            let due = state.delayed.keys().next().map(|(due, _)| *due);
+            let due = state.first_due();
             drop(state);
             let Some(due) = due else { return Poll::Pending };
             if timer_deadline != Some(due) {
@@ -284,6 +285,11 @@ impl Emulation {
 }
 
 impl State {
+    /// Returns the earliest due time of the delayed packets.
+    fn first_due(&self) -> Option<Instant> {
+        self.delayed.keys().next().map(|(due, _)| *due)
+    }
+
     /// Lets the link decide whether one packet is dropped, and queues it for delivery if not.
     fn offer(&mut self, shared: &Shared, now: Instant, transmit: &Transmit<'_>, contents: &[u8]) {
         let schedule_time = now.saturating_duration_since(self.schedule_start);
@@ -305,8 +311,9 @@ impl State {
             let mut bottlenecks = self.medium.bottlenecks.lock();
             let [medium, downlink] =
                 bottlenecks.hops(self.me, node_number, self.medium.start.elapsed());
-            let port = (self.port.as_mut(), now.saturating_duration_since(shared.created), 1);
-            link.fate_via([port, medium, downlink], since, contents.len(), &mut self.rng)
+            // A bottleneck is its rate limiter, the time on its clock, and how often the packet crosses it.
+            let uplink = (self.uplink.as_mut(), now.saturating_duration_since(shared.created), 1);
+            link.fate_via([uplink, medium, downlink], schedule_time, contents.len(), &mut self.rng)
         };
         match fate {
             Fate::Drop(DropReason::Loss) => self.count.lost += 1,
@@ -340,9 +347,10 @@ impl State {
         while let Some(first) = self.delayed.first_entry()
             && first.key().0.saturating_duration_since(now) <= TIMER_LEAD
         {
-            let ((at, _), (sent, packet)) = first.remove_entry();
-            if self.delay_samples.len() < DELAY_SAMPLES_MAX && at - sent > TIMER_LEAD {
-                self.delay_samples.push((at - sent, now.saturating_duration_since(sent)));
+            let ((due_at, _), (sent_at, packet)) = first.remove_entry();
+            let planned_delay = due_at - sent_at;
+            if self.delay_samples.len() < DELAY_SAMPLES_MAX && planned_delay > TIMER_LEAD {
+                self.delay_samples.push((planned_delay, now.saturating_duration_since(sent_at)));
             }
             self.delayed_bytes -= packet.bytes.len();
             due.push(packet);

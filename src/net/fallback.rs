@@ -44,12 +44,15 @@ pub(super) fn sideband_carries(link: &Arc<Link>, bytes: usize) -> bool {
     }
     let mut state = link.fallback.0.lock();
     let is_blocked = state.is_blocked;
-    let may_not_fit = is_blocked || bytes + OVERHEAD_BYTES > FULL_PROBE_BYTES;
-    let bytes = if may_not_fit { FULL_PROBE_BYTES } else { 0 };
-    let is_covered =
-        state.last_check.is_some_and(|(size, at)| bytes <= size && at.elapsed() < CHECK_LIFETIME);
-    if !is_covered && !std::mem::replace(&mut state.is_checking, true) {
-        driver::spawn(check_sideband(Arc::clone(link), bytes, is_blocked));
+    // The smallest probe is enough for a packet that fits every MTU, but only a full one lifts a block.
+    let needs_full_probe = is_blocked || bytes + OVERHEAD_BYTES > FULL_PROBE_BYTES;
+    let probe_bytes = if needs_full_probe { FULL_PROBE_BYTES } else { 0 };
+    let has_valid_check = state.last_check.is_some_and(|(checked_bytes, checked_at)| {
+        probe_bytes <= checked_bytes && checked_at.elapsed() < CHECK_LIFETIME
+    });
+    if !has_valid_check && !state.is_checking {
+        state.is_checking = true;
+        driver::spawn(check_sideband(Arc::clone(link), probe_bytes, is_blocked));
     }
     !is_blocked
 }
@@ -75,7 +78,8 @@ async fn check_sideband(link: Arc<Link>, probe_bytes: usize, was_blocked: bool) 
         pause(2 * link.round_trip()).await;
     };
     let closed = async { drop(link.connection.closed().await) };
-    let Some(echo) = unless(closed, unless(send_and_wait, probe.echoed())).await else { return };
+    let echo_or_timeout = unless(send_and_wait, probe.echoed());
+    let Some(echo) = unless(closed, echo_or_timeout).await else { return };
     let is_blocked = echo.is_none() && (was_blocked || packets_received() > received_before);
     if is_blocked != was_blocked {
         let how = if is_blocked { "a stream, as UDP packets are lost" } else { "UDP again" };

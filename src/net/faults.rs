@@ -236,7 +236,8 @@ impl Net {
             link.fault_delays.announce_change(&link.connection, 2 * fault.latency);
         }
         let former = faults.set(peer, fault);
-        if (former.drops_all() || former.latency != fault.latency) && !fault.drops_all() {
+        let needs_new_attempt = former.drops_all() || former.latency != fault.latency;
+        if needs_new_attempt && !fault.drops_all() {
             self.redial(faults, |other| other == peer);
         }
         faults.changed.notify(usize::MAX);

@@ -243,7 +243,7 @@ impl Hello {
             return Err(malformed("unrecognized header"));
         }
         let (version, rest) = rest.split_first_chunk().ok_or_else(|| malformed("too short"))?;
-        let [hello_version, min] = *version;
+        let [hello_version, peer_min] = *version;
         if hello_version != VERSION {
             let reason =
                 format!("handshake version is {VERSION} here, peer speaks {hello_version}");
@@ -253,8 +253,8 @@ impl Hello {
             ));
         }
         // Check the level before decoding, because the rest of a much newer hello may be unreadable.
-        if min > our_levels.max {
-            return Err(CloseReason::level_too_low(min, ours.max));
+        if peer_min > our_levels.max {
+            return Err(CloseReason::level_too_low(peer_min, our_levels.max));
         }
         let mut reader = rmp_serde::Deserializer::from_read_ref(rest);
         reader.set_max_depth(DEPTH_MAX);
@@ -268,10 +268,13 @@ impl Hello {
         if hello.extra.len() > HELLO_EXTRA_BYTES_MAX {
             return Err(malformed("its extra data is too long"));
         }
-        let max = hello.level_max.unwrap_or(min);
-        match ours.agree(Levels { min, max }) {
+        let peer_max = hello.level_max.unwrap_or(peer_min);
+        match our_levels.agree(Levels { min: peer_min, max: peer_max }) {
             Some(level) => Ok((hello, level)),
-            None => Err(CloseReason::level_too_low(ours.min.max(min), ours.max.min(max))),
+            None => Err(CloseReason::level_too_low(
+                our_levels.min.max(peer_min),
+                our_levels.max.min(peer_max),
+            )),
         }
     }
 
@@ -371,12 +374,15 @@ impl ConnectionEnd {
                     None => Self::Lost("closed by the peer without a reason"),
                 }
             }
-            ConnectionError::TransportError(error) => Self::from_transport_code(error.code, true)
-                .unwrap_or_else(|| {
+            ConnectionError::TransportError(error) => {
+                let raised_by_us = true;
+                Self::from_transport_code(error.code, raised_by_us).unwrap_or_else(|| {
                     Self::Refused(RefusedReason::Malformed, printable(&error.to_string()))
-                }),
+                })
+            }
             ConnectionError::ConnectionClosed(close) => {
-                Self::from_transport_code(close.error_code, false).unwrap_or_else(|| {
+                let raised_by_us = false;
+                Self::from_transport_code(close.error_code, raised_by_us).unwrap_or_else(|| {
                     Self::Refused(RefusedReason::Malformed, printable(&close.to_string()))
                 })
             }
@@ -563,7 +569,8 @@ mod tests {
     #[test]
     fn the_highest_common_level_is_agreed() {
         let bytes = Hello { level_max: Some(23), ..hello() }.to_bytes(22);
-        let agreed = |min, max| Hello::from_bytes(&bytes, Levels { min, max }).map(|it| it.1);
+        let agreed =
+            |min, max| Hello::from_bytes(&bytes, Levels { min, max }).map(|(_, level)| level);
         assert_eq!((agreed(21, 22), agreed(23, 24), agreed(21, 25)), (Ok(22), Ok(23), Ok(23)));
         assert_eq!(agreed(21, 21), Err(CloseReason::level_too_low(22, 21)));
         assert_eq!(agreed(24, 25), Err(CloseReason::level_too_low(24, 23)));

@@ -294,7 +294,7 @@ pub(super) fn tls_configs(
     let authorities = std::iter::once(secret).chain(second_secret).map(Secret::authority);
     let authorities = authorities.collect::<Result<Vec<_>, _>>()?;
     let key = ed25519_key(&identity.derive_key(NODE_KEY_LABEL))?;
-    let chain = chain(&authorities, &key)?;
+    let chain = certificate_chain(&authorities, &key)?;
     let private_key =
         || PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialized_der().to_vec()));
 

@@ -65,6 +65,8 @@ const READ_BYTES_PER_YIELD: usize = 1 << 20;
 const EXCHANGE_IDLE_MAX: Duration = Duration::from_secs(30);
 /// The shortest datagram that is a frame.
 const DATAGRAM_BYTES_MIN: usize = 2;
+/// The size of the header of an exchange's stream: the stream's type and the exchange's id.
+const EXCHANGE_HEADER_BYTES: usize = 1 + size_of::<u64>();
 /// Live writes have priority over ordinary exchanges, which have QUIC's default priority of 0.
 const PUSH_PRIORITY: i32 = 1;
 /// The frames that a client's write waits for have the highest priority.
@@ -293,7 +295,7 @@ impl Link {
 
     /// Returns the hops and the round trip by which this link is compared with other paths to the peer.
     pub(super) fn path_cost(&self) -> PathCost {
-        let estimate = *self.estimate.lock();
+        let estimate = *self.round_trip_estimate.lock();
         // Until there is an estimate, use QUIC's minimum round trip, which the handshake has measured.
         PathCost {
             hops: self.hops(),
@@ -344,7 +346,7 @@ impl Link {
         ];
         let before = std::mem::replace(&mut *self.last_counters.lock(), counters);
         let [sent_packets, lost_packets, sent_bytes, received_bytes] =
-            [0, 1, 2, 3].map(|at| counters[at].saturating_sub(before[at]));
+            [0, 1, 2, 3].map(|index| counters[index].saturating_sub(before[index]));
         let sample = self.monitor.take_min_round_trip();
         let reading =
             Reading { sample, sent_packets, sent_bytes, received_bytes, ..Reading::default() };
@@ -489,12 +491,13 @@ impl Link {
                     && self.push.put(Frame { bytes, last: false }, limits.push_queue_bytes_max)
             }
             Lane::Exchange { id, last } => {
+                let own_bytes_max = usize::MAX;
                 bytes.len() <= limits.exchange_frame_bytes_max
                     && self.enqueue_within_limits(
                         limits.exchange_queue_bytes_max,
                         id,
                         Frame { bytes, last },
-                        usize::MAX,
+                        own_bytes_max,
                     )
             }
             Lane::Talk => {
@@ -621,7 +624,7 @@ impl Link {
     /// Writes one exchange on a stream of its own, until its queue is closed and drained, or has been idle for too
     /// long.
     async fn write_exchange(self: Arc<Self>, id: u64, queue: &Arc<Queue>) {
-        let mut header = [STREAM_EXCHANGE; 9];
+        let mut header = [STREAM_EXCHANGE; EXCHANGE_HEADER_BYTES];
         header[1..].copy_from_slice(&id.to_be_bytes());
         let mut header = header.as_slice();
         let (mut frames, mut chunks) = (Vec::new(), Vec::new());
@@ -726,7 +729,7 @@ impl Link {
 
     /// Reads the stream of an exchange that the peer has opened. Closes the link if the peer violates the protocol.
     async fn read_exchange(self: Arc<Self>, net: &Net, mut stream: RecvStream) {
-        let mut header = [0; 9];
+        let mut header = [0; EXCHANGE_HEADER_BYTES];
         if stream.read_exact(&mut header).await.is_err() {
             return;
         }

@@ -182,7 +182,8 @@ async fn await_udp_error(local: IpAddr, address: SocketAddr, interval: Duration)
 /// UDP sockets.
 async fn await_missing_host(address: SocketAddr) -> LinkFailure {
     let connected = async { Async::<TcpStream>::connect(address).await.map(drop) };
-    match future::zip(connected, pause(TCP_RESULT_DELAY)).await.0 {
+    let (result, ()) = future::zip(connected, pause(TCP_RESULT_DELAY)).await;
+    match result {
         Err(error) if error.kind() == ErrorKind::HostUnreachable => LinkFailure::new(
             "no_host",
             "no host has this address",

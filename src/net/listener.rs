@@ -52,6 +52,15 @@ pub(super) fn hello_timeout(round_trip: Duration) -> Duration {
     HELLO_TIMEOUT + 2 * slack::of(round_trip)
 }
 
+/// Which end opened a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Direction {
+    /// This node dialled.
+    Dialled,
+    /// The peer dialled.
+    Accepted,
+}
+
 /// The outcome of a connection attempt, dialled or accepted.
 #[derive(Debug)]
 pub(super) enum ConnectOutcome {
@@ -144,7 +153,7 @@ impl Net {
             Err(error) => return self.on_connect_error(address, None, &error),
         };
         match unless(self.pause(TLS_HANDSHAKE_TIMEOUT), connecting).await {
-            Some(Ok(connection)) => self.handshake(connection, false).await,
+            Some(Ok(connection)) => self.handshake(connection, Direction::Accepted).await,
             None | Some(Err(ConnectionError::TimedOut)) => {
                 self.report_refusal(address, None, RefusedReason::Silent, "handshake timed out");
                 ConnectOutcome::Refused
@@ -154,7 +163,11 @@ impl Net {
     }
 
     /// Exchanges hellos over a connection whose TLS handshake is done, and makes it a link or closes it.
-    pub(super) async fn handshake(&self, connection: Connection, dialled: bool) -> ConnectOutcome {
+    pub(super) async fn handshake(
+        &self,
+        connection: Connection,
+        direction: Direction,
+    ) -> ConnectOutcome {
         let address = canonical(connection.remote_address());
         let result = future::or(self.exchange_hellos(&connection, direction), async {
             self.pause(hello_timeout(connection.min_rtt())).await;
@@ -194,7 +207,7 @@ impl Net {
     async fn exchange_hellos(
         &self,
         connection: &Connection,
-        dialled: bool,
+        direction: Direction,
     ) -> Result<ConnectOutcome, HelloError> {
         let peer = peer_of(connection)?;
         self.inner.quarantine.check(peer)?;
@@ -205,7 +218,8 @@ impl Net {
         }
         self.await_link_recovery(peer).await;
         // If both ends have the same id, as when a node dials itself, the dialler sends first.
-        let sends_first = self.node_id() > peer || (self.node_id() == peer && dialled);
+        let is_dialler = direction == Direction::Dialled;
+        let sends_first = self.node_id() > peer || (self.node_id() == peer && is_dialler);
         if sends_first {
             self.initiate_hellos(connection, peer).await
         } else {
@@ -228,7 +242,8 @@ impl Net {
         connection: &Connection,
         peer: NodeId,
     ) -> Result<ConnectOutcome, HelloError> {
-        let (was_empty, hello) = (self.is_empty(), self.hello(self.reaches(peer)));
+        let was_empty = self.is_empty();
+        let hello = self.encode_hello(self.has_working_link(peer));
         let to_peer = Link::open_push(connection, hello).await?;
         let peer_hello = self.read_compatible_hello(connection).await?;
         if peer == self.node_id() {
@@ -267,7 +282,8 @@ impl Net {
             connection.close(CloseCode::AlreadyLinked.number(), b"there is a link already");
             return Ok(ConnectOutcome::AlreadyLinked(peer));
         }
-        let to_peer = Link::open_push(connection, self.hello(true)).await?;
+        let linked = true;
+        let to_peer = Link::open_push(connection, self.encode_hello(linked)).await?;
         Ok(self.start_link(link, to_peer, peer_hello))
     }
 

@@ -63,7 +63,7 @@ impl PacketCount {
 
 impl Suspects {
     pub(super) fn add(&mut self, packets: u64) {
-        self.packets = self.packets.saturating_add_unsigned(packets);
+        self.count = self.count.saturating_add_unsigned(packets);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -123,7 +123,8 @@ mod tests {
             }
             self.now = self.now + Duration::from_millis(500);
             self.estimate.begin(Duration::from_millis(1));
-            self.estimate.read(self.now, reading, false);
+            let is_loaded = false;
+            self.estimate.read(self.now, reading, is_loaded);
             self.estimate.quality().unwrap().loss.unwrap_or(0.0)
         }
     }

@@ -236,7 +236,8 @@ impl Net {
         let membership = Membership { has_data: true, ..Membership::default() };
         let policy =
             PeerPolicy { level_min, layout: None, second_secret, membership, merges: false };
-        Self::open(config, policy, false, handler)
+        let allow_faults = false;
+        Self::open(config, policy, allow_faults, handler)
     }
 
     /// Like [`Net::bind_with`], for the peers that `policy` allows. With `allow_faults`, link
@@ -448,7 +449,7 @@ impl Net {
             received: self.inner.traffic.received(),
             frames_sent: self.inner.frames_sent.load(Ordering::Relaxed),
             frames_dropped: self.inner.frames_dropped.load(Ordering::Relaxed),
-            links_up: self.inner.links_up.load(Ordering::Relaxed),
+            links_up: self.inner.links_up_count.load(Ordering::Relaxed),
             refused: self.inner.refusals.lock().counts(),
             emulation: self.inner.emulation.as_ref().map(Emulation::count),
         }
@@ -461,7 +462,8 @@ impl Net {
         let links = self.links();
         // Each peer reads our push stream to its end and then closes the link. A relayed link needs the link to its
         // relay for that, so the links with the most hops are closed first.
-        for hops in (1..=links.iter().map(|link| link.hops()).max().unwrap_or(0)).rev() {
+        let hops_max = links.iter().map(|link| link.hops()).max().unwrap_or(0);
+        for hops in (1..=hops_max).rev() {
             let with_hops = || links.iter().filter(|link| link.hops() == hops);
             with_hops().for_each(|link| link.begin_graceful_close());
             let drained = async {
@@ -608,7 +610,8 @@ fn new_endpoint(
 ) -> io::Result<quinn::Endpoint> {
     // This default only sets the limits on pending connections. Each connection is accepted with the configuration
     // for its remote address.
-    let server = quinn::ServerConfig::clone(&connections.select(address, 0).server);
+    let link_count = 0;
+    let server = quinn::ServerConfig::clone(&connections.select(address, link_count).server);
     quinn::Endpoint::new_with_abstract_socket(config, Some(server), socket, Arc::new(DriverRuntime))
 }
 

@@ -55,7 +55,9 @@ impl Silence {
     /// Takes the current counters, and returns a lower bound on how long a response has been outstanding. The first
     /// poll may coincide with the send, so it does not count.
     fn poll(&mut self, received: u64, ack_eliciting: u64) -> Duration {
-        if received != self.received || ack_eliciting == self.ack_eliciting {
+        let peer_responded = received != self.received;
+        let awaits_ack = ack_eliciting != self.ack_eliciting;
+        if peer_responded || !awaits_ack {
             *self = Self { received, ack_eliciting, polls: 0 };
             return Duration::ZERO;
         }

@@ -59,7 +59,7 @@ impl Net {
         for link in self.links().iter().filter(|it| it.fault_delays.delay(self.now()).is_zero()) {
             let (could_be_beaten, round_trip) =
                 (link.path_cost().can_be_beaten(), estimate(link.peer));
-            *link.estimate.lock() = round_trip;
+            *link.round_trip_estimate.lock() = round_trip;
             // Wake the dial tasks, which start to probe once a link can be beaten.
             if !could_be_beaten && link.path_cost().can_be_beaten() {
                 self.inner.links_changed.notify(usize::MAX);
@@ -88,7 +88,8 @@ impl Net {
             return link.hops() > 1;
         }
         let to = Addresses { remote: address, local: None };
-        self.is_better_path(link, 1, |probe| link.send_sideband(to, probe)).await
+        let hops = 1;
+        self.is_better_path(link, hops, |probe| link.send_sideband(to, probe)).await
     }
 
     /// Whether the link to `peer` is direct rather than relayed; `None` if there is no link.
@@ -169,7 +170,8 @@ mod tests {
         let (lan, vpn) = ([path(1, 100), path(1, 4_000)], [path(1, 25_000), path(1, 40_000)]);
         // From the best class of paths to the worst.
         let classes = [lan, vpn, [path(2, 200), path(2, 900)], [path(3, 10), path(3, 10)]];
-        let ranked = || classes.iter().enumerate().flat_map(|(rank, it)| it.map(|it| (rank, it)));
+        let ranked =
+            || classes.iter().enumerate().flat_map(|(rank, class)| class.map(|path| (rank, path)));
         for (rank, one) in ranked() {
             assert_eq!(one.can_be_beaten(), rank > 0);
             assert!(

@@ -53,6 +53,8 @@ const CONCURRENT_TASKS_MAX: usize = 64;
 const SERIES_PER_ANSWER: usize = 3;
 /// A sum of ids that matches no node's, which forces an answer to a `Frame::Ask`.
 const FORCE_ANSWER_SUM: u128 = 0;
+/// The bit of a packet's first byte that marks a QUIC long header. Handshake packets and sideband packets have it.
+const LONG_HEADER_BIT: u8 = 0x80;
 
 /// A message in a link's relay exchange, from wire level 23.
 #[derive(Serialize, Deserialize)]
@@ -141,13 +143,12 @@ impl Net {
         match msgpack::decode(bytes) {
             Ok(Frame::Ask(sum)) if sum == self.sum_of_ids() => {}
             Ok(Frame::Ask(_)) => {
-                send_frame(
-                    &link,
-                    &Frame::Peers(self.usable_relay_links().map(|it| describe_peer(&it)).collect()),
-                );
+                let peers =
+                    self.usable_relay_links().map(|peer_link| describe_peer(&peer_link)).collect();
+                send_frame(&link, &Frame::Peers(peers));
             }
             Ok(Frame::Peers(peers)) => {
-                for route in peers.into_iter().map(|it| route(&link, it)) {
+                for route in peers.into_iter().map(|peer| route_through(&link, peer)) {
                     match self.link(route.to.node).filter(|it| !it.outage.is_stalled()) {
                         Some(current) => self.compare_route(current, &link, route),
                         None => self.spawn_attempt(route),
@@ -250,11 +251,8 @@ impl Net {
 
     /// Returns the *promising* relays: the peers through which a route could beat one of the relayed links.
     fn promising_relays(&self) -> BTreeSet<NodeId> {
-        let worst_cost = self
-            .usable_relay_links()
-            .filter(|it| can_change_relay(it))
-            .map(|it| it.path_cost())
-            .max();
+        let relayed_links = self.usable_relay_links().filter(|link| can_change_relay(link));
+        let worst_cost = relayed_links.map(|link| link.path_cost()).max();
         let Some(worst_cost) = worst_cost else { return BTreeSet::new() };
         self.usable_relay_links()
             .filter(|relay| best_case_path(relay, relay.hops().saturating_add(1)).beats(worst_cost))
@@ -282,9 +280,9 @@ impl Net {
             let ended = future::or(link.connection.closed(), relay.connection.closed());
             let ended = async { drop(ended.await) };
             if unless(ended, net.route_wins(&route, &link)).await == Some(true)
-                && let Some(open_tunnel) = net.open_tunnel(&route)
+                && let Some(alias) = net.open_tunnel(&route)
             {
-                net.connect(alias, false, Duration::ZERO, future::pending()).await;
+                net.dial_once_for_relay(alias).await;
             }
             net.inner.relays.comparisons.lock().remove(&key);
             net.inner.relays.query_later(route.relay);
@@ -328,8 +326,11 @@ impl Net {
             // Wait one hop less for a known peer. Only a new member needs time to set up its direct links.
             let is_new = !net.is_linked(node)
                 && !net.inner.relays.recently_cut_off.lock().contains_key(&node);
-            net.pause(HOP_PAUSE * u32::from(hops - 1).saturating_sub((!is_new).into())).await;
-            net.pause(net.dial_via_relay(&route, is_new).await).await;
+            let relay_count = u32::from(hops - 1);
+            let pauses = if is_new { relay_count } else { relay_count.saturating_sub(1) };
+            net.pause(HOP_PAUSE * pauses).await;
+            let retry_pause = net.dial_via_relay(&route, is_new).await;
+            net.pause(retry_pause).await;
             net.inner.relays.attempts.lock().remove(&(node, hops));
             net.inner.relays.query_later(route.relay);
         });
@@ -338,13 +339,13 @@ impl Net {
     /// Dials a node through its relay, after trying its direct address if it `is_new`. Returns the pause before the
     /// next attempt.
     async fn dial_via_relay(&self, route: &Route, is_new: bool) -> Duration {
-        let alias = self.alias(route);
+        let alias = self.open_tunnel(route);
         let direct = is_new.then_some(route.to.address);
         for address in direct.into_iter().chain(alias) {
             if self.has_working_link(route.to.node) {
                 break;
             }
-            match self.connect(address, false, Duration::ZERO, future::pending()).await {
+            match self.dial_once_for_relay(address).await {
                 // Only a refusal through the relay counts. In this node's network, the direct address may belong to
                 // another node.
                 Some(ConnectOutcome::Refused) if Some(address) == alias => return REFUSED_PAUSE,
@@ -355,6 +356,14 @@ impl Net {
         if self.has_working_link(route.to.node) { Duration::ZERO } else { RETRY_PAUSE }
     }
 
+    /// Makes one connection attempt that accepts any node, with the standard timeout.
+    async fn dial_once_for_relay(&self, address: SocketAddr) -> Option<ConnectOutcome> {
+        let (members_only, extra_timeout, healed) =
+            (false, Duration::ZERO, future::pending::<()>());
+        self.connect(address, members_only, extra_timeout, healed).await
+    }
+
+    /// Opens a tunnel for `route`, and returns its *alias*: the made-up address at which QUIC dials through it.
     fn open_tunnel(&self, route: &Route) -> Option<SocketAddr> {
         self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into())
     }
@@ -397,8 +406,8 @@ fn send_frame(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
 /// Handshakes and probes (both have long headers) always use the exchange. Only its frames carry the sender's address
 /// and hops, which the receiver needs to build the route back.
 fn send_packet(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
-    if sideband_carries(link, packet.body.len()) && packet.body.first().is_some_and(|it| *it < 0x80)
-    {
+    let has_short_header = packet.body.first().is_some_and(|byte| *byte < LONG_HEADER_BIT);
+    if sideband_carries(link, packet.body.len()) && has_short_header {
         link.send_sideband(link.addresses, packet);
     } else {
         send_frame(link, frame);

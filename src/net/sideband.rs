@@ -122,17 +122,21 @@ impl Inbox {
     /// packets (GRO), which stay in the buffers.
     pub(super) fn extract(&self, buffers: &mut [IoSliceMut<'_>], metas: &mut [RecvMeta]) {
         for (buffer, meta) in buffers.iter_mut().zip(metas) {
+            // `meta.len` restarts at 0, and counts the bytes of the QUIC packets that are kept.
             let (end, stride) = (std::mem::take(&mut meta.len), meta.stride.max(1));
-            for at in (0..end).step_by(stride).map(|at| at..end.min(at + stride)) {
-                if Packet::parse(&buffer[at.clone()]).is_none() {
-                    if at.start > meta.len {
-                        buffer.copy_within(at.clone(), meta.len);
+            for range in (0..end).step_by(stride).map(|start| start..end.min(start + stride)) {
+                let is_quic = Packet::parse(&buffer[range.clone()]).is_none();
+                if is_quic {
+                    // Close the gap that earlier sideband packets have left.
+                    if range.start > meta.len {
+                        buffer.copy_within(range.clone(), meta.len);
                     }
-                    meta.len += at.len();
-                } else if self.sender.len() < INBOX_MAX && at.len() <= LOOPBACK_PACKET_BYTES.into()
+                    meta.len += range.len();
+                } else if self.sender.len() < INBOX_MAX
+                    && range.len() <= LOOPBACK_PACKET_BYTES.into()
                 {
                     let from = Addresses { remote: meta.addr, local: meta.dst_ip };
-                    self.sender.try_send((from, buffer[at].to_vec())).ok();
+                    self.sender.try_send((from, buffer[range].to_vec())).ok();
                 }
             }
         }

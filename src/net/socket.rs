@@ -285,12 +285,14 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.datagrams.segments_max().0
+        let (send_segments, _) = self.datagrams.segments_max();
+        send_segments
     }
 
     fn max_receive_segments(&self) -> usize {
-        let longest = usize::from(LOOPBACK_PACKET_BYTES);
-        self.datagrams.segments_max().1.min(COALESCED_BYTES_MAX.div_ceil(longest))
+        let (_, receive_segments) = self.datagrams.segments_max();
+        let packet_bytes_max = usize::from(LOOPBACK_PACKET_BYTES);
+        receive_segments.min(COALESCED_BYTES_MAX.div_ceil(packet_bytes_max))
     }
 
     fn may_fragment(&self) -> bool {

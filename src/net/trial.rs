@@ -49,7 +49,10 @@ pub(crate) struct Trial {
 }
 
 /// A connection with the endpoint that it was dialled from.
-struct Dialled(Endpoint, Connection);
+struct Dialled {
+    endpoint: Endpoint,
+    connection: Connection,
+}
 
 impl Trial {
     /// The addresses of a named peer, except the node's own. Blocks.
@@ -83,9 +86,9 @@ impl Trial {
                 Err(LinkFailure::diagnose(self.listen.ip(), address, PROBE_INTERVAL).await)
             };
             let dialled = future::or(self.connect(&identity, address), diagnosis).await?;
-            let peer = peer_of(&dialled.1).map_err(refusal_failure)?;
+            let peer = peer_of(&dialled.connection).map_err(refusal_failure)?;
             let result = if identity.node_id() < peer {
-                Some(self.read_and_check_hello(&dialled.1, peer).await)
+                Some(self.read_and_check_hello(&dialled.connection, peer).await)
             } else {
                 None
             };
@@ -103,9 +106,11 @@ impl Trial {
         identity: &NodeIdentity,
         address: SocketAddr,
     ) -> Result<Dialled, LinkFailure> {
-        let quic = tuning::quic_configs(&self.secret, self.second_secret.as_ref(), identity, false)
-            .map_err(LinkFailure::bad_address)?;
-        let client = quic.connections.select(address, 0).client.clone();
+        let (emulated, link_count) = (false, 0);
+        let quic =
+            tuning::quic_configs(&self.secret, self.second_secret.as_ref(), identity, emulated)
+                .map_err(LinkFailure::bad_address)?;
+        let client = quic.connections.select(address, link_count).client.clone();
         let endpoint = bind_towards(self.listen.ip(), address)
             .and_then(|socket| Socket::new(socket, None, None, Arc::default()))
             .and_then(|socket| {
@@ -121,7 +126,7 @@ impl Trial {
             .connect_with(client, address, SERVER_NAME)
             .map_err(LinkFailure::bad_address)?;
         let connection = connecting.await.map_err(|error| connection_failure(&error))?;
-        Ok(Dialled(endpoint, connection))
+        Ok(Dialled { endpoint, connection })
     }
 
     /// Reads and checks the peer's hello. Returns the peer's name.
@@ -168,8 +173,8 @@ impl Trial {
 impl Dialled {
     /// Closes with a code that the peer does not count as a refusal.
     async fn close(self) {
-        self.1.close(CloseCode::Unanswered.number(), b"a trial by `quorumor doctor`");
-        future::or(self.0.wait_idle(), pause(super::CLOSE_TIMEOUT)).await;
+        self.connection.close(CloseCode::Unanswered.number(), b"a trial by `quorumor doctor`");
+        future::or(self.endpoint.wait_idle(), pause(super::CLOSE_MAX)).await;
     }
 }
 

@@ -68,11 +68,13 @@ const INCOMING_TOTAL_BYTES_MAX: u64 = 1 << 20;
 /// back to the minimum size.
 pub(super) const LOOPBACK_PACKET_BYTES: u16 = 6_500;
 
+/// The packet size that QUIC requires of every path, at which MTU discovery starts.
+const QUIC_PACKET_BYTES_MIN: u16 = 1_200;
 /// The upper bound of MTU discovery on a network, which is Ethernet's limit. Probing for jumbo frames would cost each
 /// link without them three packets of that size, at its start and periodically afterwards.
 const NETWORK_PACKET_BYTES_MAX: u16 = 1_452;
 /// Makes MTU discovery try only the midpoint and the upper bound. The sizes in between gain too little.
-const MTU_DISCOVERY_STEP_BYTES: u16 = (NETWORK_PACKET_BYTES_MAX - 1_200) / 2;
+const MTU_DISCOVERY_STEP_BYTES: u16 = (NETWORK_PACKET_BYTES_MAX - QUIC_PACKET_BYTES_MIN) / 2;
 
 const CONNECTION_ID_BYTES: usize = 8;
 
@@ -133,8 +135,11 @@ pub(super) fn quic_configs(
             connection_config(Arc::clone(&client), Arc::clone(&server), transport_config)
         })
     };
-    let connections =
-        ConnectionConfigs { network: configs_for(false), loopback: configs_for(!emulated) };
+    let (network_has_large_mtu, loopback_has_large_mtu) = (false, !emulated);
+    let connections = ConnectionConfigs {
+        network: configs_for(network_has_large_mtu),
+        loopback: configs_for(loopback_has_large_mtu),
+    };
 
     // After a crash, a restarted node answers its old connections with stateless resets, so that peers need not wait
     // for the idle timeout. That needs a reset key that survives restarts, and connection ids that the new process

@@ -26,6 +26,8 @@ const TUNNELS_MAX: usize = 1024;
 const INBOX_MAX: usize = 2048;
 /// How long a tunnel is kept after its last received packet: longer than any idle timeout.
 const TUNNEL_IDLE_MAX: Duration = Duration::from_secs(60);
+/// The highest alias, 0.255.255.255. Aliases count up from 1 to this, and then wrap around.
+const ALIAS_MAX: u32 = 0x00ff_ffff;
 
 /// The node at the far end of a route, as a relay describes it.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -81,16 +83,18 @@ impl Tunnels {
     /// Returns the alias of a route, and opens a tunnel for it if necessary. Returns `None` if there are too many
     /// tunnels.
     pub(super) fn open(&self, route: Route) -> Option<Ipv4Addr> {
-        let (Table { routes, last_alias }, now) = (&mut *self.table.lock(), Instant::now());
-        let is_same = |it: &Route| it.to.node == route.to.node && it.carrier.ptr_eq(&route.carrier);
-        if let Some((alias, known)) = routes.iter_mut().find(|(_, (it, _))| is_same(it)) {
-            *known = (route, now);
+        let (Table { tunnels_by_alias: tunnels, last_alias }, now) =
+            (&mut *self.table.lock(), Instant::now());
+        let is_same =
+            |other: &Route| other.to.node == route.to.node && other.carrier.ptr_eq(&route.carrier);
+        if let Some((alias, tunnel)) = tunnels.iter_mut().find(|(_, (other, _))| is_same(other)) {
+            *tunnel = (route, now);
             return Some(*alias);
         }
-        routes.retain(|_, (_, used)| now.duration_since(*used) < TUNNEL_IDLE_MAX);
-        *last_alias = *last_alias % 0x00ff_ffff + 1;
-        let alias = Some(Ipv4Addr::from(*last_alias)).filter(|_| routes.len() < TUNNELS_MAX)?;
-        routes.insert(alias, (route, now));
+        tunnels.retain(|_, (_, last_used)| now.duration_since(*last_used) < TUNNEL_IDLE_MAX);
+        *last_alias = *last_alias % ALIAS_MAX + 1;
+        let alias = Some(Ipv4Addr::from(*last_alias)).filter(|_| tunnels.len() < TUNNELS_MAX)?;
+        tunnels.insert(alias, (route, now));
         Some(alias)
     }
 
@@ -104,7 +108,8 @@ impl Tunnels {
     pub(super) fn send(&self, transmit: &Transmit<'_>) {
         let Some(route) = self.route(transmit.destination) else { return };
         let Some(carrier) = route.carrier.upgrade() else { return };
-        for packet in transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX).max(1)) {
+        let packet_size = transmit.segment_size.unwrap_or(usize::MAX).max(1);
+        for packet in transmit.contents.chunks(packet_size) {
             Arc::clone(&carrier).carry(route.to.node, packet);
         }
     }
@@ -112,7 +117,7 @@ impl Tunnels {
     /// Returns the route to `node` through `carrier`, if it has an open tunnel.
     pub(super) fn route_via(&self, carrier: &Weak<dyn Carrier>, node: NodeId) -> Option<Route> {
         let table = self.table.lock();
-        let mut routes = table.routes.values().map(|(route, _)| route);
+        let mut routes = table.tunnels_by_alias.values().map(|(route, _)| route);
         routes.find(|it| it.to.node == node && it.carrier.ptr_eq(carrier)).cloned()
     }
 

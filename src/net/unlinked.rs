@@ -91,27 +91,34 @@ impl Unlinked {
             entries.values().filter(|entry| is_other_cluster(&entry.failure)).count();
         let is_full = entries.len() >= ENTRIES_MAX
             || (is_other_cluster(failure) && other_cluster_count >= OTHER_CLUSTERS_MAX);
-        let logged = match entries.get(&address) {
+        let should_log = match entries.get(&address) {
             None if is_full => return false,
-            None => None,
+            None => true,
             // Keep the old entry: a handshake's failure is more informative than an mDNS announcement.
             Some(old) if is_other_cluster(failure) && !is_other_cluster(&old.failure) => {
                 return false;
             }
-            Some(old) => Some(old.logged).filter(|logged| {
-                old.failure.kind == failure.kind || now.duration_since(*logged) < LOG_INTERVAL
-            }),
+            Some(old) => {
+                old.failure.kind != failure.kind
+                    && now.duration_since(old.last_logged) >= LOG_INTERVAL
+            }
         };
-        let entry =
-            Entry { node, failure: failure.clone(), last_seen: now, logged: logged.unwrap_or(now) };
-        entries.insert(address, entry);
-        logged.is_none()
+        let last_logged = match entries.get(&address) {
+            Some(old) if !should_log => old.last_logged,
+            _ => now,
+        };
+        entries
+            .insert(address, Entry { node, failure: failure.clone(), last_seen: now, last_logged });
+        should_log
     }
 
     /// Removes the entries for this address and this node.
     pub(super) fn clear(&self, address: impl Display, node: Option<NodeId>) {
         let address = address.to_string();
-        self.entries.lock().retain(|at, it| *at != address && (node.is_none() || it.node != node));
+        self.entries.lock().retain(|entry_address, entry| {
+            let is_same_node = node.is_some() && entry.node == node;
+            *entry_address != address && !is_same_node
+        });
     }
 }
 
@@ -121,7 +128,9 @@ impl Net {
         let (now, linked) = (self.now(), self.addresses());
         let is_linked = |address: &str, entry: &Entry| {
             entry.node.is_some_and(|node| linked.contains_key(&node))
-                || address.parse().is_ok_and(|at: SocketAddr| linked.values().any(|it| *it == at))
+                || address
+                    .parse()
+                    .is_ok_and(|address: SocketAddr| linked.values().any(|it| *it == address))
         };
         let entries = self.inner.unlinked.entries.lock();
         let current = entries.iter().filter(|(address, entry)| {
@@ -176,7 +185,7 @@ impl Net {
                 || net
                     .addresses()
                     .into_iter()
-                    .any(|(peer, at)| at == address || Some(peer) == node)
+                    .any(|(peer, peer_address)| peer_address == address || Some(peer) == node)
                 || (net.inner.unlinked.entries.lock().get(&address.to_string()))
                     .is_some_and(|entry| entry.last_seen > began);
             if !is_cut && !is_emulated && !is_stale {

@@ -44,7 +44,8 @@ impl Watchdog {
         loop {
             let step = self.step_counter.load(Ordering::SeqCst);
             thread::sleep(WATCH_INTERVAL);
-            if step.is_multiple_of(2) {
+            let was_idle = step.is_multiple_of(2);
+            if was_idle {
                 self.park_until_work(step);
             } else if self.try_end_work(step) {
                 // The same work has run for a whole interval, and its thread has now lost the event loop.

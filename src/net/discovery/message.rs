@@ -43,6 +43,10 @@ const CLASS_FLUSH: u16 = 0x8001;
 const FLAG_RESPONSE: u16 = 0x8000;
 /// The flags of an authoritative response. In mDNS, every host is the authority for its own names.
 const FLAGS_AUTHORITATIVE_RESPONSE: u16 = 0x8400;
+/// The two bits that mark a compression pointer. The other 14 are an offset in the packet.
+const POINTER_BITS: u16 = 0xc000;
+/// The records of a response other than its addresses: PTR, SRV and TXT.
+const SERVICE_RECORDS: usize = 3;
 
 /// Identifies a cluster in announcements. It is derived from the secret and the cluster name.
 pub(super) type Tag = [u8; 8];
@@ -71,7 +75,8 @@ pub(super) enum MdnsPacket {
 
 /// Encodes the PTR query for all nodes.
 pub(super) fn encode_query() -> Vec<u8> {
-    let mut packet = encode_header(0, 1, 0, 0);
+    let (flags, questions, answers, additional) = (0, 1, 0, 0);
+    let mut packet = encode_header(flags, questions, answers, additional);
     packet.extend(encode_name(&SERVICE));
     put_u16(&mut packet, TYPE_PTR);
     put_u16(&mut packet, CLASS_IN);
@@ -91,8 +96,10 @@ impl Announcement {
         let host = encode_name(&[&id, local]);
         let addresses = self.addresses.iter().take(ADDRESSES_MAX);
         // Every record is in the answer section, so the same packet answers a question for any of them.
-        let records = u16::try_from(3 + addresses.len()).expect("at most 19 records");
-        let mut packet = encode_header(FLAGS_AUTHORITATIVE_RESPONSE, 0, records, 0);
+        let answers = u16::try_from(SERVICE_RECORDS + addresses.len()).expect("at most 19 records");
+        let (questions, additional) = (0, 0);
+        let mut packet =
+            encode_header(FLAGS_AUTHORITATIVE_RESPONSE, questions, answers, additional);
         put_record(&mut packet, &service_name, TYPE_PTR, CLASS_IN, ttl, &instance);
         // The SRV data is a priority and a weight, which are unused and 0, then the port and the host name.
         let [high, low] = self.port.to_be_bytes();
@@ -100,7 +107,7 @@ impl Announcement {
         put_record(&mut packet, &instance, TYPE_SRV, CLASS_FLUSH, ttl, &srv_data);
         // The SRV record ends with the host name. Later records use a compression pointer to it.
         let host_offset = u16::try_from(packet.len() - host.len()).expect("within a packet");
-        let host = (0xc000 | host_offset).to_be_bytes();
+        let host_pointer = (POINTER_BITS | host_offset).to_be_bytes();
         let txt_entries = [
             b"\x03v=1".to_vec(),
             encode_text(&format!("node={id}")),
@@ -112,7 +119,7 @@ impl Announcement {
                 IpAddr::V4(ip) => (TYPE_A, ip.octets().to_vec()),
                 IpAddr::V6(ip) => (TYPE_AAAA, ip.octets().to_vec()),
             };
-            put_record(&mut packet, &host, kind, CLASS_FLUSH, ttl, &octets);
+            put_record(&mut packet, &host_pointer, kind, CLASS_FLUSH, ttl, &octets);
         }
         packet
     }
@@ -132,7 +139,7 @@ fn put_u16(packet: &mut Vec<u8>, number: u16) {
 }
 
 /// Encodes a label or a TXT entry, with its length prefix. All of ours are shorter than 64 bytes.
-fn text(text: &str) -> Vec<u8> {
+fn encode_text(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len()).expect("short");
     [&[length], text.as_bytes()].concat()
 }
@@ -167,7 +174,7 @@ pub(super) fn parse_packet(packet: &[u8]) -> Option<MdnsPacket> {
 fn read_query(mut reader: Reader<'_>, questions: u16) -> Option<MdnsPacket> {
     let mut nodes = Vec::new();
     for _ in 0..usize::from(questions).min(RECORDS_MAX) {
-        let name = reader.name()?;
+        let name = reader.read_name()?;
         let [kind, _class] = reader.read_u16s()?;
         if matches!(kind, TYPE_PTR | TYPE_ANY) && is_service(&name) {
             return Some(MdnsPacket::Query);
@@ -186,13 +193,13 @@ fn read_query(mut reader: Reader<'_>, questions: u16) -> Option<MdnsPacket> {
 fn read_response(mut reader: Reader<'_>, questions: u16, records: usize) -> Option<MdnsPacket> {
     for _ in 0..usize::from(questions).min(RECORDS_MAX) {
         reader.read_name()?;
-        reader.take(4)?;
+        let [_kind, _class] = reader.read_u16s()?;
     }
     // Each node is paired with the host name in its SRV record, and each address with its record's name.
     let mut nodes: Vec<(Vec<u8>, Announcement)> = Vec::new();
     let mut hosts: Vec<(Vec<u8>, IpAddr)> = Vec::new();
     for _ in 0..records.min(RECORDS_MAX) {
-        let name = reader.name()?;
+        let name = reader.read_name()?;
         let [kind, _class, ttl_high, ttl_low, length] = reader.read_u16s()?;
         let mut data = Reader { packet: reader.packet, offset: reader.offset };
         let bytes = reader.take(usize::from(length))?;

@@ -253,7 +253,8 @@ impl Net {
             std::mem::take(&mut state.channels)
         };
         for channel in channels {
-            self.send_records(&channel, true);
+            let is_goodbye = true;
+            self.send_records(&channel, is_goodbye);
         }
     }
 
@@ -276,8 +277,8 @@ impl Net {
                     }
                 }
             }
-            let due = schedule.due.saturating_duration_since(self.now());
-            self.pause(due.min(INTERFACE_POLL_INTERVAL)).await;
+            let until_query = schedule.next_query_at.saturating_duration_since(self.now());
+            self.pause(until_query.min(INTERFACE_POLL_INTERVAL)).await;
         }
         self.send_goodbye();
         for (_, receiver) in receivers {
@@ -312,10 +313,10 @@ impl Net {
             .collect();
         let mut kept = Vec::new();
         for (channel, receiver) in receivers.drain(..) {
-            if wanted
+            let is_wanted = wanted
                 .iter()
-                .any(|(index, _, family)| (channel.index, channel.family) == (*index, *family))
-            {
+                .any(|(index, _, family)| (channel.index, channel.family) == (*index, *family));
+            if is_wanted {
                 kept.push((channel, receiver));
             } else {
                 log::debug!("{} is gone ({:?})", channel.name, channel.family);
@@ -450,15 +451,16 @@ impl Net {
     fn report_foreign_nodes(&self) {
         let now = self.now();
         let mut state = self.inner.discovery.0.lock();
-        let mut due: Vec<_> = state
+        let mut foreign: Vec<_> = state
             .unreported_foreign
-            .extract_if(|_, (_, last_seen)| *last_seen + BOTH_TAGS_WITHIN <= now)
+            .extract_if(|_, (_, first_seen)| *first_seen + BOTH_TAGS_WITHIN <= now)
             .collect();
-        due.retain(|(node, (_, last_seen))| {
-            state.found.get(node).is_none_or(|found| *found + BOTH_TAGS_WITHIN < *last_seen)
+        // Skip a node that announced one of our tags at about the same time, or later.
+        foreign.retain(|(node, (_, first_seen))| {
+            state.found.get(node).is_none_or(|found_at| *found_at + BOTH_TAGS_WITHIN < *first_seen)
         });
         drop(state);
-        for (node, (address, _)) in due.into_iter().filter(|(node, _)| !self.is_linked(*node)) {
+        for (node, (address, _)) in foreign.into_iter().filter(|(node, _)| !self.is_linked(*node)) {
             self.report_link_failure(
                 log::Level::Info,
                 address,
@@ -514,7 +516,8 @@ impl Net {
             return;
         }
         *channel.last_announced.lock() = Some(self.now());
-        self.send_records(channel, false);
+        let is_goodbye = false;
+        self.send_records(channel, is_goodbye);
     }
 
     fn send_records(&self, channel: &Channel, is_goodbye: bool) {

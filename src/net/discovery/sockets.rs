@@ -62,10 +62,10 @@ pub fn interfaces() -> io::Result<Vec<Interface>> {
     for entry in entries {
         // macOS has the link-local `fe80::1` on its loopback interface. That address leads to no other machine either.
         let is_internal =
-            entry.is_loopback() || entry.is_link_local() && loopbacks.contains(&entry.index);
-        let (Some(index), false, true) = (entry.index, is_internal, entry.is_oper_up()) else {
-            continue;
-        };
+            entry.is_loopback() || (entry.is_link_local() && loopbacks.contains(&entry.index));
+        let is_usable = !is_internal && entry.is_oper_up();
+        let Some(index) = entry.index.filter(|_| is_usable) else { continue };
+        // The system lists one entry per address. After sorting, the entries of an interface are adjacent.
         if let Some(last) = found.last_mut().filter(|last| last.index == index) {
             last.addresses.push(entry.ip());
         } else if found.len() < INTERFACES_MAX {
@@ -123,10 +123,11 @@ impl Interface {
     /// Whether this is a tunnel, a bridge for containers or virtual machines, or a loopback interface with a further
     /// address, as in WSL. `system_entries` is the system's list of all addresses.
     fn is_virtual(&self, system_entries: &[if_addrs::Interface]) -> bool {
-        VIRTUAL_NAME_PREFIXES.split(' ').any(|it| self.name.starts_with(it))
-            || system_entries
-                .iter()
-                .any(|it| it.index == Some(self.index) && (it.is_p2p() || it.is_loopback()))
+        let is_tunnel_or_loopback = |entry: &if_addrs::Interface| {
+            entry.index == Some(self.index) && (entry.is_p2p() || entry.is_loopback())
+        };
+        VIRTUAL_NAME_PREFIXES.split(' ').any(|prefix| self.name.starts_with(prefix))
+            || system_entries.iter().any(is_tunnel_or_loopback)
     }
 
     /// Returns the IP versions for which the interface has an address.
@@ -151,7 +152,7 @@ impl Interface {
 
     fn probe_family(&self, family: IpFamily) -> io::Result<bool> {
         let socket = open(self.index, family)?;
-        let mut query = message::query();
+        let mut query = message::encode_query();
         // A random nonzero query id makes the packet recognizable, since nodes always send id 0.
         query.splice(..2, fastrand::u16(1..).to_be_bytes());
         socket.set_nonblocking(false)?;

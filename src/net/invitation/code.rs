@@ -7,6 +7,10 @@ use std::fmt;
 use std::str::FromStr;
 
 const DIGITS: usize = 12;
+/// The number of codes: all values of the 10 digits before the check digits.
+const CODE_COUNT: u64 = 10_000_000_000;
+/// Dividing a code by this leaves its first 4 digits.
+const PUBLIC_PART_DIVISOR: u64 = 100_000_000;
 
 /// An invitation code.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -14,7 +18,7 @@ pub(crate) struct Code(u64);
 
 impl Code {
     pub(crate) fn generate() -> Result<Self, getrandom::Error> {
-        Ok(Self::with_check_digits(getrandom::u64()? % 10_000_000_000))
+        Ok(Self::with_check_digits(getrandom::u64()? % CODE_COUNT))
     }
 
     /// Creates a code from its first 10 digits. The appended check digits make the whole code equal to 1 modulo 97.
@@ -24,7 +28,7 @@ impl Code {
 
     /// Returns the public part: the first 4 digits.
     pub(super) fn public_part(self) -> [u8; 2] {
-        ((self.0 / 100_000_000) as u16).to_be_bytes()
+        ((self.0 / PUBLIC_PART_DIVISOR) as u16).to_be_bytes()
     }
 }
 
@@ -33,7 +37,7 @@ impl fmt::Display for Code {
         write!(
             f,
             "{:04}-{:04}-{:04}",
-            self.0 / 100_000_000,
+            self.0 / PUBLIC_PART_DIVISOR,
             self.0 / 10_000 % 10_000,
             self.0 % 10_000
         )

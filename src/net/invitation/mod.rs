@@ -139,13 +139,14 @@ impl Invitation {
                 if self.deadline.has_passed() {
                     return InvitationEnd::Expired;
                 }
-                let name = Session::open(&session, Side::Guest, proof);
+                let name = session.decrypt(Side::Guest, proof);
                 let reply = if name.is_some() {
+                    admitted += 1;
                     session.encrypt(Side::Inviter, payload)
                 } else {
+                    wrong_guesses += 1;
                     Vec::new()
                 };
-                *(if name.is_some() { &mut admitted } else { &mut wrong }) += 1;
                 // The attempt counts even if sending fails, because the guest may have read the reply.
                 let _ = timeout(EXCHANGE_TIMEOUT, send(&mut session.stream, &reply)).await;
                 report((
@@ -211,10 +212,8 @@ pub(crate) async fn redeem(
             send(&mut session.stream, &proof).await?;
             receive(&mut session.stream).await
         };
-        match timeout(EXCHANGE_TIMEOUT, exchange)
-            .await
-            .map(|reply| session.decrypt(Side::Inviter, reply))
-        {
+        let reply = timeout(EXCHANGE_TIMEOUT, exchange).await;
+        match reply.map(|reply| session.decrypt(Side::Inviter, reply)) {
             Ok(Some(payload)) => return Ok((session.address, payload)),
             Ok(None) => is_code_wrong = true,
             Err(_) => _ = failures.0.insert(session.address, InviterFailure::Interrupted),
@@ -326,10 +325,12 @@ async fn send(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
 }
 
 async fn receive(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut length = [0; 2];
-    stream.read_exact(&mut length).await?;
-    let length =
-        Some(usize::from(u16::from_be_bytes(length))).filter(|it| *it <= MESSAGE_BYTES_MAX);
-    let mut message = vec![0; length.ok_or(ErrorKind::InvalidData)?];
+    let mut prefix = [0; 2];
+    stream.read_exact(&mut prefix).await?;
+    let length = usize::from(u16::from_be_bytes(prefix));
+    if length > MESSAGE_BYTES_MAX {
+        return Err(ErrorKind::InvalidData.into());
+    }
+    let mut message = vec![0; length];
     stream.read_exact(&mut message).await.map(|()| message)
 }

@@ -77,8 +77,10 @@ fn other_invitations_and_noise_cost_no_guess() {
     assert_eq!(join(guess(1), &[address, other, address]), Err(RedeemError::WrongCode));
     assert_eq!(join(code(), &[other, address]).as_deref(), Ok(PAYLOAD));
     assert_eq!(join(other_code, &[other]).as_deref(), Ok(PAYLOAD));
-    assert_eq!(task::block_on(serving).1, [None, Some("bob".to_owned())]);
-    assert_eq!(task::block_on(other_serving).1.len(), 1);
+    let (_, names) = task::block_on(serving);
+    assert_eq!(names, [None, Some("bob".to_owned())]);
+    let (_, other_names) = task::block_on(other_serving);
+    assert_eq!(other_names.len(), 1);
 }
 
 #[test]
@@ -107,8 +109,6 @@ fn a_recording_shows_no_secret_and_cannot_be_replayed() {
     replay.write_all(&[&recorded[0][..], &recorded[2]].concat()).unwrap();
     replay.read_to_end(&mut Vec::new()).unwrap();
     assert!(join(code(), &[address]).is_ok());
-    assert_eq!(
-        task::block_on(serving).1.iter().map(Option::is_some).collect::<Vec<_>>(),
-        [true, false, true]
-    );
+    let (_, names) = task::block_on(serving);
+    assert_eq!(names.iter().map(Option::is_some).collect::<Vec<_>>(), [true, false, true]);
 }
