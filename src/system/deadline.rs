@@ -26,7 +26,8 @@ impl Deadline {
 
     /// The time since the deadline was set.
     pub(crate) fn elapsed(self) -> Duration {
-        self.began.0.elapsed().max(self.began.1.elapsed().unwrap_or_default())
+        let (monotonic, wall) = self.began;
+        monotonic.elapsed().max(wall.elapsed().unwrap_or_default())
     }
 
     pub(crate) fn left(self) -> Duration {

@@ -66,8 +66,11 @@ pub(crate) struct Usage {
 pub(crate) fn runnable_nanos() -> BTreeMap<u64, [u64; 2]> {
     if !cfg!(target_os = "linux") {
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as u128;
-        let per_core =
-            |it: Usage| (0, [((it.user_time + it.system_time).as_nanos() / cores) as u64, 0]);
+        let per_core = |used: Usage| {
+            let run_nanos = (used.user_time + used.system_time).as_nanos() / cores;
+            let (thread_id, wait_nanos) = (0, 0);
+            (thread_id, [run_nanos as u64, wait_nanos])
+        };
         return usage().map(per_core).into_iter().collect();
     }
     thread_nanos("self")
@@ -101,7 +104,9 @@ pub(crate) fn process_nanos(process: u32) -> Option<u64> {
 pub(crate) fn machine_nanos() -> Option<[u64; 2]> {
     let text = fs::read_to_string("/proc/stat").ok()?;
     let ticks = Vec::from_iter(text.split_whitespace().skip(1).take(8).flat_map(str::parse::<u64>));
-    let [user, nice, system, _, _, _, _, stolen] = ticks[..] else { return None };
+    let [user, nice, system, _idle, _iowait, _irq, _softirq, stolen] = ticks[..] else {
+        return None;
+    };
     Some([user + nice + system + stolen, ticks.iter().sum()].map(|it| it * TICK_NANOS))
 }
 

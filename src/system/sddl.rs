@@ -11,9 +11,10 @@ const OWNER_ALIASES: [&str; 2] = ["OW", "CO"];
 pub(super) fn is_within(list: &str, allowed: &str) -> bool {
     // A file without a list is open to everybody, so it fails the check.
     let is_list = list.starts_with("D:") && !list.contains("NO_ACCESS_CONTROL");
-    is_list
-        && grantees(list)
-            .all(|it| OWNER_ALIASES.contains(&it) || grantees(allowed).any(|own| own == it))
+    let is_allowed = |account: &str| {
+        OWNER_ALIASES.contains(&account) || grantees(allowed).any(|other| other == account)
+    };
+    is_list && grantees(list).all(is_allowed)
 }
 
 /// Returns the accounts to which a list allows anything. An entry is `(type;flags;rights;;;account)`, and the types

@@ -47,8 +47,14 @@ pub(crate) fn send_from(
 /// The pauses between attempts to rename a file that a virus scanner or indexer has open: 1 s in all.
 const RENAME_PAUSES_MS: [u64; 6] = [1, 4, 15, 60, 220, 700];
 
+static EVENTS: Mutex<ConsoleEvents> =
+    Mutex::new(ConsoleEvents { signals: Vec::new(), wakers: Vec::new() });
+
 /// All console events so far, and the wakers of the tasks that wait for one.
-static EVENTS: Mutex<(Vec<Signal>, Vec<Waker>)> = Mutex::new((Vec::new(), Vec::new()));
+struct ConsoleEvents {
+    signals: Vec<Signal>,
+    wakers: Vec<Waker>,
+}
 
 /// A console event, by the name of its Unix counterpart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,7 +82,7 @@ impl Signals {
         if is_listening {
             calls::handle_console_events()?;
         }
-        Ok(Self { is_listening, next: events().0.len() })
+        Ok(Self { is_listening, next: lock_events().signals.len() })
     }
 }
 
@@ -87,18 +93,18 @@ impl Stream for Signals {
         if !self.is_listening {
             return Poll::Pending;
         }
-        let mut events = events();
-        if let Some(signal) = events.0.get(self.next) {
+        let mut events = lock_events();
+        if let Some(signal) = events.signals.get(self.next) {
             self.next += 1;
             return Poll::Ready(Some(Ok(*signal)));
         }
-        events.1.retain(|it| !it.will_wake(context.waker()));
-        events.1.push(context.waker().clone());
+        events.wakers.retain(|waker| !waker.will_wake(context.waker()));
+        events.wakers.push(context.waker().clone());
         Poll::Pending
     }
 }
 
-fn events() -> MutexGuard<'static, (Vec<Signal>, Vec<Waker>)> {
+fn lock_events() -> MutexGuard<'static, ConsoleEvents> {
     EVENTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -110,9 +116,9 @@ fn on_console_event(event: u32) {
         CTRL_LOGOFF_EVENT => return,
         _ => Signal::Term,
     };
-    let mut events = events();
-    events.0.push(signal);
-    let wakers = std::mem::take(&mut events.1);
+    let mut events = lock_events();
+    events.signals.push(signal);
+    let wakers = std::mem::take(&mut events.wakers);
     drop(events);
     wakers.into_iter().for_each(Waker::wake);
     if signal == Signal::Term {
