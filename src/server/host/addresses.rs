@@ -1,11 +1,13 @@
-//! Address exchange: how members that share one peer become a full mesh.
+//! Address exchange: nodes tell each other where the other members are, so that members which share one peer become a
+//! full mesh.
 //!
-//! A node passes on the source address of each link. Behind NAT nobody else can dial that address,
-//! so a node may also advertise one, in a `Members` message that names the sender itself. Receivers
-//! pass on both. All of these are hints: the TLS handshake decides who is at an address.
+//! A node passes on the source address of each of its links. If the peer is behind NAT, nobody else can dial that
+//! address. So a node may also *advertise* addresses of its own (`--advertise`), in a `Members` message that names the
+//! sender itself. Receivers pass on both kinds. Every address is only a hint: the TLS handshake decides who is there.
 //!
-//! An IPv6 link may have an address that clients cannot use: a link-local one, or one of the wrong version for the
-//! Redis listener. So without `--advertise`, a node with such links advertises its other addresses on their interfaces.
+//! An IPv6 link may have an address that Redis clients cannot use: a link-local one, or one of the wrong IP version for
+//! the Redis listener. So without `--advertise`, a node with IPv6 links advertises the other addresses of the network
+//! interfaces that carry those links.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -22,17 +24,19 @@ use crate::protocol::id::NodeId;
 use crate::protocol::message::{MEMBERS_MAX, Member, Message};
 use crate::task;
 
-/// Advertised addresses kept per node; a host name may have several.
+/// The most advertised addresses that are kept per node. A host name may resolve to several.
 const ADVERTISED_MAX: usize = 4;
 
 /// How many members, those with the lowest ids, announce a newcomer. The newcomer dials the others itself, so
 /// announcements only help members that it cannot reach. If all announced, forming a cluster would take n³ messages.
 const ANNOUNCERS: usize = 4;
 
-/// How long a larger cluster lets a newcomer dial first, so that each link takes one handshake and not two.
+/// How long a member of a larger cluster waits before it dials an announced newcomer. The newcomer dials first
+/// meanwhile, so that each link takes one handshake and not two.
 const NEWCOMER_TIME: Duration = Duration::from_secs(1);
 
-/// How often the advertised name is resolved and sent again; a full queue may have dropped it.
+/// How often this node resolves its advertised name and sends the addresses again, since a full queue may have dropped
+/// the last message.
 const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The advertised addresses of this node and its linked peers.
@@ -41,11 +45,13 @@ pub(crate) struct Addresses {
     advertised: Mutex<BTreeMap<NodeId, Vec<SocketAddr>>>,
     /// Whether `--advertise` is set.
     has_advertise_flag: AtomicBool,
+    /// Whether `keep_advertising_interfaces` has been spawned.
     follows_interfaces: AtomicBool,
 }
 
 impl Addresses {
-    /// Sends the members' addresses to a newly linked peer, and its address to the members.
+    /// Sends the members' addresses to the newly linked peer `new`. If this node is one of the `ANNOUNCERS`, it also
+    /// sends that peer's addresses to the members.
     pub(crate) fn introduce(&self, node: &Arc<Host>, net: &Net, new: NodeId) {
         let peers = net.addresses();
         let is_ipv6 = peers
@@ -77,6 +83,7 @@ impl Addresses {
         // The sender's own address is kept as a hint too, for redialling after a lost link.
         let wanted = members.iter().filter(|it| it.node != node.id && !linked.contains(&it.node));
         let hints: Vec<_> = wanted.take(MEMBERS_MAX).map(|it| (it.node, it.address)).collect();
+        // An announcement lists the addresses of a single node.
         let is_announcement = members.windows(2).all(|pair| pair[0].node == pair[1].node);
         if is_announcement && linked.len() > ANNOUNCERS && !hints.is_empty() {
             let node = Arc::downgrade(node);
@@ -111,7 +118,7 @@ impl Addresses {
         linked.into_iter().map(all).collect()
     }
 
-    /// Forgets what a peer advertised; it may return with other settings.
+    /// Forgets what a peer advertised once its link is down, because the peer may return with other settings.
     pub(crate) fn unlinked(&self, peer: NodeId) {
         self.advertised.lock().remove(&peer);
     }
@@ -122,7 +129,7 @@ impl Addresses {
     }
 }
 
-/// Advertises the current addresses of `host` to all peers until the node closes.
+/// Advertises the current addresses of the host name `host` (`--advertise`) to all peers, until the node closes.
 pub(crate) async fn keep_advertising(node: Weak<Host>, host: String, port: u16) {
     let running = || node.upgrade().filter(|node| !node.is_closed());
     let resolve = || Some(running()?.net.get()?.resolve(&host, port));
@@ -140,7 +147,7 @@ pub(crate) async fn keep_advertising(node: Weak<Host>, host: String, port: u16) 
     }
 }
 
-/// Advertises the addresses of the interfaces that carry IPv6 links, until the node closes.
+/// Advertises the addresses of the interfaces that carry IPv6 links, until the node closes or `--advertise` takes over.
 async fn keep_advertising_interfaces(node: Weak<Host>) {
     let is_wanted = |node: &Arc<Host>| {
         !node.is_closed() && !node.addresses.has_advertise_flag.load(Ordering::Relaxed)
@@ -159,6 +166,7 @@ async fn keep_advertising_interfaces(node: Weak<Host>) {
 /// `ADVERTISED_MAX`.
 fn interface_addresses(net: &Net) -> Vec<SocketAddr> {
     let (listen, links) = (net.local_address(), net.dialable_addresses());
+    // A socket that is bound to one routable address cannot be reached at any other.
     if !listen.ip().is_unspecified() && !is_link_local(listen.ip()) {
         return Vec::new();
     }
@@ -181,6 +189,7 @@ fn interface_addresses(net: &Net) -> Vec<SocketAddr> {
     all.into_iter().chain(v6).map(|ip| SocketAddr::new(ip, listen.port())).collect()
 }
 
+/// Records `addresses` as this node's advertised ones, and sends them to all peers.
 fn advertise(node: &Host, addresses: impl Iterator<Item = SocketAddr>) {
     let Some(net) = node.net.get() else { return };
     let addresses: Vec<_> = addresses.take(ADVERTISED_MAX).collect();
@@ -210,7 +219,7 @@ fn send(node: &Host, to: Vec<NodeId>, mut members: Vec<Member>) {
     node.send(&to, Lane::Push, wrap(Message::Members { members }));
 }
 
-/// Whether an address needs a zone, which differs from machine to machine.
+/// Whether an address is IPv6 link-local. Such an address needs a zone, which differs from machine to machine.
 pub(crate) fn is_link_local(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }

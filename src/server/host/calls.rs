@@ -23,12 +23,15 @@ use crate::server::rpc::member::{Command, CommandResult, PeerError, Timed};
 use crate::server::rpc::{Request, Response, Responses, Sampling, Timing, one_way};
 use crate::task;
 
-/// Tags the frames of this channel. The protocol's exchanges have random ids.
+/// The reserved exchange id that marks the frames of calls. The protocol's exchanges have random ids.
 pub(crate) const EXCHANGE: u64 = URGENT_EXCHANGE - 1;
 
 /// Requests beyond this many in progress are dropped, and their callers time out.
 const SERVING_MAX: usize = 64;
 
+/// A frame of `EXCHANGE`. A response repeats its request's `id` and `sent`, the time of sending on the caller's clock.
+/// `callee` is when the request arrived and when the response left, on the callee's clock. `Sampling` is a one-way
+/// message of `replica::convergence`.
 #[derive(Serialize, Deserialize)]
 enum Frame {
     Request { id: u64, sent: Duration, request: Request },
@@ -36,6 +39,7 @@ enum Frame {
     Sampling(ShardId, Sampling),
 }
 
+/// Passes a response to the call that waits for it.
 type Waiter = Sender<(Response, Timing)>;
 
 /// Answers a request; `None` once the node is gone.
@@ -44,13 +48,15 @@ type Server = Box<dyn Fn(Request) -> Option<Boxed<Response>> + Send + Sync>;
 /// A node's calls in progress, in both directions.
 #[derive(Default)]
 pub(super) struct Calls {
+    /// This node's calls that have no response yet, by callee and call id.
     waiting: Mutex<HashMap<(NodeId, u64), Waiter>>,
+    /// How many requests of peers are being served.
     serving: AtomicUsize,
     server: OnceLock<Server>,
 }
 
 impl Host {
-    /// Begins to serve requests. Earlier ones are dropped.
+    /// Starts serving peers' requests with `server`. Requests that arrive before this call are dropped.
     pub(crate) fn serve_with(&self, server: Server) {
         self.calls.server.get_or_init(|| server);
     }
@@ -81,7 +87,7 @@ impl Host {
         self.timed_command(peer, shard, command).await.result
     }
 
-    /// Like `command`, and also estimates when the member ran it.
+    /// Like `command`, and also estimates the interval, on this node's clock, in which the member ran the command.
     pub(crate) async fn timed_command(
         self: &Arc<Self>,
         peer: NodeId,
@@ -101,7 +107,8 @@ impl Host {
         Timed { result, served: self.epoch + caller.0 + transit..self.epoch + caller.1 - transit }
     }
 
-    /// Returns the round trip of the link to `peer`, if there is one; zero for this node.
+    /// Returns the round trip of the link to `peer`, if there is one; zero for this node. It is the measured time, but
+    /// at least the delay that an injected link fault adds.
     pub(crate) fn round_trip(&self, peer: NodeId) -> Option<Duration> {
         if peer == self.id {
             return Some(Duration::ZERO);
@@ -134,8 +141,8 @@ impl Host {
         response
     }
 
-    /// Handles a frame of [`EXCHANGE`] without blocking the link's thread. Returns a sampling message, which the caller
-    /// passes to its replica.
+    /// Handles a frame of `EXCHANGE` without blocking the link's thread. If the frame is a message of convergence
+    /// sampling, returns it with its shard, and the caller passes it to that shard's replica.
     pub(crate) fn receive_rpc(
         self: &Arc<Self>,
         peer: NodeId,
@@ -156,7 +163,7 @@ impl Host {
             }
             Ok(Frame::Response { id, sent, callee, response }) => {
                 let waiter = calls.waiting.lock().remove(&(peer, id))?;
-                // The caller may have just timed out.
+                // The caller may have just timed out, so a failed send is ignored.
                 let _ = waiter.try_send((response, Timing { caller: (sent, arrived), callee }));
             }
             Ok(Frame::Sampling(shard, message)) => return Some((shard, message)),

@@ -1,12 +1,13 @@
-//! Per-watch queues of the changes in this node's replicas.
+//! Queues the key changes in this node's replicas for watches (`server::watch`), one queue per watch.
 //!
 //! Replicas fill the queues under their shard's lock, so they never wait for a reader. A full queue drops changes and
-//! reports [`Event::Lost`]. A *mirror* is a watch that follows current values rather than single changes. Its queue
-//! holds only keys, each once, so a busy key cannot fill it.
+//! reports `Event::Lost`. A *mirror* is a watch that follows current values rather than single changes. Its queue holds
+//! only keys, each once, so a busy key cannot fill it.
 //!
-//! A mirror re-reads a whole collection after any change to it. So after a large one it pauses in proportion to the
-//! time that the read took. During the pause its large keys wait, while small ones pass. The mirrors of a node share
-//! one time budget.
+//! A mirror re-reads a whole collection after any change to it, which keeps the shard locked. To bound that cost, the
+//! mirror *pauses* after it has read a large key, in proportion to the time that the read took. During the pause its
+//! large keys are *deferred*, while small ones pass. The pause also grows with the number of paused mirrors, so all
+//! mirrors of a node together take no more time than one.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -26,12 +27,12 @@ use crate::protocol::store::Reader;
 use crate::protocol::time::WallTime;
 use crate::server::rpc::watch::{Detail, Event, KeyChange, PIECE_BYTES, Query};
 
-/// The memory limit of one queue: about 100,000 small changes. Many queues get equal shares of `SHARED_BYTES_MAX`
-/// instead.
+/// The memory limit of one queue: about 100,000 small changes.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
+/// The memory limit of all queues together. If there are many, each gets an equal share of it.
 const SHARED_BYTES_MAX: usize = 128 << 20;
 
-/// The length of a queue with [`Detail::Keys`], which `Change::Lagged` documents.
+/// The most events in a queue with `Detail::Keys`. The public `Change::Lagged` documents this number.
 const KEYS_MAX: usize = 1_024;
 
 /// Longer values are left out of a change, because they are copied under the shard's lock.
@@ -40,12 +41,13 @@ const VALUE_BYTES_MAX: usize = 4096;
 /// The memory overhead of a key in a mirror's queue.
 const KEY_OVERHEAD_BYTES: usize = 4 * size_of::<Key>();
 
-/// Re-reads of large keys take at most 1 / `PAUSE_FACTOR` of a shard's time. Encoding, sending and printing a value
-/// cost several times more.
+/// A pause lasts this many times as long as the read that caused it, so re-reads of large keys take at most 1 /
+/// `PAUSE_FACTOR` of a shard's time. The factor is high because encoding, sending and printing a value cost several
+/// times more than reading it.
 const PAUSE_FACTOR: u32 = 64;
 
-/// A mirror keeps reading until its accumulated pause exceeds this, so that a moderately large key needs no timer or
-/// poll.
+/// A pause takes effect only once more than this much of it has accumulated. So a moderately large key is read at once,
+/// and need not wait for a timer or the next poll.
 const PAUSE_CREDIT: Duration = Duration::from_millis(100);
 
 /// The queues of a node. Their locks are taken after a shard's, never before.
@@ -57,9 +59,11 @@ pub(crate) struct ChangeQueue {
     pub(crate) query: Query,
     pub(crate) shards: Vec<ShardId>,
     unread: Mutex<Unread>,
+    /// A channel of capacity 1 that wakes the reader.
     wakeups: (Sender<()>, Receiver<()>),
 }
 
+/// The contents of a queue. A mirror uses the three sets of keys, and any other watch uses `events`.
 #[derive(Default)]
 struct Unread {
     events: VecDeque<Event>,
@@ -70,10 +74,12 @@ struct Unread {
     /// The union of `keys` and `deferred`.
     queued: HashSet<Key>,
     paused_until: Option<Instant>,
+    /// The estimated memory of the queued events and keys.
     bytes: usize,
     /// Whether changes after the queued ones were dropped.
     has_loss: bool,
-    /// The latest time by which the queued keys may have expired.
+    /// The shard's wall clock when it queued the keys: the latest time by which it may have reported one of them as
+    /// expired.
     expired_until: WallTime,
 }
 
@@ -93,11 +99,13 @@ impl ChangeQueues {
         self.0.write().retain(|it| !Arc::ptr_eq(it, queue));
     }
 
+    /// Whether the query of any watch satisfies `wanted`.
     pub(crate) fn any(&self, wanted: impl Fn(&Query) -> bool) -> bool {
         self.0.read().iter().any(|queue| wanted(&queue.query))
     }
 
-    /// Queues a shard's latest changes for each watch that wants them.
+    /// Queues a shard's latest changes for each watch that wants them. A mirror also gets the keys that cells were
+    /// merged into without a change event (`touched`).
     #[inline]
     pub(crate) fn record(&self, shard: &mut Shard, changes: &Changes) {
         let touched = shard.take_touched();
@@ -125,7 +133,7 @@ impl ChangeQueues {
         }
     }
 
-    /// Pauses a mirror's large keys after one has taken `cost` to read.
+    /// Extends a mirror's pause, after it has taken `cost` to read a large key.
     pub(crate) fn pause(&self, queue: &ChangeQueue, cost: Duration, now: Instant) {
         let is_paused = |it: &Unread| it.paused_until > Some(now) || !it.deferred.is_empty();
         let others = (self.0.read().iter())
@@ -136,7 +144,8 @@ impl ChangeQueues {
         *paused_until = Some(paused_until.map_or(now, |until| until.max(now)) + pause);
     }
 
-    /// Reports a gap to a shard's watches: its replica has changed, or was deleted, without events.
+    /// Tells a shard's watches that they have lost changes, because the shard's replica has changed or was deleted
+    /// without events.
     pub(crate) fn report_gap(&self, shard: ShardId) {
         for queue in self.0.read().iter().filter(|it| it.shards.contains(&shard)) {
             queue.unread.lock().has_loss = true;
@@ -157,7 +166,8 @@ impl ChangeQueue {
         let _ = self.wakeups.1.recv().await;
     }
 
-    /// Takes the oldest events, up to a few times `PIECE_BYTES`.
+    /// Takes the oldest events, up to a few times `PIECE_BYTES`. If changes were dropped, `Event::Lost` follows the
+    /// last queued event, and the queue starts afresh.
     pub(crate) fn take_events(&self) -> Vec<Event> {
         let (mut unread, mut events) = (self.unread.lock(), Vec::new());
         let left = unread.bytes.saturating_sub(4 * PIECE_BYTES);
@@ -174,8 +184,11 @@ impl ChangeQueue {
         events
     }
 
-    /// Takes a mirror's oldest changed key, with the time at which to read it. A shard's clock can be a little
-    /// ahead of the system's, and would not report an expiry a second time.
+    /// Takes a mirror's oldest changed key, with the wall time at which to read it. Deferred keys come first once the
+    /// pause is over.
+    ///
+    /// The time is at least `expired_until`, because a shard's clock can be a little ahead of the system's. By the
+    /// system's clock an expired key could still look alive, and the shard would not report its expiry a second time.
     pub(crate) fn take_key(&self, now: Instant) -> Option<(Key, WallTime)> {
         let mut unread = self.unread.lock();
         let deferred = unread.pause_left(now).is_zero().then(|| unread.deferred.pop_front());
@@ -196,7 +209,7 @@ impl ChangeQueue {
         is_paused
     }
 
-    /// Returns the time until a deferred key can be taken.
+    /// Returns the time until a deferred key can be taken, or `None` if no key is deferred.
     pub(crate) fn next_deferred(&self, now: Instant) -> Option<Duration> {
         let unread = self.unread.lock();
         (!unread.deferred.is_empty()).then(|| unread.pause_left(now))
@@ -209,11 +222,13 @@ impl ChangeQueue {
 }
 
 impl Unread {
+    /// Returns how long large keys must still wait. The last `PAUSE_CREDIT` of a pause does not count.
     fn pause_left(&self, now: Instant) -> Duration {
         self.paused_until
             .map_or(Duration::ZERO, |it| it.saturating_duration_since(now + PAUSE_CREDIT))
     }
 
+    /// Queues a mirror's changed keys, each once. `now` is the shard's wall clock.
     fn add_keys<'a>(
         &mut self,
         keys: impl Iterator<Item = &'a Key>,
@@ -234,6 +249,7 @@ impl Unread {
         }
     }
 
+    /// Queues an event for each change that `query` covers, until the queue is full.
     fn add_changes(&mut self, query: &Query, reader: &Reader, changes: &Changes, bytes_max: usize) {
         // The store shows the state after all of these changes, so only a key's last write has its value.
         let (mut written_later, has_values) = (HashSet::new(), query.detail == Detail::Changes);
@@ -271,6 +287,7 @@ mod tests {
     fn reads(mirrors: usize, cost: Duration) -> Vec<[u32; 2]> {
         let (all, began) = (ChangeQueues::default(), Instant::now());
         let add = || all.add(Query::new(b"", Detail::Mirror), Vec::new());
+        // An idle mirror must not take a share of the time.
         let (_idle, mut queues) = (add(), Vec::from_iter((0..mirrors).map(|_| (add(), [0; 2]))));
         let keys = [&b"large"[..], b"small"].map(Key::from);
         for now in (0..4_000).map(|step| began + step * Duration::from_millis(50)) {
@@ -299,6 +316,7 @@ mod tests {
                 assert_eq!(small, 4_000);
             }
         }
+        // A cheap large key stays within `PAUSE_CREDIT`, and is never deferred.
         assert_eq!(reads(1, cost / 100), [[4_000; 2]]);
     }
 }

@@ -1,4 +1,5 @@
-//! A node's records of conflicts in all of its shards. `admin::conflicts` saves, reports and serves them.
+//! Collects a node's conflict records from all of its shards. A *record* describes a write that lost to a concurrent
+//! one. `admin::conflicts` saves, reports and serves the records.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +12,21 @@ use crate::protocol::store::LossReport;
 use crate::protocol::time::WallTime;
 use crate::server::rpc::member::Version;
 
-/// The most bytes of pending records.
+/// The most bytes of pending records. Further records are kept at once, without a recheck.
 const PENDING_BYTES_MAX: usize = 1 << 20;
 
 /// A node's conflict records. Their lock is taken after a shard's, never before.
 #[derive(Default)]
 pub(crate) struct Conflicts {
     pub(crate) records: ConflictRecords,
-    /// The writers of the newest records. They are looked up at once, because a replica that is leaving may be deleted
-    /// right after it has seen its writes lose.
+    /// The member names of the newest records' writers, by origin. A name is looked up as soon as its record is made,
+    /// because a replica that is leaving may be deleted, with its roster, right after it has seen its writes lose.
     writers: BTreeMap<Origin, Option<String>>,
-    /// Pending records: values that a delete has just replaced or another type has just hidden, each with whether this
-    /// node logs it.
+    /// The records that are not confirmed yet, each with whether this node must log it. They are about values that a
+    /// delete has just replaced, or that a value of another type has just hidden.
     ///
-    /// They are rechecked later, because the value may return. The delete's writer may be writing the same value again,
-    /// as a set-up script does, and the rest of a delta may make the hidden type visible again.
+    /// `confirm_pending` rechecks them later, because such a value may return. The delete's writer may be writing the
+    /// same value again, as a set-up script does, and the rest of a delta may make the hidden type visible again.
     pending: Vec<(Record, bool)>,
     pending_bytes: usize,
     /// Whether the records differ from their file.
@@ -35,7 +36,8 @@ pub(crate) struct Conflicts {
 }
 
 impl Conflicts {
-    /// Rechecks the pending records made up to `until`, and keeps those whose value is still missing.
+    /// Rechecks the pending records made up to `until`, and keeps those whose value is still missing. `limit` is the
+    /// node's memory limit.
     pub(crate) fn confirm_pending(
         &mut self,
         until: WallTime,
@@ -73,7 +75,7 @@ impl Conflicts {
 }
 
 impl Host {
-    /// Records the writes that have just lost a conflict at a replica.
+    /// Records the writes that have just lost a conflict at a replica. A record stays pending if its value may return.
     pub(crate) fn record_losses(
         &self,
         shard: &Shard,

@@ -27,6 +27,7 @@ pub struct MessageCount {
 /// Counts sent messages and their bytes by kind, and dropped messages.
 #[derive(Debug, Default)]
 pub(crate) struct Sent {
+    /// The messages and the bytes of each kind in `KINDS`.
     kinds: [(AtomicU64, AtomicU64); KINDS.len()],
     dropped: AtomicU64,
 }
@@ -57,7 +58,7 @@ impl Sent {
     }
 }
 
-/// The least time between two warnings about dropped frames, so that a bad peer cannot flood the log.
+/// The least time between two warnings about undecodable frames, so that a bad peer cannot flood the log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Counts frames that could not be decoded.
@@ -75,6 +76,7 @@ impl Damaged {
         let next = self.warns_at.load(Ordering::Relaxed);
         let after = (now + WARNING_INTERVAL).as_nanos();
         let order = Ordering::Relaxed;
+        // If several threads get here at once, only the one that moves `warns_at` warns.
         let is_time = now.as_nanos() >= next
             && self.warns_at.compare_exchange(next, after, order, order).is_ok();
         is_time.then_some(count)

@@ -28,7 +28,7 @@ use crate::protocol::time::Time;
 /// The close reason sent to a peer that is declared down.
 const DOES_NOT_ANSWER: &str = "does not answer";
 
-/// How often an offline node checks whether its detector should run again.
+/// How often a node that fault injection has taken offline checks whether its detector should run again.
 const OFFLINE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The failure detector of one node.
@@ -62,8 +62,8 @@ pub struct Liveness {
 impl Detector {
     /// Creates the detector of node `me`, whose clock shows `now`.
     pub(crate) fn new(me: NodeId, now: Time) -> Result<Self, getrandom::Error> {
-        // The wall clock numbers this run. If it was set back, peers report the later run that they know, so no harm is
-        // done.
+        // The renewal number tells this run of the node from earlier ones, and must rise, so it is the wall clock. If
+        // the clock was set back, peers report the higher number that they know, and the detector then renews above it.
         let renewal = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let renewal = renewal.map_or(1, |since| since.as_millis().try_into().unwrap_or(1));
         let membership = Membership::new(me, renewal, getrandom::u64()?, now);
@@ -86,6 +86,7 @@ impl Detector {
         inner.names.insert(peer, name.to_owned());
         self.handle(&mut inner, net, now, MembershipInput::Linked(peer));
         let DetectorState { membership, names, .. } = &mut *inner;
+        // Forget the names of the peers that the detector no longer tracks.
         if names.len() > membership.peers().count() {
             names.retain(|node, _| membership.peers().any(|(known, ..)| known == *node));
         }
@@ -101,7 +102,7 @@ impl Detector {
         self.handle(&mut self.inner.lock(), net, now, MembershipInput::Datagram { from, bytes });
     }
 
-    /// Runs the timers that are due.
+    /// Passes the detector each link's latest traffic and round trip, and runs the timers that are due.
     fn wake(&self, host: &Host, net: &Net) {
         let (now, epoch) = (host.now(), host.epoch);
         if net.is_offline() {
@@ -182,6 +183,8 @@ pub(crate) async fn run_timers(host: Weak<Host>) {
             continue;
         }
         detector.wakeup.arm(wake_at);
+        // Sleep only if the deadline is unchanged. A thread that changed it just now may not have interrupted this
+        // task.
         if detector.wake_at.load(Ordering::SeqCst) == wake_at {
             let timer = host.instant(wake_at).map(Alarm::new);
             drop(host);

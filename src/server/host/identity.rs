@@ -1,7 +1,9 @@
-//! The node identity in a data directory.
+//! Reads and writes the identity in a data directory: the key from which the node's id is derived.
 //!
-//! It is written before the journal, so a journal without it means a partial copy. Such a directory is refused, because
-//! the old id would remain as a dead member and voter. With `--salvage` it becomes a new member.
+//! The identity is written before the journal, so a journal without an identity means that the directory was copied in
+//! part. Such a directory is refused, because the node would need a new id, and its old id would remain as a dead
+//! member and voter. With `--salvage` the node accepts that, and continues as a new member with a *substitute*
+//! identity.
 
 use std::path::Path;
 
@@ -14,7 +16,7 @@ use crate::storage::{self, Directory, Examined, StorageError};
 /// The small file with the key that gives a node its id.
 pub(crate) const IDENTITY_BLOB: &str = "identity";
 
-/// A node's identity.
+/// The identity that a node starts with.
 #[derive(Debug)]
 pub(crate) struct Identified {
     pub(crate) identity: NodeIdentity,
@@ -22,7 +24,8 @@ pub(crate) struct Identified {
     pub(crate) is_substitute: bool,
 }
 
-/// Reads a directory's identity. A new or salvaged directory gets `fresh`.
+/// Reads a directory's identity. A new directory gets `fresh`, which is written at once. A salvaged one gets `fresh` as
+/// a substitute, which `UnsavedIdentity` writes later.
 ///
 /// # Errors
 /// If the identity is missing or damaged, and `salvage` is off. Nothing is changed then.
@@ -62,7 +65,8 @@ pub(crate) fn identify(
     }
 }
 
-/// A replacement identity that is not yet stored.
+/// A substitute identity that is not stored yet, if there is one. Until it is stored, a crash leaves a directory that
+/// still needs `--salvage`.
 #[derive(Debug)]
 pub(crate) struct UnsavedIdentity(Mutex<Option<(Directory, NodeIdentity)>>);
 
@@ -71,7 +75,7 @@ impl UnsavedIdentity {
         Self(Mutex::new(is_substitute.then(|| (directory.clone(), identity.clone()))))
     }
 
-    /// Saves the replacement identity. Call this once a snapshot has recorded the replacement.
+    /// Saves the substitute identity. Call this once a snapshot has recorded that the node's data is damaged.
     pub(crate) fn save(&self) {
         let mut unsaved = self.0.lock();
         let Some((directory, identity)) = &*unsaved else { return };
@@ -94,12 +98,14 @@ fn parse(seed: Vec<u8>, directory: &Path) -> Result<NodeIdentity, StartError> {
     Ok(NodeIdentity::from_seed(seed)?)
 }
 
-/// Checks a data directory as a start would, except for its records. It changes nothing, so the node may be running.
+/// Checks a data directory as a start would, but does not read the journal's records. It changes nothing, so the node
+/// may be running.
 ///
 /// # Errors
 /// The error that a start would fail with.
 pub fn examine(path: &Path) -> Result<Examined, StartError> {
     let examined = storage::examine(path)?;
+    // Only a directory that a node has initialized can have an identity.
     if examined == Examined::Begun {
         match storage::read_blob(path, IDENTITY_BLOB)? {
             Some(seed) => {
@@ -148,6 +154,7 @@ mod tests {
         let mark = fs::read(whole.join("journal.blob")).unwrap();
         drop(directory);
         begin(&whole, &fresh).unwrap();
+        // The files in the order in which a first start creates them.
         let steps = ["journal.blob", "format", "identity.blob", "segment-000000000001"];
         let start_with_files = |names: &[&str]| {
             let _ = fs::remove_dir_all(&part);

@@ -1,9 +1,9 @@
-//! Tracks the large writes that are in flight to a peer outside a transfer: writes of many small cells, and all large
-//! writes below wire level 25.
+//! Keeps gossip from sending a large write again while it is still in flight to the same peer. This concerns the large
+//! writes that do not travel as a transfer: writes of many small cells, and all large writes below wire level 25.
 //!
-//! On a slow link such a write takes many gossip rounds to arrive, and each round finds it missing. So a delta is
-//! dropped if its first chunk repeats a write in flight. That is safe, as any message of a round may be lost. The
-//! delta's other writes come in a later round.
+//! On a slow link such a write takes many gossip rounds to arrive, and each of those rounds finds it missing and would
+//! resend it. So a delta is dropped if its first chunk repeats a write in flight. That is safe, as any message of a
+//! round may be lost. The delta's other writes come in a later round.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -16,6 +16,7 @@ use crate::protocol::message::{Envelope, Message};
 use crate::protocol::stamp::Dot;
 use crate::protocol::wire::boundary::PUSH_BYTES_MAX;
 
+/// The frames of large writes, by receiver, shard and dot. A write is in flight as long as its `Weak` is alive.
 #[derive(Default)]
 pub(crate) struct InFlight(Mutex<HashMap<(NodeId, ShardId, Dot), Weak<Bytes>>>);
 

@@ -1,4 +1,5 @@
-//! This node's subscribers to pub/sub messages and to key changes.
+//! This node's subscribers to pub/sub messages and to key changes. A *listener* here is a pair of callbacks, not a
+//! socket.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +22,7 @@ pub struct Listener {
 pub(crate) struct Listeners(RwLock<Vec<Weak<Listener>>>);
 
 impl Listeners {
-    /// Adds a listener, for as long as the result is kept.
+    /// Adds a listener, which stays registered until the returned handle is dropped.
     pub(crate) fn add(
         &self,
         published: Box<dyn Fn(Vec<Published>) + Send + Sync>,
@@ -39,7 +40,7 @@ impl Listeners {
         self.all().iter().any(|it| it.wants_changes.load(Ordering::Acquire))
     }
 
-    /// Delivers messages to all but `except`.
+    /// Delivers published messages to all listeners but `except`.
     pub(crate) fn deliver(&self, messages: &[Published], except: Option<&Arc<Listener>>) {
         for listener in self.all() {
             if except.is_none_or(|except| !Arc::ptr_eq(except, &listener)) {
@@ -48,7 +49,7 @@ impl Listeners {
         }
     }
 
-    /// Reports keys that have changed here.
+    /// Reports keys that have changed at this node to the listeners that want changes.
     pub(crate) fn report(&self, changes: &Changes) {
         if changes.is_empty() {
             return;

@@ -1,6 +1,7 @@
 //! A node's memory budget: its limit, its eviction policy and its replicas' usage.
 //!
-//! A replica reads the others' usage when it is locked, and publishes its own with each output.
+//! Eviction aims at a *target* somewhat below the limit (`protocol::lifecycle::budget`). A replica reads the budget
+//! whenever it is locked, and publishes its own usage with each output.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
@@ -23,6 +24,7 @@ impl Memory {
         *self.budget.lock()
     }
 
+    /// Applies `change` to the budget, and refreshes the cached flags.
     pub(crate) fn change(&self, change: impl FnOnce(&mut Budget)) {
         let mut budget = self.budget.lock();
         change(&mut budget);
@@ -39,7 +41,7 @@ impl Memory {
         self.is_limited().then(|| self.budget().limit)?
     }
 
-    /// Whether memory use is above the eviction target.
+    /// Whether memory use is above the target, and some keys can be evicted.
     #[inline]
     pub(crate) fn is_due(&self) -> bool {
         self.is_due.load(Relaxed)

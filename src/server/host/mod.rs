@@ -52,6 +52,7 @@ use crate::protocol::wire::level::Levels;
 
 /// Observes a node's data replicas for an attached comparison (`compare --attach`). Called with the shard locked.
 pub(crate) trait Recording: Send + Sync {
+    /// Receives each event of a shard.
     fn event(&self, now: Time, event: &Event);
 
     /// Receives a shard's version vector after each input.
@@ -68,12 +69,13 @@ pub(crate) struct Host {
     pub(crate) overlay: Overlay,
     /// The wire levels that this node speaks.
     pub(crate) levels: Levels,
-    /// The instant that the clock counts from.
+    /// The instant that the node's clock counts from. It is unrelated to the epochs of mode switches.
     pub(crate) epoch: Instant,
-    /// Set once the socket is bound. Earlier messages are dropped; gossip rounds repair that.
+    /// The links. Set once the socket is bound. Messages sent before that are dropped; gossip rounds repair that.
     pub(crate) net: OnceLock<Net>,
     pub(crate) detector: Detector,
     pub(crate) addresses: Addresses,
+    /// The tasks that await their outcomes.
     pub(crate) pending: Pending,
     pub(crate) listeners: Listeners,
     pub(crate) change_queues: ChangeQueues,
@@ -81,11 +83,13 @@ pub(crate) struct Host {
     pub(crate) memory: Memory,
     pub(crate) stopping: Stopping,
     pub(crate) sent: Sent,
+    /// The large writes that are on their way to peers.
     pub(crate) in_flight: in_flight::InFlight,
     pub(crate) transfers: Transfers,
     calls: Calls,
     /// Receives the events while an attached comparison measures.
     recorder: Mutex<Option<Arc<dyn Recording>>>,
+    /// Whether `recorder` is set, so that the hot path needs no lock.
     is_recording: AtomicBool,
     damaged: Damaged,
     offload: Offload,
@@ -164,7 +168,8 @@ impl Host {
         self.epoch.checked_add(Duration::from_nanos(nanos)).filter(|_| nanos != NEVER)
     }
 
-    /// Whether the node is not closed, leaving, or stopping because another node has its identity.
+    /// Whether the node serves clients: it is not closed, not leaving, and not stopping because another node has its
+    /// identity.
     #[inline]
     pub(crate) fn is_serving(&self) -> bool {
         !self.stopping.has_begun() && !self.is_closed()
@@ -192,7 +197,7 @@ impl Host {
         self.is_recording.load(Ordering::Relaxed)
     }
 
-    /// Hands a replica's version vector to a comparison.
+    /// Passes a replica's version vector to the attached comparison, if there is one.
     #[inline]
     pub(crate) fn observe_vector(&self, now: Time, shard: ShardId, vector: &VersionVector) {
         if self.is_recording() {
@@ -200,12 +205,14 @@ impl Host {
         }
     }
 
-    /// Hands a replica's event to a comparison and to the observer.
+    /// Passes a replica's event to the attached comparison and to the configured observer. The observer does not see
+    /// conflicts on a comparison's probe keys.
     pub(crate) fn observe(&self, now: Time, event: &Event) {
         if self.is_recording() {
             self.recorder.lock().iter().for_each(|recorder| recorder.event(now, event));
         }
-        // Without `trace`, these are emitted for an attached comparison only.
+        // Unless `trace` is configured, shards emit these events only for an attached comparison, so the observer does
+        // not get them.
         let is_trace = matches!(event, Event::Visible { .. } | Event::RoundOpened { .. });
         if let Some(observer) = &self.config.observer
             && (self.config.trace || !is_trace)
@@ -222,6 +229,7 @@ impl Host {
         }
     }
 
+    /// Returns how many frames `drop_frame` has counted.
     pub(crate) fn frames_damaged(&self) -> u64 {
         self.damaged.frames()
     }
@@ -238,7 +246,7 @@ pub(crate) fn wall() -> WallTime {
     WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Returns the current time and a random seed, for a task.
+/// Returns the current time and a random seed (`dice`), for a task.
 pub(crate) fn moment() -> Moment {
     Moment { wall: wall(), dice: fastrand::u64(..) }
 }

@@ -1,11 +1,12 @@
 //! Offloads the encoding and decoding of large messages to background threads.
 //!
-//! Each copy of a 60 MiB value takes about 30 ms. On the client or network thread, that would delay everything else,
-//! including heartbeats. Invariants:
+//! Copying a 60 MiB value takes about 30 ms. On the client or network thread, that would delay everything else,
+//! including heartbeats. An *exchange* is the sequence of messages of one round with one peer, which has a QUIC stream
+//! of its own. Invariants:
 //! - A large message travels on the stream of its exchange. Later messages of that exchange are sent after it, because
 //!   the last one closes the stream.
-//! - Offloaded work is bounded. Beyond [`OFFLOADED_BYTES_MAX`] the caller does the work inline, which applies backpressure
-//!   to the sending peer.
+//! - Offloaded work is bounded. Beyond `OFFLOADED_BYTES_MAX` the caller does the work inline, which applies
+//!   backpressure to the sending peer.
 
 use std::collections::{HashMap, VecDeque};
 use std::marker;
@@ -29,6 +30,7 @@ const OFFLOADED_BYTES_MAX: usize = 256 << 20;
 /// The offloaded work in progress.
 #[derive(Default)]
 pub(super) struct Offload {
+    /// The size of all messages that are being encoded or decoded.
     bytes: AtomicUsize,
     /// For each exchange whose large message is being encoded, the messages queued behind it.
     queues: Mutex<HashMap<ExchangeKey, VecDeque<Send>>>,
@@ -38,7 +40,9 @@ pub(super) struct Offload {
 type ExchangeKey = (NodeId, RoundId);
 
 impl Host {
-    /// Sends a message, from a background thread if it is large or must follow a large one. Calls must not overlap.
+    /// Sends a message, from a background thread if it is large or must follow a large one.
+    ///
+    /// Calls for the same exchange must not overlap. The only caller, `Replica::send_paced`, ensures that with a lock.
     pub(in crate::server) fn send_or_offload(self: &Arc<Self>, send: Send) {
         let (Lane::Exchange { round, .. }, [peer]) = (send.lane, &send.to[..]) else {
             return self.send_one(send);

@@ -1,6 +1,8 @@
-//! Delivers deferred outcomes by token.
+//! Delivers the outcomes that a shard returns later, under a token, to whoever submitted the task.
 //!
-//! A future waits at its own [`Mailbox`]. A listener with many clients uses [`Answers`]: one callback for all.
+//! There are two kinds of receivers. A future waits at a `Mailbox` of its own. A Redis listener, which has many
+//! clients, registers one callback for all of them (a *handler*), and gets an `Answers` that issues its tokens. A
+//! token's high bits say which receiver it belongs to.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +19,8 @@ use crate::lock::Mutex;
 use crate::net::Cork;
 use crate::protocol::wire::outcome::{Outcome, Token};
 
-/// The low bits of a token count within one [`Answers`]; the high bits identify it.
+/// A token's bits from here up are 0 for a mailbox, and otherwise the handler's index plus 1. The lower bits are a
+/// counter.
 const HANDLER_SHIFT: u32 = 48;
 
 /// The tasks of a node that have no outcome yet.
@@ -27,7 +30,7 @@ pub(crate) struct Pending {
     handlers: RwLock<Vec<HandlerSlot>>,
 }
 
-/// A slot for one [`Answers`], and how many tokens it has issued.
+/// One place in the list of handlers. It outlives its `Answers`, and keeps counting the issued tokens for the next one.
 #[derive(Debug)]
 struct HandlerSlot {
     answers: Weak<Answers>,
@@ -36,7 +39,9 @@ struct HandlerSlot {
 
 /// Issues tokens for requests that the shard answers later, and passes those answers to a callback.
 pub struct Answers {
+    /// The lowest token of this handler.
     first: u64,
+    /// The offset of the next token from `first`.
     next: Arc<AtomicU64>,
     on_outcome: Box<dyn Fn(Token, Outcome) + Send + Sync>,
     waker: Waker,
@@ -84,6 +89,7 @@ impl Pending {
         let handler = self.handlers.read().get(index as usize).and_then(|it| it.answers.upgrade());
         if let Some(handler) = handler {
             (handler.on_outcome)(token, outcome);
+            // If this thread is in the middle of sending, it wakes the handler only afterwards, once for all outcomes.
             Cork::defer_wake(&handler.waker);
         }
     }

@@ -1,4 +1,9 @@
-//! Encodes messages and queues them on the links. Nothing here waits.
+//! Encodes messages and queues them on the links, without waiting for the network.
+//!
+//! The protocol names the stream for a message with a `Lane`, which `net_lane_of` maps to the transport's `NetLane`.
+//! From wire level 25, a message with large values travels as a *transfer* (`protocol::transfer`): the sender sends
+//! only an *offer* with the message's *outline*, which names the large parts, and the receiver fetches the parts that
+//! it lacks. A *routed* message is one about placement or routing in a partitioned cluster.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -16,7 +21,7 @@ use crate::protocol::shard::cutting::cut;
 use crate::protocol::stamp::Epoch;
 use crate::protocol::transfer::{LinkProperties, MessageSplitter, Packet};
 
-/// Longer messages are not copied out of the buffer that they were encoded in.
+/// A message up to this length is copied out of the thread's encoding buffer. A longer one takes the buffer with it.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
 
 /// A longer routed message gets a stream of its own, so that votes do not wait behind it.
@@ -26,6 +31,7 @@ const URGENT_BYTES_MAX: usize = 1 << 20;
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 impl Host {
+    /// Sends one message of a shard's output, on the calling thread.
     pub(super) fn send_one(&self, send: Send) {
         self.send_on(
             &send.to,
@@ -43,7 +49,7 @@ impl Host {
         self.transfers.link_up(peer, LinkProperties { round_trip, level, is_direct });
     }
 
-    /// Sends frames of transfers.
+    /// Sends the frames that `Transfers` has produced, to the peers whose links support transfers.
     pub(in crate::server) fn send_packets(&self, packets: Vec<Packet>) {
         let Some(net) = self.net.get() else { return };
         for Packet { to, lane, bytes } in packets {
@@ -56,6 +62,7 @@ impl Host {
         }
     }
 
+    /// Waits until peers have fetched the transfers that this node has offered, for at most `DRAIN_MAX`.
     pub(in crate::server) async fn drain_transfers(&self) {
         let began = Instant::now();
         while self.transfers.has_offers() && began.elapsed() < DRAIN_MAX {
@@ -81,13 +88,14 @@ impl Host {
         }
     }
 
-    /// Sends a message to each peer at the level of its link.
+    /// Sends a message to each peer, encoded at the wire level of its link. The message never travels as a transfer.
     pub(in crate::server) fn send(&self, to: &[NodeId], link: Link, envelope: Envelope) {
         self.send_on(to, link, None, &[], envelope);
     }
 
-    /// Encodes a message and queues it for each peer. Only a shard's message has a `lane`, and may travel as a
-    /// transfer.
+    /// Encodes a message and queues it for each peer. Only a message of a shard's output has a `lane`, and only such a
+    /// message may travel as a transfer. `forwarders` are the receivers that exchange its large values among
+    /// themselves.
     fn send_on(
         &self,
         to: &[NodeId],
@@ -97,19 +105,24 @@ impl Host {
         mut envelope: Envelope,
     ) {
         let Some(net) = self.net.get() else { return };
+        // If this node speaks a single wire level, all links have it, and the lookup per peer is skipped.
         let only_level = Some(self.levels.max).filter(|max| *max == self.levels.min);
         let (kind, mut encoded) = (envelope.message.kind(), None);
         for peer in to {
             let Some(level) = only_level.or_else(|| net.level(*peer)) else { continue };
+            // The encoding is reused for consecutive peers of the same level.
             if level != envelope.version {
                 (envelope.version, encoded) = (level, None);
             }
             let (frame, outline) = encoded.get_or_insert_with(|| {
                 let frame = frame(&envelope);
+                // `cut` marks the large parts, if the message has any.
                 let cutter = (level >= LEVEL_25).then(|| cut(&envelope, &frame)).flatten();
                 let outline = cutter.map(|it| self.transfers.outline(it).striped(forwarders));
                 (frame, outline.zip(lane))
             });
+            // Send the whole frame, unless it repeats a large write in flight. Or send an offer, unless too much is
+            // queued for the peer.
             let (link, frame) = match outline {
                 None => (link, self.in_flight.admit(*peer, &envelope, frame.clone())),
                 Some((outline, lane)) => {
@@ -137,6 +150,7 @@ impl Host {
         let lane = if bytes <= URGENT_BYTES_MAX {
             Link::Exchange { id: URGENT_EXCHANGE, last: false }
         } else {
+            // A random id in the lower half of the range cannot collide with the reserved ids at its top.
             Link::Exchange { id: fastrand::u64(..1 << 63), last: true }
         };
         let queued = net.send(to, lane, frame);
@@ -155,7 +169,8 @@ fn link_of(lane: Lane) -> Link {
     }
 }
 
-/// Wraps a message between hosts. Its receiver ignores the shard, epoch and origin.
+/// Wraps a message that is for a whole node, not for one of its shards. The receiver ignores the shard, epoch and
+/// origin.
 pub(super) fn wrap(message: Message) -> Envelope {
     let (shard, scope, epoch, origin) = (ShardId(0), Scope::default(), Epoch(0), Origin(0));
     Envelope { version: WIRE_VERSION, shard, scope, epoch, origin, message }

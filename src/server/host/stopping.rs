@@ -27,12 +27,14 @@ pub struct GaveWay {
 pub(crate) struct Stopping {
     is_leaving: AtomicBool,
     has_left: AtomicBool,
+    /// Set once another node is known to have this node's identity. It describes that node.
     duplicate: OnceLock<String>,
     changed: Signal,
 }
 
 impl Stopping {
     #[inline]
+    /// Whether the node has begun to stop, for either reason.
     pub(crate) fn has_begun(&self) -> bool {
         self.is_leaving() || self.duplicate.get().is_some()
     }

@@ -7,11 +7,13 @@ use event_listener::{Event, EventListener};
 /// No deadline, in nanoseconds of the host's clock.
 pub(crate) const NEVER: u64 = u64::MAX;
 
-/// The deadline of a sleeping timer task. Dropping it wakes the task, which then ends.
+/// Wakes a sleeping timer task when its deadline moves earlier. Dropping it wakes the task too, which then ends.
 ///
-/// The task calls [`Self::listen`], reads its deadline, calls [`Self::arm`] and reads the deadline
-/// again. It sleeps only if that is unchanged, so no [`Self::request`] is missed.
+/// The task calls `listen`, reads its deadline, calls `arm` and reads the deadline again. It sleeps only if the
+/// deadline is unchanged. A thread that changes the deadline calls `request` afterwards, so either the task sees the
+/// change or the thread sees that the task is asleep.
 pub(crate) struct Wakeup {
+    /// Until when the task sleeps, in nanoseconds of the host's clock.
     armed_at: AtomicU64,
     interrupted: Event,
 }
@@ -21,6 +23,7 @@ impl Wakeup {
         Self { armed_at: AtomicU64::new(NEVER), interrupted: Event::new() }
     }
 
+    /// Returns a future that completes at the next interruption.
     pub(crate) fn listen(&self) -> EventListener {
         self.interrupted.listen()
     }

@@ -41,7 +41,8 @@ pub(super) fn set_link(home: &Replica, peer: NodeId, fault: LinkFault) -> Result
     if !(0.0..=1.0).contains(&fault.loss) {
         return Err(FaultError::LossOutOfRange(fault.loss));
     }
-    // A peer that has a fault stays known, so that it can be healed after it has left the cluster.
+    // A peer whose link has a fault counts as known, so that the link can be healed after the peer has left the
+    // cluster.
     let is_known = net.addresses().contains_key(&peer)
         || net.faults().iter().any(|(faulty, _)| *faulty == peer)
         || home.lock().shard().members().any(|(member, _)| member == peer);
@@ -55,7 +56,8 @@ pub(super) fn set_link(home: &Replica, peer: NodeId, fault: LinkFault) -> Result
         let member = || Some(home.lock().shard().members().find(|it| it.0 == peer)?.1.name.clone());
         let name = linked.or_else(member);
         let name = name.map_or_else(|| format!("{peer:?}"), |name| printable(&name));
-        // Either end may enforce the fault; the link has the same name at both.
+        // Either end may enforce the fault. The two names are sorted, so that both ends log the link under the same
+        // name.
         let (a, b) = (host.config.name.as_str(), name.as_str());
         log::info!("the link between {} and {} {}", a.min(b), a.max(b), describe(fault));
     }

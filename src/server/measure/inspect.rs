@@ -20,19 +20,22 @@ const PREVIEW_BYTES_MAX: usize = 1024;
 /// The most elements of a collection that are shown.
 const PREVIEW_ELEMENTS_MAX: u16 = 10;
 
-/// The most losers of one key that are listed.
+/// The most writes that are listed as having lost to a key's current value.
 const CONFLICTS_MAX: usize = 50;
 
-/// Inspects a key, or one field of it, at a replica.
+/// Describes a key, or one field of it, at a replica: its type, a preview of its value, the write that set the value
+/// (`winner`) and the concurrent writes that lost.
 pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspection {
     let (now, moment, guard) = (replica.host.now(), moment(), replica.lock());
     let shard = guard.shard();
     let provenance = shard.why(now, moment.wall, key, field);
+    // `look` executes the read on the local store.
     let answer =
         preview_read(provenance.kind, key, field).map(|read| look(shard.store(), &read, moment));
     let winner = provenance.winner.map(|winner| Version::of(shard, winner.stamp));
     let losers = provenance.losers.iter().take(CONFLICTS_MAX);
     let losers = losers.map(|loser| Version::of(shard, loser.stamp)).collect();
+    // Members below wire level 26 do not know this field.
     let fingerprint =
         (shard.wire_level() >= LEVEL_26).then(|| shard.reader().version(key, moment.wall).0);
     drop(guard);
@@ -40,7 +43,7 @@ pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspec
     Inspection { kind: provenance.kind.to_owned(), preview, truncated, winner, losers, fingerprint }
 }
 
-/// Returns a node's latest conflicts, in the form for members below wire level 26.
+/// Returns a node's latest conflicts, in the older form that members below wire level 26 ask for.
 pub(super) fn conflicts(replicas: &Replicas) -> Vec<Conflict> {
     let RecordsPage { records, now, .. } = conflicts::page(replicas, &RecordsQuery::LATEST);
     let conflict = |Record { key, winner, loser, at, .. }| Conflict {
@@ -74,7 +77,9 @@ fn preview_read<'a>(kind: &str, key: &'a [u8], field: Option<&'a [u8]>) -> Optio
 fn preview(kind: &str, answer: Answer) -> (String, bool) {
     let (elements, has_more) = match &answer {
         Answer::Array(all) => match all.as_slice() {
+            // The answer to a scan: a cursor, which is 0 at the end, and the elements.
             [cursor, Answer::Array(found)] => (found.as_slice(), *cursor != Answer::bulk("0")),
+            // The answer to a list's range, which asked for one element more than is shown.
             all => all
                 .split_at_checked(PREVIEW_ELEMENTS_MAX.into())
                 .map_or((all, false), |(shown, rest)| (shown, !rest.is_empty())),
@@ -83,6 +88,7 @@ fn preview(kind: &str, answer: Answer) -> (String, bool) {
     };
     let mut bytes = Vec::new();
     for (index, element) in elements.iter().enumerate() {
+        // Fields alternate with their values, and members with their scores.
         let is_value = index % 2 == 1 && matches!(kind, "hash" | "zset");
         if index > 0 {
             bytes.extend(if is_value { b": " } else { b", " });

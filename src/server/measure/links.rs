@@ -1,4 +1,4 @@
-//! Measures this node's links for `link test`. Nothing is stored.
+//! Measures the round trips, loss and throughput of this node's links, for `quorumor link test`. Nothing is stored.
 
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ const RESERVED: &str = "a link test is running: try again when it has ended";
 /// A packet counts as lost after this time and two round trips.
 const ECHO_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How often `fetch` checks whether its download has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The id of the last measurement to reserve this node, and when its reservation ends (`None` once released).
@@ -24,14 +25,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Reservation(Mutex<(u64, Option<Instant>)>);
 
 impl Reservation {
-    /// Reserves the node for measurement `id`, unless another one holds it. A zero `time` releases it.
+    /// Reserves the node for measurement `id` for `time`, unless another measurement holds it. A zero `time` releases
+    /// the reservation.
     pub(super) fn take(&self, id: u64, time: Duration) -> Result<(), Refusal> {
         let (mut held, now) = (self.0.lock(), Instant::now());
         match *held {
             (holder, Some(until)) if holder != id && now < until => {
                 return Err(Refusal::Failed(RESERVED.to_owned()));
             }
-            // A renewal may arrive after the release.
+            // A renewal may arrive after the release. Ignore it, or it would reserve the node again.
             (holder, None) if holder == id => {}
             _ => *held = (id, (!time.is_zero()).then(|| now + time.min(LEASE))),
         }
@@ -39,11 +41,14 @@ impl Reservation {
     }
 }
 
+/// Returns the wire level of each link.
 pub(super) fn levels(host: &Host) -> Vec<(NodeId, u8)> {
     let net = host.net();
     net.addresses().into_keys().filter_map(|it| Some((it, net.level(it)?))).collect()
 }
 
+/// Sends `count` packets to each peer in turn, one every `pause`. Returns, for each peer, the round trips of the
+/// packets that came back. Only direct links are measured.
 pub(super) async fn ping(
     host: &Host,
     peers: &[NodeId],
@@ -74,7 +79,7 @@ pub(super) async fn ping(
     Ok(Outcome::Echoes(all))
 }
 
-/// Measures the throughput from a peer, in bytes per second.
+/// Measures the throughput from a peer, in bytes per second, by downloading filler bytes (*padding*) for `time`.
 pub(super) async fn fetch(host: &Host, peer: NodeId, time: Duration) -> Option<f32> {
     let budget =
         PaddingBudget { bytes: u32::MAX as usize, time: time.min(PaddingBudget::TIME_MAX) };

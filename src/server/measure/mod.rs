@@ -1,8 +1,11 @@
 //! Serves the requests with which tools observe and measure a cluster.
 //!
-//! - `probes`, `phase`: a node's part in `compare --attach`.
+//! - `probes`, `phase`: a node's part in `compare --attach`, which runs a measured workload on a live cluster.
 //! - `links`: its part in `link test`.
-//! - `snapshot`, `inspect`, `faults`: its part in the dashboard and in FaceTwit, which [`serve`] carries out.
+//! - `snapshot`, `inspect`, `faults`: its part in the dashboard and in FaceTwit. `serve` carries out those commands.
+//!
+//! Some commands have a richer output from a certain wire level on. Below that level they return the older form, which
+//! all members can decode.
 
 pub(super) mod faults;
 pub(super) mod inspect;
@@ -25,8 +28,8 @@ use crate::protocol::id::ShardId;
 use crate::protocol::model::level::{LEVEL_25, LEVEL_28};
 use crate::protocol::operation::Operation;
 
-/// Carries out a command. A command about one shard goes to this node's replica of `shard`, or to its home replica if
-/// none is given.
+/// Carries out a command that a member, possibly this node, has sent. A command about one shard goes to this node's
+/// replica of `shard`, or to its home replica if none is given.
 pub(crate) async fn serve(
     admin: &Admin,
     shard: Option<ShardId>,
@@ -47,6 +50,7 @@ pub(crate) async fn serve(
             )
         }
         Command::Snapshot => CommandOutput::Snapshot(Box::new(snapshot::of(admin))),
+        // `report::own` describes this node's replicas.
         Command::Replicas(_) => CommandOutput::Replicas(report::own(&*admin.requests.router)),
         Command::Execute(bytes) => CommandOutput::Executed(execute(&admin.requests, &bytes).await?),
         Command::Inspect(key, field) => CommandOutput::Inspected(inspect::key(
@@ -60,10 +64,12 @@ pub(crate) async fn serve(
             admin.conflict_file.clear(key.as_ref()).await.map_err(PeerError::Refused)?;
             CommandOutput::Cleared
         }
+        // Asks the replica's peers whether they hold a write.
         Command::Survey { dot, enough, within } => {
             let enough = usize::try_from(enough).unwrap_or(usize::MAX);
             CommandOutput::Surveyed(replica.survey(dot, enough, within.min(SURVEY_TIME)).await)
         }
+        // Waits until the replica holds a write.
         Command::Hold(dot, within) => {
             let holds =
                 replica.await_dot(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await;
@@ -89,6 +95,7 @@ pub(crate) async fn serve(
     })
 }
 
+/// Decodes and executes an operation, as if a client of this node had sent it.
 async fn execute(requests: &Requests, bytes: &[u8]) -> Result<Outcome, PeerError> {
     let operation =
         Operation::decode(bytes).map_err(|error| PeerError::Invalid(error.to_string()))?;

@@ -1,5 +1,7 @@
-//! Runs one *phase* of `compare --attach` at one node: a planned workload of reads and writes on dedicated *probe
-//! keys*. It issues the operations on schedule, and records when writes are acknowledged and become visible.
+//! Runs one node's share of a *phase* of `compare --attach`, which measures a live cluster. A phase is a planned
+//! workload of reads and writes (*steps*) on dedicated *probe keys*. The node issues its steps on schedule, and records
+//! on its own clock when writes are acknowledged and when they become visible. `probes` manages the session that phases
+//! run in.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -29,16 +31,18 @@ use crate::server::rpc::probe::{
 };
 use crate::task;
 
-/// The most operations in flight. Further ones wait for a reply first, which the report shows as issue lag.
+/// The most operations in flight. Further ones are issued late, after a reply, and the report shows that delay as issue
+/// lag.
 const IN_FLIGHT_MAX: usize = 512;
 
 /// How long a write waits for its copies on peers. Cleanup may have to wait as long for that write.
 const COPIES_TIME: Duration = Duration::from_secs(5);
 
-/// How soon a waiting schedule notices that it was cancelled.
+/// The longest single sleep of `wait_until_due`, and so how soon a phase notices that it was cancelled.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 
-/// Bounds the record of arrivals to 12 MB. Only other clients' writes can fill it.
+/// The most entries in `Phase::receipts`: 12 MB. A phase has fewer writes, so only other clients' writes can reach the
+/// limit.
 const RECEIPTS_MAX: usize = 1 << 18;
 
 /// Executes an operation in a session's database.
@@ -82,6 +86,7 @@ impl ProbeKeys {
         key_name(&self.prefix, number)
     }
 
+    /// Returns the number of the probe key with this stored name, or `None` for any other key.
     fn number(&self, stored: &[u8]) -> Option<usize> {
         let (database, name) = Database::split(stored);
         let digits =
@@ -90,7 +95,7 @@ impl ProbeKeys {
     }
 }
 
-/// Counts an operation as in flight until dropped. Cleanup waits for a count of zero.
+/// Counts an operation as in flight until dropped. A session's cleanup waits for a count of zero.
 pub(super) struct InFlight(Arc<AtomicUsize>);
 
 impl InFlight {
@@ -106,20 +111,28 @@ impl Drop for InFlight {
     }
 }
 
+/// A phase at this node: its plan, and what it has recorded so far.
 pub(super) struct Phase {
     keys: ProbeKeys,
+    /// Seeds the written values.
     seed: u64,
     value_bytes: usize,
     /// How long each answered read took.
     pub(super) waits: Mutex<Vec<Duration>>,
-    /// How many copies on peers a write waits for. `None` unless the plan has a `variation` of the node's settings.
+    /// How many copies on peers a write waits for. `None` unless the plan overrides the node's settings with a
+    /// `variation`.
     copies: Option<usize>,
+    /// The planned steps, until `run` takes them.
     steps: Mutex<Option<Vec<Step>>>,
+    /// How many steps have not finished.
     pending: AtomicUsize,
     cancelled: AtomicBool,
+    /// The messages and bytes that the node had sent when the phase started.
     sent_before: Mutex<(u64, u64)>,
     records: Mutex<Records>,
+    /// The dots of this node's acknowledged writes, and the writes that it saw lose a conflict.
     writes: Mutex<Writes>,
+    /// When each dot arrived at this node's replicas.
     receipts: Mutex<Receipts>,
 }
 
@@ -156,7 +169,8 @@ impl Phase {
         self.cancelled.store(true, Ordering::SeqCst);
     }
 
-    /// Issues each step at its time, without waiting for earlier replies.
+    /// Issues each step at its time, counted from `start` on the node's clock, without waiting for earlier replies.
+    /// `running` delays the session's cleanup until all steps are issued.
     pub(super) async fn run(
         self: Arc<Self>,
         admin: Arc<Admin>,
@@ -197,6 +211,7 @@ impl Phase {
         false
     }
 
+    /// Issues a write. It is recorded as acknowledged only if it succeeds and gets the required copies.
     async fn write(&self, admin: &Admin, step: Step) {
         let (key, value) =
             (self.keys.name(step.key), value(self.seed, step.write, self.value_bytes));
@@ -214,10 +229,12 @@ impl Phase {
         }
     }
 
+    /// Issues a read, and records whether it missed the write that it looks for. A failed read is not recorded.
     async fn read(&self, admin: &Admin, step: Step) {
         let (key, began) = (self.keys.name(step.key), admin.host.uptime());
         let get = Operation::Text(Text::Get(Argument(&key)));
         let client = Client { accepts_stale: step.is_local, ..Client::default() };
+        // The head of a value identifies its write.
         let head = || value(self.seed, step.write, self.value_bytes.min(VALUE_HEAD_BYTES));
         let is_stale = match execute_as(admin, client, self.keys.database, get).await.answer {
             Ok(Answer::Bulk(found)) => !found.starts_with(&head()),
@@ -232,7 +249,8 @@ impl Phase {
         self.writes.lock().clone()
     }
 
-    /// Returns the index and arrival time of each of `writes` whose shard this node serves.
+    /// Returns the number and arrival time of each of `writes` whose shard this node serves. The time is `None` if the
+    /// write has not arrived.
     pub(super) fn received(
         &self,
         admin: &Admin,
@@ -245,6 +263,8 @@ impl Phase {
         served.map(|it| (it.write, time(it.shard, it.dot))).collect()
     }
 
+    /// Reports the unfinished steps, the traffic since the start, and for each served shard a hash of its probe keys'
+    /// stamps. Replicas with equal hashes have converged.
     pub(super) fn progress(&self, admin: &Admin) -> Progress {
         let pending = self.pending.load(Ordering::SeqCst);
         let (stamps, before) = (self.stamps(admin), *self.sent_before.lock());
@@ -266,6 +286,7 @@ impl Phase {
         }
     }
 
+    /// Ends the phase, and returns its records together with the final state of the probe keys and the replicas.
     pub(super) fn collect(&self, admin: &Admin) -> Records {
         self.cancel();
         let of_shard = |replica: Arc<Replica>| {
@@ -282,6 +303,7 @@ impl Phase {
         Records { stamps, summary, shards, losers, ..std::mem::take(&mut *self.records.lock()) }
     }
 
+    /// Returns the current stamp of each probe key at this node, or `None` if the node has no cell for it.
     fn stamps(&self, admin: &Admin) -> Vec<Option<Stamp>> {
         let stamp = |name: Vec<u8>| {
             let key = self.keys.database.stored(&name);
@@ -336,6 +358,7 @@ mod tests {
             let plan = Plan { spreading: None, seed: 1, value_bytes, steps, variation: None };
             Phase::new(ProbeKeys::new(Database::PROBES, 1, 10), plan).is_ok()
         };
+        // The arguments are the number of writes, the number of their key (of 10 keys), and the size of a value.
         assert!(accepts(OPERATIONS_MAX, 9, 100));
         assert!(!accepts(OPERATIONS_MAX + 1, 9, 100));
         assert!(!accepts(1, 10, 100));

@@ -1,11 +1,14 @@
-//! A node's side of a `compare --attach` session: holds its lease, and undoes its changes when the lease ends.
+//! A node's side of a *session* of `compare --attach`, which measures a live cluster. A session writes *probe keys*,
+//! and may switch the mode and change gossip settings. Its commands reach all nodes through one member, the
+//! *coordinator*, and renew a lease at each. When the lease ends, the node undoes the session's changes. This file also
+//! dispatches the commands of `link test`.
 //!
 //! Every node cleans up by itself, so no single process has to survive. Before its first probe write, a node stores the
-//! session's terms in a marker key, and resumes the lease if it finds that key after a restart. Deletions replicate, so
-//! a node deletes nothing while the session may still be running without it. A TTL on the probe keys is no alternative:
-//! it would change the measured write and depend on the wall clocks.
+//! session's parameters (`SessionTerms`) in a *marker* key, and resumes the lease if it finds that key after a restart.
+//! Deletions replicate, so a node deletes nothing while the session may still be running without it. A TTL on the probe
+//! keys would not do: it would change the measured write and depend on the wall clocks.
 //!
-//! The probe keys and the marker are in [`Database::PROBES`], which clients never see. Below wire level 26 they are in
+//! The probe keys and the marker are in `Database::PROBES`, which clients never see. Below wire level 26 they are in
 //! database 0.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -41,15 +44,17 @@ const UPGRADING: &str = "switching modes without some members needs wire level 2
 const UPGRADING_VARIATION: &str = "--interval, --fanout, --topology, rumors and majority need wire level 22: \
     finish the upgrade, or leave them out";
 
+/// How often a session checks whether its lease has ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The pause after a failed cleanup. Also the coordinator's head start, which saves duplicate deletions.
+/// The pause after a failed cleanup. The other nodes also wait this long before their first attempt, so that the
+/// coordinator deletes the keys and they need not.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keys per DEL: about a millisecond in the shard.
 const DELETE_BATCH: usize = 1_000;
 
-/// A node's session, if it has one. Locks here are taken after the shard's, never before.
+/// A node's session and its current phase, if it has them. Locks here are taken after the shard's, never before.
 pub(crate) struct Probes {
     admin: Arc<Admin>,
     session: Mutex<Option<Arc<Session>>>,
@@ -63,16 +68,18 @@ struct Session {
     terms: SessionTerms,
     /// When the lease ends; `None` once it has ended, which is final.
     expires: Mutex<Option<Instant>>,
-    /// The last time that the session was known to be running, or that this node was cut off from it. `None` once it is
-    /// closed.
+    /// The last time at which the session was known to be running, or at which this node could not tell because it was
+    /// suspended or cut off. `None` once the session is closed.
     last_active: Mutex<Option<Instant>>,
+    /// How many of the session's commands and operations are running. Cleanup waits for zero.
     in_flight: Arc<AtomicUsize>,
-    /// Whether an operator has chosen a mode during the session.
+    /// Whether an operator has chosen a mode during the session, so that cleanup must not switch back.
     keeps_mode: AtomicBool,
 }
 
 impl Probes {
-    /// Resumes the lease of a session that was open when the node stopped.
+    /// Creates the node's `Probes`. If a session was open when the node stopped, resumes its lease, so that it is
+    /// cleaned up.
     pub(crate) fn resume(admin: &Arc<Admin>) -> Arc<Self> {
         let (session, phase, reservation) = Default::default();
         let (probes, home) = (
@@ -101,6 +108,7 @@ impl Probes {
         let (admin, home) = (&self.admin, &self.admin.replicas.home);
         let session =
             || self.session.lock().clone().filter(|it| it.id == id).ok_or(Refusal::NoSession);
+        // Renews the lease, and returns the current phase.
         let phase = || session()?.renew().and(self.phase.lock().clone().ok_or(Refusal::NoSession));
         match command {
             Command::Describe => return Ok(Outcome::Described(describe(admin).await)),
@@ -164,6 +172,7 @@ impl Probes {
         Ok(Outcome::Done)
     }
 
+    /// Opens a session and writes its marker. Fails while another session or a link test is running.
     async fn open(
         self: &Arc<Self>,
         id: u64,
@@ -174,8 +183,10 @@ impl Probes {
         if !terms.absent.is_empty() && level < LEVEL_22 {
             return Err(Refusal::Failed(UPGRADING.to_owned()));
         }
+        // A zero time reserves nothing, but fails if a link test holds the reservation.
         self.reservation.take(id, Duration::ZERO)?;
-        // A new comparison proves that the previous one, whose lease expired here, is over.
+        // A new comparison proves that the previous one, whose lease expired here, is over. So close that session, and
+        // give its cleanup time to finish.
         let ended = self.session.lock().clone().filter(|it| it.has_ended());
         if let Some(session) = ended {
             session.close();
@@ -186,6 +197,7 @@ impl Probes {
         session.write_marker(&self.admin).await.map_err(Refusal::Failed)
     }
 
+    /// Registers a session and spawns the task that cleans up after it.
     fn begin(
         self: &Arc<Self>,
         id: u64,
@@ -216,6 +228,7 @@ impl Probes {
         Ok(session)
     }
 
+    /// Cancels the current phase, and lets `next` record the shards' events from here on.
     fn replace_phase(&self, next: Option<Arc<Phase>>) {
         let mut phase = self.phase.lock();
         self.admin.host.record_with(next.clone().map(|it| it as Arc<dyn Recording>));
@@ -224,7 +237,8 @@ impl Probes {
 }
 
 impl Session {
-    /// Switches the mode. A member that went down after the session began is never left out.
+    /// Switches the mode. A switch to strong mode leaves out the members that were absent when the session began and
+    /// are still down. A member that went down later is never left out.
     async fn switch(&self, admin: &Admin, to: Mode) -> Result<(), String> {
         let down = admin.members.list().into_iter().filter(|it| it.state == MemberState::Down);
         let was_absent = |id: &String| id.parse().is_ok_and(|id| self.terms.absent.contains(&id));
@@ -261,7 +275,8 @@ impl Session {
         *self.last_active.lock() = None;
     }
 
-    /// Whether the session could be running without this node's knowledge.
+    /// Whether the session could be running without this node's knowledge: the coordinator is down from here, and at
+    /// most half of the members are up.
     fn is_cut_off(&self, admin: &Admin) -> bool {
         let members = admin.members.list();
         let count = |state| members.iter().filter(|it| it.state == state).count();
@@ -296,13 +311,15 @@ impl Session {
         }
     }
 
+    /// Whether the lease has ended. A lease that is found expired can no longer be renewed.
     fn has_ended(&self) -> bool {
         let mut expires = self.expires.lock();
         expires.take_if(|at| *at <= Instant::now());
         expires.is_none()
     }
 
-    /// Waits for the end of the lease, then retries the cleanup for as long as the node runs.
+    /// Waits for the end of the lease, and restores the node's settings. Then tries to undo the session's changes to
+    /// the cluster, until that succeeds or the node stops.
     async fn supervise(self: Arc<Self>, probes: Weak<Probes>, is_coordinator: bool) {
         while !self.has_ended() {
             self.pause(&probes, CHECK_INTERVAL).await;
@@ -336,6 +353,8 @@ impl Session {
         }
     }
 
+    /// Deletes the probe keys, restores the mode, and finally deletes the marker. `has_deleted` lets a retry skip the
+    /// first step.
     async fn undo(&self, admin: &Admin, has_deleted: &mut bool) -> Result<(), String> {
         if !*has_deleted {
             self.delete_keys(admin).await?;
@@ -351,17 +370,19 @@ impl Session {
         };
         if let Some((mode, epoch)) = self.terms.restore {
             let current = describe(admin).await;
+            // Fail, and so retry later, while this node cannot serve clients.
             current.unready.map_or(Ok(()), Err)?;
-            // Switch back only if the session's switch is still the latest. Otherwise the mode was restored, or an
-            // operator has chosen one since. An aborted switch to strong mode uses up epochs, so that case compares the
-            // last strong epoch.
+            // Switch back only if the session's switch is still the latest. Otherwise the mode was restored already, or
+            // an operator has chosen one since.
             let last_strong = admin.replicas.home.lock().shard().last_strong_epoch().map(|it| it.0);
             let is_switched = match mode {
-                // One shard's aborted attempt uses up epochs. The marker stays until the mode is restored.
+                // In a partitioned cluster, one shard's aborted attempt uses up epochs, so the epoch may be further
+                // ahead. The marker then decides, since it stays until the mode is restored.
                 _ if current.structure.is_some_and(|it| it.layout.is_some()) => {
                     current.mode != mode
                         && (current.epoch.checked_sub(epoch) == Some(1) || is_marked().await?)
                 }
+                // An aborted switch back to strong mode uses up epochs, so compare the last strong epoch instead.
                 Mode::Strong => current.epoch > epoch && last_strong == Some(epoch),
                 Mode::Eventual => current.epoch.checked_sub(epoch) == Some(1),
             };
@@ -388,7 +409,7 @@ impl Session {
         outcome.checked().map(drop).map_err(|why| format!("cannot delete the probe keys: {why}"))
     }
 
-    /// Reads the marker's value, which is empty if the key has another type.
+    /// Reads the marker's value. It is `None` if the key does not exist, and empty if the key has another type.
     async fn marker(&self, admin: &Admin) -> Result<Option<Vec<u8>>, String> {
         let get = Operation::Text(Text::Get(Argument(MARKER)));
         match execute(admin, self.database, get).await.answer {
@@ -411,6 +432,8 @@ impl Session {
 }
 
 /// Applies a phase's settings to every data replica. Settings that the phase omits revert to the node's configuration.
+/// `spreading` is the gossip strategy and whether pushes are eager. With `trace`, the shards emit the events that a
+/// phase records.
 fn retune(admin: &Admin, spreading: Option<(Strategy, bool)>, variation: &Variation, trace: bool) {
     let config = &admin.host.config;
     let (strategy, eager) = spreading.unwrap_or((config.strategy, config.eager));
@@ -434,6 +457,7 @@ fn decode(marker: &[u8]) -> Option<(u64, SessionTerms)> {
     msgpack::decode(marker).ok()
 }
 
+/// Looks for a marker in a replica's local data. Returns its database, and the session's id and parameters.
 fn stored_marker(replica: &Replica) -> Option<(Database, (u64, SessionTerms))> {
     [Database::PROBES, Database::DEFAULT].into_iter().find_map(|database| {
         let key = database.stored(MARKER);
@@ -444,6 +468,7 @@ fn stored_marker(replica: &Replica) -> Option<(Database, (u64, SessionTerms))> {
     })
 }
 
+/// Returns this node's settings and its view of the cluster.
 async fn describe(admin: &Admin) -> Description {
     let unready = ready::unready(admin).await;
     let members = admin.members.list().into_iter();

@@ -15,15 +15,18 @@ pub(super) fn of(admin: &Admin) -> Snapshot {
     let sent = host.net().peers().into_iter().map(|it| (it.id, it.sent.bytes)).collect();
     let (faults, level) = (host.net().faults(), home.lock().shard().wire_level());
     let mut convergence = replicas.sampler.recent(host.now(), replicas.data());
+    // Members below wire level 25 do not know the marker for a write that has not arrived.
     convergence.retain(|time| *time != NOT_ARRIVED || level >= LEVEL_25);
     let data = if host.layout.is_some() { of_partition(replicas) } else { of_replica(home) };
     let (uptime, writes_refused) = (host.uptime(), home.refuses_growth());
-    // Older dashboards attribute every wait to strong mode.
+    // Report why requests are held only from wire level 24, because older dashboards attribute every wait to strong
+    // mode.
     let held = holding::of(admin).into_iter().next().filter(|_| level >= LEVEL_24);
     let waits = data.waits.or(held.map(|it| it.reason.to_string()));
     Snapshot { uptime, writes_refused, waits, sent, faults, convergence, ..data }
 }
 
+/// Returns the replica-related part of a partitioned node's state: totals, and an entry for each data replica.
 fn of_partition(replicas: &Replicas) -> Snapshot {
     let has_quorum = replicas.home.lock().shard().has_working_majority();
     let mut total = Snapshot { has_quorum, ..Snapshot::default() };
@@ -55,10 +58,12 @@ fn of_partition(replicas: &Replicas) -> Snapshot {
     total
 }
 
+/// Returns the part of the state that one replica's shard determines.
 fn of_replica(replica: &Replica) -> Snapshot {
     let guard = replica.lock();
     let shard = guard.shard();
     let strong = shard.strong_status();
+    // The members that keep tombstones from being collected.
     let blockers = shard.collection().blocked_by.into_iter();
     Snapshot {
         vector: shard.vector().to_send(),

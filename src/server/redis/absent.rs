@@ -1,8 +1,9 @@
-//! Detects whether the members that this node cannot reach may be serving clients without it.
+//! Decides whether this node is *cut off*: whether the members that it cannot reach (the *absent* ones) may be serving
+//! clients without it. If so, its Redis listeners send clients to other nodes.
 //!
-//! A lost link may mean a dead peer or a network partition. A refused connection to the peer's Redis port means the
-//! former: its machine is reachable and its process is gone. So each node learns those ports while it still has its
-//! links.
+//! A lost link may mean a dead peer or a network partition. A refused connection to the peer's Redis port means a dead
+//! peer: its machine is reachable and its process is gone. So each node learns its peers' Redis addresses while it
+//! still has its links, and *probes* them once the links are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -30,14 +31,15 @@ use crate::task;
 /// How many peers are asked for their listeners at a time, so that a large cluster forms undisturbed.
 const QUERIES_MAX: usize = 4;
 
-/// How often a peer is asked on one link. Its listener may open after the link does, or never.
+/// How many times a peer is asked while its link stays up. Its listener may open after the link does, or never.
 const TRIES_MAX: u8 = 8;
 
-/// How long a peer still counts as recent after its link went down.
+/// How long `recent_listeners` still lists a peer after its link went down.
 const RECENT_TIME: Duration = Duration::from_secs(2);
 
 /// How long a client waits while this node probes the Redis ports of absent peers.
 const PROBE_TIME: Duration = Duration::from_millis(200);
+/// The least time between two rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a probe continues in the background, and how long a refusal stays valid. Windows reports a refusal only
@@ -52,13 +54,16 @@ pub(super) struct KnownListeners {
     probed_at: async_lock::Mutex<Option<Instant>>,
     /// When each peer's Redis port last refused a connection.
     refused: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
+    /// The result of the last `check_shards`.
     sends_clients_away: AtomicBool,
 }
 
 #[derive(Default)]
 struct Known {
     listener: Listener,
+    /// When the peer was last seen with a link.
     linked_at: Option<Instant>,
+    /// How many times the peer was asked on its current link.
     tries: u8,
 }
 
@@ -72,8 +77,8 @@ enum Listener {
 }
 
 impl Redis {
-    /// Whether clients are better off elsewhere: in strong mode this node has no quorum, and in eventual mode the
-    /// members that it cannot reach may be a majority that serves.
+    /// Whether clients are better off elsewhere. In strong mode that is so if this node has no quorum. In eventual mode
+    /// it is so if the absent members that may be alive are a majority, and clients could reach one of them.
     pub(crate) async fn is_cut_off(&self) -> bool {
         let is_strong = self.admin.requests.router.mode() == Mode::Strong;
         if is_strong && self.host.layout.is_none() {
@@ -158,10 +163,13 @@ impl Redis {
         self.known.peers.lock().iter().filter_map(recent).collect()
     }
 
+    /// Records the listeners in peers' responses to `Request::Health`. A peer whose listener is known is not asked
+    /// again on this link.
     pub(super) fn remember_listeners(&self, responses: &[(NodeId, Response)]) {
         if responses.is_empty() {
             return;
         }
+        // Translate the addresses as for a client on this machine, since this node does the probing.
         let addresses = PeerAddresses::new(&self.host, (Ipv4Addr::LOCALHOST, 0).into());
         let mut peers = self.known.peers.lock();
         for (node, response) in responses.iter().filter(|(node, _)| addresses.is_linked(*node)) {
@@ -170,6 +178,7 @@ impl Redis {
             known.linked_at = Some(Instant::now());
             known.listener = match bound.map(|it| (it, addresses.of(*node, it))) {
                 Some((_, Some(address))) => Listener::At(address),
+                // The listener is public, but no known address of its machine fits yet.
                 Some((bound, None)) if !bound.ip().is_loopback() => Listener::Unknown,
                 _ => Listener::Private,
             };
@@ -191,7 +200,8 @@ impl KnownListeners {
         self.peers.lock().get(&node).map(|it| it.listener).unwrap_or_default()
     }
 
-    /// Returns the `nodes` whose Redis port refuses connections.
+    /// Probes the Redis ports of `nodes`, unless that was done within `PROBE_INTERVAL`. Returns the peers whose port
+    /// has recently refused a connection.
     async fn refusing(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let mut probed_at = self.probed_at.lock().await;
         if probed_at.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL) {
@@ -208,6 +218,7 @@ impl KnownListeners {
                 }))
             };
             let probes: Vec<_> = nodes.iter().filter_map(probe).collect();
+            // Wait for at most `PROBE_TIME`. Slower probes continue in the background.
             unless(task::sleep(PROBE_TIME), join_all(probes)).await;
             *probed_at = Some(Instant::now());
         }

@@ -1,4 +1,4 @@
-//! Latency histograms of client commands. The Redis listener records, and `/metrics` reads.
+//! Latency histograms of client commands. The Redis listener records them, and `/metrics` reads them.
 
 use std::time::Duration;
 

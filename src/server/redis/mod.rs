@@ -27,7 +27,8 @@ pub(crate) mod latency;
 pub(crate) mod scripts;
 pub(crate) mod topology;
 
-/// How many surveys of each kind a node runs at once. A peer serves 64 requests at once.
+/// How many surveys of each kind a node runs at once. It must stay well below the 64 requests that a peer serves at
+/// once.
 const SURVEYS_MAX: usize = 8;
 
 /// How long the readiness check may take. Sentinel clients have short timeouts.
@@ -120,7 +121,7 @@ impl Redis {
             && timeout(READINESS_TIME, ready::unready(&self.admin)).await == Ok(None)
     }
 
-    /// Returns this node's address, as given to a client that has connected to `local`.
+    /// Returns the address of this node's listener, in the form to give to a client that has connected to `local`.
     pub(crate) fn own_listener(&self, local: SocketAddr) -> SocketAddr {
         let mut bound = self.redis_listeners().into_iter().map(|it| it.bound_address());
         topology::own_address(bound.find(|it| it.port() == local.port()).unwrap_or(local), local)
@@ -162,6 +163,7 @@ impl Redis {
         self.query_peers(self.host.net().addresses().into_keys().collect(), request).await
     }
 
+    /// Sends `request` to all `peers` at once. Returns the responses that arrive in time.
     async fn query_peers(&self, peers: Vec<NodeId>, request: Request) -> Vec<(NodeId, Response)> {
         let requests = peers.iter().map(|peer| (*peer, rpc::Request::Listeners(request.clone())));
         let responses = self.host.call_all(requests.collect()).await.each;
@@ -172,6 +174,7 @@ impl Redis {
         peers.into_iter().zip(responses).filter_map(answered).collect()
     }
 
+    /// Returns this node's open listeners.
     pub(crate) fn redis_listeners(&self) -> Vec<Arc<dyn RedisListener>> {
         self.open.lock().iter().filter_map(Weak::upgrade).collect()
     }

@@ -1,7 +1,8 @@
 //! The script cache, which the nodes of a cluster share from wire level 22.
 //!
-//! `SCRIPT LOAD` and `SCRIPT FLUSH` go to all linked peers. A node that was away asks its peers when a client names
-//! a script that it lacks. Every request and response carries the time of the last flush, so a node that missed a
+//! A node *announces* `SCRIPT LOAD` and `SCRIPT FLUSH` to all linked peers. A node that was away *looks up* a script at
+//! its peers when a client names one that it lacks. Every entry has the time at which it was cached, and every request
+//! and response carries the time of the last flush. Entries from before that flush are dropped, so a node that missed a
 //! flush cannot bring scripts back. Nothing is stored on disk, and replication does not depend on the cache: a call
 //! carries its script to the replicas.
 
@@ -26,11 +27,12 @@ use crate::task;
 /// The most memory for scripts that came with `SCRIPT LOAD`, and as much again for those of `EVAL`.
 const CACHE_BYTES_MAX: usize = 32 << 20;
 
-/// How long after a start lookups wait for links to come up. They retry every `START_INTERVAL` meanwhile.
+/// For this long after a start, lookups wait for links to come up. They retry every `START_INTERVAL` meanwhile.
 const START_TIME: Duration = Duration::from_secs(3);
 const START_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The most announcements in flight, and likewise the most lookups. A peer serves 64 requests at once.
+/// The most announcements in flight, and likewise the most lookups. It must stay well below the 64 requests that a peer
+/// serves at once.
 const EXCHANGES_MAX: usize = 8;
 
 /// A response takes no further script beyond this size. The rest is asked for again.
@@ -51,7 +53,9 @@ pub(crate) struct Scripts {
 struct Cache {
     loaded: ScriptPool,
     evaluated: ScriptPool,
+    /// The time of the last known flush.
     flushed: CacheTime,
+    /// The time of the newest entry that this cache has seen.
     latest: CacheTime,
 }
 
@@ -78,6 +82,7 @@ impl ScriptPool {
         }
     }
 
+    /// Drops the scripts that were cached up to the time `flushed`.
     fn drop_until(&mut self, flushed: CacheTime) {
         self.by_sha.retain(|_, entry| entry.cached > flushed);
         self.by_age.retain(|sha| self.by_sha.contains_key(sha));
@@ -90,10 +95,13 @@ impl Cache {
         self.loaded.by_sha.get(sha).or_else(|| self.evaluated.by_sha.get(sha))
     }
 
+    /// Returns the time for a new load or flush: the wall clock, raised so that it follows the last flush and precedes
+    /// no entry.
     fn now(&self) -> CacheTime {
         CacheTime(wall().0.max(self.flushed.0.saturating_add(1))).max(self.latest)
     }
 
+    /// Applies a flush if it is news, and adds the entries that are newer than the last flush.
     fn merge(&mut self, flushed: CacheTime, entries: impl IntoIterator<Item = Entry>) {
         if flushed > self.flushed {
             self.flushed = flushed;
@@ -118,7 +126,7 @@ impl Scripts {
         }
     }
 
-    /// Records that clients can connect from now on.
+    /// Records that clients can connect from now on, which starts `START_TIME`.
     pub(crate) fn open(&self) {
         self.opened.get_or_init(Instant::now);
     }
@@ -138,7 +146,8 @@ impl Scripts {
         self.cache.lock().get(sha).map(|entry| Arc::clone(&entry.script))
     }
 
-    /// Caches a script at this node. Returns the message for [`Self::announce`].
+    /// Caches a script at this node. `is_loaded` says that it came with `SCRIPT LOAD`. Returns the message for
+    /// `announce`.
     pub(crate) fn insert(&self, script: Arc<Script>, is_loaded: bool) -> Message {
         let mut cache = self.cache.lock();
         let (flushed, entry) = (cache.flushed, Entry { script, cached: cache.now(), is_loaded });
@@ -209,6 +218,8 @@ impl Scripts {
         }
     }
 
+    /// Asks the linked peers for the missing scripts, for at most `PEER_TIME`. A response has a size limit, so it asks
+    /// again as long as the last request brought some script.
     async fn fetch_from_linked(self: &Arc<Self>, shas: &[Sha]) {
         let mut missed = usize::MAX;
         let fetch = async {
@@ -236,7 +247,7 @@ impl Scripts {
                     scripts.home.host.call(peer, request).await
                 {
                     scripts.receive(response);
-                    // The caller may have what it needs already.
+                    // The caller may have what it needs already and be gone, so a failed send is ignored.
                     let _ = done.try_send(());
                 }
             });

@@ -1,4 +1,8 @@
-//! A partitioned cluster as its clients see it: where a shard is served, and in which mode.
+//! Describes a partitioned cluster to Redis Cluster clients: which nodes serve each shard, and at which addresses.
+//!
+//! A listener is often bound to a wildcard address, so the address to give out depends on the client. In this file,
+//! `bound` is the address that a listener is bound to, `local` is the address of this node that the client has
+//! connected to, and `hosts` are the addresses of the listener's machine.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -22,7 +26,8 @@ pub(crate) struct Topology {
     pub(crate) nodes: BTreeMap<NodeId, Endpoint>,
     /// By shard id.
     pub(crate) shards: Vec<ShardView>,
-    /// Whether clients should take their map from another node.
+    /// Whether clients should take their slot map from another node, because this one is cut off and cannot serve every
+    /// shard.
     pub(crate) is_cut_off: bool,
 }
 
@@ -108,6 +113,7 @@ pub(super) fn own_address(bound: SocketAddr, local: SocketAddr) -> SocketAddr {
     if !is_link_local(local.ip()) {
         return SocketAddr::new(local.ip().to_canonical(), local.port());
     }
+    // A link-local address is of use only on this machine, so prefer another address of its interface.
     let hosts = own_hosts(&interfaces().unwrap_or_default(), local.ip());
     client_address(bound, &hosts, local.ip()).unwrap_or(local)
 }
@@ -168,11 +174,13 @@ fn own_hosts(interfaces: &[Interface], local: IpAddr) -> Vec<SocketAddr> {
 /// It prefers a routable address, then the client's IP version, then the order of `hosts`. Only a client on this
 /// machine can use our zone of a link-local address.
 fn client_address(bound: SocketAddr, hosts: &[SocketAddr], local: IpAddr) -> Option<SocketAddr> {
+    // `0.0.0.0` covers only IPv4 addresses, while `[::]` covers both versions.
     let listens = |host: &&SocketAddr| match bound.ip().to_canonical() {
         IpAddr::V4(ip) if ip.is_unspecified() => host.is_ipv4(),
         ip => ip.is_unspecified() || ip == host.ip() || ip.is_loopback() && host.ip().is_loopback(),
     };
     let mut address = match bound.ip().to_canonical() {
+        // A loopback listener is reachable only if it is on this machine, and the client is too.
         ip if ip.is_loopback() => hosts.iter().find(listens).map(|_| bound)?,
         ip if ip.is_unspecified() || is_link_local(ip) => {
             let usable = hosts
@@ -193,6 +201,7 @@ mod tests {
 
     #[test]
     fn a_client_is_only_sent_to_addresses_that_it_can_reach() {
+        // Empty `hosts` stand for a listener on this machine.
         for (bound, hosts, local, expected) in [
             ("0.0.0.0", "192.0.2.2", "127.0.0.1", Some("192.0.2.2")),
             ("0.0.0.0", "", "192.0.2.1", Some("192.0.2.1")),

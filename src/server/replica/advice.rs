@@ -1,4 +1,4 @@
-//! Warnings and remedies about strong mode, shared by pages, commands and the log.
+//! Phrases the warnings and remedies about strong mode that the status pages, the commands and the log share.
 
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
@@ -8,7 +8,7 @@ use crate::text::short_id;
 /// The text that follows the missing members when a node waits for its first voters.
 const BEGIN_ADVICE: &str = " to begin strong mode; to begin with fewer pass a lower `--voters`, or cancel with `quorumor mode eventual`";
 
-/// Lists `missing` unknown members and the named ones.
+/// Lists the awaited members: first `missing` members that are not known yet, then the named ones.
 fn awaited(missing: usize, names: impl Iterator<Item = String>) -> String {
     let more = match missing {
         0 => None,
@@ -28,18 +28,20 @@ pub(crate) fn waits(shard: &Shard) -> Option<String> {
     } else {
         "; `quorumor retire` removes a lost member"
     };
+    // `is_awaited`: a member's start-up flag asks for strong mode, which has not begun.
     let begins = if status.is_awaited && status.waiting_for.is_empty() { BEGIN_ADVICE } else { "" };
     let switch = (!missing.is_empty()).then(|| format!("{missing}{begins}{retire}"));
+    // Unless a switch is running, what blocks the switch that `--consistency` requests comes first.
     let waits = if status.switching { switch } else { shard.flag_waits_for().or(switch) }?;
     Some(with_caution(waits, shard.split_warning()))
 }
 
-/// Appends [`Shard::split_warning`] to a text that has no final full stop.
+/// Appends `caution`, a `Shard::split_warning`, to a text that has no final full stop.
 pub(crate) fn with_caution(text: String, caution: Option<&str>) -> String {
     caution.into_iter().fold(text, |text, caution| format!("{text}. {caution}"))
 }
 
-/// Returns a warning about the voters or the generation, if one applies.
+/// Returns a warning about the voters or the generation, if one applies. A superseded replica gets only the latter.
 pub(crate) fn warning(shard: &Shard) -> Option<String> {
     if shard.is_superseded() {
         return shard.generation_warning();
@@ -48,6 +50,8 @@ pub(crate) fn warning(shard: &Shard) -> Option<String> {
     warnings.into_iter().flatten().reduce(|first, second| format!("{first}. Also, {second}"))
 }
 
+/// Returns the first warning that applies: a recovery is running, departed members cannot be removed as voters, there
+/// is no quorum, or there are just two voters.
 fn voters_warning(shard: &Shard) -> Option<String> {
     if let Some(node) = shard.recovery_coordinator() {
         return Some(format!(
@@ -82,6 +86,7 @@ fn voters_warning(shard: &Shard) -> Option<String> {
     })
 }
 
+/// Returns a member's name in the shard's roster.
 pub(crate) fn name_in(shard: &Shard, node: NodeId) -> Option<&str> {
     let member = shard.members().find(|(member, _)| *member == node);
     member.map(|(_, member)| member.name.as_str())

@@ -1,11 +1,14 @@
 //! Samples client writes and measures their convergence: the time from a write's issue until the last replica has it. A
 //! write that was refused, or has not arrived, counts as slower than all others.
 //!
-//! The node that accepted a sampled write sends each peer a *watch* ([`Sampling::Watch`]): a request to report the
-//! write's arrival. A member without a link gets its watch when it returns. The peer responds as soon as it holds the
-//! write, so nothing is polled. The response says how long ago the write arrived and how long the peer waited, which
-//! lets the sampler subtract the return trip without comparing clocks. `docs/monitoring.md` lists the errors of this
-//! estimate.
+//! A sampled write is *pending* until it has an outcome, and with it a dot. Its sample is then *open* until every
+//! member has confirmed the write.
+//!
+//! The node that accepted the write sends each peer an *arrival request* (`Sampling::Watch`, which is unrelated to the
+//! watches of keys). A member without a link gets its request when it returns. The peer responds as soon as it holds
+//! the write, so nothing is polled. The response says how long ago the write arrived and how long the peer had the
+//! request, which lets the sampler subtract the return trip without comparing clocks. `docs/monitoring.md` lists the
+//! errors of this estimate.
 //!
 //! The messages travel on the RPC channel: they are not counted as protocol traffic, are not inputs to the shard and do
 //! not flush batched pushes. Locks here are taken after the shard's, never before.
@@ -47,7 +50,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest average time between samples. With [`TIMEOUT`], it bounds the samples in progress.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// The time between samples for each peer, so that a node sends at most 50 watches a second.
+/// The time between samples grows by this much for each peer, so that a node sends at most 50 arrival requests a
+/// second.
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
 
 /// How many samples may be taken ahead of the rate, so that a few quick writes are all measured.
@@ -76,7 +80,7 @@ impl Sampler {
     ) -> Vec<Duration> {
         let mut times = self.results.lock().recent(now);
         let slowest = times.iter().filter(|it| **it != NOT_ARRIVED).max();
-        // Double the time, because the confirmation travels as long as the write did.
+        // Allow twice the slowest recent time, because the confirmation travels as long as the write did.
         let overdue_after = slowest.map_or(Duration::ZERO, |it| *it * 2).max(IN_FLIGHT_MIN);
         for replica in replicas {
             let overdue = replica.convergence.samples.lock().overdue(now, overdue_after);
@@ -91,13 +95,14 @@ impl Sampler {
     }
 }
 
-/// A replica's own samples, and the watches that it serves for its peers.
+/// A replica's own samples, and the arrival requests that it has yet to answer.
 pub(in crate::server) struct Convergence {
-    /// When the next write may be sampled, in nanoseconds of the node's clock.
+    /// When the next write may be sampled, in nanoseconds of the node's clock. It is `u64::MAX` if sampling is off.
     due_at: AtomicU64,
     /// The number of shards. Each gets an equal part of the node's sampling rate.
     shards: u32,
-    /// This flag and the next let the shard's hot path skip the locks.
+    /// Whether there are pending writes, and whether there are arrival requests. These two flags let the shard's hot
+    /// path skip the locks.
     has_pending: AtomicBool,
     has_watches: AtomicBool,
     /// The shard's mode after its last input.
@@ -108,7 +113,8 @@ pub(in crate::server) struct Convergence {
 }
 
 impl Convergence {
-    /// A node that does not sample still serves its peers' watches.
+    /// Creates a replica's state. `has_data` is false for the control shard, whose writes are not sampled. A replica
+    /// that does not sample still answers its peers' arrival requests.
     pub(in crate::server) fn new(host: &Host, sampler: &Sampler, has_data: bool) -> Self {
         Self {
             due_at: AtomicU64::new(if sampler.is_on && has_data { 0 } else { u64::MAX }),
@@ -122,7 +128,7 @@ impl Convergence {
         }
     }
 
-    /// Records that a peer's link went down, so the watches sent to it may be lost.
+    /// Records that a peer's link went down, so the arrival requests sent to it may be lost.
     pub(in crate::server) fn peer_lost(&self, peer: NodeId) {
         self.samples.lock().peer_lost(peer);
     }
@@ -133,7 +139,8 @@ impl Convergence {
         self.has_watches.store(true, Ordering::Relaxed);
     }
 
-    /// Uses up one sample of the rate limit, a token bucket. Only called with the shard locked.
+    /// Takes one sample from the rate limit, a token bucket that holds `BURST` samples. Only called with the shard
+    /// locked.
     fn charge(&self, now: Time, peers: usize) {
         let interval = INTERVAL_MIN.max(INTERVAL_PER_PEER * peers as u32) * self.shards;
         let nanos = |duration: Duration| duration.as_nanos() as u64;
@@ -171,7 +178,8 @@ impl Replica {
         }
     }
 
-    /// Samples the first write of a router's batch, if a sample is due. Its time counts from when the router sent it.
+    /// Samples the first write of a batch that the node `router` has routed here, if a sample is due. The write's time
+    /// counts from when the router sent the batch, an estimated half round trip ago.
     pub(super) fn sample_batch(&self, shard: &Shard, now: Time, router: NodeId, batch: &Batch) {
         if self.is_sample_due(now)
             && let Some(call) = batch.calls.iter().position(|it| it.kind == CallKind::Write)
@@ -192,7 +200,7 @@ impl Replica {
         for Outgoing { to: router, message } in routed {
             let (batch, replies) = match message {
                 Routed::Replies { batch, replies } => (*batch, replies),
-                // The router tries another replica.
+                // The router tries another replica, so this one forgets the batch's pending write.
                 Routed::Declined { batch, .. } => {
                     samples.lock().drop_routed(*router, |it| it == *batch);
                     continue;
@@ -216,8 +224,8 @@ impl Replica {
         }
     }
 
-    /// Records arrivals, starts the samples whose proposals are answered, and answers the watches whose writes have
-    /// arrived.
+    /// Runs after each input of the shard. Records arrivals, opens the samples of the pending writes that the log has
+    /// answered, and answers the arrival requests whose writes have arrived.
     #[inline]
     pub(in crate::server) fn advance_samples(&self, shard: &mut Shard) {
         let is_strong = shard.mode() == Mode::Strong;
@@ -234,8 +242,8 @@ impl Replica {
         }
     }
 
-    /// Expires the samples and watches that are older than [`TIMEOUT`], and sends watches to the members that have
-    /// returned.
+    /// Expires the samples and arrival requests that are older than `TIMEOUT`, and sends arrival requests to the
+    /// members that have returned.
     pub(super) fn maintain_samples(&self) {
         let (now, samples) = (self.host.now(), &self.convergence.samples);
         samples.lock().expire(now);
@@ -262,6 +270,7 @@ impl Replica {
     pub(in crate::server) fn receive_sampling(&self, peer: NodeId, message: Sampling) {
         let now = self.host.now();
         match message {
+            // The response of a peer below wire level 25, which does not say when the write arrived.
             Sampling::Held { id, waited } => self.confirm(id, peer, waited, Duration::ZERO),
             Sampling::Arrived { id, waited, ago } => self.confirm(id, peer, waited, ago),
             Sampling::Watch { id, dot } => {
@@ -271,7 +280,8 @@ impl Replica {
                 } else if self.convergence.watches.lock().schedule_check()
                     && let Some(replica) = self.this.upgrade()
                 {
-                    // The lock's holder may already have checked the watches, so check again once it unlocks.
+                    // The lock's holder may have checked the requests before this one was added, so check again once it
+                    // unlocks.
                     task::spawn_blocking(move || {
                         let guard = replica.lock();
                         replica.convergence.watches.lock().begin_check();
@@ -296,6 +306,7 @@ impl Replica {
         self.convergence.has_pending.store(true, Ordering::Relaxed);
     }
 
+    /// Opens the samples of the pending writes that the log has just answered, and records those that failed.
     fn start_committed(&self, shard: &mut Shard) {
         let mut samples = self.convergence.samples.lock();
         let answered = shard.answered().iter().filter_map(|(token, outcome)| {
@@ -321,18 +332,21 @@ impl Replica {
         members.filter(|node| *node != self.host.id).collect()
     }
 
+    /// Counts a refused write as not arrived, unless this replica is the only one.
     fn record_refusal(&self, shard: &Shard) {
         if !self.other_members(shard).is_empty() {
             self.convergence.samples.lock().refused(self.host.now());
         }
     }
 
+    /// Opens the sample of the write `dot`, and sends an arrival request to each linked peer.
     fn start_sample(&self, shard: &Shard, issued: Time, dot: Dot) {
         let mut members = self.other_members(shard);
         if members.is_empty() {
             return;
         }
-        // A non-voter can get the log's reply before gossip brings it the write.
+        // A non-voter can get the log's reply before gossip brings it the write. It then waits for itself too, like for
+        // a peer.
         let own = (!shard.holds(dot)).then_some(self.host.id);
         members.extend(own);
         let (linked, now) = (shard.peers().chain(own).collect(), self.host.now());
@@ -347,11 +361,13 @@ impl Replica {
         }
     }
 
+    /// Records a member's response to the arrival request of sample `id`.
     fn confirm(&self, id: u64, peer: NodeId, waited: Duration, ago: Duration) {
         let held = ArrivalReport { waited, ago, round_trip: self.host.round_trip(peer) };
         self.convergence.samples.lock().confirm(id, peer, &held, self.host.now());
     }
 
+    /// Responds to the arrival requests whose writes this replica holds.
     fn answer_watches(&self, shard: &Shard) {
         let mut watches = self.convergence.watches.lock();
         let satisfied = watches.take_satisfied(|dot| shard.holds(dot));

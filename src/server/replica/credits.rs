@@ -1,7 +1,7 @@
-//! Slows an incoming delta to the pace of the disk by holding back its *credits*, the messages that allow the next
-//! chunk.
+//! Slows an incoming delta to the pace of the disk, by holding back its *credits*: the messages with which the receiver
+//! allows the sender to send the next chunk.
 //!
-//! Dropping a chunk instead would stall the delta for 10 s, and a full sync would then start again.
+//! The alternative, to drop a chunk, would stall the delta for 10 s, and a full sync would then start again.
 
 use super::Replica;
 use crate::lock::Mutex;
@@ -14,7 +14,8 @@ use crate::task;
 pub(super) struct HeldCredits(Mutex<Vec<Send>>);
 
 impl Replica {
-    /// Sends a message, or holds it if it is a credit while the disk is behind, or follows a held message of its round.
+    /// Sends a message. Holds it instead if it is a credit and the disk is behind, or if an earlier message of its
+    /// round is held.
     pub(super) fn send_paced(&self, send: Send) {
         let Lane::Exchange { round, .. } = send.lane else {
             return self.host.send_or_offload(send);

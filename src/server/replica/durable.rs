@@ -1,8 +1,9 @@
 //! A node's durability: its journal, the replies that wait for syncs, and refusing writes when the disk fails.
 //!
 //! A shard's records go to the journal before the rest of its output is processed. With [`Durability::Always`] a reply
-//! waits until the journal has synced its write, even if the request was held first. The connection keeps reading
-//! meanwhile. With [`Durability::Interval`] replies do not wait, unless the disk falls behind the clients (`lag`).
+//! waits until the journal has synced its write, even if the request was held first, as during a mode switch. The
+//! connection keeps reading meanwhile. With `Durability::Interval` replies do not wait, unless the disk falls behind
+//! the clients (`lag`).
 //!
 //! Peers' writes are always synced within the interval. Messages do not wait for a sync. If a peer receives a write
 //! that this node then loses, gossip brings it back, because this node restarts under a new origin.
@@ -60,8 +61,8 @@ pub(crate) use open::recover_node;
 
 const _: () = assert!(PIECE_BYTES_MAX <= PAYLOAD_BYTES_MAX, "the journal takes every piece");
 
-/// The share of the memory limit for records queued for the disk. The minimum is one segment, as the next segment may
-/// have to be created first.
+/// The share of the memory limit that the records queued for the disk may take. The minimum is one segment's worth,
+/// because records pile up while the journal creates its next segment.
 const QUEUE_SHARE: Share = Share { divisor: 16, bytes_min: 8 << 20 };
 
 /// The durable side of a node: one journal for all its replicas, so that one sync serves them all.
@@ -76,7 +77,9 @@ pub(crate) struct Durable {
     /// The replicas that write to this journal. The sync thread notifies them.
     replicas: Arc<Replicas>,
     pub(crate) recovered: Recovered,
+    /// Set while a snapshot is being written, and for good once the journal is closed.
     snapshotting: AtomicBool,
+    /// The estimated size of the next snapshot, and of the files that it would replace.
     sizes: space::Sizes,
     /// Why the last snapshot failed, if it did.
     snapshot_error: Mutex<Option<String>>,
@@ -123,8 +126,8 @@ impl Durable {
 
     /// Polls whether the journal is durable up to `position`.
     ///
-    /// Each waiter is woken only once its own position is durable, and by a task on the executor. So the sync thread
-    /// wakes one task per sync, however many clients wait.
+    /// A waiter is woken only once its own position is durable. The sync thread does not wake waiters itself: it wakes
+    /// the one task `wake_synced_clients`, however many clients wait, and that task wakes them.
     fn poll_synced(
         &self,
         position: Position,
@@ -148,7 +151,7 @@ impl Durable {
         is_synced().map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Lets the task that wakes clients notice that the node is gone, and end.
+    /// Wakes `wake_synced_clients`, so that it notices that the node is gone and ends.
     pub(crate) fn stop_waking(&self) {
         self.synced.notify(usize::MAX);
     }
@@ -196,6 +199,7 @@ impl Durable {
                 "no space in the data directory: {}, or delete keys at a peer that has space ({reason})",
                 self.space_advice()
             )),
+            // The journal has discarded records or salvaged damage, and resumes once a snapshot has been written.
             State::CatchingUp => Some(match &*self.snapshot_error.lock() {
                 None => "the data directory is being brought up to date, try again soon".to_owned(),
                 Some(why) if self.is_short() => format!(
@@ -224,7 +228,7 @@ impl Durable {
 }
 
 impl Replica {
-    /// Waits until all that was written so far is durable.
+    /// Starts a sync, and waits until all that was written so far is durable.
     pub(crate) async fn synced(&self) -> Result<(), Stopped> {
         let Some(durable) = &self.durable else { return Ok(()) };
         durable.journal.sync_now();
@@ -237,15 +241,20 @@ impl Replica {
         future::poll_fn(|context| durable.poll_synced(position, context)).await
     }
 
+    /// Returns the position up to which the journal is durable. Without a journal, every position counts as durable.
     pub(crate) fn durable_position(&self) -> Position {
         self.durable.as_ref().map_or(Position(u64::MAX), |it| it.journal.durable())
     }
 
+    /// Returns `Ok` if `position` is durable, an error if the journal has stopped before that, and `None` while it is
+    /// pending.
     pub(crate) fn is_durable(&self, position: Position) -> Option<Result<(), Stopped>> {
         let Some(durable) = &self.durable else { return Some(Ok(())) };
         durable.journal.is_synced(position)
     }
 
+    /// Registers a callback to run after every sync and when the journal stops or resumes, until the returned handle is
+    /// dropped.
     pub(crate) fn when_journaled(
         &self,
         callback: impl Fn() + Send + std::marker::Sync + 'static,
@@ -262,8 +271,12 @@ impl Replica {
         self.fills_queue(1)
     }
 
-    /// Whether a peer's message is dropped because the disk is behind. Rounds and the log's repair bring it again.
-    /// A voter that the majority needs never gets that far behind, because each slot waits for its sync.
+    /// Whether a peer's message must be dropped because the disk is behind. Gossip rounds and the log's repair bring
+    /// its contents again.
+    ///
+    /// Messages with writes are dropped at the queue's limit, except for the later chunks of a delta, which `credits`
+    /// slows down instead. Consensus messages are dropped only at twice the limit. A voter that the majority needs
+    /// never gets that far behind, because each slot waits for its sync.
     pub(super) fn sheds(&self, message: &Message) -> bool {
         let is_paced = matches!(message, Message::Delta { chunk, .. } if chunk.number > 0);
         message.brings_writes() && !is_paced && self.is_disk_behind()
@@ -290,7 +303,7 @@ impl Replica {
     }
 }
 
-/// Wakes the clients whose writes have become durable.
+/// A task that wakes the clients whose writes have become durable, after each sync.
 pub(crate) async fn wake_synced_clients(weak: Weak<Replica>) {
     loop {
         let listener = {

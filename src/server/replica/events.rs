@@ -1,4 +1,8 @@
 //! Logs a shard's events, and passes them to the observer, the listeners and the watches.
+//!
+//! Some variants of `Event` have older names than the glossary's terms. `Rebuilding`, `Refilling` and `Rebuilt` are the
+//! start of a resync, its change to another peer, and the join that ends it. `Filling` and `Filled` are the progress
+//! and the end of an incoming delta. For the others, the log line says what happened.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -37,7 +41,8 @@ pub(super) struct EventLog {
     /// Whether the replica is a data shard of a partitioned cluster.
     is_placed: bool,
     sync_log: SyncLog,
-    /// The nodes that were logged as members. A member rewrites its entry whenever a detail changes.
+    /// The nodes that were logged as members. A member rewrites its roster entry whenever a detail changes, and only
+    /// the first such write is logged.
     logged_members: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -57,8 +62,9 @@ impl Replica {
             self.emit_event(shard, now, &event);
             match event {
                 Event::Changed { key, change } => changes.push((key, change)),
+                // The watches check their replicas when woken, and so notice the resync.
                 Event::Rebuilding { .. } => self.host.change_queues.wake(),
-                // A join removes cells without events.
+                // A join removes cells without events, so the watches have missed changes.
                 Event::Rebuilt { .. } => self.host.change_queues.report_gap(self.id),
                 _ => {}
             }
@@ -90,6 +96,7 @@ impl EventLog {
     pub(super) fn log_notice(&self, notice: Notice) {
         match notice {
             Notice::Info(text) => replica_log!(self, Info, "{text}"),
+            // A decision is logged at the info level even on a partitioned node, unless it is the control shard's.
             Notice::Decision(text) if self.id == CONTROL => replica_log!(self, Info, "{text}"),
             Notice::Decision(text) => {
                 let shard =
@@ -186,6 +193,7 @@ impl EventLog {
             Event::Collected { count } => {
                 replica_log!(self, Debug, "{count} tombstones were collected")
             }
+            // This node wrote its expiry watermark.
             Event::Claimed { dot } => {
                 replica_log!(self, Trace, "{dot} says by when deadlines have passed")
             }
@@ -200,6 +208,7 @@ impl EventLog {
                 self.log(level, format_args!("starting a resync: {why}"));
             }
             Event::Refilling => replica_log!(self, Info, "resyncing from another peer"),
+            // These are never emitted.
             Event::Rewritten { .. } | Event::Redeleted { .. } => {}
             Event::Rebuilt { kept: 0 } => replica_log!(self, Info, "resync complete"),
             Event::Rebuilt { kept } => {

@@ -1,9 +1,13 @@
 //! Evicts keys across a node's data replicas, to keep the node within its memory budget.
 //!
+//! The *limit* is `--max-memory`. Eviction aims at a *target* somewhat below it. The *budget* holds both, with the
+//! policy and the replicas' usage. A *pass* chooses and deletes one batch of keys.
+//!
 //! A thread that unlocks a replica while the node is over its target evicts before it continues, so writers cannot
 //! outrun eviction. A background task covers an idle node, and exchanges recently read keys with the peers (`reads`).
 //!
-//! A pass holds the locks of several replicas. It never blocks on one, so their order does not matter.
+//! A pass holds the locks of several replicas. It waits only briefly for each and then gives up, so their order does
+//! not matter.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,13 +26,14 @@ use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::server::host::Host;
 use crate::task;
 
-/// How often the task runs while it has work, and so how long a read may wait to be reported.
+/// How often the task runs while it has work. It is also the longest delay before peers are told that a key was read.
 const TICK: Duration = Duration::from_millis(20);
 
-/// How many passes a thread makes before it leaves the rest to the task. One takes up to a millisecond.
+/// How many passes a thread makes before it leaves the rest to the task. A pass takes up to a millisecond.
 const PASSES_MAX: usize = 4;
 
-/// Up to this percentage of the limit, eviction waits for the first reports of the peers' reads.
+/// Until peers have reported which keys they read, popular keys may look unused here. So until then, keys are evicted
+/// only above this percentage of the limit.
 const UNINFORMED_PERCENT: usize = 150;
 
 /// Evicts keys, and changes the limit and the policy.
@@ -36,7 +41,7 @@ pub(crate) struct Evictor {
     host: Arc<Host>,
     replicas: Arc<Replicas>,
     reads: Reads,
-    /// Held during a pass.
+    /// Its lock also ensures that only one pass runs at a time.
     rng: Mutex<fastrand::Rng>,
     evicted: AtomicU64,
     /// Wakes the task.
@@ -74,7 +79,7 @@ impl Evictor {
         self.evicted.load(Relaxed)
     }
 
-    /// Handles a peer's message about reads.
+    /// Handles a peer's list of recently read keys, or its subscription to this node's lists.
     pub(crate) fn receive(&self, peer: NodeId, frame: &[u8]) {
         if self.reads.receive(peer, frame) {
             self.signal.notify(1);
@@ -85,6 +90,8 @@ impl Evictor {
         self.replicas.data().iter().for_each(|replica| replica.recount(&mut replica.lock().data));
     }
 
+    /// Runs up to `PASSES_MAX` passes, unless another thread is evicting. Wakes the task if the node is still over its
+    /// target.
     fn run_passes(&self) {
         let Some(mut rng) = self.rng.try_lock() else { return };
         let _ = (0..PASSES_MAX).all(|_| self.host.memory.is_due() && self.evict(&mut rng));
@@ -109,8 +116,10 @@ impl Evictor {
                     replica.recount(&mut guard.data);
                     locked.push((replica, guard));
                 }
+                // Over the limit, evict from the replicas that could be locked.
                 None if is_urgent => {}
-                // The busy replica may hold the oldest keys. The thread that has locked it will try again.
+                // Otherwise abandon the pass, because the busy replica may hold the oldest keys. The thread that has
+                // locked it will try again.
                 None => return false,
             }
         }

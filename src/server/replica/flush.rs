@@ -1,6 +1,10 @@
 //! Flushes a shard's output: appends to the journal, sends, reports events, replies and sets the timer, in that order.
 //!
 //! A flush runs under the shard's lock, so it only fills queues. It never waits for the disk or a peer.
+//!
+//! Pushes may be *batched*: the shard holds them back briefly, so that several writes share one message. A flush allows
+//! that if `Output::comes_back` is set, by which the caller promises another flush when the pushes are due
+//! (`Shard::speaks_at`).
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -16,7 +20,7 @@ use crate::storage::Position;
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 impl Replica {
-    /// Empties the output. Returns the journal position that replies to clients must wait for, if any.
+    /// Carries out and empties the output. Returns the journal position that replies to clients must wait for, if any.
     pub(crate) fn flush(&self, data: &mut Guarded, now: Time) -> Option<Position> {
         let routed = self.complete_output(data, now);
         self.publish_memory(data);
@@ -30,6 +34,8 @@ impl Replica {
             _ => Disk::Writable,
         };
         shard.feed(now, StrongInput::Disk(disk), output);
+        // `placed` is set in a data shard of a partitioned cluster. Otherwise this is the home replica, which speaks
+        // for the node.
         if let Some(placed) = placed {
             self.serves_directly.store(placed.serves_directly(shard), Ordering::Release);
         } else {
@@ -40,7 +46,8 @@ impl Replica {
             }
         }
         if self.recorder.is_on() {
-            // A stopped `dev` peer still runs, and its packets are dropped.
+            // A peer that `quorumor dev` has stopped still runs, but its packets are dropped. So its timeline shows no
+            // sends.
             let sends = if self.host.net().is_offline() { &[][..] } else { &output.send };
             self.recorder.handled(now, shard, sends);
         }
@@ -57,7 +64,7 @@ impl Replica {
             self.host.record_losses(shard, lost);
         }
         shard.take_notices().into_iter().for_each(|notice| self.event_log.log_notice(notice));
-        // No listener flushes the batched pushes of a data shard, so its timer must.
+        // No Redis listener flushes the batched pushes of a data shard, so its timer must.
         let timer_sends_pushes = placed.is_some();
         self.deadlines.set(shard.speaks_at(), output.wake.take(), timer_sends_pushes);
         self.sharing.record_flush(wait_for);
@@ -80,7 +87,8 @@ impl Replica {
         None
     }
 
-    /// Sends the batched writes to the peers, and then these messages.
+    /// Sends pub/sub messages to the peers. Batched pushes and log decisions are sent first, so that the messages
+    /// follow the writes made before them.
     pub(super) fn send_published(&self, data: &mut Guarded, now: Time, messages: Vec<Published>) {
         if self.deadlines.pushes_due().is_some() || !self.is_local() {
             data.shard.feed(now, StrongInput::SendDecisions, &mut data.output);

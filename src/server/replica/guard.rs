@@ -1,7 +1,9 @@
 //! The lock of a replica's shard, and who may hold it.
 //!
-//! A [`ShardGuard`] holds the lock. Dropping it *flushes* the output of its changes (`flush`), unlocks, and then handles the
-//! inputs that other threads have left in the *inbox* meanwhile (`inbox`).
+//! A `ShardGuard` holds the lock. Dropping it *flushes* the output of its changes (see `flush`), unlocks, and then
+//! handles the inputs that other threads have left in the *inbox* meanwhile (see `inbox`). A *batch* of clients'
+//! commands may instead *share* the lock: it unlocks without a flush, and one later flush serves several batches (see
+//! `sharing`).
 //!
 //! | Thread | If the shard is locked | Holds the lock for |
 //! |---|---|---|
@@ -12,9 +14,10 @@
 //! | QUIC event loop | Always uses the inbox, and drains it in a job | What it has read; `net::watchdog` moves the loop to a new thread if that takes long |
 //! | A pass of eviction, or a step of a move | Tries for up to 1 ms, then later | That pass or step |
 //!
-//! One command is never interrupted, so a `FLUSHALL` can hold the lock for seconds. That is why nothing that keeps a link
-//! alive waits for it. No thread holds it across an `.await` or a disk sync. Eviction holds several shards' locks, and
-//! cannot deadlock because it gives up. Only slow local reads need the lock, and they alternate with writers (`turns`).
+//! One command is never interrupted, so a `FLUSHALL` can hold the lock for seconds. That is why nothing that keeps a
+//! link alive waits for the lock. No thread holds it across an `.await` or a disk sync. Eviction holds several shards'
+//! locks, and cannot deadlock because it gives up on a busy one. A local read needs the lock only if it is slow, and
+//! such reads alternate with writers (see `turns`).
 
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
@@ -41,16 +44,20 @@ const BRIEF_WAIT: Duration = Duration::from_millis(1);
 /// Pushes and events leave when it is dropped.
 pub struct ShardGuard<'a> {
     replica: &'a Replica,
+    /// The time that all changes under this lock see.
     now: Time,
     needs_flush: bool,
+    /// Whether the flush may hold pushes back, to send them together with later ones.
     batches_pushes: bool,
-    /// For changes without output. Others go through [`Self::change`].
+    /// The locked state. Use it directly only for changes without output. Others go through `change`.
     pub(crate) data: MutexGuard<'a, Guarded>,
-    /// These are dropped after the lock, in this order.
+    /// These two are dropped after the lock, in this order. The cork delays waking other threads for this thread's
+    /// sends until then, so that they do not find the lock still held.
     _cork: Cork,
     _drain: DrainOnDrop<'a>,
 }
 
+/// Handles the replica's inbox when it is dropped.
 struct DrainOnDrop<'a>(&'a Replica);
 
 impl Replica {
@@ -63,7 +70,8 @@ impl Replica {
         Some(ShardGuard::new(self, self.shard.try_lock()?))
     }
 
-    /// Like [`Self::try_lock`] for a batch, which adds to other batches' unflushed output. `now` may be slightly old.
+    /// Like `try_lock` for a batch: it does not flush the other batches' output, but adds to it. `now` may be slightly
+    /// old.
     #[inline]
     pub(crate) fn try_share(&self, now: Time) -> Option<ShardGuard<'_>> {
         Some(self.share_with(self.shard.try_lock()?, now))
@@ -74,6 +82,7 @@ impl Replica {
         self.share_with(self.shard.lock(), self.host.now())
     }
 
+    /// Builds a batch's guard. Its time never precedes the time that the shard has already seen.
     #[inline]
     fn share_with<'a>(&'a self, data: MutexGuard<'a, Guarded>, now: Time) -> ShardGuard<'a> {
         let mut guard = ShardGuard::at(self, data, now);
@@ -84,7 +93,7 @@ impl Replica {
         guard
     }
 
-    /// Takes the lock, unless a long command holds it.
+    /// Takes the lock, unless it stays busy for `BRIEF_WAIT`, as it does during a long command.
     pub(crate) fn try_lock_briefly(&self) -> Option<ShardGuard<'_>> {
         let began = Instant::now();
         loop {
@@ -97,6 +106,7 @@ impl Replica {
 }
 
 impl<'a> ShardGuard<'a> {
+    /// Builds a guard, and first flushes the output that batches have left.
     #[inline]
     pub(super) fn new(replica: &'a Replica, data: MutexGuard<'a, Guarded>) -> Self {
         let mut guard = Self::at(replica, data, replica.host.now());
@@ -186,7 +196,8 @@ impl<'a> ShardGuard<'a> {
         outcome
     }
 
-    /// See [`Shard::set`].
+    /// Executes a plain `SET` without a task. Returns `None` if writes are refused or the mode has changed. The caller
+    /// then submits the command as a task.
     #[inline]
     pub(crate) fn set_plain(&mut self, key: &[u8], value: &[u8]) -> Option<Outcome> {
         if !self.takes_writes() || self.is_short_of_space() {
@@ -203,7 +214,8 @@ impl<'a> ShardGuard<'a> {
         self.replica.sample_write(&self.data.shard, self.now, written);
     }
 
-    /// Unlocks without a flush. Returns a handle on the batch's unflushed output, including its `earlier` output.
+    /// Unlocks without a flush. Returns a handle on the batch's unflushed output, if it has any. `earlier` is the
+    /// handle from the batch's previous unlock.
     #[inline]
     pub(crate) fn unlock_unflushed(mut self, earlier: Option<Unflushed>) -> Option<Unflushed> {
         std::mem::take(&mut self.needs_flush)
@@ -252,6 +264,7 @@ impl<'a> ShardGuard<'a> {
         if !std::mem::take(&mut self.needs_flush) {
             return None;
         }
+        // `comes_back` lets the shard batch pushes.
         self.data.output.comes_back = self.batches_pushes;
         self.replica.flush(&mut self.data, self.now)
     }

@@ -1,5 +1,8 @@
-//! Queues the inputs that arrive while their shard is locked. The thread that unlocks the shard handles them in order;
-//! see `guard`.
+//! Queues the inputs that arrive while their shard is locked, so that their threads need not wait. The thread that
+//! unlocks the shard handles them in order; see `guard`.
+//!
+//! "The event loop" here is the QUIC event loop. It always queues its inputs, and handles them in a *job*, which runs
+//! after its ready tasks and may take any time.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
@@ -15,13 +18,14 @@ use crate::protocol::message::Published;
 use crate::server::host::wall;
 use crate::task;
 
-/// The most bytes of peers' messages that wait: a few of the largest. Further ones are dropped, as by a full link.
+/// The most bytes of peers' messages that wait: a few of the largest. Further ones are dropped, as a link with a full
+/// queue would drop them.
 const BYTES_MAX: usize = 256 << 20;
 
 /// How long a thread handles others' inputs before it leaves the rest to a thread of the blocking pool.
 const DRAIN_TIME_MAX: Duration = Duration::from_millis(1);
 
-/// An input of the shard, or of its agent in a partitioned cluster.
+/// An entry of the inbox. `Agent` is an input of the `ReplicaAgent`, which a data shard has in a partitioned cluster.
 enum Work {
     Shard(Input<'static>),
     Agent(Event),
@@ -31,7 +35,9 @@ enum Work {
 
 #[derive(Default)]
 pub(super) struct Inbox {
+    /// Each input with the bytes that it counts for.
     inputs: Mutex<VecDeque<(usize, Work)>>,
+    /// The length of `inputs`, readable without its lock.
     count: AtomicUsize,
     bytes: AtomicUsize,
     /// How many inputs have ever left the queue.
@@ -41,7 +47,8 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    /// Whether an input has been waiting since the last call. `queued` carries state from one call to the next.
+    /// Whether an input that was queued at the last call is still waiting. `pushed_before` carries the number of inputs
+    /// ever queued from one call to the next.
     pub(super) fn is_held_up(&self, queued: &mut usize) -> bool {
         let (inputs, taken) = (self.inputs.lock(), self.taken.load(Ordering::Relaxed));
         taken < std::mem::replace(queued, taken + inputs.len())
@@ -80,8 +87,8 @@ impl Replica {
         ShardGuard::new(self, data)
     }
 
-    /// Handles the inputs that are in the inbox now. In a data shard they may be requests, which later ones must not
-    /// overtake.
+    /// Handles the inputs that are in the inbox now. A batch calls this before it uses a data shard, because those
+    /// inputs may be routed requests, which the batch's requests must not overtake.
     #[inline]
     pub(super) fn handle_earlier(&self, data: &mut Guarded) {
         for _ in 0..self.inbox.count.load(Ordering::SeqCst) {
@@ -101,11 +108,13 @@ impl Replica {
         self.enqueue(Work::Agent(event));
     }
 
-    /// Sends messages to all peers, behind the writes so far. Never waits for the lock.
+    /// Sends pub/sub messages to all peers, behind the writes so far. Never waits for the lock.
     pub(crate) fn publish(&self, messages: Vec<Published>) {
         self.enqueue(Work::Publish(messages));
     }
 
+    /// Handles an input at once if nothing is ahead of it, the lock is free and this thread is not the event loop.
+    /// Otherwise queues it.
     fn enqueue(&self, input: Work) {
         if self.inbox.is_empty()
             && !net::is_event_loop()
@@ -113,7 +122,8 @@ impl Replica {
         {
             return self.process(&mut guard.data, input);
         }
-        // Routed batches are not counted, and so never dropped: nothing resends them, and their senders bound them.
+        // Routed batches are not counted, and so never dropped: nothing would resend them, and their senders bound
+        // their size.
         let bytes = match &input {
             Work::Shard(Input::Message(_, envelope)) => envelope.message.bytes(),
             Work::Publish(messages) => messages.iter().map(Published::bytes).sum(),
@@ -143,13 +153,16 @@ impl Replica {
         }
     }
 
-    /// Handles the first `own` inputs, and further ones for [`DRAIN_TIME_MAX`]. Another thread gets the rest.
+    /// Handles the queued inputs for `DRAIN_TIME_MAX`, and then passes the rest to a thread of the blocking pool. While
+    /// any of the first `own_inputs` remain, it continues for up to `WATCH_INTERVAL` instead, after which the watchdog
+    /// would replace the event loop's thread.
     fn drain(&self, mut own: usize) {
         let mut began = None;
         loop {
             // Either the lock's holder sees the queued input, or this thread sees that the lock is free.
             fence(Ordering::SeqCst);
             if self.inbox.is_empty() {
+                // Nothing is left to handle, so wake the Redis event loops that wait for the lock.
                 self.sharing.wake_all();
                 return self.relieve_memory();
             }

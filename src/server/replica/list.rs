@@ -1,7 +1,8 @@
 //! The replicas of a node.
 //!
-//! Every node has a *home* replica, whose roster lists the members. In an unpartitioned cluster it is the only
-//! shard, so the list of data replicas has that one entry. In a partitioned one it is the control shard.
+//! Every node has a *home* replica, whose roster lists the members. In an unpartitioned cluster it is the only shard,
+//! so the list of *data* replicas, which hold user keys, has that one entry. In a partitioned cluster the home replica
+//! is the control shard, and the data replicas are called *placed*, because the placement table assigns them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,18 +23,19 @@ use crate::server::host::{Host, wall};
 use crate::server::rpc::watch::Query;
 use crate::task;
 
-/// A smaller step of the wall clock moves an expiry too little to matter to a watch.
+/// A step of the wall clock counts only above this size. A smaller one moves an expiry too little to matter to a watch.
 const CLOCK_STEP_MILLISECONDS: u64 = 1_000;
 
 /// The home replica, and the replicas that hold user keys.
 pub(crate) struct Replicas {
     pub(crate) home: Arc<Replica>,
     pub(crate) sampler: Sampler,
-    /// By shard id.
+    /// This node's data replica of each shard, if it has one, by shard id.
     data: Box<[RwLock<Option<Arc<Replica>>>]>,
     /// The summed counters of deleted replicas, so that the node's counters never fall. Locked before a replica.
     deleted: Mutex<Counters>,
-    /// The incarnations of deleted replicas, which the next replica of each shard inherits.
+    /// The incarnations under which deleted replicas wrote. The next replica of each shard inherits them, so that those
+    /// writes keep this node's name.
     incarnations: Mutex<BTreeMap<ShardId, Vec<u64>>>,
 }
 
@@ -90,6 +92,7 @@ impl Replicas {
         replica
     }
 
+    /// Removes a data shard's replica, and keeps its counters and incarnations.
     pub(crate) fn remove(&self, shard: ShardId) {
         let Some(replica) = self.get(shard) else { return };
         let ended = replica.lock().shard().incarnations();
@@ -109,14 +112,15 @@ impl Replicas {
         for replica in self.data() {
             report_as_wanted(&replica);
             if has_new_subscriber && !host.is_closed() {
-                // Existing TTLs now need a timer, and an idle shard would not set one.
+                // The new subscriber expects events for existing TTLs, which needs a timer. An idle shard would not set
+                // one.
                 replica.handle(Input::Wake(wall()));
             }
         }
     }
 
-    /// Alerts watches to changes that come without a write: an outage, or a step of the wall clock since the last
-    /// `reading`.
+    /// Alerts watches to changes that come without a write: an outage, or a step of the wall clock. `reading` holds
+    /// both clocks as of the last call, and is updated.
     pub(crate) fn alert_watches(&self, reading: &mut (Instant, WallTime), is_serving: bool) {
         let (queues, (then, before)) = (&self.home.host.change_queues, *reading);
         *reading = (Instant::now(), wall());
@@ -160,8 +164,8 @@ impl Replicas {
     }
 }
 
-/// Turns one replica's change events on or off. It checks for subscribers under the shard's lock, so that a watch that
-/// ends cannot turn them off for one that starts.
+/// Turns one replica's change events on or off, and likewise its tracking of changed keys for mirrors. It checks for
+/// subscribers under the shard's lock, so that a watch that ends cannot turn the events off for a watch that starts.
 fn report_as_wanted(replica: &Replica) {
     let (shard, host) = (&mut replica.lock().data.shard, &replica.host);
     shard.tell_changes(host.listeners.any_wants_changes() || host.change_queues.any(|_| true));

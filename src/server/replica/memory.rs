@@ -1,4 +1,7 @@
-//! A data replica's account in the node's memory budget. The control shard has none.
+//! Connects a data replica to the node's memory budget: passes the budget to the shard, and publishes the shard's
+//! usage.
+//!
+//! The replica's `account` is the usage that it last published. The control shard has none, and is not counted.
 
 use super::{Guarded, Replica};
 use crate::protocol::lifecycle::budget::Usage;
@@ -15,7 +18,7 @@ impl Replica {
         self.recount(data);
     }
 
-    /// Publishes the usage as of now, when there is no output to flush.
+    /// Publishes the current usage. A flush does that too, so this is for callers that have no output to flush.
     pub(in crate::server) fn recount(&self, data: &mut Guarded) {
         self.read_budget(data);
         data.shard.set_now(self.host.now());
@@ -27,6 +30,7 @@ impl Replica {
     #[inline]
     pub(super) fn read_budget(&self, data: &mut Guarded) {
         let (memory, Some(account)) = (&self.host.memory, &self.account) else { return };
+        // A shard that still has a limit must also learn that the limit was lifted.
         if memory.is_limited() || data.shard.config().memory_bytes_max.is_some() {
             data.shard.apply_budget(&memory.budget(), *account.lock());
         }

@@ -1,5 +1,8 @@
 //! A replica: one node's copy of one shard, with its lock, journal and timer. `list` has all replicas of a node.
 //!
+//! A replica is *placed* if it is a data shard of a partitioned cluster. The other kind is the node's *home* replica:
+//! the only shard, or the control shard.
+//!
 //! Start with `guard`, which has the rules of the lock, and then read `inbox` and `flush`.
 
 pub(crate) mod advice;
@@ -57,7 +60,9 @@ use crate::task;
 /// The state that a node has for each shard that it holds.
 pub(crate) struct Replica {
     pub(crate) id: ShardId,
+    /// Reads the store without the shard's lock.
     pub(crate) reader: Reader,
+    /// The node's journal; `None` without a data directory.
     pub(crate) durable: Option<Arc<Durable>>,
     unsynced: Unsynced,
     /// This replica's last published share of the next snapshot's size.
@@ -69,19 +74,22 @@ pub(crate) struct Replica {
     message_received: Signal,
     /// Whether it is a data shard of a partitioned cluster.
     pub(crate) is_placed: bool,
-    /// Use [`Replica::lock`] or [`Replica::handle`].
+    /// Access it through `lock` or `handle`, which keep the rules in `guard`.
     shard: Mutex<Guarded>,
     inbox: Inbox,
     credits: credits::HeldCredits,
+    /// The output that batches of commands have left unflushed.
     sharing: Sharing,
+    /// Whether a writer or a slow read gets the lock next.
     pub(crate) turns: turns::Turns,
     /// [`Placed::serves_directly`] as of the last flush.
     serves_directly: AtomicBool,
-    /// Its part of the node's memory budget; `None` in the control shard.
+    /// The replica's last published part of the node's memory usage; `None` in the control shard.
     account: Option<Mutex<Usage>>,
     deadlines: Deadlines,
     event_log: EventLog,
     convergence: Convergence,
+    /// Records the dashboard's timeline.
     recorder: Recorder,
     /// The replica itself, for work on other threads.
     this: Weak<Self>,
@@ -110,6 +118,7 @@ impl Replica {
             data.shard.use_overlay(host.overlay.clone());
             data.shard.record_losses();
         }
+        // Internal writes, such as the roster's, are pushed even if eager pushes are off.
         data.shard.always_push_upkeep();
         data.shard.use_transfers(&host.transfers);
         let convergence = Convergence::new(&host, sampler, has_data);
@@ -219,14 +228,16 @@ impl Replica {
         self.durable.as_ref().is_none_or(|it| it.is_open()) && self.host.is_serving()
     }
 
-    /// Returns why clients' writes are refused, if they are.
+    /// Returns why clients' writes are refused, if they are. Unlike `refuses_writes`, it also covers a node that is
+    /// being closed, and is cheap while writes are accepted.
     #[inline]
     pub(crate) fn unwritable(&self) -> Option<String> {
         (!self.takes_writes())
             .then(|| self.refuses_writes().unwrap_or_else(|| "the node is stopping".to_owned()))
     }
 
-    /// Reads a key at one instant. It takes the lock only if the read is slow or the key is being written.
+    /// Reads a key at one instant. It first tries without the lock, with a `Limit` on the work. It repeats the read
+    /// under the lock if that limit is exceeded or the key was written meanwhile.
     #[inline]
     pub(crate) fn read<T>(&self, key: &[u8], read: impl Fn(&Reader, &Limit) -> T) -> T {
         let limit = Limit::new(true);
@@ -240,7 +251,7 @@ impl Replica {
         })
     }
 
-    /// Whether this node's clients may use a data shard's replica without its route.
+    /// Whether this node's clients may use a data shard's replica directly, without going through the shard's `Route`.
     #[inline]
     pub(crate) fn serves_directly(&self) -> bool {
         self.is_local() && self.serves_directly.load(Ordering::Acquire)
@@ -261,6 +272,7 @@ impl Replica {
         self.state().service == ServiceState::Local
     }
 
+    /// Returns where this replica executes tasks now: locally, or through the log.
     #[inline]
     pub(crate) fn place(&self) -> Place {
         self.state().service.into()

@@ -1,4 +1,5 @@
-//! Drives the [`ReplicaAgent`] of a data shard, under the shard's lock.
+//! Drives the `ReplicaAgent` of a *placed* replica, which is a data shard of a partitioned cluster. The agent executes
+//! the batches that are routed to the replica, and carries out its moves. It runs under the shard's lock.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -39,15 +40,15 @@ impl Placed {
         !self.is_deleted && self.agent.is_serving()
     }
 
-    /// See [`ReplicaAgent::serves_directly`].
+    /// Whether the node's clients may use the shard directly, without a routed batch.
     pub(crate) fn serves_directly(&self, shard: &Shard) -> bool {
         !self.is_deleted && self.agent.serves_directly(shard)
     }
 }
 
 impl Replica {
-    /// Reconciles the replica with the placement table. Returns whether to keep or delete it, or `None` if its lock is
-    /// busy.
+    /// Reconciles the replica with the placement table. The agent may propose changes to the table in `draft`. Returns
+    /// whether to keep or delete the replica, or `None` if its lock is busy.
     pub(crate) fn reconcile(&self, draft: &mut Draft) -> Option<ReplicaDisposition> {
         let mut guard = self.try_lock_briefly()?;
         let (data, now) = (&mut *guard.data, self.host.now());
@@ -63,8 +64,9 @@ impl Replica {
         Some(fate)
     }
 
+    /// Passes a link change or a routed message to the agent, and flushes the output.
     pub(crate) fn process_event(&self, data: &mut Guarded, now: Time, event: Event) {
-        // A routed batch's pushes may be batched with later ones. The replica's timer sends them.
+        // The pushes of a routed batch may wait for later ones (`comes_back`). The replica's timer sends them.
         data.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
         match &event {
             Event::LinkDown(peer) => self.convergence.peer_lost(*peer),
@@ -77,13 +79,15 @@ impl Replica {
         self.flush(data, now);
     }
 
-    /// Completes the shard's output, and returns its agent's outgoing messages.
+    /// Completes the shard's output before a flush. Returns the agent's outgoing messages, if the replica has an agent.
     pub(crate) fn complete_output(&self, data: &mut Guarded, now: Time) -> Vec<Outgoing> {
         let Some(routed) = self.with_agent(data, now, ReplicaAgent::finish) else {
             data.shard.finish(now, &mut data.output);
             return Vec::new();
         };
         data.output.comes_back = false;
+        // A deleted replica must write and send nothing more, and must not claim a durable copy. Only the agent's other
+        // messages go out.
         if data.placed.as_ref().is_some_and(|placed| placed.is_deleted) {
             data.output.clear();
             data.shard.answered().clear();
@@ -92,7 +96,8 @@ impl Replica {
         routed
     }
 
-    /// Sends the agent's messages: now, or when the journal is durable up to `wait_for`.
+    /// Sends the agent's messages: at once, or when the journal is durable up to `wait_for`. A message that vouches for
+    /// a durable copy (`needs_sync`) waits for a sync of all of the replica's records instead.
     pub(crate) fn send_routed(
         &self,
         placed: &Placed,
@@ -119,6 +124,7 @@ impl Replica {
         }
     }
 
+    /// Calls `run` with the agent and its view of the replica. Returns `None` if the replica has no agent.
     #[inline]
     fn with_agent<T>(
         &self,

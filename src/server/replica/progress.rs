@@ -1,4 +1,5 @@
-//! Logs the progress of a full sync. The total is the sender's estimate, and only affects the percentage.
+//! Logs the progress of a full sync, in which a peer sends this replica a delta of many chunks. The expected total is
+//! the sender's estimate, and only affects what is logged.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,7 +20,7 @@ pub(crate) struct SyncLog {
 }
 
 impl SyncLog {
-    /// Returns the log line for a received chunk, if one is due.
+    /// Returns the log line for a received chunk, if one is due. `source` returns the sender's name.
     pub(crate) fn line_for_chunk(
         &self,
         now: Time,

@@ -1,6 +1,7 @@
 //! Requests to a replica that complete later: tasks, a mode switch, and queries about which peers hold a write.
 //!
-//! Peers acknowledge writes only when queried. A query follows the writes on the push stream.
+//! Peers acknowledge writes only when queried. A query travels on the same stream as the pushes, so it cannot overtake
+//! the write that it asks about.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -31,13 +32,14 @@ use crate::storage::Position;
 /// How long to wait for the shard's reply. It exceeds all of the shard's own timeouts.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How often a wait for a write polls. A write that is applied from the log arrives without a message.
+/// How often `await_dot` checks without being woken, because a write that is applied from the log arrives without a
+/// message.
 const ARRIVAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many unread answers a query buffers: a few per peer.
 const ANSWERS_MAX: usize = 1_024;
 
-/// A peer's summary of its data.
+/// One peer's answer in an `Agreement`: its summary of its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Opinion {
     /// The peer.
@@ -55,6 +57,7 @@ pub struct Agreement {
     pub theirs: Vec<Opinion>,
 }
 
+/// The JSON form says whether each peer agrees, and omits the peers' hashes.
 impl Serialize for Agreement {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
@@ -125,7 +128,8 @@ impl Replica {
             (None, Some(mailbox)) => mailbox.receive(mailbox.opened + REPLY_TIMEOUT).await,
             (outcome, _) => outcome,
         };
-        // The outcome is unknown: the write is not durable, but it is in memory and peers may have it.
+        // If the sync fails, the outcome is unknown: the write is not durable, but it is in memory and peers may have
+        // it.
         if let Some(position) = position
             && self.durable(position).await.is_err()
         {
@@ -159,7 +163,8 @@ impl Replica {
         }
     }
 
-    /// Whether some peer confirms each origin's writes in `vector` by the deadline, before this node stops or leaves.
+    /// Pushes this replica's writes, and returns whether each origin's writes in `vector` were confirmed by some peer
+    /// in time. A node calls this before it stops or leaves. `deadline` is called anew for each origin.
     pub(crate) async fn is_copied(
         &self,
         vector: &VersionVector,
@@ -167,6 +172,7 @@ impl Replica {
     ) -> bool {
         self.lock().change(|shard, now, output| shard.push_round_now(now, output));
         for (origin, held) in vector.iter() {
+            // `dense` is the highest sequence number without a gap before it.
             let last = Dot { origin, seq: held.dense() };
             if last.seq > 0 && self.wait(last, 1, Some(deadline())).await == 0 {
                 return false;
@@ -179,7 +185,7 @@ impl Replica {
     pub(crate) async fn wait(&self, dot: Dot, count: usize, deadline: Option<Instant>) -> usize {
         let mailbox = self.replies.open(ANSWERS_MAX);
         let mut copies = Copies::new(mailbox.token, dot);
-        // With a count of 0, still give all peers one timeout to confirm, so that the result is meaningful.
+        // With a count of 0, still give all peers one `RETRY_DELAY_MIN` to confirm, so that the result is meaningful.
         let wanted = if count == 0 { self.peers().count() } else { count };
         loop {
             self.lock().change(|shard, now, output| copies.query_peers(shard, now, output));
@@ -189,7 +195,7 @@ impl Replica {
                 copies.on_reply(&reply);
             }
             if copies.confirmed() >= count || time_left(deadline).is_zero() {
-                // Also count the answers that are already queued.
+                // Also count the answers that are already queued. A deadline in the past does not wait.
                 while let Some(reply) = mailbox.receive(mailbox.opened).await {
                     copies.on_reply(&reply);
                 }
@@ -198,7 +204,8 @@ impl Replica {
         }
     }
 
-    /// Asks each peer once about a write, until `enough` members hold it. This node is first in the result.
+    /// Asks each peer once whether it holds a write, and collects answers until `enough` members hold it or `within`
+    /// has passed. Returns an entry for each member, this node first.
     pub(crate) async fn survey(&self, dot: Dot, enough: usize, within: Duration) -> Vec<Holder> {
         let mailbox = self.replies.open(ANSWERS_MAX);
         let sent_at = Instant::now();
@@ -211,6 +218,7 @@ impl Replica {
         let mut answered = BTreeMap::new();
         while answered.len() < peers.len() && copies < enough {
             let Some(reply) = mailbox.receive(until).await else { break };
+            // `covers` says whether the peer holds the write.
             if let Reply::Answer { peer, covers, .. } = reply {
                 answered.entry(peer).or_insert((covers, sent_at.elapsed()));
                 copies += usize::from(covers);
@@ -268,6 +276,7 @@ impl Replica {
         Agreement { ours, theirs: self.peers().map(opinion).collect() }
     }
 
+    /// Returns the shard's live peers. Takes the lock briefly.
     pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> + use<> {
         let peers: Vec<_> = self.lock().shard().peers().collect();
         peers.into_iter()
@@ -278,6 +287,7 @@ impl Replica {
         self.peers().chain([self.host.id]).collect()
     }
 
+    /// Asks `peers` for their summaries, and whether they hold `dot`. The answers arrive at `mailbox`.
     fn query(&self, mailbox: &Mailbox<'_, Reply>, peers: Vec<NodeId>, dot: Option<Dot>) {
         let mut guard = self.lock();
         for peer in peers {

@@ -1,7 +1,8 @@
 //! Tells nodes that evict by recency which keys were read elsewhere.
 //!
-//! A node with an LRU policy subscribes to the reads of its shards at every peer. Peers report the keys that
-//! their stores have queued (`protocol::store::usage`). Without such a policy nothing is tracked or sent.
+//! An eviction deletes a key at every replica, so a node should not evict a key that is popular at its peers. A node
+//! with an LRU policy therefore *subscribes* to the reads of its shards at every peer. Peers *report* the recently read
+//! keys that their stores have queued (`protocol::store::usage`). Without such a policy nothing is tracked or sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::protocol::model::level::LEVEL_22;
 use crate::protocol::time::Time;
 use crate::server::host::Host;
 
-/// Tags the frames of these messages.
+/// The reserved exchange id that marks the frames of these messages.
 pub(crate) const EXCHANGE: u64 = URGENT_EXCHANGE - 2;
 
 /// How often a subscription is renewed, and how long it lasts without that.
@@ -31,7 +32,7 @@ const SUBSCRIPTION_TIME: Duration = Duration::from_secs(5);
 const REPORT_BYTES: usize = 64 << 10;
 const SHARD_BYTES_MIN: usize = 1 << 10;
 
-/// A message of wire level 22, on links of at least that level.
+/// The messages of this exchange. They need a link of wire level 22.
 #[derive(Debug, Serialize, Deserialize)]
 enum Message {
     /// Subscribes to the reads of these shards, listed in ascending order. If it is lost, the next renewal replaces it.
@@ -47,13 +48,14 @@ struct Subscriptions {
     subscribers: BTreeMap<NodeId, (Vec<ShardId>, Time)>,
     /// At which peers and for which shards this node last subscribed, and when.
     own: Option<(Vec<NodeId>, Vec<ShardId>, Time)>,
-    /// The time by which the peers will have reported their popular keys. Set only if this node had keys before it
-    /// first subscribed.
+    /// The time by which the peers will have reported their popular keys. Set only if this node already had many keys
+    /// when it first subscribed.
     informed_at: Option<Time>,
 }
 
 impl Subscriptions {
-    /// Records a subscription. Returns whether it has to be sent.
+    /// Records this node's subscription to `shards` at `peers`. Returns whether it has to be sent, because it has
+    /// changed or is due for renewal.
     fn renew(&mut self, now: Time, peers: &[NodeId], shards: &[ShardId], has_keys: bool) -> bool {
         match &self.own {
             Some((at, of, since))
@@ -63,6 +65,7 @@ impl Subscriptions {
             }
             None if peers.is_empty() => return false,
             None if has_keys => {
+                // A key that is being read is reported at least once per `LEASE_MILLISECONDS`.
                 self.informed_at = Some(now + Duration::from_millis(LEASE_MILLISECONDS.into()));
             }
             _ => {}
@@ -111,6 +114,7 @@ impl Reads {
             let is_wanted =
                 subscribers.values().any(|(it, _)| it.binary_search(&replica.id).is_ok());
             replica.reader.track_usage((is_wanted || budget.policy.is_lru()).then_some(now));
+            // The argument is the room for the next report, so a shard without subscribers queues no more keys.
             let keys = replica.reader.take_reads(if is_wanted { bytes_per_shard } else { 0 });
             reads.extend((!keys.is_empty()).then_some((replica.id, keys)));
         }

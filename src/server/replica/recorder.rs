@@ -1,5 +1,5 @@
 //! Records a replica's timeline while a dashboard polls it. Each entry (a *note*) is a message sent or received, or a
-//! new position of the replica.
+//! new *position* of the replica, which is its replication progress.
 //!
 //! Without a viewer each hook costs one atomic load, and no memory is held.
 
@@ -29,17 +29,21 @@ const RATE_MAX: u32 = 2_000;
 #[derive(Default)]
 pub(super) struct Recorder {
     is_on: AtomicBool,
+    /// `None` while nobody is viewing.
     tape: Mutex<Option<Tape>>,
 }
 
+/// The notes recorded for the current viewers.
 struct Tape {
     ends_at: Time,
     notes: VecDeque<(Time, Note)>,
-    /// The cursor after the last note.
+    /// The cursor after the last note. It rises by one with each note.
     cursor: u64,
     /// The start of the current second, and how much of [`RATE_MAX`] it has used.
     window: (Time, u32),
+    /// When the rate limit last dropped a note.
     skipped_at: Option<Time>,
+    /// The last position that was recorded.
     position: Option<Position>,
 }
 
@@ -79,7 +83,7 @@ impl Recorder {
     }
 
     /// Records a received message. Call it under the shard's lock, right before the message is handled, because viewers
-    /// treat the next notes as its effect.
+    /// treat the next notes as its effect. The message's `identity` pairs this note with the sender's.
     pub(super) fn received(&self, now: Time, from: NodeId, message: &Message) {
         self.record(now, |tape| {
             tape.push(now, Note::Received { from, identity: identity(message) })
@@ -98,6 +102,7 @@ impl Recorder {
         }
     }
 
+    /// Calls `write` unless the rate limit is reached. Ends the recording instead if its lease has expired.
     fn record(&self, now: Time, write: impl FnOnce(&mut Tape)) {
         let mut tape = self.tape.lock();
         tape.take_if(|tape| tape.ends_at <= now);
@@ -121,6 +126,8 @@ impl Tape {
         Self { ends_at: now, notes, cursor, window: (now, 0), skipped_at: None, position: None }
     }
 
+    /// Adds a note if the replica's position has changed. At a voter, the note has the log slots after those that were
+    /// committed at the previous position.
     fn record_position(&mut self, now: Time, shard: &Shard) {
         let position = Position::of(shard);
         if self.position.as_ref() != Some(&position) {

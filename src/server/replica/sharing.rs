@@ -1,10 +1,11 @@
 //! Lets batches of clients' commands share a shard's lock and its flushes.
 //!
-//! A batch may unlock the shard between two commands without a flush, which saves a message and a journal append per
+//! Normally each unlock *flushes* the shard's output: it appends the records to the journal and sends the messages. A
+//! batch may instead unlock between two commands without a flush, which saves a message and a journal append per
 //! command. Other batches then add to the same output, and one flush serves all. Any other holder of the lock flushes
 //! first.
 //!
-//! An event loop does not wait for the lock. It registers a waker, and serves its other connections.
+//! A Redis event loop does not wait for the lock. It registers a waker, and serves its other connections.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::task::Waker;
@@ -27,12 +28,14 @@ pub(super) struct Sharing {
     has_wakers: AtomicBool,
 }
 
-/// A handle on a batch's unflushed output: the count of flushes when the batch left it.
+/// A handle on a batch's unflushed output: the count of flushes when the batch left it. Once the count has risen, that
+/// output is flushed.
 #[derive(Clone, Copy)]
 pub(crate) struct Unflushed(u64);
 
 impl Sharing {
-    /// Records that a batch leaves unflushed output. `earlier` is its previous handle, if any.
+    /// Records that a batch leaves unflushed output. `earlier` is the batch's previous handle, if any, so that it is
+    /// not counted twice.
     #[inline]
     pub(super) fn record_unflushed(&self, earlier: Option<Unflushed>) -> Unflushed {
         if !self.is_pending(earlier) {
@@ -41,11 +44,13 @@ impl Sharing {
         Unflushed(self.flushes.load(Ordering::Relaxed))
     }
 
+    /// Whether `output` still awaits its flush.
     #[inline]
     fn is_pending(&self, output: Option<Unflushed>) -> bool {
         output.is_some_and(|it| it.0 == self.flushes.load(Ordering::Acquire))
     }
 
+    /// Records a flush of the shard, which covers the output of all batches.
     #[inline]
     pub(super) fn record_flush(&self, wait_for: Option<Position>) {
         if self.unflushed.load(Ordering::Relaxed) > 0 {
@@ -67,8 +72,9 @@ impl Sharing {
 }
 
 impl Replica {
-    /// Flushes the batches' unflushed output, unless it is only the caller's `own`. Call it before any work that may
-    /// take long, because their replies wait for the flush.
+    /// Flushes the unflushed output of all batches, unless the caller's `own` is the only one. Call it before any work
+    /// that may take long, because the other batches' replies wait for the flush. Returns the journal position that
+    /// replies must wait for.
     #[inline]
     pub(crate) fn flush_others(
         &self,
@@ -80,7 +86,8 @@ impl Replica {
         has_others.then(|| self.flush(data, data.shard.state().now()))?
     }
 
-    /// Flushes a batch's output, unless another thread does. Returns the journal position that its replies wait for.
+    /// Flushes a batch's output, or waits until another thread has done so. Returns the journal position that the
+    /// batch's replies must wait for, unless it is durable already.
     pub(crate) fn ensure_flushed(
         &self,
         output: Unflushed,

@@ -19,7 +19,7 @@ use crate::server::host::wall;
 /// How often the measured round trips are passed to the shard.
 const ROUND_TRIP_INTERVAL: Duration = transfer::TICK;
 
-/// The longest wait that uses the precise timer. Longer ones may end a millisecond late.
+/// The longest wait that uses the precise timer. A longer wait uses the coarse `Alarm`, and may end a millisecond late.
 const FINE_WAIT_MAX: Duration = Duration::from_millis(5);
 
 /// A shard's deadlines, in nanoseconds of the host's clock. Each flush sets them, and [`run_timer`] and the listeners
@@ -72,9 +72,10 @@ impl Deadlines {
 
 /// Wakes the shard at the times that it requests. Runs on the QUIC thread, which also sends the resulting messages.
 ///
-/// A busy voter's deadlines are always a few milliseconds away, and tolerate a millisecond of delay. They use that
-/// thread's coarse `Alarm`, which wakes no other thread. Gossip's short waits use the precise timer, since a relay's
-/// window is under a millisecond.
+/// That thread's coarse `Alarm` wakes no other thread, so it is used wherever a millisecond of delay does no harm: for
+/// long waits, for batched pushes, and at a voter (`ServiceState::Propose`), whose deadlines under load are always a
+/// few milliseconds away. Gossip's short waits use the precise timer, because a peer that forwards pushes may batch
+/// them for less than a millisecond.
 pub(super) async fn run_timer(replica: Weak<Replica>) {
     while let Some(replica) = replica.upgrade() {
         let deadlines = &replica.deadlines;
@@ -112,8 +113,9 @@ pub(super) async fn run_timer(replica: Weak<Replica>) {
     }
 }
 
-/// Reports a long command that holds up the shard, and at the home replica runs the node's transfers. It runs on the
-/// QUIC event loop, since any other thread may be waiting for the shard.
+/// On every tick of `Transfers`, tells the peers if a long command holds up the shard. At the home replica, it also
+/// drives the node's transfers and updates the links' round trips. It runs on the QUIC event loop, since any other
+/// thread may be waiting for the shard.
 pub(super) async fn run_transfers(replica: Weak<Replica>) {
     let mut queued = 0;
     loop {
@@ -133,8 +135,8 @@ pub(super) async fn run_transfers(replica: Weak<Replica>) {
     }
 }
 
-/// Passes the links' round trips to the shard, which sets how long a relay batches pushes. Also maintains the
-/// convergence samples.
+/// Passes the links' round trips to the shard, which derives from them how long a forwarding peer batches pushes. Also
+/// maintains the convergence samples.
 pub(super) async fn update_round_trips(replica: Weak<Replica>) {
     loop {
         tick(ROUND_TRIP_INTERVAL).await;
@@ -143,6 +145,7 @@ pub(super) async fn update_round_trips(replica: Weak<Replica>) {
         let Some(mut guard) = replica.try_lock() else { continue };
         for (peer, time) in guard.shard().changed_round_trips(|peer| replica.host.round_trip(peer))
         {
+            // For a peer that is up already, this input only updates the round trip.
             guard.change(|shard, now, output| shard.handle(now, Input::PeerUp(peer, time), output));
         }
     }

@@ -1,8 +1,9 @@
 //! Lets a waiting writer have a shard's lock before the next slow read.
 //!
-//! The lock is not fair: a thread that unlocks takes it again before a sleeping one has woken. So a read that ends while
-//! a writer waits reserves the lock for writers. The first of them ends the reservation, so reads are not starved either.
-//! All of this only decides who goes first, and so needs no memory ordering.
+//! The lock is not fair: a thread that unlocks takes it again before a sleeping thread has woken, so a series of slow
+//! reads could starve writers. So a read that ends while a writer waits *reserves* the lock for writers. The first
+//! writer to take the lock ends the reservation, so reads are not starved either. All of this only decides who goes
+//! first, and so needs no memory ordering.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -10,12 +11,14 @@ use std::time::Duration;
 use crate::protocol::time::Time;
 use crate::server::host::Host;
 
-/// How long readers wait for a writer, whose client may have gone: enough for its thread to wake on a busy machine.
+/// The longest that a reservation lasts, since the waiting writer's client may have gone. It is enough for the writer's
+/// thread to wake on a busy machine.
 const RESERVATION_TIME: Duration = Duration::from_millis(5);
 
 #[derive(Default)]
 pub(crate) struct Turns {
-    /// Whether an event loop has parked a writer since the last write.
+    /// Whether, since the last write, a Redis event loop has found the lock busy and *parked* a writing client: set it
+    /// aside until the next unlock.
     has_parked: AtomicBool,
     /// How many writers' threads sleep on the lock.
     blocked: AtomicUsize,

@@ -1,8 +1,11 @@
-//! Executes the tasks of one event loop tick, from any number of clients. Each takes the path that `protocol::order`
-//! chooses.
+//! Executes a *batch*: the tasks of one tick of a Redis event loop, from any number of clients, or the tasks of one
+//! call of `Requests::submit_all`. Each task takes the path that `protocol::order` chooses.
 //!
-//! A task for one of the node's own replicas takes the same path in both layouts. A local read needs no lock. Other
-//! tasks lock their shard (`locks`), and share one push and one sync. Routed tasks are sent when the batch ends.
+//! A task for one of the node's own replicas takes the same path whether or not the cluster is partitioned. A local
+//! read needs no lock. Other tasks lock their shard (`locks`), and share one push and one sync. The remaining tasks are
+//! *routed*: they are collected, and sent through their shards' routes when the batch ends.
+//!
+//! A listener may have several event loops, which are each other's *siblings*.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -25,11 +28,11 @@ use crate::server::host::wall;
 use crate::server::replica::guard::ShardGuard;
 use crate::storage::Position;
 
-/// After this many commands a batch flushes and unlocks: some tenths of a millisecond.
+/// After this many commands, which take some tenths of a millisecond, a batch flushes and unlocks.
 const BATCH_COMMANDS_MAX: u64 = 512;
 /// A batch also flushes and unlocks after this time, so that gossip gets the lock.
 const BATCH_TIME_MAX: Duration = Duration::from_micros(500);
-/// How often a read is tried without the lock.
+/// How many times a read is tried without the lock.
 const READ_ATTEMPTS: usize = 2;
 
 /// The immediate result of submitting a task.
@@ -51,13 +54,15 @@ pub(crate) struct Batch<'a> {
     pub(crate) now: WallTime,
     replicas: &'a OwnReplicas<'a>,
     locks: Locks<'a>,
+    /// The tasks to route when the batch ends.
     outbound: Outbound,
     /// How many tasks may have written.
     possible_writes: u64,
     /// How many commands were executed since the last flush.
     commands: u64,
-    /// The client of the last task that needed the lock.
+    /// The id of the client that submitted the last task that needed the lock.
     client: u64,
+    /// The cached result of `is_disk_behind`.
     is_disk_behind: Option<bool>,
 }
 
@@ -73,8 +78,10 @@ impl Submitted {
 }
 
 impl<'a> Batch<'a> {
-    /// Starts a batch. Only a batch with an event `thread` gets [`Busy`]. Its pushes may wait for those of the next
-    /// batch, so that thread must call [`flush_pushes_if_due`](crate::server::replica::Replica::flush_pushes_if_due).
+    /// Starts a batch. `thread` is the event loop that runs it, if any.
+    ///
+    /// Only a batch on an event loop gets `Busy`; any other waits for the lock. Its pushes may also wait for those of
+    /// the next batch, so the event loop must call `Replica::flush_pushes_if_due`.
     pub(crate) fn new(replicas: &'a OwnReplicas<'a>, thread: Option<&'a EventThread>) -> Self {
         Self {
             requests: replicas.requests,
@@ -89,8 +96,8 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Returns where a task would execute, before its keys are known. A switch may change that, unless the shard is
-    /// locked.
+    /// Returns where a task would execute, before its keys are known: always `Remote` in a partitioned cluster. A mode
+    /// switch may change the result, unless the shard is locked.
     #[inline]
     pub(crate) fn place(&self) -> Place {
         self.replicas.partition.map_or_else(|| self.requests.home.place(), |_| Place::Remote)
@@ -120,7 +127,7 @@ impl<'a> Batch<'a> {
         *self.is_disk_behind.get_or_insert_with(|| self.requests.home.is_disk_behind())
     }
 
-    /// Submits a task. `token` is called if the outcome may come later.
+    /// Submits a task. `token` is called to get a token if the outcome may come later.
     #[inline]
     pub(crate) fn submit(
         &mut self,
@@ -137,18 +144,21 @@ impl<'a> Batch<'a> {
                 }
             };
         };
+        // In a partitioned cluster, split the task by shard. A task for one shard of this node is executed at once.
         let parts = split::split(layout, task, fastrand::u64(..));
         if let Split::One(shard) = parts
             && let Some(outcome) = self.submit_placed(layout, shard, client, task)?
         {
             return Ok(Submitted::Done(outcome));
         }
+        // Otherwise each part is executed here if possible, and else added to `outbound`.
         let (token, mut outbound) = (token(), std::mem::take(&mut self.outbound));
         let outcome =
             outbound.add(client.id, client.accepts_stale, token, (task, parts), |shard, part| {
                 let own = self.replicas.placed(shard)?;
                 if matches!(part.step, Step::Operation(Operation::Keys(Keys::All { .. }))) {
-                    // Wait for the lock: a `KEYS` that is left in the inbox would hold up another event loop.
+                    // Wait for the lock. A routed `KEYS` could be left in the replica's inbox, and hold up another
+                    // event loop.
                     self.locks.wait_for(own);
                 }
                 // Route this part if its shard is busy. Other parts have been executed, so the task cannot be retried.
@@ -160,7 +170,7 @@ impl<'a> Batch<'a> {
         Ok(Submitted::new(token, outcome))
     }
 
-    /// Executes a task at this node's replica of a data shard. `None` if it has to be routed.
+    /// Executes a task at this node's replica of a data shard. Returns `None` if the task has to be routed.
     #[inline]
     fn submit_placed(
         &mut self,
@@ -170,6 +180,7 @@ impl<'a> Batch<'a> {
         task: &Task<'_>,
     ) -> Result<Option<Outcome>, Busy> {
         let Some(own) = self.replicas.placed(shard) else { return Ok(None) };
+        // Restrict the task to the shard's hash slots.
         let task = &*split::confined(layout, shard, Cow::Borrowed(task));
         let mut outcome = match path(own, client, task) {
             Path::Read => Some(self.read_locally(own, task)?),
@@ -188,7 +199,7 @@ impl<'a> Batch<'a> {
         Ok(outcome)
     }
 
-    /// Locks a replica, and returns whether it still accepts writes that bypass its route.
+    /// Locks a replica. Returns whether writes may still be executed there directly, without going through its route.
     #[inline]
     fn may_write(&mut self, own: BatchReplica<'a>) -> Result<bool, Busy> {
         let guard = self.locks.lock(own, true).ok_or(Busy)?;
@@ -196,7 +207,7 @@ impl<'a> Batch<'a> {
             || own.replica.serves_directly() && guard.takes_writes() && !guard.is_short_of_space())
     }
 
-    /// Answers a read from the replica's own data.
+    /// Answers a read from the replica's own data. A read of keys that it does not name (`needs_store`) takes the lock.
     #[inline]
     fn read_locally(&mut self, own: BatchReplica<'a>, task: &Task<'_>) -> Result<Outcome, Busy> {
         let read = |reader: &Reader, limit: &Limit, now| task.read(reader, limit, moment(now));
@@ -222,9 +233,11 @@ impl<'a> Batch<'a> {
         self.possible_writes += 1;
         let is_new_client = std::mem::replace(&mut self.client, client.id) != client.id;
         let (guard, moment) = self.lock_at(own)?;
-        // The mode cannot change while the lock is held.
+        // The mode cannot change while the lock is held. `is_direct` means eventual mode, and `Step::Wait` parks a
+        // blocked client.
         let is_queued = !guard.is_direct() || matches!(task.step, Step::Wait(_));
         if is_new_client && is_queued {
+            // This ends the previous client's run, so this client's tasks may overtake that client's.
             guard.change(|shard, _, _| shard.next_client());
         }
         let token = if is_queued { token() } else { Token::default() };
@@ -233,7 +246,7 @@ impl<'a> Batch<'a> {
         Ok(Submitted::new(token, guard.submit(submission)))
     }
 
-    /// See [`Shard::set`](crate::protocol::check_shard::Shard::set).
+    /// Executes a plain `SET` without building a task. Returns `None` if the caller must submit it as a task instead.
     #[inline]
     pub(crate) fn set(
         &mut self,
@@ -263,6 +276,8 @@ impl<'a> Batch<'a> {
     {
         self.locks.yield_to_siblings();
         let (reader, has_siblings) = (&own.replica.reader, self.locks.has_siblings());
+        // A slow read without the lock would block writers on other threads. A listener's only event loop needs no
+        // limit on its reads, because its clients wait for each other anyway.
         let limit = Limit::new(!self.locks.is_only_loop());
         for _ in 0..READ_ATTEMPTS {
             let expired = reader.expired_reads();
@@ -280,7 +295,7 @@ impl<'a> Batch<'a> {
         Ok(read(reader, &Limit::new(false), moment.wall))
     }
 
-    /// Like [`Self::lock_at`] for a read, which lets a waiting writer go first.
+    /// Like `lock_with_moment` for a read, which lets a waiting writer go first.
     fn lock_to_read(
         &mut self,
         own: BatchReplica<'a>,
@@ -301,7 +316,8 @@ impl<'a> Batch<'a> {
         self.locks.wait_for(self.replicas.home())
     }
 
-    /// Fails while another thread holds the home replica's lock. Call it before a command that waits for that lock.
+    /// Takes the home replica's lock, or fails while another thread holds it. Call it before a command that would
+    /// otherwise wait for that lock.
     pub(crate) fn ensure_free(&mut self) -> Result<(), Busy> {
         self.locks.lock(self.replicas.home(), true).map(drop).ok_or(Busy)
     }
@@ -317,7 +333,8 @@ impl<'a> Batch<'a> {
         self.locks.unlocks
     }
 
-    /// Counts commands, and unlocks after many, unless the log must keep them in order.
+    /// Counts executed commands. Unlocks after `BATCH_COMMANDS_MAX`, unless the commands go through the log, where they
+    /// keep their order only under one lock.
     #[inline]
     pub(crate) fn count(&mut self, commands: u64) {
         self.commands += commands;
@@ -348,7 +365,7 @@ impl<'a> Batch<'a> {
         wait_for
     }
 
-    /// Locks a replica, and then reads the time.
+    /// Locks a replica, and then reads the time, so that the shard's commands see times in their order of execution.
     #[inline]
     fn lock_at(&mut self, own: BatchReplica<'a>) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
         let has_siblings = self.locks.has_siblings();
@@ -362,6 +379,7 @@ fn path(own: BatchReplica<'_>, client: Client, task: &Task<'_>) -> Path {
     order::path(Access::of(task), client.accepts_stale, own.replica.place())
 }
 
+/// Returns a task's time and random seed (`dice`).
 #[inline]
 fn moment(wall: WallTime) -> Moment {
     Moment { wall, dice: fastrand::u64(..) }

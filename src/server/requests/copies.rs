@@ -1,8 +1,8 @@
-//! Finds the replicas that hold a write, from any node.
+//! Finds out which replicas hold a write, and waits for copies of it, from any node. `WAIT` is built on this.
 //!
 //! The replica that answers this node's requests for the shard queries its peers. If that replica is on another node,
-//! each call makes one short *survey*: a single query to each peer. So a wait follows moves and failovers, and a client
-//! that waits forever ties up nothing on that node.
+//! this node repeatedly asks it for a short *survey*, which is a single query to each peer. So a wait follows moves and
+//! failovers, and a client that waits forever ties up nothing on that node.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -24,7 +24,8 @@ use crate::server::replica::advice::name_in;
 use crate::server::replica::queries::time_left;
 use crate::server::rpc::member::{Command, CommandOutput, Holder};
 
-/// The most surveys that a node has open at other nodes. A peer serves 64 requests at once.
+/// The most surveys that a node has open at other nodes. It must stay well below the 64 requests that a peer serves at
+/// once.
 const REMOTE_SURVEYS_MAX: usize = 16;
 
 /// How long a replica waits for its peers' answers.
@@ -79,6 +80,7 @@ impl Requests {
     ) -> usize {
         let wait = |write: &Written| Box::pin(self.copies(write.shard, write.dot, count, deadline));
         let (mut waits, mut fewest) = (writes.iter().map(wait).collect::<Vec<_>>(), None);
+        // Run all waits concurrently, and keep the lowest result.
         future::poll_fn(|context| {
             waits.retain_mut(|wait| {
                 let least = |copies| fewest = Some(fewest.unwrap_or(usize::MAX).min(copies));
@@ -87,6 +89,7 @@ impl Requests {
             if waits.is_empty() { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
+        // Without writes, poll the number of live replicas instead.
         let mut backoff = Backoff::until(deadline);
         while fewest.is_none() {
             let extra_copies = self.router.fewest_replicas().saturating_sub(1);
@@ -116,7 +119,8 @@ impl Requests {
         }
     }
 
-    /// Asks each replica of `shard` whether it holds a write.
+    /// Asks each replica of `shard` whether it holds a write. If no replica runs the survey, lists them all as not
+    /// having answered.
     pub(crate) async fn holders(
         &self,
         shard: ShardId,
@@ -134,7 +138,7 @@ impl Requests {
         stored.table.placement(shard).into_iter().flat_map(|it| it.nodes()).map(silent).collect()
     }
 
-    /// Like [`Self::holders`], with the time at which the write arrived at each replica.
+    /// Like `holders`, and also asks each replica when the write arrived there.
     pub(crate) async fn trace(
         &self,
         shard: ShardId,
@@ -146,7 +150,7 @@ impl Requests {
             let limit = match (holder.holds, host.round_trip(holder.node)) {
                 (Some(false), _) | (_, None) => return (holder, None),
                 (Some(true), Some(round_trip)) => 2 * round_trip + SURVEY_TIME,
-                // The replica did not answer the survey, but its link may just be slow.
+                // The replica did not answer the survey, but its link may just be slow, so it gets another chance.
                 (None, Some(round_trip)) => 2 * round_trip,
             };
             let hold = Command::Hold(dot, Duration::ZERO);
@@ -160,7 +164,7 @@ impl Requests {
         join_all(self.holders(shard, dot, deadline).await.into_iter().map(with_arrival)).await
     }
 
-    /// [`Self::wait_copies`] for one write.
+    /// Does the work of `wait_copies` for one write.
     async fn copies(
         &self,
         shard: ShardId,
@@ -169,7 +173,7 @@ impl Requests {
         deadline: Option<Instant>,
     ) -> usize {
         let (mut backoff, mut extra_copies) = (Backoff::until(deadline), 0);
-        // A caller that waits for no copy wants to know how many there are.
+        // A caller that waits for no copy wants to know how many there are, so the survey must not stop early.
         let enough = if count == 0 { usize::MAX } else { count.saturating_add(1) };
         loop {
             let copies = match self.local(shard).filter(|_| count > 0) {
@@ -182,7 +186,7 @@ impl Requests {
                     holders.iter().flatten().filter(|it| it.holds == Some(true)).count()
                 }
             };
-            // The deadline may have cut this attempt short.
+            // The deadline may have cut this attempt short, so keep the highest count so far.
             extra_copies = copies.saturating_sub(1).max(extra_copies);
             if extra_copies >= count || !backoff.pause().await {
                 return extra_copies;
@@ -190,7 +194,8 @@ impl Requests {
         }
     }
 
-    /// Runs one survey. The surveying replica is first in the result. Returns `None` if no replica answers.
+    /// Runs one survey, which ends early once `enough` replicas hold the write. The surveying replica is first in the
+    /// result. Returns `None` if no replica answers.
     async fn survey(
         &self,
         shard: ShardId,

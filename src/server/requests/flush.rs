@@ -1,4 +1,5 @@
-//! `FLUSHALL ASYNC` and `FLUSHDB ASYNC` in eventual mode: delete in slices, so that other clients are served meanwhile.
+//! Executes `FLUSHALL ASYNC` and `FLUSHDB ASYNC` in eventual mode. It deletes the keys in slices, so that other clients
+//! are served meanwhile. This is unrelated to the flush of a shard's output.
 //!
 //! Strong mode does not use this. There one log entry hides all keys, because slices would not be linearizable.
 
@@ -35,7 +36,7 @@ impl Requests {
         let mut slices = Slices { requests: self, client, written: Writes::default() };
         let outcome = match slices.run(which).await {
             Ok(()) => Outcome::answered(Answer::Ok),
-            // After a delete, no error may say that nothing was changed.
+            // Some keys are deleted already, so the error must not be one that says that nothing was changed.
             Err(_) if slices.written.last().is_some() => Outcome::failed(Failure::FlushInterrupted),
             Err(failure) => Outcome::failed(failure),
         };
@@ -54,7 +55,7 @@ impl Slices<'_> {
         for database in non_empty {
             let mut cursor = Some(0);
             while let Some(from) = cursor {
-                // The mode was switched meanwhile, so the rest goes in one step.
+                // If the mode was switched to strong meanwhile, one log entry deletes the rest.
                 if self.requests.router.mode() == Mode::Strong {
                     let rest = Step::Flush { is_all: which == Flush::All };
                     return self.submit(&in_database(database, rest)).await.map(drop);

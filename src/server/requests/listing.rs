@@ -1,4 +1,5 @@
-//! The operations that list keys by prefix, and that read a key's whole value.
+//! Builds the operations that list keys by prefix and that read a key's whole value, for watches, the dashboard and
+//! `Db`.
 
 use crate::protocol::operation::{
     Answer, Argument, By, Hash, Keys, Lists, Operation, SCANNED_MAX, Sets, Sorted, Text,
@@ -45,8 +46,8 @@ pub(crate) fn kind_named(name: &str) -> Option<Kind> {
     all.into_iter().find(|kind| kind.name() == name)
 }
 
-/// Returns the operation that reads a key's whole value. For a stream it reads only the type, since clients follow its
-/// entries with `XREAD`.
+/// Returns the operation that reads a key's whole value. For a stream (`Kind::Other`) it reads only the type, since
+/// clients follow its entries with `XREAD`.
 pub(crate) fn read_whole(kind: Kind, key: &[u8]) -> Operation<'_> {
     let key = Argument(key);
     match kind {

@@ -1,7 +1,11 @@
-//! The replicas that a batch uses directly, and its hold on their locks.
+//! The replicas that a batch of tasks uses directly, and its hold on their locks.
 //!
-//! A batch holds one lock at a time, so batches cannot deadlock, and those that write to different shards run in parallel.
-//! It flushes each shard once, at its end (`replica::sharing`).
+//! A batch holds one lock at a time, so batches cannot deadlock, and those that write to different shards run in
+//! parallel. When it moves on to another shard, it leaves its output unflushed, and flushes each shard once, at its end
+//! (`replica::sharing`).
+//!
+//! In a partitioned cluster, a batch may use one of the node's own replicas *directly*, bypassing the shard's route. It
+//! then reports its last write to the route, so that another replica waits for that write after a move.
 
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
@@ -35,7 +39,8 @@ pub(crate) struct EventThread {
     pub(crate) has_siblings: bool,
 }
 
-/// Keeps the replicas alive while a batch borrows them.
+/// The node's replicas that one batch uses, each with the batch's state for it. It keeps them alive while the batch
+/// borrows them.
 pub(crate) struct OwnReplicas<'a> {
     pub(super) requests: &'a Requests,
     pub(super) partition: Option<&'a Partition>,
@@ -49,11 +54,13 @@ type Placed = (Arc<Replica>, Usage);
 /// A batch's state for one replica.
 #[derive(Default)]
 struct Usage {
+    /// The output that the batch has left at this replica without a flush.
     unflushed: Cell<Option<Unflushed>>,
     /// The last write that has not been reported to the shard's route.
     written: Cell<Option<Written>>,
     /// Whether a task has gone through the route. Later tasks must follow it, so that they do not overtake it.
     is_routed: Cell<bool>,
+    /// Whether the batch has already failed to get this lock. It then does not spin for it again.
     was_busy: Cell<bool>,
 }
 
@@ -107,7 +114,8 @@ impl<'a> OwnReplicas<'a> {
         (!usage.is_routed.get()).then_some(BatchReplica { replica, usage })
     }
 
-    /// Records a task's write, to report it to the shard's route.
+    /// Remembers a task's write, to report it to the shard's route at the next flush. A write covers the earlier ones
+    /// of its origin, so only an earlier write of another origin is reported at once.
     #[inline]
     pub(super) fn record_write(&self, own: BatchReplica<'_>, outcome: &Outcome) {
         if let Some((partition, new)) = self.partition.zip(outcome.written.last())
@@ -166,7 +174,7 @@ impl<'a> Locks<'a> {
         self.lock_as(self.thread, own, is_brief, Purpose::Write)
     }
 
-    /// Like `lock`, for a read. A writer that waited during the previous read goes first.
+    /// Like `lock`, for a read that may be slow. A writer that waited during the previous read goes first.
     pub(super) fn lock_to_read(&mut self, own: BatchReplica<'a>) -> Option<&mut ShardGuard<'a>> {
         let Replica { turns, host, .. } = own.replica;
         while !self.holds(own) {
@@ -197,7 +205,7 @@ impl<'a> Locks<'a> {
         self.held.as_ref().is_some_and(|(held, _)| std::ptr::eq(held.replica, own.replica))
     }
 
-    /// Takes the guard, to unlock it.
+    /// Takes the guard out, for the caller to unlock it. If the lock served a read, waiting writers go next.
     #[inline]
     fn take(&mut self) -> Option<(BatchReplica<'a>, ShardGuard<'a>)> {
         let (own, guard) = self.held.take()?;
@@ -213,6 +221,7 @@ impl<'a> Locks<'a> {
         self.lock_as(None, own, false, Purpose::Write).expect("it has waited")
     }
 
+    /// Takes the lock of `local` unless the batch holds it, and releases any other. Without a `thread` it waits.
     #[inline]
     fn lock_as(
         &mut self,
@@ -240,8 +249,8 @@ impl<'a> Locks<'a> {
         Some(guard)
     }
 
-    /// Releases the lock to the other event loops during work that does not need it, unless the batch's tasks must stay
-    /// in order in the log.
+    /// Releases the lock to the other event loops, during work that does not need it. It does so only in eventual mode
+    /// (`is_direct`), because otherwise the batch's tasks must stay in order in the log.
     #[inline]
     pub(super) fn yield_to_siblings(&mut self) {
         if self.has_siblings() && self.held.as_ref().is_some_and(|(_, guard)| guard.is_direct()) {
@@ -295,6 +304,7 @@ fn contend<'a>(
     now: Time,
     purpose: Purpose,
 ) -> Option<ShardGuard<'a>> {
+    // Only writers register with `Turns`.
     let turns = Some(&own.replica.turns).filter(|_| purpose == Purpose::Write);
     let Some(thread) = thread else { return Some(lock_with_backoff(own.replica, now, turns)) };
     let began = Instant::now();
@@ -308,9 +318,12 @@ fn contend<'a>(
     own.usage.was_busy.set(true);
     turns.inspect(|it| it.record_parked());
     own.replica.wake_when_unlocked(&thread.waker);
+    // Try once more, since the lock may have been released before the waker was registered.
     own.replica.try_share(now)
 }
 
+/// Retries the lock after each pause of `BACKOFF_MICROS`, and then sleeps on it. A writer passes `turns`, to be counted
+/// as waiting.
 fn lock_with_backoff<'a>(replica: &'a Replica, now: Time, turns: Option<&Turns>) -> ShardGuard<'a> {
     let try_after = |pause| {
         let until = Instant::now() + Duration::from_micros(pause);

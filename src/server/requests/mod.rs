@@ -35,6 +35,7 @@ pub(crate) struct Requests {
     pub(crate) router: Arc<dyn Router>,
     home: Arc<Replica>,
     surveys: Surveys,
+    /// Whether `--conditional-writes` is `local`.
     decides_locally: AtomicBool,
 }
 
@@ -57,7 +58,7 @@ impl Requests {
         Self { router, home, surveys: Surveys::default(), decides_locally: AtomicBool::new(false) }
     }
 
-    /// Executes an operation for the node itself or a program.
+    /// Executes an operation for the node itself, or for a program that embeds it.
     pub(crate) async fn execute(&self, operation: Operation<'_>) -> Outcome {
         self.submit(Client::default(), &operation.into()).await
     }

@@ -13,7 +13,8 @@ use crate::server::host::listeners::Listener;
 const FRAME_BYTES_MAX: usize = 64 * 1024;
 
 impl Requests {
-    /// Publishes messages to all peers, and to all local listeners other than `except`.
+    /// Publishes messages to all peers, and to all local listeners other than `except`. A message above
+    /// `PUBLISHED_BYTES_MAX` is delivered only locally.
     pub(crate) fn publish(&self, messages: &[Published], except: Option<&Arc<Listener>>) {
         let mut frames: Vec<Vec<Published>> = Vec::new();
         let mut room = 0;

@@ -1,10 +1,13 @@
-//! The latest writes of one client, for `WAIT`.
+//! Remembers the latest writes of one client, so that `WAIT` knows which writes to wait for.
+//!
+//! A replica confirms a write together with all earlier writes of its origin, so one write per shard and origin is
+//! enough.
 
 use smallvec::SmallVec;
 
 use crate::protocol::wire::outcome::{Failure, Outcome, Written};
 
-/// How many origins are remembered per shard. Each move, restart or switch adds one.
+/// How many origins are remembered per shard. Each move, restart or mode switch adds one, and the oldest is forgotten.
 const ORIGINS_MAX: usize = 4;
 
 type ShardWrites = SmallVec<[Written; 1]>;
@@ -16,6 +19,7 @@ pub(crate) struct Writes {
     last: Option<Written>,
     /// The last writes of other origins and shards, by shard id.
     earlier: Vec<ShardWrites>,
+    /// See `take_effect`.
     has_effect: bool,
 }
 
@@ -30,6 +34,7 @@ impl Writes {
                 Some(old) if (old.shard, old.dot.origin) != (new.shard, new.dot.origin) => {
                     add(&mut self.earlier, old);
                 }
+                // Outcomes may arrive out of order, so keep the write with the higher sequence number.
                 Some(old) if old.dot.seq > new.dot.seq => self.last = Some(old),
                 _ => {}
             }
@@ -55,12 +60,14 @@ impl Writes {
     }
 }
 
-/// Adds a write to its shard's list. A write of an earlier epoch is kept, because it may have become an orphan.
+/// Adds a write to its shard's list, in place of an older write of the same origin. Another origin's write is kept even
+/// if it is from an earlier epoch, because it may have become an orphan, which later writes do not cover.
 fn add(all: &mut Vec<ShardWrites>, new: Written) {
     let shard = usize::from(new.shard.0);
     all.resize_with(all.len().max(shard + 1), ShardWrites::new);
     let writes = &mut all[shard];
     let is_same_origin = |old: &Written| old.dot.origin == new.dot.origin;
+    // The usual case: the write follows the list's last one.
     if let Some(last) = writes.last_mut().filter(|it| is_same_origin(it) && it.dot < new.dot) {
         return *last = new;
     }

@@ -3,6 +3,9 @@
 //! A *mirror* is a watch that keeps a copy of the values, so its feed also lists the existing keys. The feed starts to
 //! queue changes before it lists, and reads a value only when its event is taken. So the last event of a key always has
 //! the replica's present value, however listing and writes interleave.
+//!
+//! Reading a large collection keeps the shard locked. So after such a read the mirror *pauses* for a multiple of the
+//! time that the read took, its *cost*. Changed large keys wait for the end of the pause (`host::change_queues`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,7 +28,7 @@ use crate::server::host::{moment, wall};
 use crate::server::requests::listing::{self, Page};
 use crate::server::rpc::watch::{Batch, Event, PIECE_BYTES, Query, Status};
 
-/// How often a busy or stalled feed checks its replicas. An idle one is woken instead.
+/// How often a busy or stalled feed checks that its replicas can report all changes. An idle feed is woken instead.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a batch may scan for keys with a rare prefix before it yields its thread to the executor.
@@ -34,8 +37,8 @@ const SEARCH_TIME: Duration = Duration::from_millis(2);
 /// A batch of values ends after this size.
 const BATCH_BYTES: usize = 4 * PIECE_BYTES;
 
-/// The cap on the measured duration of a read, per byte of its value. A read takes longer only if its thread was
-/// preempted.
+/// The cap on a read's cost, per byte of its value. A read takes longer only if its thread was preempted, and the cap
+/// keeps that from inflating the pause.
 const COST_PER_BYTE_MAX: Duration = Duration::from_nanos(20);
 
 /// Follows some shards until it is dropped.
@@ -80,7 +83,8 @@ impl Feed {
         }
     }
 
-    /// Takes the events that are ready. A mirror's first batch has no values.
+    /// Takes the events that are ready. A mirror's first batch has no values, because the feed must first check that
+    /// its replicas are complete. The watch resets its reader only after that.
     pub(super) fn take(&mut self) -> Batch {
         let mut batch = Batch { events: self.queue.take_events(), status: self.status.clone() };
         let is_running = matches!(self.status, Status::Listing | Status::Live);
@@ -106,7 +110,8 @@ impl Feed {
             Ok(replicas) => replicas,
             Err(shard) => return Some(Status::Ended(format!("shard {shard} is moving"))),
         };
-        // A wait such as a mode switch only delays changes, but a mirror must not start from a partial copy.
+        // A wait such as a mode switch only delays changes, so it does not stall a running feed. A mirror must not
+        // start from a partial copy, so a starting mirror stalls on any wait.
         let is_starting = self.status == Status::Opening && self.queue.query.is_mirror();
         let limit = if is_starting { Service::Waiting } else { Service::Blocked };
         let why = replicas.iter().find_map(|replica| {
@@ -179,13 +184,15 @@ impl Feed {
         Some(())
     }
 
-    /// Returns a key's value, and how long the read held the shard's lock.
+    /// Returns the event with a key's value, and the read's cost: how long it held the shard's lock, capped by
+    /// `COST_PER_BYTE_MAX`.
     fn read(&self, name: &[u8], wall: WallTime) -> Option<(Event, Duration)> {
         let replica = self.admin.replicas.of_key(name)?;
-        // The lock keeps the type and the value together.
+        // Read the type and the value under one lock, so that they match.
         let guard = replica.lock();
         let (store, began) = (guard.shard().store(), Instant::now());
         let kind = store.reader().kind(&self.queue.query.database.stored(name), wall);
+        // These reads use no randomness, so the seed (`dice`) does not matter.
         let read = |kind| {
             self.task(listing::read_whole(kind, name)).read_store(store, Moment { wall, dice: 0 })
         };
@@ -240,12 +247,13 @@ mod tests {
             node.admin().host.change_queues.pause(&feed.queue, cost, Instant::now());
         };
 
-        // No write wakes the feed when the pause ends.
+        // The feed must wake by itself when the pause ends, without another write.
         pause(&feed, 10);
         add("large", 0..100);
         let batch = block_on(timeout(Duration::from_secs(20), feed.next())).unwrap();
         assert_eq!(names(batch), ["large"]);
 
+        // During a long pause, only the small key is delivered.
         pause(&feed, 10_000);
         add("large", 100..101);
         add("small", 0..10);

@@ -1,4 +1,5 @@
-//! The feeds that this node keeps for watches at its peers. Each has a lease, which the peer's requests renew.
+//! The feeds that this node keeps for watches at its peers. A *feed* produces a watch's events from this node's
+//! replicas. Each has a lease, which the peer's requests renew, so the feed of a lost peer ends by itself.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,12 +25,14 @@ pub(crate) struct Leases(Arc<Mutex<HashMap<u64, Lease>>>);
 
 struct Lease {
     feed: Feed,
+    /// The unsent rest of the current batch, which the peer fetches in pieces.
     outbox: Outbox,
     renewed_at: Instant,
 }
 
 impl Leases {
-    /// Answers a peer's request at once. Requests that waited for changes would use up the slots for other calls.
+    /// Answers a peer's request about feed `id` at once, even if there are no changes, because waiting requests would
+    /// use up the node's limit on concurrent calls. Returns the next piece, or `None` if there is no such feed.
     pub(crate) fn serve(&self, admin: &Arc<Admin>, id: u64, request: Request) -> Option<Piece> {
         match request {
             Request::Open(query, shards) => self.open(admin, id, query, shards),
@@ -45,7 +48,9 @@ impl Leases {
         })
     }
 
-    /// Answers a peer that runs 0.5.0. Such a peer names its shards in every request.
+    /// Answers a peer that runs release 0.5.0. Such a peer names its shards in every request, and its cursor carries
+    /// the feed's id as `recording`. If that feed is gone or has other shards, a new one is opened, and the response
+    /// reports a gap.
     pub(crate) fn serve_0_5(
         &self,
         admin: &Arc<Admin>,

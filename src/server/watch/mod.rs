@@ -1,9 +1,11 @@
 //! Follows the keys of all shards from one node, for `quorumor watch`, `Db::watch` and `Db::mirror`.
 //!
-//! Each shard has one source, so a key's events keep their order. The source is a `feed` at this node, or a feed at a
-//! peer, which keeps it in `leases` while `remote` polls it. Replicas apply writes at different times, so a change of
-//! source is a *gap*: events may be missing. After any gap a *mirror*, a watch that follows current values, starts
-//! over. Events are produced on demand, so a slow reader costs only its bounded queues.
+//! Each shard has one *source* of events, so a key's events keep their order. The source is a `feed` at this node, or a
+//! feed at a peer, which that peer keeps in `leases` while `remote` polls it. Replicas apply writes at different times,
+//! so a change of source is a *gap*: events may be missing.
+//!
+//! A *mirror* is a watch that follows current values rather than single changes. After any gap it starts over. Events
+//! are produced on demand, so a slow reader costs only its bounded queues.
 
 mod feed;
 pub(crate) mod leases;
@@ -31,7 +33,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const LOST: &str = "more changes came than were read, or a replica has resynced";
 
 /// Starts a watch. The stream never ends, and its items are never empty. It covers the local replicas' changes from
-/// this call on.
+/// this call on. A mirror opens its sources only when it is first polled, and then lists the existing keys.
 pub(crate) fn start(admin: &Arc<Admin>, query: Query) -> Boxed<Vec<Event>> {
     let (admin, sources) = (Arc::clone(admin), VecDeque::new());
     let mut watch = Watch { admin, query, sources, phase: Phase::Starting, events: Vec::new() };
@@ -47,14 +49,18 @@ struct Watch {
     /// The sources, in round-robin order. A mirror has none before it starts or starts over.
     sources: VecDeque<Source>,
     phase: Phase,
+    /// The events that the reader has not taken yet.
     events: Vec<Event>,
 }
 
 /// The state that was last reported to the reader.
 #[derive(PartialEq, Eq)]
 enum Phase {
+    /// Some source is still opening or listing.
     Starting,
+    /// All sources report their changes.
     Current,
+    /// Events may be missing.
     Gap,
 }
 
@@ -63,7 +69,7 @@ struct Source {
     /// The source's batches. When this stream ends, the shards get new sources.
     batches: Boxed<Batch>,
     status: Status,
-    /// Whether the reader has yet to learn that the source began after the watch.
+    /// Whether the source began later than the watch, and the reader has yet to be told so with `Event::Lost`.
     is_late: bool,
 }
 
@@ -71,7 +77,7 @@ impl Watch {
     async fn next(&mut self) -> Vec<Event> {
         while self.events.is_empty() {
             if self.query.is_mirror() {
-                // A local listing is always ready, and would block the reader's executor.
+                // A local listing is always ready, so without this yield it would block the reader's executor.
                 future::yield_now().await;
             }
             if !self.sources.is_empty() {
@@ -88,12 +94,14 @@ impl Watch {
         if self.phase == Phase::Gap {
             task::sleep(RETRY_PAUSE).await;
         }
-        // In strong mode, a read makes the voters that answer it apply all acknowledged writes.
+        // In strong mode, a read makes the voters that answer it apply all acknowledged writes. So make a cheap read of
+        // the watched shards first: of one shard if the prefix has a hash tag, and otherwise of all.
         let prefix = Argument(&self.query.prefix);
         let read = if hash_tag(&prefix).is_some() { Keys::Type(prefix) } else { Keys::Size };
         let outcome = self.admin.requests.execute(Operation::Keys(read)).await;
         diagnosis::explain(&self.admin, outcome).checked().map_err(|why| why.to_string())?;
         self.attach(self.shards());
+        // A source's first batch has no values, and says whether its replicas are complete.
         for source in &mut self.sources {
             let batch = source.batches.next().await.ok_or(LOST)?;
             gap_reason(&batch).map_or(Ok(()), Err)?;
@@ -114,10 +122,13 @@ impl Watch {
         })
         .await;
         let mut source = self.sources.remove(at).expect("it was just polled");
+        // A source whose stream has ended is replaced.
         let Some(batch) = batch else { return self.attach(source.shards) };
         let gap_reason = gap_reason(&batch);
         match batch.status {
             Status::Ended(_) => {
+                // Replace the stream with an empty one that ends after `RETRY_PAUSE`, so that the shards get new
+                // sources then.
                 source.batches =
                     stream::once_future(task::sleep(RETRY_PAUSE)).filter_map(|()| None).boxed();
             }
@@ -134,6 +145,7 @@ impl Watch {
         }
     }
 
+    /// Tells the reader about a gap, unless it knows already. A mirror drops its sources, to start over.
     fn gap(&mut self, why: String) {
         if std::mem::replace(&mut self.phase, Phase::Gap) != Phase::Gap {
             self.events.push(Event::Gap(why));
@@ -149,7 +161,8 @@ impl Watch {
         hash_tag(prefix).map_or_else(|| layout.ids().collect(), |_| vec![layout.shard_of(prefix)])
     }
 
-    /// Opens sources for these shards, at this node if it serves them.
+    /// Opens sources for these shards, one per node: this node for the shards that it serves, and otherwise the node
+    /// that answers its requests for the shard.
     fn attach(&mut self, shards: Vec<ShardId>) {
         let (Admin { host, requests, .. }, mut by_node) =
             (&*self.admin, BTreeMap::<_, Vec<_>>::new());
@@ -159,6 +172,8 @@ impl Watch {
         }
         for (node, shards) in by_node {
             let (query, is_local) = (self.query.clone(), node == Some(host.id));
+            // Only a local feed that opens with the watch misses nothing. A mirror makes up for a late start by
+            // listing.
             let is_late = !query.is_mirror() && (!is_local || self.phase != Phase::Starting);
             let batches = match node {
                 None => {

@@ -1,4 +1,7 @@
-//! Polls a feed at a peer, for the shards that this node does not hold.
+//! Polls a *feed*, a watch's source of events, at a peer, for the shards that this node does not hold.
+//!
+//! From wire level 25 the peer keeps the feed under a lease, and sends each batch of events in pieces. A peer of level
+//! 24, which is release 0.5.0, has an older request that serves only plain watches of database 0.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,9 +20,11 @@ use crate::task;
 /// The pause after a poll that found nothing.
 const IDLE_PAUSE: Duration = Duration::from_millis(25);
 
+/// The polling of one feed.
 struct Remote {
     host: Arc<Host>,
     peer: NodeId,
+    /// The feed's random id at the peer.
     id: u64,
     query: Query,
     shards: Vec<ShardId>,
@@ -52,6 +57,7 @@ impl Remote {
             }
             self.status = batch.status.clone();
             let mut sending = pin!(sender.send(batch));
+            // While a slow reader leaves the channel full, keep the feed's lease alive.
             while timeout(PEER_TIME, &mut sending).await.is_err() {
                 self.call(Request::Renew).await;
             }
@@ -59,6 +65,8 @@ impl Remote {
         self.call(Request::Close).await;
     }
 
+    /// Fetches the next batch in the way that the peer's wire level allows. Any failure yields a batch that ends the
+    /// feed.
     async fn poll(&mut self) -> Batch {
         let shard = self.shards[0];
         let batch = match self.host.net().level(self.peer) {
@@ -74,6 +82,7 @@ impl Remote {
         })
     }
 
+    /// Fetches the pieces of one batch. The very first request also opens the feed.
     async fn read(&self) -> Option<Batch> {
         let open = || Request::Open(self.query.clone(), self.shards.clone());
         let (mut first, mut inbox) =
@@ -86,6 +95,8 @@ impl Remote {
         }
     }
 
+    /// Sends one request about the feed. Returns `None` if the peer does not answer, lacks the feed or is below wire
+    /// level 25.
     async fn call(&self, request: Request) -> Option<Piece> {
         self.host.net().level(self.peer).filter(|level| *level >= LEVEL_25)?;
         match self.host.call(self.peer, rpc::Request::Feed(self.id, request)).await? {
@@ -94,6 +105,8 @@ impl Remote {
         }
     }
 
+    /// Fetches the next changes from a peer that runs release 0.5.0. Returns `None` if it no longer serves all the
+    /// shards.
     async fn read_0_5(&mut self) -> Option<Batch> {
         let (prefix, shards) = (self.query.prefix.clone(), self.shards.clone());
         let request =

@@ -1,7 +1,8 @@
 //! Records when a replica received its latest writes.
 //!
-//! A query about a write often comes after the write itself, for example after a commit or a network partition. This
-//! record makes the reported time independent of when the query came.
+//! Convergence sampling and `QUORUMOR.TRACE` ask a replica when a write arrived. The question often comes long after
+//! the write itself, for example after a commit or a network partition. This record makes the answer independent of
+//! when the question came.
 
 use std::collections::VecDeque;
 
@@ -17,13 +18,13 @@ const RESOLUTION_NANOS: u64 = 1_000_000;
 
 #[derive(Default)]
 pub(super) struct Arrivals {
-    /// The last dot of each origin's complete prefix, in the order of the version vector.
+    /// For each origin, the last dot up to which no write is missing. In the order of the version vector.
     held: Vec<Dot>,
-    /// The oldest first.
+    /// The oldest entry comes first.
     entries: VecDeque<Entry>,
 }
 
-/// The writes after sequence number `after`, up to `last`, arrived `at` this time.
+/// Says that the writes of `last`'s origin after sequence number `after`, up to `last`, arrived at the time `at`.
 struct Entry {
     after: u64,
     last: Dot,
@@ -35,11 +36,13 @@ impl Arrivals {
     pub(super) fn record(&mut self, vector: &VersionVector, now: impl Fn() -> Time) {
         let mut origins = 0;
         for (index, (origin, held)) in vector.iter().enumerate() {
+            // The vector's origins have changed. Move this origin's last dot to its new index, or start it at 0.
             if self.held.get(index).is_none_or(|it| it.origin != origin) {
                 let known = self.held.iter().position(|it| it.origin == origin);
                 let seq = known.map_or(0, |known| self.held.remove(known).seq);
                 self.held.insert(index, Dot { origin, seq });
             }
+            // `dense` is the highest sequence number without a gap before it.
             let last = Dot { origin, seq: held.dense() };
             let after = std::mem::replace(&mut self.held[index], last).seq;
             if last.seq > after {
@@ -57,6 +60,7 @@ impl Arrivals {
         entries.find(|it| it.after < dot.seq).filter(|it| dot.seq <= it.last.seq).map(|it| it.at)
     }
 
+    /// Adds an entry, or extends the entry that its origin has in the same interval.
     fn add(&mut self, entry: Entry) {
         let interval = |it: &Entry| it.at.as_nanos() / RESOLUTION_NANOS;
         let recent = self.entries.iter_mut().rev();
@@ -81,6 +85,7 @@ mod tests {
         Time::from_nanos(micros * 1_000)
     }
 
+    /// Records, at the time `micros`, a vector with these origins and last sequence numbers.
     fn record(arrivals: &mut Arrivals, micros: u64, held: &[(u64, u64)]) {
         let mut vector = VersionVector::default();
         for (origin, last) in held {

@@ -1,4 +1,8 @@
-//! Convergence samples: a replica's samples in progress, and the results of all replicas of a node.
+//! The bookkeeping of convergence sampling: a replica's samples in progress, and the results of all replicas of a node.
+//!
+//! A sampled write is *pending* until it has an outcome. Its sample is then *open* until every member has responded to
+//! an *arrival request*, which asks it to report when the write arrives. The *result* is the time from the write's
+//! issue to its last arrival, or `NOT_ARRIVED`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -27,7 +31,7 @@ const NOT_ARRIVED_SECONDS: f64 = 61.0;
 /// How long a result counts as recent.
 const RECENT: Duration = Duration::from_secs(60);
 
-/// The most recent results that are kept: a minute at the highest sampling rate.
+/// The maximum number of recent results: a minute at the highest sampling rate.
 const RECENT_MAX: usize = 600;
 
 /// The outcomes of a node's samples since its start. Clones of a histogram share their data.
@@ -35,8 +39,8 @@ const RECENT_MAX: usize = 600;
 pub(crate) struct ConvergenceMetrics {
     /// The convergence times of all samples.
     pub(crate) all: Histogram,
-    /// The times until a write reached the peers that were linked when it was made. Samples without such a time are
-    /// counted in `peer_lost` and `timed_out`.
+    /// The times until a write reached the peers that were linked when it was made. A sample that gets no such time is
+    /// counted in `peer_lost` or `timed_out` instead.
     pub(crate) linked: Histogram,
     /// Samples during which one of those peers lost its link.
     pub(crate) peer_lost: u64,
@@ -46,8 +50,9 @@ pub(crate) struct ConvergenceMetrics {
 
 /// The results of a node's samples. They outlive its replicas, so the counters never decrease.
 pub(crate) struct Results {
+    /// The latest results, each with when it was recorded.
     recent: VecDeque<(Time, Duration)>,
-    /// When a replica last switched modes. Earlier writes are not recent.
+    /// When a replica last switched modes. The results of writes that were issued earlier are left out of `recent`.
     switched: Time,
     metrics: ConvergenceMetrics,
 }
@@ -61,9 +66,9 @@ pub(super) enum Pending {
     Routed { router: NodeId, batch: u64, call: u32 },
 }
 
-/// A peer's response to a watch, which is a request to report a write's arrival.
+/// A peer's response to an arrival request.
 pub(super) struct ArrivalReport {
-    /// How long the peer had the watch.
+    /// How long the peer had the request before it responded.
     pub(super) waited: Duration,
     /// How long before the response the write arrived.
     pub(super) ago: Duration,
@@ -71,9 +76,11 @@ pub(super) struct ArrivalReport {
     pub(super) round_trip: Option<Duration>,
 }
 
+/// One replica's samples in progress.
 pub(super) struct Samples {
     /// The writes without an outcome, each with its time of issue.
     pending: BTreeMap<Pending, Time>,
+    /// The open samples by id.
     open: BTreeMap<u64, Sample>,
     results: Arc<Mutex<Results>>,
 }
@@ -81,7 +88,8 @@ pub(super) struct Samples {
 struct Sample {
     dot: Dot,
     issued: Time,
-    /// The members that have not confirmed the write, each with when it was sent a watch over its current link.
+    /// The members that have not confirmed the write, each with when it was sent an arrival request over its current
+    /// link, if it was.
     awaited: BTreeMap<NodeId, Option<Time>>,
     /// The awaited members that were linked at the start. Empty once the sample's result for
     /// [`ConvergenceMetrics::linked`] is decided.
@@ -161,8 +169,8 @@ impl Samples {
         results.switched = now;
     }
 
-    /// Opens a sample that waits for `members`, of which `linked` can be asked now. Returns its id, which
-    /// is random because peers keep watches across a restart of this node.
+    /// Opens a sample that waits for `members`. The caller sends the `linked` ones their arrival requests now. Returns
+    /// the sample's id, which is random because peers keep arrival requests across a restart of this node.
     pub(super) fn start(
         &mut self,
         dot: Dot,
@@ -177,10 +185,12 @@ impl Samples {
         id
     }
 
-    /// Records a peer's response, and the result if it was the last one.
+    /// Records a peer's response. After the last response, it records the sample's result.
     pub(super) fn confirm(&mut self, id: u64, peer: NodeId, held: &ArrivalReport, now: Time) {
         let Some(sample) = self.open.get_mut(&id) else { return };
         let Some(sent_at) = sample.awaited.remove(&peer) else { return };
+        // The request and the response together travelled this long. The write arrived one return trip plus `ago`
+        // before now.
         let travelled = now.since(sent_at.unwrap_or(sample.issued)).saturating_sub(held.waited);
         let since_arrival = one_way(travelled, held.round_trip).saturating_add(held.ago);
         sample.slowest = sample.slowest.max(now.since(sample.issued).saturating_sub(since_arrival));
@@ -194,7 +204,8 @@ impl Samples {
         }
     }
 
-    /// Records that the watches sent to `peer` may be lost, so that they are sent again.
+    /// Records that `peer` has lost its link. Its arrival requests may be lost, so `update_members` will send them
+    /// again. The pending writes that it routed here are forgotten.
     pub(super) fn peer_lost(&mut self, peer: NodeId) {
         self.drop_routed(peer, |_| true);
         for sample in self.open.values_mut() {
@@ -206,8 +217,8 @@ impl Samples {
         }
     }
 
-    /// Stops waiting for nodes that are no longer `members`, and calls `send_watch` for each member that has no watch. `send_watch`
-    /// returns whether it sent one.
+    /// Stops waiting for nodes that are no longer `members`, and calls `send_request` for each awaited member that has
+    /// no arrival request. `send_request` returns whether it sent one.
     pub(super) fn update_members(
         &mut self,
         now: Time,
@@ -241,6 +252,7 @@ impl Samples {
         overdue.filter(|issued| *issued >= switched).count()
     }
 
+    /// Ends the samples and pending writes that are older than `TIMEOUT`, with the result `NOT_ARRIVED`.
     pub(super) fn expire(&mut self, now: Time) {
         let open = self.open.extract_if(.., |_, sample| now.since(sample.issued) > TIMEOUT);
         let pending = self.pending.extract_if(.., |_, issued| now.since(*issued) > TIMEOUT);
@@ -270,6 +282,7 @@ mod tests {
         Time::START + ms(millis)
     }
 
+    /// Builds a response from times in milliseconds.
     fn held(waited: u64, ago: u64, round_trip: u64) -> ArrivalReport {
         ArrivalReport { waited: ms(waited), ago: ms(ago), round_trip: Some(ms(round_trip)) }
     }
@@ -323,9 +336,9 @@ mod tests {
         for (response, expected) in [
             // A wait that is longer than the exchange.
             (ArrivalReport { waited: Duration::MAX, ..held(0, 0, 10) }, 1_000),
-            // The watch was delayed by a short outage of the link.
+            // The request was delayed by a short outage of the link.
             (held(0, 0, 10), 995),
-            // The write came 900 ms before the watch.
+            // The write came 900 ms before the request.
             (held(0, 900, 10), 95),
         ] {
             let mut samples = Samples::new(Arc::default());

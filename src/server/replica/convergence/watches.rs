@@ -1,4 +1,5 @@
-//! Peers' pending requests (*watches*) to report when a sampled write arrives here. Part of convergence sampling.
+//! Stores the *arrival requests* of convergence sampling: peers' requests to be told when a sampled write arrives here.
+//! On the wire such a request is a `Sampling::Watch`.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +8,21 @@ use crate::protocol::id::{NodeId, Origin};
 use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
 
-/// The most pending watches: a minute of samples from 64 peers. Further ones are dropped, and time out at their
+/// The most stored requests: a minute of samples from 64 peers. Further ones are dropped, and time out at their
 /// senders.
 const WATCHES_MAX: usize = 4_096;
 
 /// A request to report the arrival of a write.
 pub(super) struct Watch {
     pub(super) peer: NodeId,
+    /// The id of the sample at `peer`.
     pub(super) id: u64,
     pub(super) dot: Dot,
     pub(super) arrived: Time,
 }
 
-/// Watches by origin and sequence number, so that a check looks at one watch per origin.
+/// The requests by origin, and then by sequence number and sample id. So a check needs to look only at each origin's
+/// first request.
 #[derive(Default)]
 pub(super) struct Watches {
     origins: BTreeMap<Origin, BTreeMap<(u64, u64), Watch>>,
@@ -38,7 +41,8 @@ impl Watches {
         self.origins.is_empty()
     }
 
-    /// Removes the watches whose writes have arrived. `holds` must be true for a prefix of each origin.
+    /// Removes and returns the requests whose writes have arrived. If `holds` is true for a dot, it must be true for
+    /// all earlier dots of that origin.
     pub(super) fn take_satisfied(&mut self, holds: impl Fn(Dot) -> bool) -> Vec<Watch> {
         let mut satisfied = Vec::new();
         self.origins.retain(|&origin, watches| {
@@ -59,7 +63,8 @@ impl Watches {
         });
     }
 
-    /// Returns whether the caller must start a check. At most one check waits for a busy shard's lock.
+    /// Returns whether the caller must start a task that checks the requests once the shard's lock is free. At most one
+    /// such task waits for the lock.
     pub(super) fn schedule_check(&mut self) -> bool {
         !std::mem::replace(&mut self.is_check_scheduled, true)
     }

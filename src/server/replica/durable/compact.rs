@@ -20,7 +20,7 @@ use crate::server::replica::Replica;
 use crate::storage::{Position, SEGMENT_BYTES, SnapshotWriter, Space, StorageError};
 use crate::task;
 
-/// The journal size at which a snapshot is due however large the state is. A start reads this much in half a second.
+/// The journal size at which a snapshot is due, however large the state is. A start replays this much in half a second.
 const JOURNAL_BYTES_MAX: u64 = 256 << 20;
 
 /// A journal shorter than this is not worth a snapshot: a few segments, including preallocated ones.
@@ -30,7 +30,8 @@ const JOURNAL_BYTES_MIN: u64 = 40 << 20;
 /// writes.
 const JOURNAL_BYTES_MIN_BUSY: u64 = 128 << 20;
 
-/// A node with at most this many records between two checks is idle: they are only its own housekeeping.
+/// A node that appends at most this many records between two checks counts as idle, because its own housekeeping writes
+/// that many.
 const QUIET_RECORDS_MAX: u64 = 32;
 
 /// How often the task checks whether a snapshot is due. It also checks with each new segment, because a second of heavy
@@ -68,6 +69,9 @@ impl Durable {
     }
 
     /// Whether a snapshot is due to free disk space, which would end or prevent the refusal of writes.
+    ///
+    /// `garbage` is the space that a snapshot would free. `space.margin` is the room that is kept for deletes between
+    /// the refusal of new data and the stop of the journal (`storage::reserve`).
     fn needs_space(&self, space: Space, has_grown: bool) -> bool {
         let garbage = self.sizes.garbage(self.journal.appended_bytes());
         let is_near = || !self.journal.directory().has_room(space.margin + SEGMENTS_AHEAD_BYTES);
@@ -81,6 +85,7 @@ impl Durable {
 pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
     let (mut before, mut grew) = (Position::default(), false);
     loop {
+        // Wait for a new segment or the next tick. An `unguarded` handle does not keep the journal open meanwhile.
         let has_grown = {
             let journal =
                 weak.upgrade().and_then(|it| Some(it.durable.as_ref()?.journal.unguarded()));
@@ -163,7 +168,7 @@ impl Durable {
         if let Some(replica) =
             alive(&self.replicas).iter().find(|it| !it.lock().shard().state().may(Duty::Export))
         {
-            // The other shards keep writing meanwhile.
+            // A partitioned node warns, because its other shards keep writing meanwhile.
             if replica.host.layout.is_some() {
                 self.record_snapshot_error(format!(
                     "{} is resyncing, and the journal grows until that ends; if its other replicas are down, \
@@ -187,7 +192,8 @@ impl Durable {
 }
 
 impl Replica {
-    /// Writes this replica into a snapshot. Returns false if it resyncs or the node closes.
+    /// Writes this replica into a snapshot: its metadata and log, then its orphans and cells in slices, with the lock
+    /// released between slices. Returns false if it resyncs meanwhile or the node closes.
     fn export(&self, writer: &mut SnapshotWriter) -> Result<bool, StorageError> {
         let (mut append, mut scratch) = (Append::default(), Vec::new());
         let mut write = |piece: &[u8]| {
@@ -199,9 +205,12 @@ impl Replica {
         };
         let (log, resyncs) = {
             let guard = self.lock();
+            // The incarnations (`life`); the counter, vector and horizon (`head`); the hard state and the log
+            // (`strong`).
             guard.shard().export_life(&mut append);
             guard.shard().export_head(&mut append);
             let log = guard.shard().export_strong(&mut append);
+            // `rebuilds` counts resyncs.
             (log, guard.shard().counters().rebuilds)
         };
         log.export(&mut append);

@@ -2,14 +2,15 @@
 //!
 //! With [`Durability::Interval`](crate::protocol::config::Durability::Interval) clients are answered before their
 //! writes are synced. If the disk is slower than the clients, the writes that a power failure would lose would grow
-//! without bound. So replies wait once the disk is too far behind.
+//! without bound. So the journal's end is sampled regularly, and replies wait once a sample has stayed unsynced for too
+//! long.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::storage::Position;
 
-/// The maximum age of an acknowledged write that is not synced: twice the default time between two syncs.
+/// New replies wait once the oldest unsynced sample is this old: twice the default time between two syncs.
 const LAG_MAX: Duration = Duration::from_secs(2);
 
 /// How often the journal's end position is sampled.
@@ -20,7 +21,8 @@ const MARK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct Lag(VecDeque<(Position, Instant)>);
 
 impl Lag {
-    /// Whether the answer to a write that ends at `last` has to wait until that is durable.
+    /// Whether the reply to a write that ends at `last` must wait until that position is durable. If not, it records
+    /// `last` as a sample when one is due. `durable` is the position that is synced already.
     pub(super) fn is_long(&mut self, durable: Position, last: Position, now: Instant) -> bool {
         let synced = self.0.partition_point(|(position, _)| *position <= durable);
         self.0.drain(..synced);

@@ -1,7 +1,8 @@
 //! Stores a data directory's layout (its numbers of shards and replicas), and recovers from the loss of that file.
 //!
-//! With `--salvage` the node's flags replace a lost file. They are checked against the records before anything is
-//! written: wrong numbers would discard replicas or look for keys in the wrong shards.
+//! With `--salvage` the node's flags replace a lost file. Such a layout is *assumed*. It is checked against the
+//! recovered records before anything is written, because wrong numbers would discard replicas or look for keys in the
+//! wrong shards.
 
 use std::path::Path;
 
@@ -23,6 +24,7 @@ const SAMPLE_KEYS: usize = 256;
 /// A directory's layout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ResolvedLayout {
+    /// `None` if the node is not partitioned.
     pub(super) layout: Option<Layout>,
     /// Whether the layout comes from the flags, because the file is missing or damaged.
     is_assumed: bool,
@@ -64,7 +66,8 @@ impl ResolvedLayout {
         }
     }
 
-    /// Checks the layout against the recovered shards, and writes it if it was assumed.
+    /// Checks an assumed layout against the recovered shards, and then writes it. Also fails if there is no layout
+    /// although the placement table lists this node.
     pub(super) fn confirm<'a>(
         self,
         directory: &Directory,
@@ -83,6 +86,7 @@ impl ResolvedLayout {
         }
         let mut fits = table.shards.is_empty() || table.shards.len() == layout.shards();
         for shard in others {
+            // At time 0 no key counts as expired.
             shard.store().scan(0, SAMPLE_KEYS, WallTime(0), |key, _| {
                 fits &= layout.shard_of(key) == shard.config().shard;
             });
@@ -101,6 +105,7 @@ impl ResolvedLayout {
     }
 }
 
+/// Reads the stored layout, and compares it with the `wanted` one from the flags. Writes nothing.
 fn read(path: &Path, wanted: Option<Layout>, salvage: bool) -> Result<ResolvedLayout, StartError> {
     let found = match storage::read_blob(path, LAYOUT_BLOB) {
         Err(StorageError::Damaged { .. }) if salvage && wanted.is_some() => None,
@@ -117,6 +122,7 @@ fn read(path: &Path, wanted: Option<Layout>, salvage: bool) -> Result<ResolvedLa
             "the node was given other numbers. Start it with these, or give a new cluster a directory of its own \
              with --data DIR; `quorumor backup` and `quorumor restore` copy the old data into it",
         )),
+        // The directory was in use without a layout.
         (None, Some(wanted)) if !salvage && storage::has_journal(path)? => {
             Err(unpartitioned(wanted))
         }
@@ -124,6 +130,7 @@ fn read(path: &Path, wanted: Option<Layout>, salvage: bool) -> Result<ResolvedLa
     }
 }
 
+/// Returns the error for a directory that was created without a layout, but is started with one.
 fn unpartitioned(wanted: Layout) -> StartError {
     refusal(
         "flags",
@@ -143,7 +150,8 @@ fn lost_file() -> StartError {
     )
 }
 
-/// `StartError` is exhaustive, so these errors use its variant for a rejected setting.
+/// Builds an error that reads as `what`, its `value` and the `problem`. The public `StartError` cannot gain a variant,
+/// so this uses the existing one for a rejected setting.
 fn refusal(what: &'static str, value: impl std::fmt::Display, problem: &'static str) -> StartError {
     NetError::Name { what, value: value.to_string(), problem }.into()
 }

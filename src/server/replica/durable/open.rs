@@ -1,4 +1,4 @@
-//! Opens a data directory and recovers its shards.
+//! Opens a data directory at a node's start, and recovers its shards by replaying the snapshot and the journal.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -44,7 +44,8 @@ pub(crate) struct RecoveredNode {
 
 /// Opens a data directory and recovers its shards. Blocks.
 ///
-/// `identity` and `layout` are for a new directory; `config` makes the configuration of a shard.
+/// `identity` and `layout` are for a new directory. `config` builds the configuration of a shard. `random` seeds the
+/// origins under which the recovered shards continue.
 pub(crate) fn recover_node(
     storage: &StorageConfig,
     identity: &NodeIdentity,
@@ -73,7 +74,7 @@ pub(crate) fn recover_node(
     let opened = Journal::open(&directory, options, &mut visit, &mut progress);
     let (has_stray, mut recoveries) = (replay.has_stray, replay.finish());
     if has_stray {
-        // A salvage would skip these records as damage, and its snapshot would drop them.
+        // Refuse to start. A salvage would skip these records as damage, and its snapshot would then drop them.
         return Err(resolved.mismatch());
     }
     let (journal, found) = opened?;
@@ -85,6 +86,7 @@ pub(crate) fn recover_node(
             storage.directory.display()
         );
     }
+    // Records or the identity were lost, so mark every shard as damaged (`doubt`), which makes it resync.
     if !found.skipped.is_empty() || is_substitute {
         recoveries.all().for_each(Recovery::doubt);
     }
@@ -137,6 +139,7 @@ fn progress_logger(storage: &StorageConfig) -> impl FnMut(Progress) {
 fn journal_options(storage: &StorageConfig, replicas: Arc<Replicas>) -> JournalOptions {
     JournalOptions {
         salvage: storage.salvage,
+        // This runs on the journal's sync thread.
         on_durable: Box::new(move |position| {
             let replicas = alive(&replicas);
             // All replicas share one `Durable`.
@@ -149,7 +152,7 @@ fn journal_options(storage: &StorageConfig, replicas: Arc<Replicas>) -> JournalO
     }
 }
 
-/// Logs what the journal's recovery truncated, skipped or set aside, and what the directory's salvage `lost`.
+/// Logs what the journal's recovery truncated, skipped or set aside, and what the salvage of the directory lost.
 fn log_damage(found: &crate::storage::Recovery, lost: &[Skipped]) {
     if let Some(cut) = &found.cut {
         log::warn!(

@@ -1,4 +1,5 @@
-//! Replays a journal on two threads: the caller reads, checks and decodes frames, and the other merges their cells.
+//! Replays a journal on two threads. The caller's thread reads, checks and decodes the frames. A second thread merges
+//! the decoded records (*pieces*) into each shard's recovery state.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, SyncSender};
@@ -20,6 +21,7 @@ pub(super) struct Recoveries {
     pub(super) others: BTreeMap<ShardId, Recovery>,
 }
 
+/// What the merging thread does for one frame. `Other` is for a data shard of a partitioned node.
 enum Step {
     Home(Piece),
     Other(ShardId, Piece),
@@ -72,6 +74,7 @@ impl Replay {
         }
     }
 
+    /// Decodes the next frame, and queues it for the merging thread.
     pub(super) fn read(&mut self, frame: &[u8]) -> Result<(), Rejected> {
         let mut decode = |shard, records| {
             self.decoders
@@ -109,6 +112,7 @@ impl Replay {
         let _ = self.batches.send(std::mem::take(&mut self.batch).0);
     }
 
+    /// Waits until all frames are merged.
     pub(super) fn finish(mut self) -> Recoveries {
         self.hand_over();
         drop(self.batches);

@@ -22,8 +22,10 @@ const PUBLISHED_STEP_BYTES: u64 = 16 << 10;
 /// The estimated size of the next snapshot, and of the files that it would replace.
 #[derive(Debug)]
 pub(super) struct Sizes {
+    /// The sum of the replicas' published sizes: the estimated size of the next snapshot.
     live: AtomicU64,
-    /// The size of the files at the last compaction, minus the journal's count of appended bytes at that time.
+    /// The size of the files at the last compaction, minus the journal's count of appended bytes at that time. Adding
+    /// the current count gives the estimated size of the files now.
     compacted: Mutex<i128>,
 }
 
@@ -60,7 +62,7 @@ impl Sizes {
 }
 
 impl Durable {
-    /// Whether commands that add data are refused.
+    /// Whether the disk is short of space, so that commands that add data are refused.
     #[inline]
     pub(crate) fn is_short(&self) -> bool {
         self.journal.shortfall() > 0
@@ -96,7 +98,8 @@ impl Replica {
         ))
     }
 
-    /// Returns why some or all clients' writes are refused, if they are.
+    /// Returns why clients' writes that add data are refused, if they are: all writes are refused, or disk space is
+    /// short.
     pub(crate) fn refuses_growth(&self) -> Option<String> {
         self.refuses_writes().or_else(|| self.shortage())
     }
@@ -107,8 +110,9 @@ impl Replica {
         self.unwritable().or_else(|| self.shortage().filter(|_| write.needs_space()))
     }
 
-    /// Brings this replica's part of the next snapshot up to date. Call it before its records are appended, so that
-    /// the journal never stops for a snapshot that no longer fits.
+    /// Updates this replica's part of the next snapshot's estimated size, and the disk space that is reserved for that
+    /// snapshot. Call it before the replica's records are appended. With a stale estimate, the journal could stop and
+    /// wait for a snapshot that no longer fits.
     #[inline]
     pub(in crate::server::replica) fn publish_size(&self, data: &Guarded) {
         let Some(durable) = &self.durable else { return };
@@ -117,6 +121,7 @@ impl Replica {
         let old = self.snapshot_bytes.load(Relaxed);
         if new.abs_diff(old) >= PUBLISHED_STEP_BYTES || (new == 0) != (old == 0) {
             self.snapshot_bytes.store(new, Relaxed);
+            // Wrapping arithmetic also subtracts a decrease.
             durable.sizes.live.fetch_add(new.wrapping_sub(old), Relaxed);
             durable.journal.directory().reserve(durable.sizes.live());
         }

@@ -1,7 +1,8 @@
-//! Says which replica a journal frame belongs to.
+//! Tags each journal frame with the replica that it belongs to, since a node's replicas share one journal.
 //!
-//! The home replica's frames are plain records. Those of a data shard begin with four bytes: the shard id
-//! (16 bits, little endian), a kind, and 0xFF. Plain records begin with a length that is never so large.
+//! The home replica's frames are plain records, without a tag. Those of a data shard begin with four bytes: the shard
+//! id (16 bits, little endian), a kind, and 0xFF. Plain records begin with a 32-bit little-endian length whose last
+//! byte is never 0xFF, so the two cannot be confused.
 
 use crate::protocol::id::ShardId;
 
@@ -14,7 +15,7 @@ const DELETION: u8 = 1;
 pub(super) enum Tagged<'a> {
     Home(&'a [u8]),
     Records(ShardId, &'a [u8]),
-    /// The shard's earlier records no longer count.
+    /// The shard's replica was deleted, so its earlier records no longer count.
     Deletion(ShardId),
 }
 

@@ -1,4 +1,8 @@
-//! Appends a replica's records to the shared journal, and holds replies and sync tokens until the records are durable.
+//! Appends a replica's records to the shared journal, and delays the work that must wait until they are durable.
+//!
+//! That work is of two kinds. A *continuation* is a callback, for example one that delivers replies. A *sync token* is
+//! a number that the shard puts in its output (`Append::tell`), and gets back in `Input::Durable` once the records up
+//! to there are durable.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,6 +56,7 @@ impl Replica {
         if !append.records.is_empty() || append.tell.is_some() {
             // Hold the lock until everything is appended, so that positions are in the order of the shard's outputs.
             let mut appends = self.unsynced.appends.lock();
+            // `awaited`: a client's write is among the records. `urgent`: a quorum may be waiting for them.
             let waited_for = durable.durability == Durability::Always && append.awaited;
             let at_once = waited_for || append.urgent;
             if !append.records.is_empty() {
@@ -63,7 +68,8 @@ impl Replica {
             if let Some(token) = append.tell {
                 appends.waiting.push_back((last, token));
                 if let Some(replica) = self.this.upgrade().filter(|_| last <= journal.durable()) {
-                    // It is durable already, so no sync will return the token. Use a task, as the shard is locked here.
+                    // The position is durable already, so no sync will return the token. Return it from a task, as the
+                    // shard is locked here.
                     task::spawn(async move { replica.on_synced(last) });
                 }
             }
@@ -79,6 +85,8 @@ impl Replica {
         wait_for
     }
 
+    /// Appends the records to the journal, tagged if this is a data shard of a partitioned node. `frame` is a buffer
+    /// for tagging. Returns the position of the last frame.
     fn write(
         &self,
         durable: &Durable,
@@ -119,7 +127,8 @@ impl Replica {
         };
         let (mut replies, mut outcomes) = (std::mem::take(replies), std::mem::take(outcomes));
         self.once_durable(position, move |replica, is_durable| {
-            // The outcomes are unknown: the writes are not durable, but they are in memory and peers may have them.
+            // After a failed sync the outcomes are unknown: the writes are not durable, but they are in memory and
+            // peers may have them.
             if !is_durable {
                 replies.iter_mut().for_each(|(_, it)| *it = Reply::Refused(Refusal::Unknown));
                 outcomes.iter_mut().for_each(|(_, it)| *it = Outcome::failed(Refusal::Unknown));
@@ -135,7 +144,7 @@ impl Replica {
         Some(self.unsynced.appends.lock().last)
     }
 
-    /// Calls `then` when the journal is durable up to `position`, or cannot become so.
+    /// Calls `then` with `true` once the journal is durable up to `position`, or with `false` once it cannot become so.
     pub(crate) fn once_durable(
         &self,
         position: Position,
@@ -151,8 +160,8 @@ impl Replica {
         let Some(durable) = &self.durable else { return };
         loop {
             let mut continuations = self.unsynced.continuations.lock();
-            // One thread at a time, so that outcomes keep the shard's order. The running thread checks again
-            // afterwards.
+            // Only one thread runs continuations at a time, so that outcomes keep the shard's order. This one can
+            // leave, because the running thread checks the queue again afterwards.
             if self.unsynced.is_answering.load(Ordering::SeqCst) {
                 return;
             }
@@ -178,7 +187,7 @@ impl Replica {
             let ready = appends.waiting.partition_point(|entry| entry.0 <= position);
             appends.waiting.drain(..ready).next_back()
         };
-        // The last token covers all earlier ones.
+        // Only the last token is returned, because it covers all earlier ones.
         if let Some((_, token)) = last {
             self.handle(Input::Durable(token));
         }
