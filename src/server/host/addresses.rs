@@ -46,7 +46,7 @@ pub(crate) struct Addresses {
     /// Whether `--advertise` is set.
     has_advertise_flag: AtomicBool,
     /// Whether `keep_advertising_interfaces` has been spawned.
-    follows_interfaces: AtomicBool,
+    has_interface_task: AtomicBool,
 }
 
 impl Addresses {
@@ -57,7 +57,7 @@ impl Addresses {
         let is_ipv6 = peers
             .get(&new)
             .is_some_and(|it| it.ip().to_canonical().is_ipv6() && !it.ip().is_loopback());
-        if is_ipv6 && !self.follows_interfaces.swap(true, Ordering::Relaxed) {
+        if is_ipv6 && !self.has_interface_task.swap(true, Ordering::Relaxed) {
             task::spawn(keep_advertising_interfaces(Arc::downgrade(node)));
         }
         let mut members = Vec::new();
@@ -72,9 +72,9 @@ impl Addresses {
             .extend(peers.iter().map(|(node, address)| Member { node: *node, address: *address }));
         let (newcomer, others) = members.into_iter().partition(|member| member.node == new);
         if peers.range(..node.id).filter(|(id, _)| **id != new).count() < ANNOUNCERS {
-            send(node, peers_except(net, new), newcomer);
+            send_members(node, peers_except(net, new), newcomer);
         }
-        send(node, vec![new], others);
+        send_members(node, vec![new], others);
     }
 
     /// Dials the unlinked members that `sender` reports, and passes on the addresses that `sender` advertises.
@@ -100,10 +100,11 @@ impl Addresses {
                 net.hint_at(member, address);
             }
         }
-        let own = members.iter().filter(|member| member.node == sender);
-        let own: Vec<_> = own.map(|member| member.address).take(ADVERTISED_MAX).collect();
-        if !own.is_empty() && self.update(sender, &own) {
-            send(node, linked, members_at(sender, &own));
+        let advertised_by_sender = members.iter().filter(|member| member.node == sender);
+        let advertised_by_sender: Vec<_> =
+            advertised_by_sender.map(|member| member.address).take(ADVERTISED_MAX).collect();
+        if !advertised_by_sender.is_empty() && self.update(sender, &advertised_by_sender) {
+            send_members(node, linked, members_at(sender, &advertised_by_sender));
         }
     }
 
@@ -111,11 +112,11 @@ impl Addresses {
     pub(crate) fn of_peers(&self, net: &Net) -> BTreeMap<NodeId, Vec<SocketAddr>> {
         let linked = net.dialable_addresses();
         let advertised = self.advertised.lock();
-        let all = |(id, address)| {
+        let with_advertised = |(id, address)| {
             let others = advertised.get(&id).into_iter().flatten().filter(|it| **it != address);
             (id, others.copied().chain([address]).collect())
         };
-        linked.into_iter().map(all).collect()
+        linked.into_iter().map(with_advertised).collect()
     }
 
     /// Forgets what a peer advertised once its link is down, because the peer may return with other settings.
@@ -131,13 +132,13 @@ impl Addresses {
 
 /// Advertises the current addresses of the host name `host` (`--advertise`) to all peers, until the node closes.
 pub(crate) async fn keep_advertising(node: Weak<Host>, host: String, port: u16) {
-    let running = || node.upgrade().filter(|node| !node.is_closed());
-    let resolve = || Some(running()?.net.get()?.resolve(&host, port));
-    running().inspect(|node| node.addresses.has_advertise_flag.store(true, Ordering::Relaxed));
+    let running_node = || node.upgrade().filter(|node| !node.is_closed());
+    let resolve = || Some(running_node()?.net.get()?.resolve(&host, port));
+    running_node().inspect(|node| node.addresses.has_advertise_flag.store(true, Ordering::Relaxed));
     let mut was_failing = false;
     while let Some(lookup) = resolve() {
         let resolved = lookup.await;
-        match (&resolved, running()) {
+        match (&resolved, running_node()) {
             (Ok(found), Some(node)) => advertise(&node, found.iter().copied()),
             (Err(error), _) if !was_failing => log::warn!("--advertise {host}: {error}; retrying"),
             _ => {}
@@ -184,9 +185,9 @@ fn interface_addresses(net: &Net) -> Vec<SocketAddr> {
         link_interfaces.filter(|interface| links.iter().any(|(_, link)| carries(interface, link)));
     let routable =
         link_interfaces.flat_map(|interface| interface.addresses).filter(|ip| !is_link_local(*ip));
-    let (mut all, v6): (Vec<_>, Vec<_>) = routable.partition(IpAddr::is_ipv4);
-    all.truncate(ADVERTISED_MAX / 2);
-    all.into_iter().chain(v6).map(|ip| SocketAddr::new(ip, listen.port())).collect()
+    let (mut v4, v6): (Vec<_>, Vec<_>) = routable.partition(IpAddr::is_ipv4);
+    v4.truncate(ADVERTISED_MAX / 2);
+    v4.into_iter().chain(v6).map(|ip| SocketAddr::new(ip, listen.port())).collect()
 }
 
 /// Records `addresses` as this node's advertised ones, and sends them to all peers.
@@ -200,7 +201,7 @@ fn advertise(node: &Host, addresses: impl Iterator<Item = SocketAddr>) {
             log::warn!("other machines cannot dial {addresses:?}: give --advertise a LAN address");
         }
     }
-    send(node, peers_except(net, node.id), members_at(node.id, &addresses));
+    send_members(node, peers_except(net, node.id), members_at(node.id, &addresses));
 }
 
 fn members_at(node: NodeId, addresses: &[SocketAddr]) -> Vec<Member> {
@@ -211,7 +212,7 @@ fn peers_except(net: &Net, except: NodeId) -> Vec<NodeId> {
     net.addresses().into_keys().filter(|id| *id != except).collect()
 }
 
-fn send(node: &Host, to: Vec<NodeId>, mut members: Vec<Member>) {
+fn send_members(node: &Host, to: Vec<NodeId>, mut members: Vec<Member>) {
     if to.is_empty() || members.is_empty() {
         return;
     }

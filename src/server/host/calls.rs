@@ -63,7 +63,7 @@ impl Host {
 
     /// Sends the requests concurrently and waits for all. A request may address this node.
     pub(crate) async fn call_all(self: &Arc<Self>, requests: Vec<(NodeId, Request)>) -> Responses {
-        let spawn = |(peer, request)| task::spawn(Arc::clone(self).exchange(peer, request));
+        let spawn = |(peer, request)| task::spawn(Arc::clone(self).call_and_wait(peer, request));
         let calls: Vec<_> = requests.into_iter().map(spawn).collect();
         let mut each = Vec::new();
         for call in calls {
@@ -113,12 +113,12 @@ impl Host {
         if peer == self.id {
             return Some(Duration::ZERO);
         }
-        let announced = self.net.get()?.announced_delay(peer)?;
-        Some(announced.max(self.transfers.round_trip(peer)?))
+        let fault_delay = self.net.get()?.announced_delay(peer)?;
+        Some(fault_delay.max(self.transfers.round_trip(peer)?))
     }
 
     /// Makes one call. It must run as its own task, so that it is never cancelled before it removes its waiter.
-    async fn exchange(
+    async fn call_and_wait(
         self: Arc<Self>,
         peer: NodeId,
         request: Request,

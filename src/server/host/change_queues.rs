@@ -170,8 +170,8 @@ impl ChangeQueue {
     /// last queued event, and the queue starts afresh.
     pub(crate) fn take_events(&self) -> Vec<Event> {
         let (mut unread, mut events) = (self.unread.lock(), Vec::new());
-        let left = unread.bytes.saturating_sub(4 * PIECE_BYTES);
-        while unread.bytes > left
+        let bytes_to_keep = unread.bytes.saturating_sub(4 * PIECE_BYTES);
+        while unread.bytes > bytes_to_keep
             && let Some(event) = unread.events.pop_front()
         {
             unread.bytes -= event.bytes();
@@ -266,10 +266,10 @@ impl Unread {
             if self.has_loss {
                 return;
             }
-            let short = |value: Option<&[u8]>| {
+            let copy_if_short = |value: Option<&[u8]>| {
                 value.filter(|it| it.len() <= VALUE_BYTES_MAX).map(ByteBuf::from)
             };
-            let value = has_value.then(|| reader.string(key, wall(), short)).flatten();
+            let value = has_value.then(|| reader.string(key, wall(), copy_if_short)).flatten();
             let change = KeyChange { key: ByteBuf::from(name), event: event.to_owned(), value };
             let event = Event::Change { change, remains: reader.has_stored_value(key) };
             self.bytes += event.bytes();
@@ -284,7 +284,7 @@ mod tests {
 
     /// Runs mirrors of a large and a small key that both change every 50 ms, for 200 s. Returns how often each mirror
     /// read the large key and the small one.
-    fn reads(mirrors: usize, cost: Duration) -> Vec<[u32; 2]> {
+    fn count_reads(mirrors: usize, cost: Duration) -> Vec<[u32; 2]> {
         let (all, began) = (ChangeQueues::default(), Instant::now());
         let add = || all.add(Query::new(b"", Detail::Mirror), Vec::new());
         // An idle mirror must not take a share of the time.
@@ -311,12 +311,12 @@ mod tests {
         let cost = Duration::from_millis(10);
         for mirrors in [1, 8] {
             let fair = (Duration::from_secs(200) / PAUSE_FACTOR / mirrors).div_duration_f64(cost);
-            for [large, small] in reads(mirrors as usize, cost) {
+            for [large, small] in count_reads(mirrors as usize, cost) {
                 assert!((f64::from(large) - fair).abs() < 3.0, "{large} reads, not {fair}");
                 assert_eq!(small, 4_000);
             }
         }
         // A cheap large key stays within `PAUSE_CREDIT`, and is never deferred.
-        assert_eq!(reads(1, cost / 100), [[4_000; 2]]);
+        assert_eq!(count_reads(1, cost / 100), [[4_000; 2]]);
     }
 }

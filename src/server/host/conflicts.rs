@@ -44,12 +44,11 @@ impl Conflicts {
         limit: Option<usize>,
         is_visible_again: impl Fn(&Record) -> bool,
     ) {
-        for (record, is_reported) in
-            Vec::from_iter(self.pending.extract_if(.., |it| it.0.at <= until))
+        for (record, must_log) in Vec::from_iter(self.pending.extract_if(.., |it| it.0.at <= until))
         {
             self.pending_bytes -= record.bytes();
             if !is_visible_again(&record) {
-                self.add(record, is_reported, limit);
+                self.add(record, must_log, limit);
             }
         }
     }
@@ -63,8 +62,8 @@ impl Conflicts {
         }
     }
 
-    fn add(&mut self, record: Record, is_reported: bool, limit: Option<usize>) {
-        if is_reported {
+    fn add(&mut self, record: Record, must_log: bool, limit: Option<usize>) {
+        if must_log {
             let count = self.unreported.as_ref().map_or(0, |(count, ..)| *count);
             let writer = self.writers.get(&record.loser.stamp.origin).cloned().flatten();
             self.unreported = Some((count + 1, record.key.clone(), writer));
@@ -87,18 +86,18 @@ impl Host {
         ttls.iter().for_each(|(key, stamp, expires_at)| {
             conflicts.records.add_ttl(key, *stamp, *expires_at)
         });
-        for (mut record, is_reported) in records {
+        for (mut record, must_log) in records {
             record.at = now;
             for origin in [record.winner.stamp.origin, record.loser.stamp.origin] {
                 conflicts.writers.entry(origin).or_insert_with(|| Version::name(shard, origin));
             }
-            let is_deleted = record.winner.field.is_whole_key() && !record.winner.has_value();
-            let may_return = is_deleted || shard.store().may_uncover(&record);
+            let lost_to_delete = record.winner.field.is_whole_key() && !record.winner.has_value();
+            let may_return = lost_to_delete || shard.store().may_uncover(&record);
             if may_return && conflicts.pending_bytes + record.bytes() <= PENDING_BYTES_MAX {
                 conflicts.pending_bytes += record.bytes();
-                conflicts.pending.push((record, is_reported));
+                conflicts.pending.push((record, must_log));
             } else {
-                conflicts.add(record, is_reported, limit);
+                conflicts.add(record, must_log, limit);
             }
         }
         conflicts.records.dropped += skipped;

@@ -26,13 +26,13 @@ pub struct MessageCount {
 
 /// Counts sent messages and their bytes by kind, and dropped messages.
 #[derive(Debug, Default)]
-pub(crate) struct Sent {
+pub(crate) struct SentCounters {
     /// The messages and the bytes of each kind in `KINDS`.
     kinds: [(AtomicU64, AtomicU64); KINDS.len()],
     dropped: AtomicU64,
 }
 
-impl Sent {
+impl SentCounters {
     pub(crate) fn count(&self, kind: &str, bytes: usize) {
         if let Some(at) = KINDS.iter().position(|known| *known == kind) {
             self.kinds[at].0.fetch_add(1, Ordering::Relaxed);
@@ -63,23 +63,23 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Counts frames that could not be decoded.
 #[derive(Debug, Default)]
-pub(crate) struct Damaged {
+pub(crate) struct UndecodableFrames {
     frames: AtomicU64,
     /// When the next warning is allowed, in nanoseconds of the node's clock.
     warns_at: AtomicU64,
 }
 
-impl Damaged {
+impl UndecodableFrames {
     /// Counts a frame. Returns the total if a warning is due.
     pub(crate) fn count(&self, now: Time) -> Option<u64> {
         let count = self.frames.fetch_add(1, Ordering::Relaxed) + 1;
-        let next = self.warns_at.load(Ordering::Relaxed);
-        let after = (now + WARNING_INTERVAL).as_nanos();
+        let allowed_at = self.warns_at.load(Ordering::Relaxed);
+        let next_allowed_at = (now + WARNING_INTERVAL).as_nanos();
         let order = Ordering::Relaxed;
         // If several threads get here at once, only the one that moves `warns_at` warns.
-        let is_time = now.as_nanos() >= next
-            && self.warns_at.compare_exchange(next, after, order, order).is_ok();
-        is_time.then_some(count)
+        let is_warning_due = now.as_nanos() >= allowed_at
+            && self.warns_at.compare_exchange(allowed_at, next_allowed_at, order, order).is_ok();
+        is_warning_due.then_some(count)
     }
 
     pub(crate) fn frames(&self) -> u64 {

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
     use crate::storage::{Journal, JournalOptions, Sync};
 
-    fn begin(path: &Path, fresh: &NodeIdentity) -> Result<NodeIdentity, StartError> {
+    fn start_in(path: &Path, fresh: &NodeIdentity) -> Result<NodeIdentity, StartError> {
         let directory = Directory::open(path)?;
         let identified = identify(&directory, fresh, false)?;
         let options = JournalOptions::new(Sync::Always);
@@ -151,9 +151,9 @@ mod tests {
         let fresh = NodeIdentity::fresh().unwrap();
         let directory = Directory::open(&whole).unwrap();
         identify(&directory, &fresh, false).unwrap();
-        let mark = fs::read(whole.join("journal.blob")).unwrap();
+        let journal_blob_before_segment = fs::read(whole.join("journal.blob")).unwrap();
         drop(directory);
-        begin(&whole, &fresh).unwrap();
+        start_in(&whole, &fresh).unwrap();
         // The files in the order in which a first start creates them.
         let steps = ["journal.blob", "format", "identity.blob", "segment-000000000001"];
         let start_with_files = |names: &[&str]| {
@@ -164,9 +164,9 @@ mod tests {
             }
             if names.contains(&"journal.blob") {
                 // Use the file as it was before the last step, which records that a segment exists.
-                fs::write(part.join("journal.blob"), &mark).unwrap();
+                fs::write(part.join("journal.blob"), &journal_blob_before_segment).unwrap();
             }
-            examine(&part).map(drop).and_then(|()| begin(&part, &fresh))
+            examine(&part).map(drop).and_then(|()| start_in(&part, &fresh))
         };
         for count in 0..=steps.len() {
             start_with_files(&steps[..count])

@@ -39,16 +39,16 @@ impl InFlight {
             Message::Delta { chunk, .. } => (&chunk.writes, chunk.number == 0),
             _ => return Some(frame),
         };
-        let Some(large) = writes.iter().rfind(|it| it.bytes() > PUSH_BYTES_MAX) else {
+        let Some(large_write) = writes.iter().rfind(|it| it.bytes() > PUSH_BYTES_MAX) else {
             return Some(frame);
         };
-        let (mut all, name) = (self.0.lock(), (peer, envelope.shard, large.dot()));
-        if may_drop && all.get(&name).is_some_and(|it| it.strong_count() > 0) {
+        let (mut frames, id) = (self.0.lock(), (peer, envelope.shard, large_write.dot()));
+        if may_drop && frames.get(&id).is_some_and(|it| it.strong_count() > 0) {
             return None;
         }
-        all.retain(|_, it| it.strong_count() > 0);
+        frames.retain(|_, it| it.strong_count() > 0);
         let frame = Arc::new(frame);
-        all.insert(name, Arc::downgrade(&frame));
+        frames.insert(id, Arc::downgrade(&frame));
         Some(Bytes::from_owner(Tracked(frame)))
     }
 

@@ -15,7 +15,7 @@ pub(crate) struct Memory {
     budget: Mutex<Budget>,
     /// This flag and the next cache the budget's state, so that the fast paths need no lock.
     is_limited: AtomicBool,
-    is_due: AtomicBool,
+    is_eviction_due: AtomicBool,
     evict: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -43,8 +43,8 @@ impl Memory {
 
     /// Whether memory use is above the target, and some keys can be evicted.
     #[inline]
-    pub(crate) fn is_due(&self) -> bool {
-        self.is_due.load(Relaxed)
+    pub(crate) fn is_eviction_due(&self) -> bool {
+        self.is_eviction_due.load(Relaxed)
     }
 
     /// Sets the callback with which [`Self::evict_if_due`] evicts keys.
@@ -55,7 +55,7 @@ impl Memory {
     /// Evicts keys if memory use is above the target. The caller has just unlocked a data replica.
     #[inline]
     pub(crate) fn evict_if_due(&self) {
-        if self.is_due() {
+        if self.is_eviction_due() {
             self.evict.get().inspect(|evict| evict());
         }
     }

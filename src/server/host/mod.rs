@@ -28,7 +28,7 @@ use self::addresses::Addresses;
 use self::calls::Calls;
 use self::change_queues::ChangeQueues;
 use self::conflicts::Conflicts;
-use self::counters::{Damaged, Sent};
+use self::counters::{SentCounters, UndecodableFrames};
 use self::detect::Detector;
 use self::listeners::Listeners;
 use self::memory::Memory;
@@ -82,7 +82,7 @@ pub(crate) struct Host {
     pub(crate) conflicts: Mutex<Conflicts>,
     pub(crate) memory: Memory,
     pub(crate) stopping: Stopping,
-    pub(crate) sent: Sent,
+    pub(crate) sent: SentCounters,
     /// The large writes that are on their way to peers.
     pub(crate) in_flight: in_flight::InFlight,
     pub(crate) transfers: Transfers,
@@ -91,7 +91,7 @@ pub(crate) struct Host {
     recorder: Mutex<Option<Arc<dyn Recording>>>,
     /// Whether `recorder` is set, so that the hot path needs no lock.
     is_recording: AtomicBool,
-    damaged: Damaged,
+    undecodable_frames: UndecodableFrames,
     offload: Offload,
     closed: AtomicBool,
 }
@@ -126,9 +126,9 @@ impl Host {
             stopping: Stopping::default(),
             recorder: Mutex::default(),
             is_recording: AtomicBool::new(false),
-            sent: Sent::default(),
+            sent: SentCounters::default(),
             in_flight: in_flight::InFlight::default(),
-            damaged: Damaged::default(),
+            undecodable_frames: UndecodableFrames::default(),
             offload: Offload::default(),
             closed: AtomicBool::new(false),
         };
@@ -224,14 +224,14 @@ impl Host {
 
     /// Counts a frame that cannot be used, and logs it at a limited rate.
     pub(crate) fn drop_frame(&self, peer: NodeId, why: impl std::fmt::Display) {
-        if let Some(count) = self.damaged.count(self.now()) {
+        if let Some(count) = self.undecodable_frames.count(self.now()) {
             log::warn!("dropped a frame from {peer:?} ({count} in total): {why}");
         }
     }
 
     /// Returns how many frames `drop_frame` has counted.
     pub(crate) fn frames_damaged(&self) -> u64 {
-        self.damaged.frames()
+        self.undecodable_frames.frames()
     }
 }
 

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::Host;
 use crate::lock::Mutex;
-use crate::net::{Lane as Link, URGENT_EXCHANGE};
+use crate::net::{Lane as NetLane, URGENT_EXCHANGE};
 use crate::protocol::boundary::{Lane, Send};
 use crate::protocol::id::NodeId;
 use crate::protocol::message::RoundId;
@@ -79,8 +79,8 @@ impl Host {
     }
 
     /// Whether a received frame should be decoded by [`Self::offload`].
-    pub(in crate::server) fn is_large(lane: Link, bytes: usize) -> bool {
-        matches!(lane, Link::Exchange { id, .. } if bytes > LARGE_BYTES && id != URGENT_EXCHANGE)
+    pub(in crate::server) fn is_large(lane: NetLane, bytes: usize) -> bool {
+        matches!(lane, NetLane::Exchange { id, .. } if bytes > LARGE_BYTES && id != URGENT_EXCHANGE)
     }
 
     /// Runs `work` on a message of `bytes` on another thread, or inline if too much is offloaded already.

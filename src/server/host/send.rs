@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Host;
-use crate::net::{Lane as Link, Net, Sent as Queued, URGENT_EXCHANGE};
+use crate::net::{Lane as NetLane, Net, Sent as Queued, URGENT_EXCHANGE};
 use crate::protocol::boundary::{Lane, Send};
 use crate::protocol::codec;
 use crate::protocol::id::{NodeId, Origin, ShardId};
@@ -35,7 +35,7 @@ impl Host {
     pub(super) fn send_one(&self, send: Send) {
         self.send_on(
             &send.to,
-            link_of(send.lane),
+            net_lane_of(send.lane),
             Some(send.lane),
             &send.forwarders,
             send.envelope,
@@ -55,7 +55,7 @@ impl Host {
         for Packet { to, lane, bytes } in packets {
             let length = bytes.len();
             if net.level(to) >= Some(LEVEL_25)
-                && net.send(to, link_of(lane), bytes) == Queued::Queued
+                && net.send(to, net_lane_of(lane), bytes) == Queued::Queued
             {
                 self.sent.count("transfer", length);
             }
@@ -74,10 +74,10 @@ impl Host {
     pub(in crate::server) fn offer(
         &self,
         to: NodeId,
-        cutter: MessageSplitter<'_>,
+        splitter: MessageSplitter<'_>,
     ) -> Option<Bytes> {
         self.net.get()?.level(to).filter(|level| *level >= LEVEL_25)?;
-        Some(self.transfers.offer(self.now(), to, &self.transfers.outline(cutter))?.0)
+        Some(self.transfers.offer(self.now(), to, &self.transfers.outline(splitter))?.0)
     }
 
     /// Stops talking to peers that do not speak the cluster's wire level.
@@ -89,8 +89,8 @@ impl Host {
     }
 
     /// Sends a message to each peer, encoded at the wire level of its link. The message never travels as a transfer.
-    pub(in crate::server) fn send(&self, to: &[NodeId], link: Link, envelope: Envelope) {
-        self.send_on(to, link, None, &[], envelope);
+    pub(in crate::server) fn send(&self, to: &[NodeId], net_lane: NetLane, envelope: Envelope) {
+        self.send_on(to, net_lane, None, &[], envelope);
     }
 
     /// Encodes a message and queues it for each peer. Only a message of a shard's output has a `lane`, and only such a
@@ -99,7 +99,7 @@ impl Host {
     fn send_on(
         &self,
         to: &[NodeId],
-        link: Link,
+        net_lane: NetLane,
         lane: Option<Lane>,
         forwarders: &[NodeId],
         mut envelope: Envelope,
@@ -117,24 +117,24 @@ impl Host {
             let (frame, outline) = encoded.get_or_insert_with(|| {
                 let frame = frame(&envelope);
                 // `cut` marks the large parts, if the message has any.
-                let cutter = (level >= LEVEL_25).then(|| cut(&envelope, &frame)).flatten();
-                let outline = cutter.map(|it| self.transfers.outline(it).striped(forwarders));
+                let splitter = (level >= LEVEL_25).then(|| cut(&envelope, &frame)).flatten();
+                let outline = splitter.map(|it| self.transfers.outline(it).striped(forwarders));
                 (frame, outline.zip(lane))
             });
             // Send the whole frame, unless it repeats a large write in flight. Or send an offer, unless too much is
             // queued for the peer.
-            let (link, frame) = match outline {
-                None => (link, self.in_flight.admit(*peer, &envelope, frame.clone())),
+            let (net_lane, frame) = match outline {
+                None => (net_lane, self.in_flight.admit(*peer, &envelope, frame.clone())),
                 Some((outline, lane)) => {
                     let offer = self.transfers.offer(self.now(), *peer, outline);
                     if offer.is_none() {
                         self.sent.count_dropped();
                     }
-                    (link_of(outline.lane(*lane)), offer.map(|(frame, _)| frame))
+                    (net_lane_of(outline.lane(*lane)), offer.map(|(frame, _)| frame))
                 }
             };
             let Some((bytes, frame)) = frame.map(|it| (it.len(), it)) else { continue };
-            match net.send(*peer, link, frame) {
+            match net.send(*peer, net_lane, frame) {
                 Queued::Queued => self.sent.count(kind, bytes),
                 // A later round repairs a dropped push.
                 Queued::QueueFull => self.sent.count_dropped(),
@@ -148,10 +148,10 @@ impl Host {
         let Some(net) = self.net.get() else { return Queued::NotConnected };
         let bytes = frame.len();
         let lane = if bytes <= URGENT_BYTES_MAX {
-            Link::Exchange { id: URGENT_EXCHANGE, last: false }
+            NetLane::Exchange { id: URGENT_EXCHANGE, last: false }
         } else {
             // A random id in the lower half of the range cannot collide with the reserved ids at its top.
-            Link::Exchange { id: fastrand::u64(..1 << 63), last: true }
+            NetLane::Exchange { id: fastrand::u64(..1 << 63), last: true }
         };
         let queued = net.send(to, lane, frame);
         if queued == Queued::Queued {
@@ -161,11 +161,11 @@ impl Host {
     }
 }
 
-fn link_of(lane: Lane) -> Link {
+fn net_lane_of(lane: Lane) -> NetLane {
     match lane {
-        Lane::Push => Link::Push,
-        Lane::Vote => Link::Exchange { id: URGENT_EXCHANGE, last: false },
-        Lane::Exchange { round, last } => Link::Exchange { id: round.0, last },
+        Lane::Push => NetLane::Push,
+        Lane::Vote => NetLane::Exchange { id: URGENT_EXCHANGE, last: false },
+        Lane::Exchange { round, last } => NetLane::Exchange { id: round.0, last },
     }
 }
 
@@ -185,7 +185,7 @@ thread_local! {
 ///
 /// The frame has no spare capacity, because it may wait in queues that count only its length. For a small push, a
 /// buffer sized by the message's upper estimate would be about twice as long.
-fn frame(envelope: &Envelope) -> Bytes {
+fn encode_frame(envelope: &Envelope) -> Bytes {
     SCRATCH.with_borrow_mut(|scratch| {
         codec::encode_into(envelope, scratch);
         match scratch.len() {

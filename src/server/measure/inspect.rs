@@ -30,8 +30,8 @@ pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspec
     let shard = guard.shard();
     let provenance = shard.why(now, moment.wall, key, field);
     // `look` executes the read on the local store.
-    let answer =
-        preview_read(provenance.kind, key, field).map(|read| look(shard.store(), &read, moment));
+    let answer = preview_operation(provenance.kind, key, field)
+        .map(|read| look(shard.store(), &read, moment));
     let winner = provenance.winner.map(|winner| Version::of(shard, winner.stamp));
     let losers = provenance.losers.iter().take(CONFLICTS_MAX);
     let losers = losers.map(|loser| Version::of(shard, loser.stamp)).collect();
@@ -44,10 +44,10 @@ pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspec
 }
 
 /// Returns a node's latest conflicts, in the older form that members below wire level 26 ask for.
-pub(super) fn conflicts(replicas: &Replicas) -> Vec<Conflict> {
+pub(super) fn latest_conflicts(replicas: &Replicas) -> Vec<Conflict> {
     let RecordsPage { records, now, .. } = conflicts::page(replicas, &RecordsQuery::LATEST);
     let conflict = |Record { key, winner, loser, at, .. }| Conflict {
-        key: escaped(&key).0,
+        key: truncated_text(&key).0,
         winner: Version::named(winner.stamp, winner.writer),
         loser: Version::named(loser.stamp, loser.writer),
         seen_at: replicas.home.host.config.name.clone(),
@@ -57,7 +57,11 @@ pub(super) fn conflicts(replicas: &Replicas) -> Vec<Conflict> {
 }
 
 /// Returns the operation that reads a preview of a key of this type.
-fn preview_read<'a>(kind: &str, key: &'a [u8], field: Option<&'a [u8]>) -> Option<Operation<'a>> {
+fn preview_operation<'a>(
+    kind: &str,
+    key: &'a [u8],
+    field: Option<&'a [u8]>,
+) -> Option<Operation<'a>> {
     let key = Argument(key);
     let part = Part { cursor: 0, count: PREVIEW_ELEMENTS_MAX.into(), pattern: None };
     Some(match (kind, field) {
@@ -73,7 +77,7 @@ fn preview_read<'a>(kind: &str, key: &'a [u8], field: Option<&'a [u8]>) -> Optio
     })
 }
 
-/// Returns the answer to [`preview_read`] as text, and whether it is truncated.
+/// Returns the answer to [`preview_operation`] as text, and whether it is truncated.
 fn preview(kind: &str, answer: Answer) -> (String, bool) {
     let (elements, has_more) = match &answer {
         Answer::Array(all) => match all.as_slice() {
@@ -99,12 +103,12 @@ fn preview(kind: &str, answer: Answer) -> (String, bool) {
             _ => {}
         }
     }
-    let (text, is_truncated) = escaped(&bytes);
+    let (text, is_truncated) = truncated_text(&bytes);
     (text, is_truncated || has_more)
 }
 
 /// Returns the start of `bytes` as text, and whether it is truncated.
-fn escaped(bytes: &[u8]) -> (String, bool) {
+fn truncated_text(bytes: &[u8]) -> (String, bool) {
     let shown = bytes.get(..PREVIEW_BYTES_MAX).unwrap_or(bytes);
     (crate::text::lossless(shown), shown.len() < bytes.len())
 }

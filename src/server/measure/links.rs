@@ -11,7 +11,7 @@ use crate::protocol::transfer::PaddingBudget;
 use crate::server::host::Host;
 use crate::server::rpc::probe::{Echoes, LEASE, OPERATIONS_MAX, Outcome, PING_TIME_MAX, Refusal};
 
-const RESERVED: &str = "a link test is running: try again when it has ended";
+const RESERVED_ERROR: &str = "a link test is running: try again when it has ended";
 
 /// A packet counts as lost after this time and two round trips.
 const ECHO_TIMEOUT: Duration = Duration::from_millis(500);
@@ -31,7 +31,7 @@ impl Reservation {
         let (mut held, now) = (self.0.lock(), Instant::now());
         match *held {
             (holder, Some(until)) if holder != id && now < until => {
-                return Err(Refusal::Failed(RESERVED.to_owned()));
+                return Err(Refusal::Failed(RESERVED_ERROR.to_owned()));
             }
             // A renewal may arrive after the release. Ignore it, or it would reserve the node again.
             (holder, None) if holder == id => {}
@@ -60,23 +60,24 @@ pub(super) async fn ping(
         return Err(Refusal::OutOfBounds);
     }
     let (began, mut sent) = (Instant::now(), Vec::new());
-    for (number, (at, peer)) in (0..).zip(peers.iter().enumerate().cycle().take(packets)) {
+    for (number, (peer_index, peer)) in (0..).zip(peers.iter().enumerate().cycle().take(packets)) {
         task::sleep((began + pause * number).saturating_duration_since(Instant::now())).await;
         let time_limit = ECHO_TIMEOUT + 2 * host.round_trip(*peer).unwrap_or_default();
         let echo = host.net().ping(*peer);
-        sent.extend(echo.map(|it| (at, task::spawn(timeout(time_limit, it)))));
+        sent.extend(echo.map(|it| (peer_index, task::spawn(timeout(time_limit, it)))));
     }
-    let mut all = Vec::from_iter(peers.iter().map(|peer| match host.net().is_direct(*peer) {
-        Some(true) => Echoes::Direct(Vec::new()),
-        Some(false) => Echoes::Relayed,
-        None => Echoes::NoLink,
-    }));
-    for (at, echo) in sent {
-        if let (Ok(time), Echoes::Direct(times)) = (echo.await, &mut all[at]) {
+    let mut echoes_by_peer =
+        Vec::from_iter(peers.iter().map(|peer| match host.net().is_direct(*peer) {
+            Some(true) => Echoes::Direct(Vec::new()),
+            Some(false) => Echoes::Relayed,
+            None => Echoes::NoLink,
+        }));
+    for (peer_index, echo) in sent {
+        if let (Ok(time), Echoes::Direct(times)) = (echo.await, &mut echoes_by_peer[peer_index]) {
             times.push(time);
         }
     }
-    Ok(Outcome::Echoes(all))
+    Ok(Outcome::Echoes(echoes_by_peer))
 }
 
 /// Measures the throughput from a peer, in bytes per second, by downloading filler bytes (*padding*) for `time`.

@@ -45,11 +45,11 @@ pub(crate) async fn serve(
     Ok(match command {
         Command::Snapshot if home.lock().shard().wire_level() >= LEVEL_28 => {
             CommandOutput::MeasuredSnapshot(
-                Box::new(snapshot::of(admin)),
+                Box::new(snapshot::capture(admin)),
                 admin.host.transfers.qualities(),
             )
         }
-        Command::Snapshot => CommandOutput::Snapshot(Box::new(snapshot::of(admin))),
+        Command::Snapshot => CommandOutput::Snapshot(Box::new(snapshot::capture(admin))),
         // `report::own` describes this node's replicas.
         Command::Replicas(_) => CommandOutput::Replicas(report::own(&*admin.requests.router)),
         Command::Execute(bytes) => CommandOutput::Executed(execute(&admin.requests, &bytes).await?),

@@ -87,7 +87,7 @@ impl ProbeKeys {
     }
 
     /// Returns the number of the probe key with this stored name, or `None` for any other key.
-    fn number(&self, stored: &[u8]) -> Option<usize> {
+    fn number_of(&self, stored: &[u8]) -> Option<usize> {
         let (database, name) = Database::split(stored);
         let digits =
             name.strip_prefix(self.prefix.as_bytes()).filter(|_| database == self.database);
@@ -118,7 +118,7 @@ pub(super) struct Phase {
     seed: u64,
     value_bytes: usize,
     /// How long each answered read took.
-    pub(super) waits: Mutex<Vec<Duration>>,
+    pub(super) read_latencies: Mutex<Vec<Duration>>,
     /// How many copies on peers a write waits for. `None` unless the plan overrides the node's settings with a
     /// `variation`.
     copies: Option<usize>,
@@ -153,7 +153,7 @@ impl Phase {
             keys,
             seed,
             value_bytes,
-            waits: Mutex::default(),
+            read_latencies: Mutex::default(),
             copies: variation.map(|it| it.copies),
             pending: AtomicUsize::new(steps.len()),
             steps: Mutex::new(Some(steps)),
@@ -178,10 +178,10 @@ impl Phase {
         running: InFlight,
     ) {
         let Some(steps) = self.steps.lock().take() else { return };
-        self.wait(&admin.host, start, &running.0).await;
-        *self.sent_before.lock() = sent(&admin.host);
+        self.wait_until_due(&admin.host, start, &running.0).await;
+        *self.sent_before.lock() = total_sent(&admin.host);
         for step in steps {
-            if !self.wait(&admin.host, start.saturating_add(step.at), &running.0).await {
+            if !self.wait_until_due(&admin.host, start.saturating_add(step.at), &running.0).await {
                 return;
             }
             let (phase, admin, guard) =
@@ -199,7 +199,7 @@ impl Phase {
     }
 
     /// Waits until an operation is due and within the in-flight limit. Returns false if the phase ended first.
-    async fn wait(&self, host: &Host, due: Duration, in_flight: &AtomicUsize) -> bool {
+    async fn wait_until_due(&self, host: &Host, due: Duration, in_flight: &AtomicUsize) -> bool {
         while !self.cancelled.load(Ordering::SeqCst) && !host.is_closed() {
             let pause = match due.checked_sub(host.uptime()) {
                 Some(left) => left.min(SLEEP_MAX),
@@ -224,8 +224,9 @@ impl Phase {
                 || admin.requests.wait_copies(&outcome.written, copies, deadline).await >= copies)
         {
             self.records.lock().acked.push((step.write, written.stamp, admin.host.uptime()));
-            let named = ProbeWrite { write: step.write, shard: written.shard, dot: written.dot };
-            self.writes.lock().own.push(named);
+            let probe_write =
+                ProbeWrite { write: step.write, shard: written.shard, dot: written.dot };
+            self.writes.lock().own.push(probe_write);
         }
     }
 
@@ -235,13 +236,13 @@ impl Phase {
         let get = Operation::Text(Text::Get(Argument(&key)));
         let client = Client { accepts_stale: step.is_local, ..Client::default() };
         // The head of a value identifies its write.
-        let head = || value(self.seed, step.write, self.value_bytes.min(VALUE_HEAD_BYTES));
+        let expected_head = || value(self.seed, step.write, self.value_bytes.min(VALUE_HEAD_BYTES));
         let is_stale = match execute_as(admin, client, self.keys.database, get).await.answer {
-            Ok(Answer::Bulk(found)) => !found.starts_with(&head()),
+            Ok(Answer::Bulk(found)) => !found.starts_with(&expected_head()),
             Ok(Answer::Nil) => true,
             _ => return,
         };
-        self.waits.lock().push(admin.host.uptime().saturating_sub(began));
+        self.read_latencies.lock().push(admin.host.uptime().saturating_sub(began));
         self.records.lock().reads.push((step.write, began, is_stale));
     }
 
@@ -258,9 +259,9 @@ impl Phase {
     ) -> Vec<(usize, Option<Duration>)> {
         let shards: Vec<_> = admin.requests.router.serving().iter().map(|it| it.id).collect();
         let mut receipts = self.receipts.lock();
-        let time = receipts.times();
+        let arrival_time = receipts.times();
         let served = writes.iter().filter(|it| shards.contains(&it.shard));
-        served.map(|it| (it.write, time(it.shard, it.dot))).collect()
+        served.map(|it| (it.write, arrival_time(it.shard, it.dot))).collect()
     }
 
     /// Reports the unfinished steps, the traffic since the start, and for each served shard a hash of its probe keys'
@@ -289,15 +290,17 @@ impl Phase {
     /// Ends the phase, and returns its records together with the final state of the probe keys and the replicas.
     pub(super) fn collect(&self, admin: &Admin) -> Records {
         self.cancel();
-        let of_shard = |replica: Arc<Replica>| {
+        let shard_records = |replica: Arc<Replica>| {
             let guard = replica.lock();
             let (summary, arrivals) =
                 (guard.shard().summary(), guard.shard().gossip().arrivals().to_vec());
             ShardRecords { shard: replica.id, summary, arrivals }
         };
         let replicas = admin.requests.router.serving().into_iter();
-        let shards =
-            replicas.filter(|it| it.is_placed || self.copies.is_some()).map(of_shard).collect();
+        let shards = replicas
+            .filter(|it| it.is_placed || self.copies.is_some())
+            .map(shard_records)
+            .collect();
         let (stamps, summary) = (self.stamps(admin), admin.replicas.home.lock().shard().summary());
         let losers = self.writes.lock().losers.iter().map(|(_, stamp)| *stamp).collect();
         Records { stamps, summary, shards, losers, ..std::mem::take(&mut *self.records.lock()) }
@@ -318,12 +321,13 @@ impl Recording for Phase {
         match event {
             Event::Visible { key, stamp, .. } => {
                 let seen = &mut self.records.lock().seen;
-                let key = self.keys.number(key).filter(|_| seen.len() < OPERATIONS_MAX);
+                let key = self.keys.number_of(key).filter(|_| seen.len() < OPERATIONS_MAX);
                 seen.extend(key.map(|key| (key, *stamp, now.since(Time::START))));
             }
             Event::Conflict(conflict) => {
                 let losers = &mut self.writes.lock().losers;
-                let key = self.keys.number(&conflict.key).filter(|_| losers.len() < OPERATIONS_MAX);
+                let key =
+                    self.keys.number_of(&conflict.key).filter(|_| losers.len() < OPERATIONS_MAX);
                 losers.extend(key.map(|key| (key, conflict.loser)));
             }
             _ => {}
@@ -336,7 +340,7 @@ impl Recording for Phase {
 }
 
 /// Returns the total messages and bytes that this node has sent.
-fn sent(host: &Host) -> (u64, u64) {
+fn total_sent(host: &Host) -> (u64, u64) {
     host.sent
         .counts()
         .iter()

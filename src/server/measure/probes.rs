@@ -36,12 +36,12 @@ use crate::server::rpc::probe::{
 use crate::server::rpc::{Request, Response};
 use crate::task;
 
-const MARKER: &[u8] = b"__probe:quorumor-session";
+const MARKER_KEY: &[u8] = b"__probe:quorumor-session";
 
-const UPGRADING: &str = "switching modes without some members needs wire level 22: finish the \
+const ABSENT_MEMBERS_ERROR: &str = "switching modes without some members needs wire level 22: finish the \
     upgrade, or leave out --consistency. Nothing was changed";
 
-const UPGRADING_VARIATION: &str = "--interval, --fanout, --topology, rumors and majority need wire level 22: \
+const VARIATION_ERROR: &str = "--interval, --fanout, --topology, rumors and majority need wire level 22: \
     finish the upgrade, or leave them out";
 
 /// How often a session checks whether its lease has ended.
@@ -87,12 +87,12 @@ impl Probes {
             &admin.replicas.home,
         );
         if let Some((database, (id, mut terms))) =
-            admin.replicas.of_key(MARKER).and_then(|it| stored_marker(&it))
+            admin.replicas.of_key(MARKER_KEY).and_then(|it| stored_marker(&it))
         {
             // A backup can carry the marker into another cluster, whose mode this session must not change.
             let is_ours = home.lock().shard().members().any(|(node, _)| node == terms.coordinator);
             terms.restore = terms.restore.filter(|_| is_ours);
-            if let Err(error) = probes.begin(id, database, terms) {
+            if let Err(error) = probes.start_lease(id, database, terms) {
                 log::warn!("cannot clean up after an interrupted comparison: {error}");
             }
         }
@@ -135,17 +135,17 @@ impl Probes {
             Command::Prepare(plan) => {
                 let _running = session()?.renew()?;
                 if plan.variation.is_some() && home.lock().shard().wire_level() < LEVEL_22 {
-                    return Err(Refusal::Failed(UPGRADING_VARIATION.to_owned()));
+                    return Err(Refusal::Failed(VARIATION_ERROR.to_owned()));
                 }
                 let (spreading, variation) = (plan.spreading, plan.variation.clone());
                 self.replace_phase(Some(Arc::new(Phase::new(session()?.keys(), plan)?)));
                 retune(admin, spreading, &variation.unwrap_or_default(), true);
             }
-            Command::Start(at) => {
-                drop(task::spawn(phase()?.run(Arc::clone(admin), at, session()?.renew()?)))
+            Command::Start(start) => {
+                drop(task::spawn(phase()?.run(Arc::clone(admin), start, session()?.renew()?)))
             }
             Command::Close => session()?.close(),
-            Command::Waits => return Ok(Outcome::Waits(phase()?.waits.lock().clone())),
+            Command::Waits => return Ok(Outcome::Waits(phase()?.read_latencies.lock().clone())),
             Command::Levels => {
                 let mut levels = links::levels(&admin.host);
                 levels.push((admin.host.id, admin.host.net().levels().max));
@@ -181,7 +181,7 @@ impl Probes {
     ) -> Result<(), Refusal> {
         let level = self.admin.replicas.home.lock().shard().wire_level();
         if !terms.absent.is_empty() && level < LEVEL_22 {
-            return Err(Refusal::Failed(UPGRADING.to_owned()));
+            return Err(Refusal::Failed(ABSENT_MEMBERS_ERROR.to_owned()));
         }
         // A zero time reserves nothing, but fails if a link test holds the reservation.
         self.reservation.take(id, Duration::ZERO)?;
@@ -192,13 +192,13 @@ impl Probes {
             session.close();
             task::sleep(3 * RETRY_INTERVAL).await;
         }
-        let session = self.begin(id, database, terms)?;
+        let session = self.start_lease(id, database, terms)?;
         let _running = session.renew()?;
         session.write_marker(&self.admin).await.map_err(Refusal::Failed)
     }
 
     /// Registers a session and spawns the task that cleans up after it.
-    fn begin(
+    fn start_lease(
         self: &Arc<Self>,
         id: u64,
         database: Database,
@@ -329,7 +329,7 @@ impl Session {
         let runs =
             |it: &Arc<Probes>| it.admin.host.net.get().is_some() && !it.admin.host.is_closed();
         let weak = probes;
-        while let Some(probes) = weak.upgrade().filter(runs) {
+        while let Some(probes) = weak.upgrade().filter(is_running) {
             let is_idle = self.in_flight.load(Ordering::SeqCst) == 0;
             let admin = &probes.admin;
             probes.replace_phase(None);
@@ -375,23 +375,23 @@ impl Session {
             // Switch back only if the session's switch is still the latest. Otherwise the mode was restored already, or
             // an operator has chosen one since.
             let last_strong = admin.replicas.home.lock().shard().last_strong_epoch().map(|it| it.0);
-            let is_switched = match mode {
+            let is_still_switched = match mode {
                 // In a partitioned cluster, one shard's aborted attempt uses up epochs, so the epoch may be further
                 // ahead. The marker then decides, since it stays until the mode is restored.
                 _ if current.structure.is_some_and(|it| it.layout.is_some()) => {
                     current.mode != mode
-                        && (current.epoch.checked_sub(epoch) == Some(1) || is_marked().await?)
+                        && (current.epoch.checked_sub(epoch) == Some(1) || has_own_marker().await?)
                 }
                 // An aborted switch back to strong mode uses up epochs, so compare the last strong epoch instead.
                 Mode::Strong => current.epoch > epoch && last_strong == Some(epoch),
                 Mode::Eventual => current.epoch.checked_sub(epoch) == Some(1),
             };
-            if is_switched && !self.keeps_mode.load(Ordering::SeqCst) {
+            if is_still_switched && !self.keeps_mode.load(Ordering::SeqCst) {
                 self.switch(admin, mode).await?;
             }
         }
-        if is_marked().await? {
-            self.delete(admin, vec![Argument(MARKER)]).await?;
+        if has_own_marker().await? {
+            self.delete(admin, vec![Argument(MARKER_KEY)]).await?;
         }
         Ok(())
     }
@@ -410,22 +410,25 @@ impl Session {
     }
 
     /// Reads the marker's value. It is `None` if the key does not exist, and empty if the key has another type.
-    async fn marker(&self, admin: &Admin) -> Result<Option<Vec<u8>>, String> {
-        let get = Operation::Text(Text::Get(Argument(MARKER)));
+    async fn read_marker(&self, admin: &Admin) -> Result<Option<Vec<u8>>, String> {
+        let get = Operation::Text(Text::Get(Argument(MARKER_KEY)));
         match execute(admin, self.database, get).await.answer {
             Ok(Answer::Nil) => Ok(None),
             Ok(Answer::Bulk(value)) => Ok(Some(value)),
             Ok(_) => Ok(Some(Vec::new())),
-            Err(failure) => Err(format!("cannot read {}: {failure}", MARKER.escape_ascii())),
+            Err(failure) => Err(format!("cannot read {}: {failure}", MARKER_KEY.escape_ascii())),
         }
     }
 
     async fn write_marker(&self, admin: &Admin) -> Result<(), String> {
-        if self.marker(admin).await?.is_some_and(|value| decode(&value).is_none()) {
-            return Err(format!("the key {} holds user data: rename it", MARKER.escape_ascii()));
+        if self.read_marker(admin).await?.is_some_and(|value| decode_marker(&value).is_none()) {
+            return Err(format!(
+                "the key {} holds user data: rename it",
+                MARKER_KEY.escape_ascii()
+            ));
         }
         let value = msgpack::encode(&(self.id, &self.terms));
-        let set = Operation::set(MARKER, &value[..], Expiry::None);
+        let set = Operation::set(MARKER_KEY, &value[..], Expiry::None);
         let outcome = execute(admin, self.database, set).await;
         outcome.checked().map(drop).map_err(|error| error.to_string())
     }
@@ -453,14 +456,14 @@ fn syncs(home: &Replica) -> Syncs {
     Syncs { count, time, is_always: durable.durability == Durability::Always }
 }
 
-fn decode(marker: &[u8]) -> Option<(u64, SessionTerms)> {
+fn decode_marker(marker: &[u8]) -> Option<(u64, SessionTerms)> {
     msgpack::decode(marker).ok()
 }
 
 /// Looks for a marker in a replica's local data. Returns its database, and the session's id and parameters.
 fn stored_marker(replica: &Replica) -> Option<(Database, (u64, SessionTerms))> {
     [Database::PROBES, Database::DEFAULT].into_iter().find_map(|database| {
-        let key = database.stored(MARKER);
+        let key = database.stored(MARKER_KEY);
         Some((
             database,
             replica.read(&key, |reader, _| reader.string(&key, wall(), |it| decode(it?)))?,
@@ -477,12 +480,12 @@ async fn describe(admin: &Admin) -> Description {
         .filter_map(|member| Some((member.node.parse().ok()?, member.name)))
         .collect();
     let (router, layout) = (&admin.requests.router, admin.host.layout);
-    let (stored, is_mixed) = (router.table(), router.common_mode().is_none());
+    let (stored, has_mixed_modes) = (router.table(), router.common_mode().is_none());
     let fewest_replicas = layout.map(|_| router.fewest_replicas());
     let (config, guard) = (&admin.host.config, admin.replicas.home.lock());
     let status = guard.shard().strong_status();
     let (mode, epoch, is_switching) = match layout {
-        Some(_) => (stored.table.mode, last_epoch(&stored.table).0, is_mixed),
+        Some(_) => (stored.table.mode, last_epoch(&stored.table).0, has_mixed_modes),
         None => (status.mode, status.epoch, status.switching),
     };
     let layout = layout.map(|it| (it.shards(), it.replicas()));

@@ -9,7 +9,7 @@ use crate::server::replica::{Replica, advice};
 use crate::server::rpc::member::{NOT_ARRIVED, ReplicaSnapshot, Snapshot};
 
 /// Returns the state of this node.
-pub(super) fn of(admin: &Admin) -> Snapshot {
+pub(super) fn capture(admin: &Admin) -> Snapshot {
     let replicas = &admin.replicas;
     let (home, host) = (&replicas.home, &replicas.home.host);
     let sent = host.net().peers().into_iter().map(|it| (it.id, it.sent.bytes)).collect();
@@ -17,7 +17,8 @@ pub(super) fn of(admin: &Admin) -> Snapshot {
     let mut convergence = replicas.sampler.recent(host.now(), replicas.data());
     // Members below wire level 25 do not know the marker for a write that has not arrived.
     convergence.retain(|time| *time != NOT_ARRIVED || level >= LEVEL_25);
-    let data = if host.layout.is_some() { of_partition(replicas) } else { of_replica(home) };
+    let data =
+        if host.layout.is_some() { sum_data_replicas(replicas) } else { capture_replica(home) };
     let (uptime, writes_refused) = (host.uptime(), home.refuses_growth());
     // Report why requests are held only from wire level 24, because older dashboards attribute every wait to strong
     // mode.
@@ -27,11 +28,11 @@ pub(super) fn of(admin: &Admin) -> Snapshot {
 }
 
 /// Returns the replica-related part of a partitioned node's state: totals, and an entry for each data replica.
-fn of_partition(replicas: &Replicas) -> Snapshot {
+fn sum_data_replicas(replicas: &Replicas) -> Snapshot {
     let has_quorum = replicas.home.lock().shard().has_working_majority();
     let mut total = Snapshot { has_quorum, ..Snapshot::default() };
     for replica in replicas.data() {
-        let part = of_replica(&replica);
+        let part = capture_replica(&replica);
         total.keys += part.keys;
         total.orphans += part.orphans;
         total.conflicts += part.conflicts;
@@ -59,7 +60,7 @@ fn of_partition(replicas: &Replicas) -> Snapshot {
 }
 
 /// Returns the part of the state that one replica's shard determines.
-fn of_replica(replica: &Replica) -> Snapshot {
+fn capture_replica(replica: &Replica) -> Snapshot {
     let guard = replica.lock();
     let shard = guard.shard();
     let strong = shard.strong_status();

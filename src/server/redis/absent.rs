@@ -49,7 +49,7 @@ const REFUSAL_TIME: Duration = Duration::from_secs(3);
 /// The last known listeners of the members.
 #[derive(Default)]
 pub(super) struct KnownListeners {
-    peers: Mutex<BTreeMap<NodeId, Known>>,
+    peers: Mutex<BTreeMap<NodeId, KnownPeer>>,
     /// When absent peers were last probed.
     probed_at: async_lock::Mutex<Option<Instant>>,
     /// When each peer's Redis port last refused a connection.
@@ -59,7 +59,7 @@ pub(super) struct KnownListeners {
 }
 
 #[derive(Default)]
-struct Known {
+struct KnownPeer {
     listener: Listener,
     /// When the peer was last seen with a link.
     linked_at: Option<Instant>,
@@ -90,13 +90,14 @@ impl Redis {
         let is_majority = |nodes: &BTreeSet<NodeId>| {
             self.admin.replicas.home.lock().shard().is_majority(|it| nodes.contains(&it))
         };
-        let is_minority = is_majority(&absent);
-        if !is_minority || is_strong {
-            return is_minority;
+        let is_absent_majority = is_majority(&absent);
+        if !is_absent_majority || is_strong {
+            return is_absent_majority;
         }
         let known = &self.known;
         let alive = &absent - &known.refusing(&absent).await;
-        alive.iter().any(|node| known.listener(*node) != Listener::Private) && is_majority(&alive)
+        maybe_alive.iter().any(|node| known.listener(*node) != Listener::Private)
+            && is_majority(&maybe_alive)
     }
 
     /// Records whether cluster clients should move to another node, because this one is cut off and cannot serve every
@@ -107,12 +108,12 @@ impl Redis {
         let serves_all =
             stored.table.shards.iter().all(|it| it.is_served_by(&up, stored.table.mode, layout));
         let is_stranded = !serves_all && self.is_cut_off().await;
-        self.known.sends_clients_away.store(is_stranded, Ordering::Relaxed);
+        self.known_listeners.sends_clients_away.store(is_stranded, Ordering::Relaxed);
     }
 
     /// The result of the last [`Self::check_shards`].
     pub(super) fn sends_clients_away(&self) -> bool {
-        self.known.sends_clients_away.load(Ordering::Relaxed)
+        self.known_listeners.sends_clients_away.load(Ordering::Relaxed)
     }
 
     /// Adds the node's diagnosis to a refusal. If clients should move to another node, a lack of quorum also gets the
@@ -135,7 +136,7 @@ impl Redis {
             (self.host.net().addresses(), self.active_members(), Instant::now());
         let mut queried = Vec::new();
         {
-            let mut peers = self.known.peers.lock();
+            let mut peers = self.known_listeners.peers.lock();
             peers.retain(|node, _| members.contains(node) || links.contains_key(node));
             for node in links.keys() {
                 peers.entry(*node).or_default().linked_at = Some(now);
@@ -154,13 +155,13 @@ impl Redis {
 
     /// Returns the listeners of the peers that are linked or were a moment ago.
     pub(crate) fn recent_listeners(&self) -> Vec<(NodeId, SocketAddr)> {
-        let recent = |(node, known): (&NodeId, &Known)| match known.listener {
+        let recent = |(node, known): (&NodeId, &KnownPeer)| match known.listener {
             Listener::At(address) if known.linked_at?.elapsed() < RECENT_TIME => {
                 Some((*node, address))
             }
             _ => None,
         };
-        self.known.peers.lock().iter().filter_map(recent).collect()
+        self.known_listeners.peers.lock().iter().filter_map(recent).collect()
     }
 
     /// Records the listeners in peers' responses to `Request::Health`. A peer whose listener is known is not asked
@@ -171,7 +172,7 @@ impl Redis {
         }
         // Translate the addresses as for a client on this machine, since this node does the probing.
         let addresses = PeerAddresses::new(&self.host, (Ipv4Addr::LOCALHOST, 0).into());
-        let mut peers = self.known.peers.lock();
+        let mut peers = self.known_listeners.peers.lock();
         for (node, response) in responses.iter().filter(|(node, _)| addresses.is_linked(*node)) {
             let Response::Health { bound, .. } = response else { continue };
             let known = peers.entry(*node).or_default();
@@ -202,7 +203,7 @@ impl KnownListeners {
 
     /// Probes the Redis ports of `nodes`, unless that was done within `PROBE_INTERVAL`. Returns the peers whose port
     /// has recently refused a connection.
-    async fn refusing(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    async fn probe_for_refusals(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let mut probed_at = self.probed_at.lock().await;
         if probed_at.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL) {
             let probe = |&node: &NodeId| {

@@ -59,10 +59,10 @@ pub(crate) struct Redis {
     pub(crate) latency: CommandLatency,
     host: Arc<Host>,
     admin: Arc<Admin>,
-    open: Mutex<Vec<Weak<dyn RedisListener>>>,
+    listeners: Mutex<Vec<Weak<dyn RedisListener>>>,
     subscription_surveys: Semaphore,
     health_surveys: Semaphore,
-    known: absent::KnownListeners,
+    known_listeners: absent::KnownListeners,
 }
 
 impl Redis {
@@ -72,18 +72,18 @@ impl Redis {
             latency: CommandLatency::default(),
             host: Arc::clone(&admin.host),
             admin: Arc::clone(admin),
-            open: Mutex::default(),
+            listeners: Mutex::default(),
             subscription_surveys: Semaphore::new(SURVEYS_MAX),
             health_surveys: Semaphore::new(SURVEYS_MAX),
-            known: absent::KnownListeners::default(),
+            known_listeners: absent::KnownListeners::default(),
         }
     }
 
     /// Includes a listener in this node's answers until it is dropped.
     pub(crate) fn add_listener(&self, listener: Weak<dyn RedisListener>) {
-        let mut open = self.open.lock();
-        open.retain(|it| it.strong_count() > 0);
-        open.push(listener);
+        let mut listeners = self.listeners.lock();
+        listeners.retain(|it| it.strong_count() > 0);
+        listeners.push(listener);
     }
 
     /// How many peers this node has a link to.
@@ -149,8 +149,8 @@ impl Redis {
                 let tally = self.own_subscriptions(&query);
                 let fits =
                     tally.names.iter().map(|name| name.len()).sum::<usize>() <= NAMES_BYTES_MAX;
-                let withheld = Tally { is_too_large: true, ..Tally::default() };
-                Response::Subscriptions(if fits { tally } else { withheld })
+                let too_large = Tally { is_too_large: true, ..Tally::default() };
+                Response::Subscriptions(if fits { tally } else { too_large })
             }
             Request::Health => {
                 let bound = self.redis_listeners().last().map(|it| it.bound_address());
@@ -176,6 +176,6 @@ impl Redis {
 
     /// Returns this node's open listeners.
     pub(crate) fn redis_listeners(&self) -> Vec<Arc<dyn RedisListener>> {
-        self.open.lock().iter().filter_map(Weak::upgrade).collect()
+        self.listeners.lock().iter().filter_map(Weak::upgrade).collect()
     }
 }

@@ -176,7 +176,7 @@ impl Scripts {
     }
 
     /// Builds a request for the `shas` that are not cached.
-    fn request(&self, shas: &[Sha]) -> Message {
+    fn request_for_missing(&self, shas: &[Sha]) -> Message {
         let cache = self.cache.lock();
         let wanted = shas.iter().filter(|sha| cache.get(sha).is_none()).cloned().collect();
         Message { flushed: cache.flushed, entries: Vec::new(), wanted }
@@ -191,7 +191,7 @@ impl Scripts {
     pub(crate) async fn announce(self: Arc<Self>, message: Message) {
         let announce = async {
             let _permit = self.announcements.acquire().await;
-            let responses = self.exchange(&message);
+            let responses = self.send_to_peers(&message);
             while responses.recv().await.is_ok() {}
         };
         let _ = timeout(PEER_TIME, announce).await;
@@ -200,9 +200,9 @@ impl Scripts {
     /// Fetches scripts from the linked peers. Returns once all are here, all peers have responded, or time is up.
     pub(crate) async fn fetch(self: Arc<Self>, shas: Vec<Sha>) {
         loop {
-            let is_last = !self.expects_links();
+            let is_last_attempt = !self.expects_links();
             self.fetch_from_linked(&shas).await;
-            if is_last || self.request(&shas).wanted.is_empty() {
+            if is_last_attempt || self.request_for_missing(&shas).wanted.is_empty() {
                 return;
             }
             task::sleep(START_INTERVAL).await;
@@ -236,7 +236,7 @@ impl Scripts {
     }
 
     /// Sends a request to each peer. The channel yields once for each response that has been merged.
-    fn exchange(self: &Arc<Self>, request: &Message) -> channel::Receiver<()> {
+    fn send_to_peers(self: &Arc<Self>, request: &Message) -> channel::Receiver<()> {
         let peers = self.home.host.net().peers_speaking(LEVEL_22);
         let (done, responses) = channel::bounded(peers.len().max(1));
         for peer in peers {

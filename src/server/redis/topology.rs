@@ -101,8 +101,8 @@ impl Redis {
 /// Returns the host part of an address, for a client. A link-local address keeps its zone, which it needs to be usable.
 pub(crate) fn host_of(address: SocketAddr) -> String {
     match address {
-        SocketAddr::V6(it) if is_link_local(it.ip().to_canonical()) && it.scope_id() != 0 => {
-            format!("{}%{}", it.ip(), it.scope_id())
+        SocketAddr::V6(v6) if is_link_local(v6.ip().to_canonical()) && v6.scope_id() != 0 => {
+            format!("{}%{}", v6.ip(), v6.scope_id())
         }
         _ => address.ip().to_string(),
     }
@@ -143,8 +143,8 @@ impl PeerAddresses {
     /// Returns the address at which the client can reach a linked peer's listener, if any.
     pub(super) fn of(&self, peer: NodeId, bound: SocketAddr) -> Option<SocketAddr> {
         let (link, advertised) = self.peers.get(&peer)?.split_last()?;
-        let is_own = |interface: &Interface| interface.addresses.contains(&link.ip());
-        let hosts = if link.ip().is_loopback() || self.interfaces.iter().any(is_own) {
+        let has_link_address = |interface: &Interface| interface.addresses.contains(&link.ip());
+        let hosts = if link.ip().is_loopback() || self.interfaces.iter().any(has_link_address) {
             own_hosts(&self.interfaces, self.local)
         } else {
             [link]
@@ -175,17 +175,17 @@ fn own_hosts(interfaces: &[Interface], local: IpAddr) -> Vec<SocketAddr> {
 /// machine can use our zone of a link-local address.
 fn client_address(bound: SocketAddr, hosts: &[SocketAddr], local: IpAddr) -> Option<SocketAddr> {
     // `0.0.0.0` covers only IPv4 addresses, while `[::]` covers both versions.
-    let listens = |host: &&SocketAddr| match bound.ip().to_canonical() {
+    let is_listened_on = |host: &&SocketAddr| match bound.ip().to_canonical() {
         IpAddr::V4(ip) if ip.is_unspecified() => host.is_ipv4(),
         ip => ip.is_unspecified() || ip == host.ip() || ip.is_loopback() && host.ip().is_loopback(),
     };
     let mut address = match bound.ip().to_canonical() {
         // A loopback listener is reachable only if it is on this machine, and the client is too.
-        ip if ip.is_loopback() => hosts.iter().find(listens).map(|_| bound)?,
+        ip if ip.is_loopback() => hosts.iter().find(is_listened_on).map(|_| bound)?,
         ip if ip.is_unspecified() || is_link_local(ip) => {
             let usable = hosts
                 .iter()
-                .filter(listens)
+                .filter(is_listened_on)
                 .filter(|it| local.is_loopback() || !is_link_local(it.ip()));
             *usable.min_by_key(|it| (is_link_local(it.ip()), it.is_ipv4() != local.is_ipv4()))?
         }

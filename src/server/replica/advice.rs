@@ -9,7 +9,7 @@ use crate::text::short_id;
 const BEGIN_ADVICE: &str = " to begin strong mode; to begin with fewer pass a lower `--voters`, or cancel with `quorumor mode eventual`";
 
 /// Lists the awaited members: first `missing` members that are not known yet, then the named ones.
-fn awaited(missing: usize, names: impl Iterator<Item = String>) -> String {
+fn list_awaited(missing: usize, names: impl Iterator<Item = String>) -> String {
     let more = match missing {
         0 => None,
         1 => Some("one more member".to_owned()),
@@ -22,17 +22,20 @@ fn awaited(missing: usize, names: impl Iterator<Item = String>) -> String {
 pub(crate) fn waits(shard: &Shard) -> Option<String> {
     let status = shard.strong_status();
     let names = status.waiting_for.iter().map(|node| display_name(shard, *node));
-    let missing = awaited(status.missing_to_start, names);
-    let retire = if status.waiting_for.is_empty() {
+    let missing = list_awaited(status.missing_to_start, names);
+    let retire_advice = if status.waiting_for.is_empty() {
         ""
     } else {
         "; `quorumor retire` removes a lost member"
     };
     // `is_awaited`: a member's start-up flag asks for strong mode, which has not begun.
-    let begins = if status.is_awaited && status.waiting_for.is_empty() { BEGIN_ADVICE } else { "" };
-    let switch = (!missing.is_empty()).then(|| format!("{missing}{begins}{retire}"));
+    let begin_advice =
+        if status.is_awaited && status.waiting_for.is_empty() { BEGIN_ADVICE } else { "" };
+    let switch_text =
+        (!missing.is_empty()).then(|| format!("{missing}{begin_advice}{retire_advice}"));
     // Unless a switch is running, what blocks the switch that `--consistency` requests comes first.
-    let waits = if status.switching { switch } else { shard.flag_waits_for().or(switch) }?;
+    let waits =
+        if status.switching { switch_text } else { shard.flag_waits_for().or(switch_text) }?;
     Some(with_caution(waits, shard.split_warning()))
 }
 
@@ -59,15 +62,16 @@ fn voters_warning(shard: &Shard) -> Option<String> {
             display_name(shard, node)
         ));
     }
-    let gone: Vec<_> =
+    let departed_voters: Vec<_> =
         shard.votes_of_gone().iter().map(|node| display_name(shard, *node)).collect();
     let is_strong = shard.mode() == Mode::Strong;
-    if !gone.is_empty() {
-        let what = if is_strong { "no client is served" } else { "the mode cannot be switched" };
+    if !departed_voters.is_empty() {
+        let consequence =
+            if is_strong { "no client is served" } else { "the mode cannot be switched" };
         return Some(format!(
-            "{what}, as too few voters are up to remove {} as a voter: start those that are down, \
+            "{consequence}, as too few voters are up to remove {} as a voter: start those that are down, \
              or, if they are lost, continue with the survivors by running `quorumor recover`",
-            gone.join(", ")
+            departed_voters.join(", ")
         ));
     }
     let status = shard.strong_status();

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use self::arrivals::Arrivals;
 use self::samples::{ArrivalReport, Pending, Results, Samples};
-use self::watches::{Watch, Watches};
+use self::watches::{ArrivalRequest, ArrivalRequests};
 use super::Replica;
 use crate::lock::Mutex;
 use crate::protocol::cluster::message::{Batch, CallKind, Message as Routed, Outgoing};
@@ -58,7 +58,7 @@ const INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
 const BURST: u32 = 5;
 
 /// The minimum age at which a write counts as overdue while all its replicas are linked.
-const IN_FLIGHT_MIN: Duration = Duration::from_secs(1);
+const OVERDUE_AGE_MIN: Duration = Duration::from_secs(1);
 
 /// Whether a node samples, and the results of all its replicas.
 pub(crate) struct Sampler {
@@ -81,7 +81,7 @@ impl Sampler {
         let mut times = self.results.lock().recent(now);
         let slowest = times.iter().filter(|it| **it != NOT_ARRIVED).max();
         // Allow twice the slowest recent time, because the confirmation travels as long as the write did.
-        let overdue_after = slowest.map_or(Duration::ZERO, |it| *it * 2).max(IN_FLIGHT_MIN);
+        let overdue_after = slowest.map_or(Duration::ZERO, |it| *it * 2).max(OVERDUE_AGE_MIN);
         for replica in replicas {
             let overdue = replica.convergence.samples.lock().overdue(now, overdue_after);
             times.extend(std::iter::repeat_n(NOT_ARRIVED, overdue));
@@ -104,11 +104,11 @@ pub(in crate::server) struct Convergence {
     /// Whether there are pending writes, and whether there are arrival requests. These two flags let the shard's hot
     /// path skip the locks.
     has_pending: AtomicBool,
-    has_watches: AtomicBool,
+    has_arrival_requests: AtomicBool,
     /// The shard's mode after its last input.
     is_strong: AtomicBool,
     samples: Mutex<Samples>,
-    watches: Mutex<Watches>,
+    arrival_requests: Mutex<ArrivalRequests>,
     arrivals: Mutex<Arrivals>,
 }
 
@@ -120,10 +120,10 @@ impl Convergence {
             due_at: AtomicU64::new(if sampler.is_on && has_data { 0 } else { u64::MAX }),
             shards: host.shards().shards() as u32,
             has_pending: AtomicBool::new(false),
-            has_watches: AtomicBool::new(false),
+            has_arrival_requests: AtomicBool::new(false),
             is_strong: AtomicBool::new(false),
             samples: Mutex::new(Samples::new(Arc::clone(&sampler.results))),
-            watches: Mutex::default(),
+            arrival_requests: Mutex::default(),
             arrivals: Mutex::default(),
         }
     }
@@ -133,15 +133,15 @@ impl Convergence {
         self.samples.lock().peer_lost(peer);
     }
 
-    fn watch(&self, watch: Watch) {
-        let mut watches = self.watches.lock();
-        watches.insert(watch);
-        self.has_watches.store(true, Ordering::Relaxed);
+    fn watch(&self, watch: ArrivalRequest) {
+        let mut arrival_requests = self.arrival_requests.lock();
+        arrival_requests.insert(watch);
+        self.has_arrival_requests.store(true, Ordering::Relaxed);
     }
 
     /// Takes one sample from the rate limit, a token bucket that holds `BURST` samples. Only called with the shard
     /// locked.
-    fn charge(&self, now: Time, peers: usize) {
+    fn use_sample_quota(&self, now: Time, peers: usize) {
         let interval = INTERVAL_MIN.max(INTERVAL_PER_PEER * peers as u32) * self.shards;
         let nanos = |duration: Duration| duration.as_nanos() as u64;
         let earliest = now.as_nanos().saturating_sub(nanos(interval * (BURST - 1)));
@@ -157,7 +157,7 @@ impl Replica {
         if self.is_sample_due(now)
             && let Some(dot) = written
         {
-            self.convergence.charge(now, shard.peers().count());
+            self.convergence.use_sample_quota(now, shard.peers().count());
             self.start_sample(shard, now, dot);
         }
     }
@@ -165,7 +165,7 @@ impl Replica {
     /// Samples a write that was refused at once, if a sample is due.
     pub(in crate::server) fn sample_refusal(&self, shard: &Shard, now: Time) {
         if self.is_sample_due(now) {
-            self.convergence.charge(now, shard.peers().count());
+            self.convergence.use_sample_quota(now, shard.peers().count());
             self.record_refusal(shard);
         }
     }
@@ -231,14 +231,14 @@ impl Replica {
         let is_strong = shard.mode() == Mode::Strong;
         if self.convergence.is_strong.load(Ordering::Relaxed) != is_strong {
             self.convergence.is_strong.store(is_strong, Ordering::Relaxed);
-            self.convergence.samples.lock().switched(self.host.now());
+            self.convergence.samples.lock().record_switch(self.host.now());
         }
         self.convergence.arrivals.lock().record(shard.vector(), || self.host.now());
         if self.convergence.has_pending.load(Ordering::Relaxed) {
-            self.start_committed(shard);
+            self.start_answered_samples(shard);
         }
-        if self.convergence.has_watches.load(Ordering::Relaxed) {
-            self.answer_watches(shard);
+        if self.convergence.has_arrival_requests.load(Ordering::Relaxed) {
+            self.answer_arrival_requests(shard);
         }
     }
 
@@ -247,7 +247,7 @@ impl Replica {
     pub(super) fn maintain_samples(&self) {
         let (now, samples) = (self.host.now(), &self.convergence.samples);
         samples.lock().expire(now);
-        self.convergence.watches.lock().expire(now);
+        self.convergence.arrival_requests.lock().expire(now);
         let has_open = samples.lock().has_open();
         if has_open && let Some(guard) = self.try_lock() {
             let linked: BTreeSet<_> = guard.shard().peers().collect();
@@ -274,18 +274,23 @@ impl Replica {
             Sampling::Held { id, waited } => self.confirm(id, peer, waited, Duration::ZERO),
             Sampling::Arrived { id, waited, ago } => self.confirm(id, peer, waited, ago),
             Sampling::Watch { id, dot } => {
-                self.convergence.watch(Watch { peer, id, dot, arrived: now });
+                self.convergence.add_arrival_request(ArrivalRequest {
+                    peer,
+                    id,
+                    dot,
+                    requested_at: now,
+                });
                 if let Some(guard) = self.try_lock() {
-                    self.answer_watches(guard.shard());
-                } else if self.convergence.watches.lock().schedule_check()
+                    self.answer_arrival_requests(guard.shard());
+                } else if self.convergence.arrival_requests.lock().schedule_check()
                     && let Some(replica) = self.this.upgrade()
                 {
                     // The lock's holder may have checked the requests before this one was added, so check again once it
                     // unlocks.
                     task::spawn_blocking(move || {
                         let guard = replica.lock();
-                        replica.convergence.watches.lock().begin_check();
-                        replica.answer_watches(guard.shard());
+                        replica.convergence.arrival_requests.lock().begin_check();
+                        replica.answer_arrival_requests(guard.shard());
                     });
                 }
             }
@@ -301,13 +306,13 @@ impl Replica {
     }
 
     fn add_pending(&self, shard: &Shard, now: Time, write: Pending, issued: Time) {
-        self.convergence.charge(now, shard.peers().count());
+        self.convergence.use_sample_quota(now, shard.peers().count());
         self.convergence.samples.lock().add_pending(write, issued);
         self.convergence.has_pending.store(true, Ordering::Relaxed);
     }
 
     /// Opens the samples of the pending writes that the log has just answered, and records those that failed.
-    fn start_committed(&self, shard: &mut Shard) {
+    fn start_answered_samples(&self, shard: &mut Shard) {
         let mut samples = self.convergence.samples.lock();
         let answered = shard.answered().iter().filter_map(|(token, outcome)| {
             let issued = samples.take_pending(Pending::Proposed(*token))?;
@@ -335,7 +340,7 @@ impl Replica {
     /// Counts a refused write as not arrived, unless this replica is the only one.
     fn record_refusal(&self, shard: &Shard) {
         if !self.other_members(shard).is_empty() {
-            self.convergence.samples.lock().refused(self.host.now());
+            self.convergence.samples.lock().record_refusal(self.host.now());
         }
     }
 
@@ -347,12 +352,17 @@ impl Replica {
         }
         // A non-voter can get the log's reply before gossip brings it the write. It then waits for itself too, like for
         // a peer.
-        let own = (!shard.holds(dot)).then_some(self.host.id);
-        members.extend(own);
-        let (linked, now) = (shard.peers().chain(own).collect(), self.host.now());
+        let awaited_self = (!shard.holds(dot)).then_some(self.host.id);
+        members.extend(awaited_self);
+        let (linked, now) = (shard.peers().chain(awaited_self).collect(), self.host.now());
         let id = self.convergence.samples.lock().start(dot, issued, now, &members, linked);
-        if let Some(peer) = own {
-            self.convergence.watch(Watch { peer, id, dot, arrived: now });
+        if let Some(peer) = awaited_self {
+            self.convergence.add_arrival_request(ArrivalRequest {
+                peer,
+                id,
+                dot,
+                requested_at: now,
+            });
         }
         for peer in shard.peers() {
             if !self.host.send_sampling(peer, self.id, Sampling::Watch { id, dot }) {
@@ -363,18 +373,20 @@ impl Replica {
 
     /// Records a member's response to the arrival request of sample `id`.
     fn confirm(&self, id: u64, peer: NodeId, waited: Duration, ago: Duration) {
-        let held = ArrivalReport { waited, ago, round_trip: self.host.round_trip(peer) };
-        self.convergence.samples.lock().confirm(id, peer, &held, self.host.now());
+        let report = ArrivalReport { waited, ago, round_trip: self.host.round_trip(peer) };
+        self.convergence.samples.lock().confirm(id, peer, &report, self.host.now());
     }
 
     /// Responds to the arrival requests whose writes this replica holds.
-    fn answer_watches(&self, shard: &Shard) {
-        let mut watches = self.convergence.watches.lock();
-        let satisfied = watches.take_satisfied(|dot| shard.holds(dot));
-        self.convergence.has_watches.store(!watches.is_empty(), Ordering::Relaxed);
-        drop(watches);
-        for Watch { peer, id, dot, arrived } in satisfied {
-            let (waited, ago) = (self.host.now().since(arrived), self.arrived_ago(dot));
+    fn answer_arrival_requests(&self, shard: &Shard) {
+        let mut arrival_requests = self.convergence.arrival_requests.lock();
+        let satisfied = arrival_requests.take_satisfied(|dot| shard.holds(dot));
+        self.convergence
+            .has_arrival_requests
+            .store(!arrival_requests.is_empty(), Ordering::Relaxed);
+        drop(arrival_requests);
+        for ArrivalRequest { peer, id, dot, requested_at } in satisfied {
+            let (waited, ago) = (self.host.now().since(requested_at), self.arrived_ago(dot));
             if peer == self.host.id {
                 self.confirm(id, peer, waited, ago);
             } else if shard.wire_level() >= LEVEL_25 {

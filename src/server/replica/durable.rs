@@ -92,7 +92,7 @@ pub(crate) struct Durable {
 type Replicas = RwLock<BTreeMap<ShardId, Weak<Replica>>>;
 
 /// Returns the replicas that still exist.
-fn alive(replicas: &Replicas) -> Vec<Arc<Replica>> {
+fn live_replicas(replicas: &Replicas) -> Vec<Arc<Replica>> {
     replicas.read().values().filter_map(Weak::upgrade).collect()
 }
 
@@ -157,7 +157,7 @@ impl Durable {
     }
 
     /// Wakes the waiters whose positions are durable, or all waiters if the journal has stopped.
-    fn wake(&self) {
+    fn wake_waiters(&self) {
         let ready = {
             let mut waiting = self.waiting.lock();
             if self.is_open() {
@@ -177,9 +177,9 @@ impl Durable {
 
     /// Notifies all waiters and callbacks that the journal's state has changed.
     fn on_state_change(&self) {
-        self.wake();
+        self.wake_waiters();
         self.run_callbacks();
-        alive(&self.replicas).iter().for_each(|replica| replica.answer_durable());
+        live_replicas(&self.replicas).iter().for_each(|replica| replica.run_continuations());
     }
 
     /// Handles a completed sync. Called by the journal's sync thread.
@@ -268,7 +268,7 @@ impl Replica {
 
     /// Whether the disk's queue is so long that writes which add data should wait.
     pub(crate) fn is_disk_behind(&self) -> bool {
-        self.fills_queue(1)
+        self.is_queue_over(1)
     }
 
     /// Whether a peer's message must be dropped because the disk is behind. Gossip rounds and the log's repair bring
@@ -277,14 +277,14 @@ impl Replica {
     /// Messages with writes are dropped at the queue's limit, except for the later chunks of a delta, which `credits`
     /// slows down instead. Consensus messages are dropped only at twice the limit. A voter that the majority needs
     /// never gets that far behind, because each slot waits for its sync.
-    pub(super) fn sheds(&self, message: &Message) -> bool {
+    pub(super) fn should_drop(&self, message: &Message) -> bool {
         let is_paced = matches!(message, Message::Delta { chunk, .. } if chunk.number > 0);
         message.brings_writes() && !is_paced && self.is_disk_behind()
-            || is_consensus(message) && self.fills_queue(2)
+            || is_consensus(message) && self.is_queue_over(2)
     }
 
     /// Whether the disk's queue has reached `times` times its limit.
-    fn fills_queue(&self, times: usize) -> bool {
+    fn is_queue_over(&self, times: usize) -> bool {
         let bytes_max =
             || times * QUEUE_SHARE.of(self.host.memory.limit()).min(PENDING_BYTES_CROWDED);
         let is_disk_behind =
@@ -313,7 +313,7 @@ pub(crate) async fn wake_synced_clients(weak: Weak<Replica>) {
                 return;
             };
             let listener = durable.synced.listen();
-            durable.wake();
+            durable.wake_waiters();
             listener
         };
         listener.await;

@@ -111,10 +111,10 @@ impl EventLog {
     /// Logs a line about this replica. A partitioned node prefixes the shard, and demotes info lines to debug because
     /// it has many shards.
     fn log(&self, level: Level, text: fmt::Arguments<'_>) {
-        let quiet = if level == Level::Info { Level::Debug } else { level };
+        let demoted = if level == Level::Info { Level::Debug } else { level };
         match self.id {
-            CONTROL => log::log!(quiet, "control shard: {text}"),
-            shard if self.is_placed => log::log!(quiet, "shard {shard}: {text}"),
+            CONTROL => log::log!(demoted, "control shard: {text}"),
+            shard if self.is_placed => log::log!(demoted, "shard {shard}: {text}"),
             _ => log::log!(level, "{text}"),
         }
     }

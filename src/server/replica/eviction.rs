@@ -34,7 +34,7 @@ const PASSES_MAX: usize = 4;
 
 /// Until peers have reported which keys they read, popular keys may look unused here. So until then, keys are evicted
 /// only above this percentage of the limit.
-const UNINFORMED_PERCENT: usize = 150;
+const AWAIT_READ_REPORTS_UP_TO_PERCENT: usize = 150;
 
 /// Evicts keys, and changes the limit and the policy.
 pub(crate) struct Evictor {
@@ -64,13 +64,13 @@ impl Evictor {
 
     pub(crate) fn set_limit(&self, limit: Option<usize>) {
         self.host.limit_memory(limit);
-        self.recount();
+        self.refresh_memory_usage();
     }
 
     pub(crate) fn set_policy(&self, policy: EvictionPolicy) {
         self.host.memory.change(|budget| budget.policy = policy);
         self.reads.exchange();
-        self.recount();
+        self.refresh_memory_usage();
         self.signal.notify(1);
     }
 
@@ -86,52 +86,57 @@ impl Evictor {
         }
     }
 
-    fn recount(&self) {
-        self.replicas.data().iter().for_each(|replica| replica.recount(&mut replica.lock().data));
+    fn refresh_memory_usage(&self) {
+        self.replicas
+            .data()
+            .iter()
+            .for_each(|replica| replica.refresh_memory_usage(&mut replica.lock().data));
     }
 
     /// Runs up to `PASSES_MAX` passes, unless another thread is evicting. Wakes the task if the node is still over its
     /// target.
     fn run_passes(&self) {
         let Some(mut rng) = self.rng.try_lock() else { return };
-        let _ = (0..PASSES_MAX).all(|_| self.host.memory.is_due() && self.evict(&mut rng));
-        if self.host.memory.is_due() {
+        let _ = (0..PASSES_MAX).all(|_| self.host.memory.is_eviction_due() && self.evict(&mut rng));
+        if self.host.memory.is_eviction_due() {
             self.signal.notify(1);
         }
     }
 
     /// Runs one pass of eviction. Returns whether it chose any key.
-    fn evict(&self, rng: &mut fastrand::Rng) -> bool {
+    fn run_pass(&self, rng: &mut fastrand::Rng) -> bool {
         let (memory, now) = (&self.host.memory, self.host.now());
         let budget = memory.budget();
-        let is_uninformed = self.reads.awaits_reports(now);
-        if self.host.is_closed() || is_uninformed && !budget.exceeds(UNINFORMED_PERCENT) {
+        let awaits_read_reports = self.reads.awaits_reports(now);
+        if self.host.is_closed()
+            || awaits_read_reports && !budget.exceeds(AWAIT_READ_REPORTS_UP_TO_PERCENT)
+        {
             return false;
         }
-        let (replicas, is_urgent) = (self.replicas.data(), budget.exceeds(100));
+        let (replicas, is_over_limit) = (self.replicas.data(), budget.exceeds(100));
         let mut locked = Vec::new();
         for replica in &replicas {
-            match if is_urgent { replica.try_lock_briefly() } else { replica.try_lock() } {
+            match if is_over_limit { replica.try_lock_briefly() } else { replica.try_lock() } {
                 Some(mut guard) => {
-                    replica.recount(&mut guard.data);
+                    replica.refresh_memory_usage(&mut guard.data);
                     locked.push((replica, guard));
                 }
                 // Over the limit, evict from the replicas that could be locked.
-                None if is_urgent => {}
+                None if is_over_limit => {}
                 // Otherwise abandon the pass, because the busy replica may hold the oldest keys. The thread that has
                 // locked it will try again.
                 None => return false,
             }
         }
-        let contenders: Vec<_> = locked
+        let candidates: Vec<_> = locked
             .iter()
-            .map(|(it, guard)| EvictingReplica {
+            .map(|(replica, guard)| EvictingReplica {
                 eviction: guard.shard().eviction(),
                 state: guard.shard().state(),
-                usage: it.memory_usage(),
+                usage: replica.memory_usage(),
             })
             .collect();
-        let victims = memory.budget().choose(&contenders, rng);
+        let victims = memory.budget().choose(&candidates, rng);
         let count: usize = victims.iter().map(Vec::len).sum();
         self.evicted.fetch_add(count as u64, Relaxed);
         let chosen = locked.into_iter().zip(victims).filter(|(_, keys)| !keys.is_empty());
@@ -154,9 +159,9 @@ impl Drop for Evictor {
 async fn enforce_budget(weak: Weak<Evictor>) {
     while let Some(evictor) = weak.upgrade().filter(|it| !it.host.is_closed()) {
         let woken = evictor.signal.listen();
-        let tracks = evictor.reads.exchange();
+        let is_tracking_reads = evictor.reads.exchange();
         evictor.host.memory.evict_if_due();
-        let is_busy = tracks || evictor.host.memory.is_due();
+        let is_busy = is_tracking_reads || evictor.host.memory.is_eviction_due();
         drop(evictor);
         if is_busy {
             drop(woken);

@@ -74,20 +74,20 @@ impl Replica {
     /// old.
     #[inline]
     pub(crate) fn try_share(&self, now: Time) -> Option<ShardGuard<'_>> {
-        Some(self.share_with(self.shard.try_lock()?, now))
+        Some(self.shared_guard(self.shard.try_lock()?, now))
     }
 
     /// Like `try_share`, but waits for the lock.
     pub(crate) fn share(&self) -> ShardGuard<'_> {
-        self.share_with(self.shard.lock(), self.host.now())
+        self.shared_guard(self.shard.lock(), self.host.now())
     }
 
     /// Builds a batch's guard. Its time never precedes the time that the shard has already seen.
     #[inline]
-    fn share_with<'a>(&'a self, data: MutexGuard<'a, Guarded>, now: Time) -> ShardGuard<'a> {
-        let mut guard = ShardGuard::at(self, data, now);
+    fn shared_guard<'a>(&'a self, data: MutexGuard<'a, Guarded>, now: Time) -> ShardGuard<'a> {
+        let mut guard = ShardGuard::without_flush(self, data, now);
         if self.is_placed {
-            self.handle_earlier(&mut guard.data);
+            self.handle_queued(&mut guard.data);
         }
         guard.now = now.max(guard.shard().state().now());
         guard
@@ -109,13 +109,13 @@ impl<'a> ShardGuard<'a> {
     /// Builds a guard, and first flushes the output that batches have left.
     #[inline]
     pub(super) fn new(replica: &'a Replica, data: MutexGuard<'a, Guarded>) -> Self {
-        let mut guard = Self::at(replica, data, replica.host.now());
+        let mut guard = Self::without_flush(replica, data, replica.host.now());
         replica.flush_others(&mut guard.data, None);
         guard
     }
 
     #[inline]
-    fn at(replica: &'a Replica, mut data: MutexGuard<'a, Guarded>, now: Time) -> Self {
+    fn without_flush(replica: &'a Replica, mut data: MutexGuard<'a, Guarded>, now: Time) -> Self {
         replica.read_budget(&mut data);
         let (_cork, _drain) = (Cork::new(), DrainOnDrop(replica));
         Self { replica, now, needs_flush: false, batches_pushes: false, data, _cork, _drain }
@@ -179,18 +179,18 @@ impl<'a> ShardGuard<'a> {
     /// Submits a task. Returns its outcome, or `None` if that is delivered later under its token.
     #[inline]
     pub(crate) fn submit(&mut self, submission: Submission<'_>) -> Option<Outcome> {
-        let (token, writes) = (submission.token, submission.task.step.is_write());
-        if writes && let Some(why) = self.replica.refuses(&submission.task.step) {
+        let (token, is_write) = (submission.token, submission.task.step.is_write());
+        if is_write && let Some(why) = self.replica.refuses(&submission.task.step) {
             self.replica.sample_refusal(&self.data.shard, self.now);
             return Some(Outcome::failed(Failure::Unwritable(why)));
         }
         let outcome = self.change(|shard, now, output| shard.submit(now, submission, output));
         match &outcome {
-            Some(Outcome { answer: Err(_), .. }) if writes => {
+            Some(Outcome { answer: Err(_), .. }) if is_write => {
                 self.replica.sample_refusal(&self.data.shard, self.now);
             }
             Some(outcome) => self.sample(outcome.written.last().map(|it| it.dot)),
-            None if writes => self.replica.sample_proposal(&self.data.shard, self.now, token),
+            None if is_write => self.replica.sample_proposal(&self.data.shard, self.now, token),
             None => {}
         }
         outcome

@@ -90,7 +90,7 @@ impl Replica {
     /// Handles the inputs that are in the inbox now. A batch calls this before it uses a data shard, because those
     /// inputs may be routed requests, which the batch's requests must not overtake.
     #[inline]
-    pub(super) fn handle_earlier(&self, data: &mut Guarded) {
+    pub(super) fn handle_queued(&self, data: &mut Guarded) {
         for _ in 0..self.inbox.count.load(Ordering::SeqCst) {
             let Some(input) = self.inbox.pop() else { return };
             self.flush_others(data, None);
@@ -100,22 +100,22 @@ impl Replica {
 
     /// Handles an input and flushes its output, or queues it in the inbox. Never waits for the lock.
     pub(crate) fn handle(&self, input: Input<'static>) {
-        self.enqueue(Work::Shard(input));
+        self.handle_or_enqueue(Work::Shard(input));
     }
 
     /// Like `handle`, for an input of a data shard's agent.
     pub(crate) fn handle_event(&self, event: Event) {
-        self.enqueue(Work::Agent(event));
+        self.handle_or_enqueue(Work::Agent(event));
     }
 
     /// Sends pub/sub messages to all peers, behind the writes so far. Never waits for the lock.
     pub(crate) fn publish(&self, messages: Vec<Published>) {
-        self.enqueue(Work::Publish(messages));
+        self.handle_or_enqueue(Work::Publish(messages));
     }
 
     /// Handles an input at once if nothing is ahead of it, the lock is free and this thread is not the event loop.
     /// Otherwise queues it.
-    fn enqueue(&self, input: Work) {
+    fn handle_or_enqueue(&self, input: Work) {
         if self.inbox.is_empty()
             && !net::is_event_loop()
             && let Some(mut guard) = self.try_lock()
@@ -156,7 +156,7 @@ impl Replica {
     /// Handles the queued inputs for `DRAIN_TIME_MAX`, and then passes the rest to a thread of the blocking pool. While
     /// any of the first `own_inputs` remain, it continues for up to `WATCH_INTERVAL` instead, after which the watchdog
     /// would replace the event loop's thread.
-    fn drain(&self, mut own: usize) {
+    fn drain(&self, mut own_inputs: usize) {
         let mut began = None;
         loop {
             // Either the lock's holder sees the queued input, or this thread sees that the lock is free.
@@ -164,7 +164,7 @@ impl Replica {
             if self.inbox.is_empty() {
                 // Nothing is left to handle, so wake the Redis event loops that wait for the lock.
                 self.sharing.wake_all();
-                return self.relieve_memory();
+                return self.evict_if_due();
             }
             let Some(mut data) = self.shard.try_lock() else { return };
             self.flush_others(&mut data, None);
@@ -173,7 +173,7 @@ impl Replica {
             let began = *began.get_or_insert_with(Instant::now);
             while let Some(input) = self.inbox.pop() {
                 self.process(&mut data, input);
-                own = own.saturating_sub(1);
+                own_inputs = own_inputs.saturating_sub(1);
                 if self.inbox.is_empty() || began.elapsed() >= DRAIN_TIME_MAX {
                     break;
                 }
@@ -186,7 +186,7 @@ impl Replica {
             {
                 drop(task::spawn_blocking(move || replica.drain_inbox()));
                 self.sharing.wake_all();
-                return self.relieve_memory();
+                return self.evict_if_due();
             }
         }
     }
@@ -195,12 +195,12 @@ impl Replica {
     fn process(&self, data: &mut Guarded, work: Work) {
         let now = self.host.now();
         let input = match work {
-            Work::Shard(Input::Message(_, envelope)) if self.sheds(&envelope.message) => {
+            Work::Shard(Input::Message(_, envelope)) if self.should_drop(&envelope.message) => {
                 return self.host.sent.count_dropped();
             }
             Work::Shard(input) => input,
             Work::Publish(messages) => return self.send_published(data, now, messages),
-            Work::Agent(event) => return self.process_event(data, now, event),
+            Work::Agent(event) => return self.handle_agent_event(data, now, event),
         };
         let is_message = matches!(input, Input::Message(..));
         if let Input::Message(peer, envelope) = &input

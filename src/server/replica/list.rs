@@ -33,7 +33,7 @@ pub(crate) struct Replicas {
     /// This node's data replica of each shard, if it has one, by shard id.
     data: Box<[RwLock<Option<Arc<Replica>>>]>,
     /// The summed counters of deleted replicas, so that the node's counters never fall. Locked before a replica.
-    deleted: Mutex<Counters>,
+    deleted_counters: Mutex<Counters>,
     /// The incarnations under which deleted replicas wrote. The next replica of each shard inherits them, so that those
     /// writes keep this node's name.
     incarnations: Mutex<BTreeMap<ShardId, Vec<u64>>>,
@@ -49,7 +49,13 @@ impl Replicas {
         let home = Replica::new(host, home, durable, &sampler);
         let entry = |shard| RwLock::new((shard == home.id).then(|| Arc::clone(&home)));
         let data = home.host.shards().ids().map(entry).collect();
-        Self { home, sampler, data, deleted: Mutex::default(), incarnations: Mutex::default() }
+        Self {
+            home,
+            sampler,
+            data,
+            deleted_counters: Mutex::default(),
+            incarnations: Mutex::default(),
+        }
     }
 
     /// Returns this node's replica of a shard, which may be the control shard.
@@ -88,7 +94,7 @@ impl Replicas {
         let (host, durable) = (Arc::clone(&self.home.host), self.home.durable.clone());
         let replica = Replica::new(host, data, durable, &self.sampler);
         *self.data[usize::from(replica.id.0)].write() = Some(Arc::clone(&replica));
-        report_as_wanted(&replica);
+        apply_change_subscriptions(&replica);
         replica
     }
 
@@ -97,8 +103,8 @@ impl Replicas {
         let Some(replica) = self.get(shard) else { return };
         let ended = replica.lock().shard().incarnations();
         self.incarnations.lock().insert(shard, ended);
-        let mut deleted = self.deleted.lock();
-        *deleted = add_counters(&deleted, replica.lock().shard().counters());
+        let mut deleted_counters = self.deleted_counters.lock();
+        *deleted_counters = add_counters(&deleted_counters, replica.lock().shard().counters());
         *self.data[usize::from(shard.0)].write() = None;
         replica.host.change_queues.report_gap(shard);
         // Freeing a large store takes a while.
@@ -110,7 +116,7 @@ impl Replicas {
     pub(crate) fn update_change_events(&self, has_new_subscriber: bool) {
         let host = &self.home.host;
         for replica in self.data() {
-            report_as_wanted(&replica);
+            apply_change_subscriptions(&replica);
             if has_new_subscriber && !host.is_closed() {
                 // The new subscriber expects events for existing TTLs, which needs a timer. An idle shard would not set
                 // one.
@@ -142,8 +148,8 @@ impl Replicas {
     /// Calls `visit` with each data shard. Returns the sum of their counters and those of deleted replicas.
     pub(crate) fn count(&self, mut visit: impl FnMut(&Shard)) -> Counters {
         // Held to the end, so that a replica that is being deleted counts exactly once.
-        let deleted = self.deleted.lock();
-        self.data().iter().fold(*deleted, |sum, replica| {
+        let deleted_counters = self.deleted_counters.lock();
+        self.data().iter().fold(*deleted_counters, |sum, replica| {
             let guard = replica.lock();
             visit(guard.shard());
             add_counters(&sum, guard.shard().counters())
@@ -166,7 +172,7 @@ impl Replicas {
 
 /// Turns one replica's change events on or off, and likewise its tracking of changed keys for mirrors. It checks for
 /// subscribers under the shard's lock, so that a watch that ends cannot turn the events off for a watch that starts.
-fn report_as_wanted(replica: &Replica) {
+fn apply_change_subscriptions(replica: &Replica) {
     let (shard, host) = (&mut replica.lock().data.shard, &replica.host);
     shard.tell_changes(host.listeners.any_wants_changes() || host.change_queues.any(|_| true));
     shard.track_touched(host.change_queues.any(Query::is_mirror));

@@ -15,11 +15,11 @@ impl Replica {
     /// Sets the node's limit under this replica's lock. The other replicas update their usage with their next output.
     pub(in crate::server) fn limit_memory(&self, data: &mut Guarded, limit: Option<usize>) {
         self.host.limit_memory(limit);
-        self.recount(data);
+        self.refresh_memory_usage(data);
     }
 
     /// Publishes the current usage. A flush does that too, so this is for callers that have no output to flush.
-    pub(in crate::server) fn recount(&self, data: &mut Guarded) {
+    pub(in crate::server) fn refresh_memory_usage(&self, data: &mut Guarded) {
         self.read_budget(data);
         data.shard.set_now(self.host.now());
         self.publish_memory(data);
@@ -56,7 +56,7 @@ impl Replica {
 
     /// Evicts if the node is over its target. Call it after unlocking the shard.
     #[inline]
-    pub(super) fn relieve_memory(&self) {
+    pub(super) fn evict_if_due(&self) {
         if self.account.is_some() {
             self.host.memory.evict_if_due();
         }

@@ -113,15 +113,15 @@ impl Replica {
     ) -> Arc<Self> {
         let id = data.shard.config().shard;
         let is_placed = data.placed.is_some();
-        let has_data = id != CONTROL;
-        if has_data {
+        let holds_user_keys = id != CONTROL;
+        if holds_user_keys {
             data.shard.use_overlay(host.overlay.clone());
             data.shard.record_losses();
         }
         // Internal writes, such as the roster's, are pushed even if eager pushes are off.
         data.shard.always_push_upkeep();
         data.shard.use_transfers(&host.transfers);
-        let convergence = Convergence::new(&host, sampler, has_data);
+        let convergence = Convergence::new(&host, sampler, holds_user_keys);
         let replica = Arc::new_cyclic(|this| Self {
             id,
             reader: data.shard.reader(),
@@ -137,7 +137,7 @@ impl Replica {
             sharing: Sharing::default(),
             turns: turns::Turns::default(),
             serves_directly: AtomicBool::new(false),
-            account: has_data.then(Mutex::default),
+            account: holds_user_keys.then(Mutex::default),
             deadlines: Deadlines::new(),
             event_log: EventLog::new(id, is_placed),
             convergence,

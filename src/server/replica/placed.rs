@@ -52,20 +52,22 @@ impl Replica {
     pub(crate) fn reconcile(&self, draft: &mut Draft) -> Option<ReplicaDisposition> {
         let mut guard = self.try_lock_briefly()?;
         let (data, now) = (&mut *guard.data, self.host.now());
-        let fate = self.with_agent(data, now, |agent, step| agent.reconcile(step, draft))?;
+        let disposition = self.with_agent(data, now, |agent, step| agent.reconcile(step, draft))?;
         self.flush(data, now);
-        if let Some(placed) = data.placed.as_mut().filter(|_| fate == ReplicaDisposition::Delete) {
+        if let Some(placed) =
+            data.placed.as_mut().filter(|_| disposition == ReplicaDisposition::Delete)
+        {
             placed.is_deleted = true;
             self.serves_directly.store(false, Ordering::Release);
             self.durable.iter().for_each(|durable| durable.detach(self.id));
             self.publish_memory(data);
             self.publish_size(data);
         }
-        Some(fate)
+        Some(disposition)
     }
 
     /// Passes a link change or a routed message to the agent, and flushes the output.
-    pub(crate) fn process_event(&self, data: &mut Guarded, now: Time, event: Event) {
+    pub(crate) fn handle_agent_event(&self, data: &mut Guarded, now: Time, event: Event) {
         // The pushes of a routed batch may wait for later ones (`comes_back`). The replica's timer sends them.
         data.output.comes_back = matches!(event, Event::Message(_, Message::Batch(_)));
         match &event {

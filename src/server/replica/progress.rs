@@ -14,9 +14,9 @@ const LINE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct SyncLog {
     /// When the next line is allowed, in nanoseconds of the node's clock.
-    next: AtomicU64,
+    next_line_at: AtomicU64,
     /// Whether a line was logged for the current sync.
-    begun: AtomicBool,
+    has_logged: AtomicBool,
 }
 
 impl SyncLog {
@@ -27,11 +27,11 @@ impl SyncLog {
         progress: &Progress,
         source: impl FnOnce() -> String,
     ) -> Option<String> {
-        if now.as_nanos() < self.next.load(Ordering::Relaxed) {
+        if now.as_nanos() < self.next_line_at.load(Ordering::Relaxed) {
             return None;
         }
-        self.next.store((now + LINE_INTERVAL).as_nanos(), Ordering::Relaxed);
-        self.begun.store(true, Ordering::Relaxed);
+        self.next_line_at.store((now + LINE_INTERVAL).as_nanos(), Ordering::Relaxed);
+        self.has_logged.store(true, Ordering::Relaxed);
         let Progress { brought, expected, .. } = progress;
         Some(format!(
             "sync from {}: {} %, {} of about {} entries, {:.1} of {:.1} MB",
@@ -46,7 +46,7 @@ impl SyncLog {
 
     /// Ends the current sync. Returns whether its progress was logged, in which case its end should be logged too.
     pub(crate) fn finish(&self) -> bool {
-        self.begun.swap(false, Ordering::Relaxed)
+        self.has_logged.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -77,9 +77,9 @@ mod tests {
     fn progress_is_logged_at_most_once_a_second() {
         let sync_log = SyncLog::default();
         assert!(!sync_log.finish());
-        let at = |part: u64| Time::START + Duration::from_millis(10 * part);
-        let lines = (0..=1_000).filter_map(|part| {
-            sync_log.line_for_chunk(at(part), &progress(part, part * 200), String::new)
+        let at = |chunk: u64| Time::START + Duration::from_millis(10 * chunk);
+        let lines = (0..=1_000).filter_map(|chunk| {
+            sync_log.line_for_chunk(at(chunk), &progress(chunk, chunk * 200), String::new)
         });
         let lines: Vec<String> = lines.collect();
         assert_eq!(lines.len(), 11);

@@ -61,24 +61,24 @@ pub struct Agreement {
 impl Serialize for Agreement {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
-        struct Peer {
+        struct PeerJson {
             node: String,
             answered: bool,
             agrees: bool,
         }
         #[derive(Serialize)]
-        struct Text {
+        struct AgreementJson {
             converged: bool,
             digest: String,
             fingerprint: String,
-            peers: Vec<Peer>,
+            peers: Vec<PeerJson>,
         }
-        let peers = self.theirs.iter().map(|opinion| Peer {
+        let peers = self.theirs.iter().map(|opinion| PeerJson {
             node: opinion.node.to_string(),
             answered: opinion.holds.is_some(),
             agrees: opinion.holds == Some(self.ours),
         });
-        Text {
+        AgreementJson {
             converged: self.is_unanimous(),
             digest: self.ours.0.to_string(),
             fingerprint: self.ours.1.to_string(),
@@ -213,7 +213,7 @@ impl Replica {
         let peers: BTreeSet<NodeId> = self.peers().collect();
         let mut copies = usize::from(self.lock().shard().holds(dot));
         if copies < enough {
-            self.query(&mailbox, peers.iter().copied().collect(), Some(dot));
+            self.ask_peers(&mailbox, peers.iter().copied().collect(), Some(dot));
         }
         let mut answered = BTreeMap::new();
         while answered.len() < peers.len() && copies < enough {
@@ -250,19 +250,19 @@ impl Replica {
     /// Polls the peers' summaries until all agree with this node's, or until the deadline.
     pub(crate) async fn agreement(&self, deadline: Instant) -> Agreement {
         let mailbox = self.replies.open(ANSWERS_MAX);
-        let mut holds: BTreeMap<NodeId, _> = BTreeMap::new();
+        let mut summaries: BTreeMap<NodeId, _> = BTreeMap::new();
         let mut retry_interval = RETRY_DELAY_MIN;
         loop {
             let until = (Instant::now() + retry_interval).min(deadline);
-            self.query(&mailbox, self.peers().collect(), None);
+            self.ask_peers(&mailbox, self.peers().collect(), None);
             loop {
-                let agreement = self.compare_summaries(&holds);
+                let agreement = self.compare_summaries(&summaries);
                 if agreement.is_unanimous() || deadline <= Instant::now() {
                     return agreement;
                 }
                 let Some(reply) = mailbox.receive(until).await else { break };
                 if let Reply::Answer { peer, hash, fingerprint, .. } = reply {
-                    holds.insert(peer, (hash, fingerprint));
+                    summaries.insert(peer, (hash, fingerprint));
                 }
             }
             retry_interval = (retry_interval * 2).min(RETRY_DELAY_MAX);
@@ -270,7 +270,10 @@ impl Replica {
     }
 
     /// Compares this node's data with the last answers of the peers that are up now.
-    fn compare_summaries(&self, holds: &BTreeMap<NodeId, (DigestHash, Fingerprint)>) -> Agreement {
+    fn compare_summaries(
+        &self,
+        summaries: &BTreeMap<NodeId, (DigestHash, Fingerprint)>,
+    ) -> Agreement {
         let ours = self.lock().shard().summary();
         let opinion = |node| Opinion { node, holds: holds.get(&node).copied() };
         Agreement { ours, theirs: self.peers().map(opinion).collect() }
@@ -288,7 +291,7 @@ impl Replica {
     }
 
     /// Asks `peers` for their summaries, and whether they hold `dot`. The answers arrive at `mailbox`.
-    fn query(&self, mailbox: &Mailbox<'_, Reply>, peers: Vec<NodeId>, dot: Option<Dot>) {
+    fn ask_peers(&self, mailbox: &Mailbox<'_, Reply>, peers: Vec<NodeId>, dot: Option<Dot>) {
         let mut guard = self.lock();
         for peer in peers {
             let query = Input::Request(mailbox.token, Request::Ask { peer, dot });

@@ -56,7 +56,13 @@ struct Subscriptions {
 impl Subscriptions {
     /// Records this node's subscription to `shards` at `peers`. Returns whether it has to be sent, because it has
     /// changed or is due for renewal.
-    fn renew(&mut self, now: Time, peers: &[NodeId], shards: &[ShardId], has_keys: bool) -> bool {
+    fn renew(
+        &mut self,
+        now: Time,
+        peers: &[NodeId],
+        shards: &[ShardId],
+        has_many_keys: bool,
+    ) -> bool {
         match &self.own {
             Some((at, of, since))
                 if at == peers && of == shards && now.since(*since) < RENEWAL_INTERVAL =>
@@ -64,7 +70,7 @@ impl Subscriptions {
                 return false;
             }
             None if peers.is_empty() => return false,
-            None if has_keys => {
+            None if has_many_keys => {
                 // A key that is being read is reported at least once per `LEASE_MILLISECONDS`.
                 self.informed_at = Some(now + Duration::from_millis(LEASE_MILLISECONDS.into()));
             }
@@ -107,12 +113,12 @@ impl Reads {
             (subscriptions.own, subscriptions.informed_at) = (None, None);
         }
         let subscribers = &mut subscriptions.subscribers;
-        subscribers.retain(|_, (_, since)| now.since(*since) < SUBSCRIPTION_TIME);
+        subscribers.retain(|_, (_, renewed_at)| now.since(*renewed_at) < SUBSCRIPTION_TIME);
         let bytes_per_shard = (REPORT_BYTES / shards.len().max(1)).max(SHARD_BYTES_MIN);
         let mut reads = Vec::new();
         for replica in &replicas {
             let is_wanted =
-                subscribers.values().any(|(it, _)| it.binary_search(&replica.id).is_ok());
+                subscribers.values().any(|(wanted, _)| wanted.binary_search(&replica.id).is_ok());
             replica.reader.track_usage((is_wanted || budget.policy.is_lru()).then_some(now));
             // The argument is the room for the next report, so a shard without subscribers queues no more keys.
             let keys = replica.reader.take_reads(if is_wanted { bytes_per_shard } else { 0 });

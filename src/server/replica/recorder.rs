@@ -30,11 +30,11 @@ const RATE_MAX: u32 = 2_000;
 pub(super) struct Recorder {
     is_on: AtomicBool,
     /// `None` while nobody is viewing.
-    tape: Mutex<Option<Tape>>,
+    recording: Mutex<Option<Recording>>,
 }
 
 /// The notes recorded for the current viewers.
-struct Tape {
+struct Recording {
     ends_at: Time,
     notes: VecDeque<(Time, Note)>,
     /// The cursor after the last note. It rises by one with each note.
@@ -61,23 +61,23 @@ impl Recorder {
         cursor: Option<u64>,
         notes_max: usize,
     ) -> Timeline {
-        let mut tape = self.tape.lock();
-        let tape = tape.get_or_insert_with(|| Tape::new(now));
+        let mut recording = self.recording.lock();
+        let recording = recording.get_or_insert_with(|| Recording::new(now));
         self.is_on.store(true, Ordering::Relaxed);
-        tape.ends_at = now + LEASE;
-        let new = cursor.and_then(|cursor| tape.cursor.checked_sub(cursor));
-        let was_missed = new.is_none_or(|new| new > tape.notes.len().min(notes_max) as u64);
-        let before = tape.cursor;
+        recording.ends_at = now + LEASE;
+        let new = cursor.and_then(|cursor| recording.cursor.checked_sub(cursor));
+        let was_missed = new.is_none_or(|new| new > recording.notes.len().min(notes_max) as u64);
+        let before = recording.cursor;
         // Record the position again: a new reader needs all slots, and the rate limit may have skipped the last change.
-        tape.position.take_if(|_| was_missed);
-        tape.record_position(now, shard);
-        let count = new.unwrap_or(u64::MAX).saturating_add(tape.cursor - before);
-        let skipped = tape.notes.len().saturating_sub(count.min(notes_max as u64) as usize);
-        let notes = tape.notes.iter().skip(skipped);
+        recording.position.take_if(|_| was_missed);
+        recording.record_position(now, shard);
+        let count = new.unwrap_or(u64::MAX).saturating_add(recording.cursor - before);
+        let skipped = recording.notes.len().saturating_sub(count.min(notes_max as u64) as usize);
+        let notes = recording.notes.iter().skip(skipped);
         Timeline {
             now: now.since(Time::START),
-            cursor: tape.cursor,
-            has_gaps: tape.skipped_at.is_some_and(|at| now.since(at) < HISTORY),
+            cursor: recording.cursor,
+            has_gaps: recording.skipped_at.is_some_and(|at| now.since(at) < HISTORY),
             notes: notes.map(|(at, note)| (at.since(Time::START), note.clone())).collect(),
         }
     }
@@ -85,41 +85,43 @@ impl Recorder {
     /// Records a received message. Call it under the shard's lock, right before the message is handled, because viewers
     /// treat the next notes as its effect. The message's `identity` pairs this note with the sender's.
     pub(super) fn received(&self, now: Time, from: NodeId, message: &Message) {
-        self.record(now, |tape| {
-            tape.push(now, Note::Received { from, identity: identity(message) })
+        self.record(now, |recording| {
+            recording.push(now, Note::Received { from, identity: identity(message) })
         });
     }
 
     /// Records the shard's position after an input, and the messages that it sends.
     pub(super) fn handled(&self, now: Time, shard: &Shard, sends: &[Send]) {
-        self.record(now, |tape| tape.record_position(now, shard));
+        self.record(now, |recording| recording.record_position(now, shard));
         for Send { to, envelope, .. } in sends {
-            self.record(now, |tape| {
+            self.record(now, |recording| {
                 let (identity, narration) =
                     (identity(&envelope.message), Narration::of(&envelope.message, shard.mode()));
-                tape.push(now, Note::Sent { to: to.to_vec(), identity, narration });
+                recording.push(now, Note::Sent { to: to.to_vec(), identity, narration });
             });
         }
     }
 
     /// Calls `write` unless the rate limit is reached. Ends the recording instead if its lease has expired.
-    fn record(&self, now: Time, write: impl FnOnce(&mut Tape)) {
-        let mut tape = self.tape.lock();
-        tape.take_if(|tape| tape.ends_at <= now);
-        let Some(tape) = &mut *tape else { return self.is_on.store(false, Ordering::Relaxed) };
-        if now.since(tape.window.0) >= Duration::from_secs(1) {
-            tape.window = (now, 0);
+    fn record(&self, now: Time, write: impl FnOnce(&mut Recording)) {
+        let mut recording = self.recording.lock();
+        recording.take_if(|recording| recording.ends_at <= now);
+        let Some(recording) = &mut *recording else {
+            return self.is_on.store(false, Ordering::Relaxed);
+        };
+        if now.since(recording.window.0) >= Duration::from_secs(1) {
+            recording.window = (now, 0);
         }
-        if tape.window.1 < RATE_MAX {
-            tape.window.1 += 1;
-            write(tape);
+        if recording.window.1 < RATE_MAX {
+            recording.window.1 += 1;
+            write(recording);
         } else {
-            tape.skipped_at = Some(now);
+            recording.skipped_at = Some(now);
         }
     }
 }
 
-impl Tape {
+impl Recording {
     fn new(now: Time) -> Self {
         // Random, so that a cursor of an earlier recording does not fit this one.
         let (cursor, notes) = (fastrand::u64(..1 << 50), VecDeque::new());
@@ -131,8 +133,10 @@ impl Tape {
     fn record_position(&mut self, now: Time, shard: &Shard) {
         let position = Position::of(shard);
         if self.position.as_ref() != Some(&position) {
-            let settled = self.position.as_ref().and_then(|it| it.log).map_or(0, |it| it.committed);
-            let slots = position.log.map(|_| Slot::latest(shard, settled)).unwrap_or_default();
+            let committed_before =
+                self.position.as_ref().and_then(|it| it.log).map_or(0, |it| it.committed);
+            let slots =
+                position.log.map(|_| Slot::latest(shard, committed_before)).unwrap_or_default();
             self.position = Some(position.clone());
             self.push(now, Note::Reached(position, slots));
         }
@@ -176,6 +180,6 @@ mod tests {
         let few = recorder.read(at(10), &shard, Some(second.cursor), 5);
         assert!(matches!(few.notes[..], [_, _, _, _, (_, Note::Reached(..))]));
         flood(10 + LEASE.as_secs());
-        assert!(!recorder.is_on() && recorder.tape.lock().is_none());
+        assert!(!recorder.is_on() && recorder.recording.lock().is_none());
     }
 }

@@ -19,11 +19,11 @@ use crate::storage::Position;
 #[derive(Default)]
 pub(super) struct Sharing {
     /// How many batches have left output that is not flushed.
-    unflushed: AtomicUsize,
+    unflushed_batches: AtomicUsize,
     /// How often such output was flushed.
     flushes: AtomicU64,
     /// The highest journal position that the replies of such output had to wait for.
-    position: AtomicU64,
+    wait_position: AtomicU64,
     wakers: Mutex<Vec<Waker>>,
     has_wakers: AtomicBool,
 }
@@ -39,7 +39,7 @@ impl Sharing {
     #[inline]
     pub(super) fn record_unflushed(&self, earlier: Option<Unflushed>) -> Unflushed {
         if !self.is_pending(earlier) {
-            self.unflushed.fetch_add(1, Ordering::Relaxed);
+            self.unflushed_batches.fetch_add(1, Ordering::Relaxed);
         }
         Unflushed(self.flushes.load(Ordering::Relaxed))
     }
@@ -53,9 +53,9 @@ impl Sharing {
     /// Records a flush of the shard, which covers the output of all batches.
     #[inline]
     pub(super) fn record_flush(&self, wait_for: Option<Position>) {
-        if self.unflushed.load(Ordering::Relaxed) > 0 {
-            self.unflushed.store(0, Ordering::Relaxed);
-            self.position.fetch_max(wait_for.unwrap_or_default().0, Ordering::Relaxed);
+        if self.unflushed_batches.load(Ordering::Relaxed) > 0 {
+            self.unflushed_batches.store(0, Ordering::Relaxed);
+            self.wait_position.fetch_max(wait_for.unwrap_or_default().0, Ordering::Relaxed);
             self.flushes.fetch_add(1, Ordering::Release);
         }
     }
@@ -82,7 +82,7 @@ impl Replica {
         own: Option<Unflushed>,
     ) -> Option<Position> {
         let own = usize::from(self.sharing.is_pending(own));
-        let has_others = self.sharing.unflushed.load(Ordering::Relaxed) > own;
+        let has_others = self.sharing.unflushed_batches.load(Ordering::Relaxed) > own;
         has_others.then(|| self.flush(data, data.shard.state().now()))?
     }
 
@@ -99,7 +99,7 @@ impl Replica {
                 None => std::thread::yield_now(),
             }
         }
-        Some(Position(self.sharing.position.load(Ordering::Relaxed)))
+        Some(Position(self.sharing.wait_position.load(Ordering::Relaxed)))
             .filter(|it| *it > self.durable_position())
     }
 

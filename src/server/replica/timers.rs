@@ -117,12 +117,12 @@ pub(super) async fn run_timer(replica: Weak<Replica>) {
 /// drives the node's transfers and updates the links' round trips. It runs on the QUIC event loop, since any other
 /// thread may be waiting for the shard.
 pub(super) async fn run_transfers(replica: Weak<Replica>) {
-    let mut queued = 0;
+    let mut pushed_before = 0;
     loop {
         tick(transfer::TICK).await;
         let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
         let host = &replica.host;
-        if replica.inbox.is_held_up(&mut queued) {
+        if replica.inbox.is_held_up(&mut pushed_before) {
             host.send_packets(host.transfers.report_busy(host.now()));
         }
         if !replica.is_placed
@@ -143,10 +143,13 @@ pub(super) async fn update_round_trips(replica: Weak<Replica>) {
         let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
         replica.maintain_samples();
         let Some(mut guard) = replica.try_lock() else { continue };
-        for (peer, time) in guard.shard().changed_round_trips(|peer| replica.host.round_trip(peer))
+        for (peer, round_trip) in
+            guard.shard().changed_round_trips(|peer| replica.host.round_trip(peer))
         {
             // For a peer that is up already, this input only updates the round trip.
-            guard.change(|shard, now, output| shard.handle(now, Input::PeerUp(peer, time), output));
+            guard.change(|shard, now, output| {
+                shard.handle(now, Input::PeerUp(peer, round_trip), output)
+            });
         }
     }
 }

@@ -57,14 +57,14 @@ impl Turns {
     }
 
     /// Whether the lock is reserved for writers.
-    pub(crate) fn is_for_writers(&self, host: &Host) -> bool {
+    pub(crate) fn is_reserved_for_writers(&self, host: &Host) -> bool {
         let until = self.reserved_until.load(Relaxed);
         until > 0 && host.now().as_nanos() < until
     }
 
     /// Waits until the writers' reservation has ended.
     pub(crate) fn await_writers(&self, host: &Host) {
-        while self.is_for_writers(host) {
+        while self.is_reserved_for_writers(host) {
             std::thread::yield_now();
         }
     }

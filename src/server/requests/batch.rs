@@ -61,7 +61,7 @@ pub(crate) struct Batch<'a> {
     /// How many commands were executed since the last flush.
     commands: u64,
     /// The id of the client that submitted the last task that needed the lock.
-    client: u64,
+    last_client: u64,
     /// The cached result of `is_disk_behind`.
     is_disk_behind: Option<bool>,
 }
@@ -91,7 +91,7 @@ impl<'a> Batch<'a> {
             outbound: Outbound::default(),
             possible_writes: 0,
             commands: 0,
-            client: 0,
+            last_client: 0,
             is_disk_behind: None,
         }
     }
@@ -137,7 +137,7 @@ impl<'a> Batch<'a> {
     ) -> Result<Submitted, Busy> {
         let Some(layout) = self.replicas.partition.map(|it| it.layout) else {
             let home = self.replicas.home();
-            return match path(home, client, task) {
+            return match path_of(home, client, task) {
                 Path::Read => self.read_locally(home, task).map(Submitted::Done),
                 Path::Set | Path::Execute | Path::Queue | Path::Route => {
                     self.execute(home, client, task, token)
@@ -155,15 +155,15 @@ impl<'a> Batch<'a> {
         let (token, mut outbound) = (token(), std::mem::take(&mut self.outbound));
         let outcome =
             outbound.add(client.id, client.accepts_stale, token, (task, parts), |shard, part| {
-                let own = self.replicas.placed(shard)?;
+                let local = self.replicas.placed(shard)?;
                 if matches!(part.step, Step::Operation(Operation::Keys(Keys::All { .. }))) {
                     // Wait for the lock. A routed `KEYS` could be left in the replica's inbox, and hold up another
                     // event loop.
-                    self.locks.wait_for(own);
+                    self.locks.wait_for(local);
                 }
                 // Route this part if its shard is busy. Other parts have been executed, so the task cannot be retried.
                 self.submit_placed(layout, shard, client, part)
-                    .inspect_err(|Busy| own.route())
+                    .inspect_err(|Busy| local.use_route())
                     .ok()?
             });
         self.outbound = outbound;
@@ -179,13 +179,13 @@ impl<'a> Batch<'a> {
         client: Client,
         task: &Task<'_>,
     ) -> Result<Option<Outcome>, Busy> {
-        let Some(own) = self.replicas.placed(shard) else { return Ok(None) };
+        let Some(local) = self.replicas.placed(shard) else { return Ok(None) };
         // Restrict the task to the shard's hash slots.
         let task = &*split::confined(layout, shard, Cow::Borrowed(task));
-        let mut outcome = match path(own, client, task) {
-            Path::Read => Some(self.read_locally(own, task)?),
-            Path::Set | Path::Execute if self.may_write(own)? => {
-                self.execute(own, client, task, Token::default)?.outcome()
+        let mut outcome = match path_of(local, client, task) {
+            Path::Read => Some(self.read_locally(local, task)?),
+            Path::Set | Path::Execute if self.lock_for_direct_write(local)? => {
+                self.execute(local, client, task, Token::default)?.outcome()
             }
             _ => None,
         };
@@ -193,30 +193,32 @@ impl<'a> Batch<'a> {
             Some(outcome) if split::is_scan(task) => {
                 split::to_cluster_cursor(layout, shard, outcome)
             }
-            Some(outcome) => self.replicas.record_write(own, outcome),
-            None => own.route(),
+            Some(outcome) => self.replicas.record_write(local, outcome),
+            None => local.use_route(),
         }
         Ok(outcome)
     }
 
     /// Locks a replica. Returns whether writes may still be executed there directly, without going through its route.
     #[inline]
-    fn may_write(&mut self, own: BatchReplica<'a>) -> Result<bool, Busy> {
-        let guard = self.locks.lock(own, true).ok_or(Busy)?;
-        Ok(!own.replica.is_placed
-            || own.replica.serves_directly() && guard.takes_writes() && !guard.is_short_of_space())
+    fn lock_for_direct_write(&mut self, local: BatchReplica<'a>) -> Result<bool, Busy> {
+        let guard = self.locks.lock(local, true).ok_or(Busy)?;
+        Ok(!local.replica.is_placed
+            || local.replica.serves_directly()
+                && guard.takes_writes()
+                && !guard.is_short_of_space())
     }
 
     /// Answers a read from the replica's own data. A read of keys that it does not name (`needs_store`) takes the lock.
     #[inline]
-    fn read_locally(&mut self, own: BatchReplica<'a>, task: &Task<'_>) -> Result<Outcome, Busy> {
-        let read = |reader: &Reader, limit: &Limit, now| task.read(reader, limit, moment(now));
+    fn read_locally(&mut self, local: BatchReplica<'a>, task: &Task<'_>) -> Result<Outcome, Busy> {
+        let read = |reader: &Reader, limit: &Limit, now| task.read(reader, limit, moment_at(now));
         if !task.step.needs_store()
-            && let Some(performed) = self.read(own, || task.stored_keys(), read)?
+            && let Some(performed) = self.read(local, || task.stored_keys(), read)?
         {
             return Ok(performed.into());
         }
-        let (guard, moment) = self.lock_to_read(own)?;
+        let (guard, moment) = self.lock_to_read(local)?;
         Ok(task.read_store(guard.shard().store(), moment).into())
     }
 
@@ -224,15 +226,15 @@ impl<'a> Batch<'a> {
     #[inline]
     fn execute(
         &mut self,
-        own: BatchReplica<'a>,
+        local: BatchReplica<'a>,
         client: Client,
         task: &Task<'_>,
         token: impl FnOnce() -> Token,
     ) -> Result<Submitted, Busy> {
-        self.locks.lock(own, client.is_brief).ok_or(Busy)?;
+        self.locks.lock(local, client.is_brief).ok_or(Busy)?;
         self.possible_writes += 1;
         let is_new_client = std::mem::replace(&mut self.client, client.id) != client.id;
-        let (guard, moment) = self.lock_at(own)?;
+        let (guard, moment) = self.lock_with_moment(local)?;
         // The mode cannot change while the lock is held. `is_direct` means eventual mode, and `Step::Wait` parks a
         // blocked client.
         let is_queued = !guard.is_direct() || matches!(task.step, Step::Wait(_));
@@ -250,16 +252,16 @@ impl<'a> Batch<'a> {
     #[inline]
     pub(crate) fn set(
         &mut self,
-        own: BatchReplica<'a>,
+        local: BatchReplica<'a>,
         key: &[u8],
         value: &[u8],
     ) -> Result<Option<Outcome>, Busy> {
-        if !self.may_write(own)? {
+        if !self.lock_for_direct_write(local)? {
             return Ok(None);
         }
         self.possible_writes += 1;
-        let outcome = self.locks.lock(own, true).ok_or(Busy)?.set_plain(key, value);
-        Ok(outcome.inspect(|it| self.replicas.record_write(own, it)))
+        let outcome = self.locks.lock(local, true).ok_or(Busy)?.set_plain(key, value);
+        Ok(outcome.inspect(|it| self.replicas.record_write(local, it)))
     }
 
     /// Reads some keys of a replica at one instant. It takes the lock only if the read is slow, or other threads keep
@@ -267,7 +269,7 @@ impl<'a> Batch<'a> {
     #[inline]
     pub(crate) fn read<T, K>(
         &mut self,
-        own: BatchReplica<'a>,
+        local: BatchReplica<'a>,
         keys: impl Fn() -> K,
         mut read: impl FnMut(&Reader, &Limit, WallTime) -> T,
     ) -> Result<T, Busy>
@@ -275,7 +277,7 @@ impl<'a> Batch<'a> {
         K: IntoIterator<Item: AsRef<[u8]>>,
     {
         self.locks.yield_to_siblings();
-        let (reader, has_siblings) = (&own.replica.reader, self.locks.has_siblings());
+        let (reader, has_siblings) = (&local.replica.reader, self.locks.has_siblings());
         // A slow read without the lock would block writers on other threads. A listener's only event loop needs no
         // limit on its reads, because its clients wait for each other anyway.
         let limit = Limit::new(!self.locks.is_only_loop());
@@ -291,18 +293,18 @@ impl<'a> Batch<'a> {
                 None => {}
             }
         }
-        let (_, moment) = self.lock_to_read(own)?;
+        let (_, moment) = self.lock_to_read(local)?;
         Ok(read(reader, &Limit::new(false), moment.wall))
     }
 
     /// Like `lock_with_moment` for a read, which lets a waiting writer go first.
     fn lock_to_read(
         &mut self,
-        own: BatchReplica<'a>,
+        local: BatchReplica<'a>,
     ) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
         let has_siblings = self.locks.has_siblings();
-        let guard = self.locks.lock_to_read(own).ok_or(Busy)?;
-        Ok((guard, moment(if has_siblings { wall() } else { self.now })))
+        let guard = self.locks.lock_to_read(local).ok_or(Busy)?;
+        Ok((guard, moment_at(if has_siblings { wall() } else { self.now })))
     }
 
     /// Whether other event loops serve the same listener.
@@ -367,20 +369,23 @@ impl<'a> Batch<'a> {
 
     /// Locks a replica, and then reads the time, so that the shard's commands see times in their order of execution.
     #[inline]
-    fn lock_at(&mut self, own: BatchReplica<'a>) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
+    fn lock_with_moment(
+        &mut self,
+        local: BatchReplica<'a>,
+    ) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
         let has_siblings = self.locks.has_siblings();
-        let guard = self.locks.lock(own, true).ok_or(Busy)?;
-        Ok((guard, moment(if has_siblings { wall() } else { self.now })))
+        let guard = self.locks.lock(local, true).ok_or(Busy)?;
+        Ok((guard, moment_at(if has_siblings { wall() } else { self.now })))
     }
 }
 
 #[inline]
-fn path(own: BatchReplica<'_>, client: Client, task: &Task<'_>) -> Path {
-    order::path(Access::of(task), client.accepts_stale, own.replica.place())
+fn path_of(local: BatchReplica<'_>, client: Client, task: &Task<'_>) -> Path {
+    order::path(Access::of(task), client.accepts_stale, local.replica.place())
 }
 
 /// Returns a task's time and random seed (`dice`).
 #[inline]
-fn moment(wall: WallTime) -> Moment {
+fn moment_at(wall: WallTime) -> Moment {
     Moment { wall, dice: fastrand::u64(..) }
 }

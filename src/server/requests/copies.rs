@@ -78,13 +78,15 @@ impl Requests {
         count: usize,
         deadline: Option<Instant>,
     ) -> usize {
-        let wait = |write: &Written| Box::pin(self.copies(write.shard, write.dot, count, deadline));
+        let wait = |write: &Written| {
+            Box::pin(self.wait_copies_of(write.shard, write.dot, count, deadline))
+        };
         let (mut waits, mut fewest) = (writes.iter().map(wait).collect::<Vec<_>>(), None);
         // Run all waits concurrently, and keep the lowest result.
         future::poll_fn(|context| {
             waits.retain_mut(|wait| {
-                let least = |copies| fewest = Some(fewest.unwrap_or(usize::MAX).min(copies));
-                wait.as_mut().poll(context).map(least).is_pending()
+                let keep_fewest = |copies| fewest = Some(fewest.unwrap_or(usize::MAX).min(copies));
+                wait.as_mut().poll(context).map(keep_fewest).is_pending()
             });
             if waits.is_empty() { Poll::Ready(()) } else { Poll::Pending }
         })
@@ -107,8 +109,10 @@ impl Requests {
     ) -> bool {
         let mut backoff = Backoff::until(deadline);
         loop {
-            let holds = match self.local(shard) {
-                Some(replica) => self.while_local(shard, replica.await_dot(dot, deadline)).await,
+            let holds = match self.answering_replica(shard) {
+                Some(replica) => {
+                    self.while_answering(shard, replica.await_dot(dot, deadline)).await
+                }
                 None => {
                     self.survey(shard, dot, 0, deadline).await.and_then(|all| all.first()?.holds)
                 }
@@ -131,11 +135,17 @@ impl Requests {
             return holders;
         }
         let (stored, guard) = (self.router.table(), self.home.lock());
-        let silent = |node: NodeId| {
+        let unanswered = |node: NodeId| {
             let name = name_in(guard.shard(), node).unwrap_or_default().to_owned();
             Holder { node, name, holds: None, after: None }
         };
-        stored.table.placement(shard).into_iter().flat_map(|it| it.nodes()).map(silent).collect()
+        stored
+            .table
+            .placement(shard)
+            .into_iter()
+            .flat_map(|it| it.nodes())
+            .map(unanswered)
+            .collect()
     }
 
     /// Like `holders`, and also asks each replica when the write arrived there.
@@ -147,14 +157,15 @@ impl Requests {
     ) -> Vec<(Holder, Option<Instant>)> {
         let (host, began) = (&self.home.host, Instant::now());
         let with_arrival = |mut holder: Holder| async move {
-            let limit = match (holder.holds, host.round_trip(holder.node)) {
+            let time_limit = match (holder.holds, host.round_trip(holder.node)) {
                 (Some(false), _) | (_, None) => return (holder, None),
                 (Some(true), Some(round_trip)) => 2 * round_trip + SURVEY_TIME,
                 // The replica did not answer the survey, but its link may just be slow, so it gets another chance.
                 (None, Some(round_trip)) => 2 * round_trip,
             };
             let hold = Command::Hold(dot, Duration::ZERO);
-            let call = timeout(limit, Box::pin(host.timed_command(holder.node, Some(shard), hold)));
+            let call =
+                timeout(time_limit, Box::pin(host.timed_command(holder.node, Some(shard), hold)));
             let arrival = call.await.ok().and_then(|it| it.arrival());
             if holder.holds.is_none() && arrival.is_some() {
                 (holder.holds, holder.after) = (Some(true), Some(began.elapsed()));
@@ -165,7 +176,7 @@ impl Requests {
     }
 
     /// Does the work of `wait_copies` for one write.
-    async fn copies(
+    async fn wait_copies_of(
         &self,
         shard: ShardId,
         dot: Dot,
@@ -176,9 +187,10 @@ impl Requests {
         // A caller that waits for no copy wants to know how many there are, so the survey must not stop early.
         let enough = if count == 0 { usize::MAX } else { count.saturating_add(1) };
         loop {
-            let copies = match self.local(shard).filter(|_| count > 0) {
+            let copies = match self.answering_replica(shard).filter(|_| count > 0) {
                 Some(replica) => {
-                    let peers = self.while_local(shard, replica.wait(dot, count, deadline)).await;
+                    let peers =
+                        self.while_answering(shard, replica.wait(dot, count, deadline)).await;
                     peers.unwrap_or(0) + usize::from(replica.lock().shard().holds(dot))
                 }
                 None => {
@@ -204,7 +216,7 @@ impl Requests {
         deadline: Option<Instant>,
     ) -> Option<Vec<Holder>> {
         let within = || time_left(deadline).min(SURVEY_TIME);
-        if let Some(replica) = self.local(shard) {
+        if let Some(replica) = self.answering_replica(shard) {
             return Some(replica.survey(dot, enough, within()).await);
         }
         let replica = self.router.target(shard)?;
@@ -213,23 +225,23 @@ impl Requests {
             let survey = Command::survey(dot, enough, within());
             self.home.host.command(replica, Some(shard), survey).await
         };
-        let limit = time_left(deadline).saturating_add(GRACE_TIME).min(CALL_TIME);
-        match timeout(limit, Box::pin(call)).await {
+        let time_limit = time_left(deadline).saturating_add(GRACE_TIME).min(CALL_TIME);
+        match timeout(time_limit, Box::pin(call)).await {
             Ok(Ok(CommandOutput::Surveyed(holders))) => Some(holders),
             _ => None,
         }
     }
 
     /// Returns this node's replica of `shard`, if it is the one that answers this node's requests.
-    fn local(&self, shard: ShardId) -> Option<Arc<Replica>> {
+    fn answering_replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
         let is_target = self.router.target(shard) == Some(self.home.host.id);
         self.router.replicas().get(shard).filter(|_| is_target)
     }
 
     /// Runs `wait`. Returns `None` if the shard's requests move to another node first.
-    async fn while_local<T>(&self, shard: ShardId, wait: impl Future<Output = T>) -> Option<T> {
+    async fn while_answering<T>(&self, shard: ShardId, wait: impl Future<Output = T>) -> Option<T> {
         let moved = async {
-            while self.local(shard).is_some() {
+            while self.answering_replica(shard).is_some() {
                 task::sleep(PAUSE_MAX).await;
             }
         };

@@ -24,7 +24,7 @@ const SLICE_KEYS: u64 = 512;
 const SLICE_PAUSE: Duration = Duration::from_micros(100);
 
 /// A flush in progress.
-struct Slices<'a> {
+struct SlicedFlush<'a> {
     requests: &'a Requests,
     client: Client,
     written: Writes,
@@ -33,7 +33,7 @@ struct Slices<'a> {
 impl Requests {
     /// Deletes the live keys at this node's replicas, or at the replicas that it routes to.
     pub(crate) async fn flush(&self, client: Client, which: Flush) -> Outcome {
-        let mut slices = Slices { requests: self, client, written: Writes::default() };
+        let mut slices = SlicedFlush { requests: self, client, written: Writes::default() };
         let outcome = match slices.run(which).await {
             Ok(()) => Outcome::answered(Answer::Ok),
             // Some keys are deleted already, so the error must not be one that says that nothing was changed.
@@ -44,9 +44,9 @@ impl Requests {
     }
 }
 
-impl Slices<'_> {
+impl SlicedFlush<'_> {
     async fn run(&mut self, which: Flush) -> Result<(), Failure> {
-        let sizes: Vec<_> = which.databases().map(|it| on_keys(it, Keys::Size)).collect();
+        let sizes: Vec<_> = which.databases().map(|it| keys_task(it, Keys::Size)).collect();
         let sizes: Vec<_> = sizes.iter().map(|task| (self.client, task)).collect();
         let mut non_empty = Vec::new();
         for (database, size) in which.databases().zip(self.requests.submit_all(&sizes).await) {
@@ -58,7 +58,7 @@ impl Slices<'_> {
                 // If the mode was switched to strong meanwhile, one log entry deletes the rest.
                 if self.requests.router.mode() == Mode::Strong {
                     let rest = Step::Flush { is_all: which == Flush::All };
-                    return self.submit(&in_database(database, rest)).await.map(drop);
+                    return self.submit(&task_in(database, rest)).await.map(drop);
                 }
                 cursor = self.delete_slice(database, from).await?;
                 task::sleep(SLICE_PAUSE).await;
@@ -74,11 +74,11 @@ impl Slices<'_> {
         cursor: u64,
     ) -> Result<Option<u64>, Failure> {
         let scan = Keys::Scan { cursor, count: SLICE_KEYS, pattern: None, kind: None };
-        let page = self.submit(&on_keys(database, scan)).await?;
+        let page = self.submit(&keys_task(database, scan)).await?;
         let Page { keys, next } = Page::of(page).ok_or(Failure::FlushInterrupted)?;
         if !keys.is_empty() {
             let names = keys.iter().map(|key| Argument(key)).collect();
-            self.submit(&on_keys(database, Keys::Delete(names))).await?;
+            self.submit(&keys_task(database, Keys::Delete(names))).await?;
         }
         Ok(next)
     }
@@ -90,10 +90,10 @@ impl Slices<'_> {
     }
 }
 
-fn on_keys(database: Database, keys: Keys<'_>) -> Task<'_> {
-    in_database(database, Step::Operation(Operation::Keys(keys)))
+fn keys_task(database: Database, keys: Keys<'_>) -> Task<'_> {
+    task_in(database, Step::Operation(Operation::Keys(keys)))
 }
 
-fn in_database(database: Database, step: Step<'_>) -> Task<'_> {
+fn task_in(database: Database, step: Step<'_>) -> Task<'_> {
     Task::new(Context { database, ..Context::default() }, step)
 }

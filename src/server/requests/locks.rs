@@ -44,16 +44,16 @@ pub(crate) struct EventThread {
 pub(crate) struct OwnReplicas<'a> {
     pub(super) requests: &'a Requests,
     pub(super) partition: Option<&'a Partition>,
-    home: Usage,
+    home: BatchState,
     /// The data replicas by shard id, each looked up on first use.
-    placed: Box<[OnceCell<Option<Placed>>]>,
+    placed: Box<[OnceCell<Option<PlacedReplica>>]>,
 }
 
-type Placed = (Arc<Replica>, Usage);
+type PlacedReplica = (Arc<Replica>, BatchState);
 
 /// A batch's state for one replica.
 #[derive(Default)]
-struct Usage {
+struct BatchState {
     /// The output that the batch has left at this replica without a flush.
     unflushed: Cell<Option<Unflushed>>,
     /// The last write that has not been reported to the shard's route.
@@ -68,7 +68,7 @@ struct Usage {
 #[derive(Clone, Copy)]
 pub(crate) struct BatchReplica<'a> {
     pub(crate) replica: &'a Replica,
-    usage: &'a Usage,
+    state: &'a BatchState,
 }
 
 /// Why a batch wants a lock. Everything except a local read counts as a write.
@@ -86,7 +86,7 @@ pub(super) struct Locks<'a> {
     /// Whether the held lock has served a read.
     has_read: bool,
     /// When the first lock was taken since the last flush.
-    since: Option<Time>,
+    locked_since: Option<Time>,
     /// How often a lock was released.
     pub(super) unlocks: u64,
     /// The journal position that replies wait for.
@@ -97,45 +97,45 @@ impl<'a> OwnReplicas<'a> {
     pub(crate) fn new(requests: &'a Requests) -> Self {
         let partition = requests.router.partition();
         let placed = (0..partition.map_or(0, |it| it.layout.shards())).map(|_| OnceCell::new());
-        Self { requests, partition, home: Usage::default(), placed: placed.collect() }
+        Self { requests, partition, home: BatchState::default(), placed: placed.collect() }
     }
 
     #[inline]
     pub(super) fn home(&self) -> BatchReplica<'_> {
-        BatchReplica { replica: &self.requests.home, usage: &self.home }
+        BatchReplica { replica: &self.requests.home, state: &self.home }
     }
 
     /// Returns the replica of a data shard, unless tasks for it have to be routed.
     #[inline]
     pub(super) fn placed(&self, shard: ShardId) -> Option<BatchReplica<'_>> {
-        let find = || Some((self.partition?.direct_replica(shard)?, Usage::default()));
-        let (replica, usage) = self.placed[usize::from(shard.0)].get_or_init(find).as_ref()?;
-        usage.is_routed.set(usage.is_routed.get() || !replica.serves_directly());
-        (!usage.is_routed.get()).then_some(BatchReplica { replica, usage })
+        let find = || Some((self.partition?.direct_replica(shard)?, BatchState::default()));
+        let (replica, state) = self.placed[usize::from(shard.0)].get_or_init(find).as_ref()?;
+        state.is_routed.set(state.is_routed.get() || !replica.serves_directly());
+        (!state.is_routed.get()).then_some(BatchReplica { replica, state })
     }
 
     /// Remembers a task's write, to report it to the shard's route at the next flush. A write covers the earlier ones
     /// of its origin, so only an earlier write of another origin is reported at once.
     #[inline]
-    pub(super) fn record_write(&self, own: BatchReplica<'_>, outcome: &Outcome) {
+    pub(super) fn record_write(&self, local: BatchReplica<'_>, outcome: &Outcome) {
         if let Some((partition, new)) = self.partition.zip(outcome.written.last())
-            && let Some(old) = own.usage.written.replace(Some(*new))
+            && let Some(old) = local.state.written.replace(Some(*new))
             && old.dot.origin != new.dot.origin
         {
             partition.wrote_directly(old);
         }
     }
 
-    fn used(&self) -> impl Iterator<Item = BatchReplica<'_>> {
+    fn used_replicas(&self) -> impl Iterator<Item = BatchReplica<'_>> {
         let placed = self.placed.iter().filter_map(|it| it.get()?.as_ref());
-        placed.map(|(replica, usage)| BatchReplica { replica, usage }).chain([self.home()])
+        placed.map(|(replica, state)| BatchReplica { replica, state }).chain([self.home()])
     }
 }
 
 impl BatchReplica<'_> {
     /// Sends the batch's further tasks for this shard through its route.
-    pub(super) fn route(self) {
-        self.usage.is_routed.set(true);
+    pub(super) fn use_route(self) {
+        self.state.is_routed.set(true);
     }
 }
 
@@ -146,7 +146,7 @@ impl<'a> Locks<'a> {
             thread,
             held: None,
             has_read: false,
-            since: None,
+            locked_since: None,
             unlocks: 0,
             wait_position: None,
         }
@@ -168,20 +168,20 @@ impl<'a> Locks<'a> {
     #[inline]
     pub(super) fn lock(
         &mut self,
-        own: BatchReplica<'a>,
+        local: BatchReplica<'a>,
         is_brief: bool,
     ) -> Option<&mut ShardGuard<'a>> {
-        self.lock_as(self.thread, own, is_brief, Purpose::Write)
+        self.lock_as(self.thread, local, is_brief, Purpose::Write)
     }
 
     /// Like `lock`, for a read that may be slow. A writer that waited during the previous read goes first.
-    pub(super) fn lock_to_read(&mut self, own: BatchReplica<'a>) -> Option<&mut ShardGuard<'a>> {
-        let Replica { turns, host, .. } = own.replica;
-        while !self.holds(own) {
-            if !turns.is_for_writers(host) {
-                self.lock_as(self.thread, own, true, Purpose::Read)?;
+    pub(super) fn lock_to_read(&mut self, local: BatchReplica<'a>) -> Option<&mut ShardGuard<'a>> {
+        let Replica { turns, host, .. } = local.replica;
+        while !self.holds(local) {
+            if !turns.is_reserved_for_writers(host) {
+                self.lock_as(self.thread, local, true, Purpose::Read)?;
                 // The lock may have been reserved for writers while this thread waited.
-                if !turns.is_for_writers(host) {
+                if !turns.is_reserved_for_writers(host) {
                     break;
                 }
             }
@@ -197,28 +197,28 @@ impl<'a> Locks<'a> {
             }
         }
         self.has_read = true;
-        self.lock_as(self.thread, own, false, Purpose::Read)
+        self.lock_as(self.thread, local, false, Purpose::Read)
     }
 
     #[inline]
-    fn holds(&self, own: BatchReplica<'a>) -> bool {
-        self.held.as_ref().is_some_and(|(held, _)| std::ptr::eq(held.replica, own.replica))
+    fn holds(&self, local: BatchReplica<'a>) -> bool {
+        self.held.as_ref().is_some_and(|(held, _)| std::ptr::eq(held.replica, local.replica))
     }
 
     /// Takes the guard out, for the caller to unlock it. If the lock served a read, waiting writers go next.
     #[inline]
-    fn take(&mut self) -> Option<(BatchReplica<'a>, ShardGuard<'a>)> {
-        let (own, guard) = self.held.take()?;
+    fn take_guard(&mut self) -> Option<(BatchReplica<'a>, ShardGuard<'a>)> {
+        let (local, guard) = self.held.take()?;
         self.unlocks += 1;
         if std::mem::take(&mut self.has_read) {
-            own.replica.turns.end_read(own.replica.host.now());
+            local.replica.turns.end_read(local.replica.host.now());
         }
-        Some((own, guard))
+        Some((local, guard))
     }
 
     /// Waits for the lock, even on an event loop.
-    pub(super) fn wait_for(&mut self, own: BatchReplica<'a>) -> &mut ShardGuard<'a> {
-        self.lock_as(None, own, false, Purpose::Write).expect("it has waited")
+    pub(super) fn wait_for(&mut self, local: BatchReplica<'a>) -> &mut ShardGuard<'a> {
+        self.lock_as(None, local, false, Purpose::Write).expect("it has waited")
     }
 
     /// Takes the lock of `local` unless the batch holds it, and releases any other. Without a `thread` it waits.
@@ -226,25 +226,27 @@ impl<'a> Locks<'a> {
     fn lock_as(
         &mut self,
         thread: Option<&EventThread>,
-        own: BatchReplica<'a>,
+        local: BatchReplica<'a>,
         is_brief: bool,
         purpose: Purpose,
     ) -> Option<&mut ShardGuard<'a>> {
-        if !self.holds(own) {
+        if !self.holds(local) {
             self.unlock_unflushed();
-            let now = *self.since.get_or_insert_with(|| own.replica.host.now());
-            let guard =
-                own.replica.try_share(now).or_else(|| contend(thread, own, now, purpose))?;
+            let now = *self.locked_since.get_or_insert_with(|| local.replica.host.now());
+            let guard = local
+                .replica
+                .try_share(now)
+                .or_else(|| lock_contended(thread, local, now, purpose))?;
             if purpose == Purpose::Write {
-                own.replica.turns.begin_write();
+                local.replica.turns.begin_write();
             }
-            self.held = Some((own, guard));
+            self.held = Some((local, guard));
         }
         let (_, guard) = self.held.as_mut()?;
         if !is_brief {
             self.wait_position = self
                 .wait_position
-                .max(own.replica.flush_others(&mut guard.data, own.usage.unflushed.get()));
+                .max(local.replica.flush_others(&mut guard.data, local.state.unflushed.get()));
         }
         Some(guard)
     }
@@ -261,8 +263,8 @@ impl<'a> Locks<'a> {
     /// Unlocks, and leaves the flush for later.
     #[inline]
     fn unlock_unflushed(&mut self) {
-        if let Some((BatchReplica { usage, .. }, guard)) = self.take() {
-            usage.unflushed.set(guard.unlock_unflushed(usage.unflushed.get()));
+        if let Some((BatchReplica { state, .. }, guard)) = self.take_guard() {
+            state.unflushed.set(guard.unlock_unflushed(state.unflushed.get()));
         }
     }
 
@@ -274,21 +276,21 @@ impl<'a> Locks<'a> {
 
     /// Unlocks, and flushes all shards. Returns the journal position that the batch's replies wait for.
     pub(super) fn flush(&mut self) -> Option<Position> {
-        if self.since.take().is_none() {
+        if self.locked_since.take().is_none() {
             return self.wait_position;
         }
         let batches_pushes = self.thread.is_some();
-        if let Some((own, guard)) = self.take() {
-            let has_unflushed = own.usage.unflushed.get().is_some();
+        if let Some((local, guard)) = self.take_guard() {
+            let has_unflushed = local.state.unflushed.get().is_some();
             self.wait_position =
                 self.wait_position.max(guard.finish_batch(batches_pushes, has_unflushed));
         }
-        for BatchReplica { replica, usage } in self.replicas.used() {
-            if let Some(output) = usage.unflushed.take() {
+        for BatchReplica { replica, state } in self.replicas.used_replicas() {
+            if let Some(output) = state.unflushed.take() {
                 self.wait_position =
                     self.wait_position.max(replica.ensure_flushed(output, batches_pushes));
             }
-            if let Some((partition, written)) = self.replicas.partition.zip(usage.written.take()) {
+            if let Some((partition, written)) = self.replicas.partition.zip(state.written.take()) {
                 partition.wrote_directly(written);
             }
         }
@@ -298,28 +300,28 @@ impl<'a> Locks<'a> {
 
 /// Acquires a contended lock. An event loop that fails gets `None`, and is woken when the lock is free.
 #[cold]
-fn contend<'a>(
+fn lock_contended<'a>(
     thread: Option<&EventThread>,
-    own: BatchReplica<'a>,
+    local: BatchReplica<'a>,
     now: Time,
     purpose: Purpose,
 ) -> Option<ShardGuard<'a>> {
     // Only writers register with `Turns`.
-    let turns = Some(&own.replica.turns).filter(|_| purpose == Purpose::Write);
-    let Some(thread) = thread else { return Some(lock_with_backoff(own.replica, now, turns)) };
+    let turns = Some(&local.replica.turns).filter(|_| purpose == Purpose::Write);
+    let Some(thread) = thread else { return Some(lock_with_backoff(local.replica, now, turns)) };
     let began = Instant::now();
-    while thread.has_siblings && !own.usage.was_busy.get() && began.elapsed() < SPIN_TIME {
+    while thread.has_siblings && !local.state.was_busy.get() && began.elapsed() < SPIN_TIME {
         (0..8).for_each(|_| std::hint::spin_loop());
-        if let Some(guard) = own.replica.try_share(now) {
+        if let Some(guard) = local.replica.try_share(now) {
             return Some(guard);
         }
     }
 
-    own.usage.was_busy.set(true);
+    local.state.was_busy.set(true);
     turns.inspect(|it| it.record_parked());
-    own.replica.wake_when_unlocked(&thread.waker);
+    local.replica.wake_when_unlocked(&thread.waker);
     // Try once more, since the lock may have been released before the waker was registered.
-    own.replica.try_share(now)
+    local.replica.try_share(now)
 }
 
 /// Retries the lock after each pause of `BACKOFF_MICROS`, and then sleeps on it. A writer passes `turns`, to be counted

@@ -32,7 +32,7 @@ impl Writes {
         for new in &outcome.written {
             match self.last.replace(*new) {
                 Some(old) if (old.shard, old.dot.origin) != (new.shard, new.dot.origin) => {
-                    add(&mut self.earlier, old);
+                    add_to_shard(&mut self.earlier, old);
                 }
                 // Outcomes may arrive out of order, so keep the write with the higher sequence number.
                 Some(old) if old.dot.seq > new.dot.seq => self.last = Some(old),
@@ -55,14 +55,14 @@ impl Writes {
     /// then oldest first.
     pub(crate) fn all(&self) -> Vec<Written> {
         let mut all = self.earlier.clone();
-        self.last.into_iter().for_each(|last| add(&mut all, last));
+        self.last.into_iter().for_each(|last| add_to_shard(&mut all, last));
         all.into_iter().flatten().collect()
     }
 }
 
 /// Adds a write to its shard's list, in place of an older write of the same origin. Another origin's write is kept even
 /// if it is from an earlier epoch, because it may have become an orphan, which later writes do not cover.
-fn add(all: &mut Vec<ShardWrites>, new: Written) {
+fn add_to_shard(all: &mut Vec<ShardWrites>, new: Written) {
     let shard = usize::from(new.shard.0);
     all.resize_with(all.len().max(shard + 1), ShardWrites::new);
     let writes = &mut all[shard];

@@ -48,7 +48,7 @@ pub(super) struct Feed {
     /// The `SCAN` cursor of each shard that is not fully listed yet.
     cursors: Vec<(ShardId, u64)>,
     /// The keys of the listing's last page that are not read yet.
-    listed: Vec<Vec<u8>>,
+    unread_keys: Vec<Vec<u8>>,
     status: Status,
     checked_at: Instant,
 }
@@ -61,7 +61,7 @@ impl Feed {
         let queue = admin.host.change_queues.add(query, shards);
         admin.replicas.update_change_events(true);
         let (admin, checked_at) = (Arc::clone(admin), Instant::now());
-        Self { admin, queue, cursors, listed: Vec::new(), status: Status::Opening, checked_at }
+        Self { admin, queue, cursors, unread_keys: Vec::new(), status: Status::Opening, checked_at }
     }
 
     pub(super) fn shards(&self) -> &[ShardId] {
@@ -71,7 +71,7 @@ impl Feed {
     /// Waits for events or a new status.
     pub(super) async fn next(&mut self) -> Batch {
         loop {
-            let (before, batch) = (self.status.clone(), self.take());
+            let (before, batch) = (self.status.clone(), self.take_batch());
             match batch.status {
                 _ if batch.has_update(&before) => return batch,
                 Status::Live => match self.queue.next_deferred(Instant::now()) {
@@ -85,7 +85,7 @@ impl Feed {
 
     /// Takes the events that are ready. A mirror's first batch has no values, because the feed must first check that
     /// its replicas are complete. The watch resets its reader only after that.
-    pub(super) fn take(&mut self) -> Batch {
+    pub(super) fn take_batch(&mut self) -> Batch {
         let mut batch = Batch { events: self.queue.take_events(), status: self.status.clone() };
         let is_running = matches!(self.status, Status::Listing | Status::Live);
         if is_running && self.queue.query.is_mirror() {
@@ -94,9 +94,10 @@ impl Feed {
         }
         let is_check_due =
             !is_running || batch.has_loss() || self.checked_at.elapsed() >= CHECK_INTERVAL;
-        let is_listed = self.cursors.is_empty() && self.listed.is_empty();
-        let running = if is_listed { Status::Live } else { Status::Listing };
-        self.status = is_check_due.then(|| self.check_replicas()).flatten().unwrap_or(running);
+        let is_listing_done = self.cursors.is_empty() && self.unread_keys.is_empty();
+        let healthy_status = if is_listing_done { Status::Live } else { Status::Listing };
+        self.status =
+            is_check_due.then(|| self.check_replicas()).flatten().unwrap_or(healthy_status);
         Batch { status: self.status.clone(), ..batch }
     }
 
@@ -113,7 +114,7 @@ impl Feed {
         // A wait such as a mode switch only delays changes, so it does not stall a running feed. A mirror must not
         // start from a partial copy, so a starting mirror stalls on any wait.
         let is_starting = self.status == Status::Opening && self.queue.query.is_mirror();
-        let limit = if is_starting { Service::Waiting } else { Service::Blocked };
+        let stall_threshold = if is_starting { Service::Waiting } else { Service::Blocked };
         let why = replicas.iter().find_map(|replica| {
             if is_starting && let Some(gap) = fitness::gap(&self.admin, replica) {
                 return Some(format!("a replica has only part of the data, because {gap}"));
@@ -121,7 +122,7 @@ impl Feed {
             let guard = replica.lock();
             let diagnosis = Diagnoser::new(guard.shard(), None, host.now()).conclude(None);
             let resync = guard.shard().is_filling().then(|| "a replica is resyncing".to_owned());
-            (diagnosis.service >= limit).then(|| diagnosis.to_string()).or(resync)
+            (diagnosis.service >= stall_threshold).then(|| diagnosis.to_string()).or(resync)
         });
         why.map(Status::Stalled)
     }
@@ -130,7 +131,7 @@ impl Feed {
     fn read_values(&mut self, events: &mut Vec<Event>) -> Option<()> {
         let (began, mut bytes) = (Instant::now(), 0);
         while bytes < BATCH_BYTES {
-            while self.listed.is_empty()
+            while self.unread_keys.is_empty()
                 && !self.cursors.is_empty()
                 && began.elapsed() < SEARCH_TIME
             {
@@ -144,15 +145,15 @@ impl Feed {
             if let Some(name) = listed {
                 events.push(self.read(&name, wall())?.0);
             }
-            if let Some((key, at)) = changed {
-                self.read_changed(&key, at, events)?;
+            if let Some((key, read_at)) = changed {
+                self.read_changed(&key, read_at, events)?;
             }
             bytes += events[first..].iter().map(Event::bytes).sum::<usize>();
         }
         Some(())
     }
 
-    /// Scans the next page of keys into `listed`.
+    /// Scans the next page of keys into `unread_keys`.
     fn list_page(&mut self) -> Option<()> {
         let (shard, cursor) = *self.cursors.last()?;
         let (replica, pattern) =
@@ -161,7 +162,7 @@ impl Feed {
             .task(listing::scan(cursor, &pattern))
             .read_store(replica.lock().shard().store(), moment());
         let Page { keys, next } = Page::of(found.answer)?;
-        self.listed = keys;
+        self.unread_keys = keys;
         self.cursors.pop();
         self.cursors.extend(next.map(|cursor| (shard, cursor)));
         Some(())
@@ -176,7 +177,7 @@ impl Feed {
         if is_large && self.queue.defer(key, Instant::now()) {
             return Some(());
         }
-        let (event, cost) = self.read(name, wall)?;
+        let (event, cost) = self.read_value(name, wall)?;
         if is_large {
             self.admin.host.change_queues.pause(&self.queue, cost, Instant::now());
         }
@@ -186,7 +187,7 @@ impl Feed {
 
     /// Returns the event with a key's value, and the read's cost: how long it held the shard's lock, capped by
     /// `COST_PER_BYTE_MAX`.
-    fn read(&self, name: &[u8], wall: WallTime) -> Option<(Event, Duration)> {
+    fn read_value(&self, name: &[u8], wall: WallTime) -> Option<(Event, Duration)> {
         let replica = self.admin.replicas.of_key(name)?;
         // Read the type and the value under one lock, so that they match.
         let guard = replica.lock();
@@ -257,7 +258,7 @@ mod tests {
         pause(&feed, 10_000);
         add("large", 100..101);
         add("small", 0..10);
-        assert_eq!(names(feed.take()), ["small"]);
+        assert_eq!(names(feed.take_batch()), ["small"]);
         block_on(node.close());
     }
 }

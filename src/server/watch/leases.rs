@@ -42,7 +42,7 @@ impl Leases {
         }
         self.renew(id, |Lease { feed, outbox, .. }| {
             if outbox.is_empty() {
-                *outbox = Outbox::of(&feed.take());
+                *outbox = Outbox::of(&feed.take_batch());
             }
             outbox.take()
         })
@@ -58,13 +58,14 @@ impl Leases {
     ) -> changes::Response {
         let changes::Request { prefix, mut shards, cursor } = request;
         shards.retain(|shard| admin.requests.router.serving_replica(*shard).is_some());
-        let is_same = |id: &u64| self.renew(*id, |it| it.feed.shards() == shards) == Some(true);
-        let known = cursor.map(|it| it.recording).filter(is_same);
-        let id = known.unwrap_or_else(|| fastrand::u64(..));
-        if known.is_none() {
+        let has_same_shards =
+            |id: &u64| self.renew(*id, |it| it.feed.shards() == shards) == Some(true);
+        let reusable_id = cursor.map(|it| it.recording).filter(has_same_shards);
+        let id = reusable_id.unwrap_or_else(|| fastrand::u64(..));
+        if reusable_id.is_none() {
             self.open(admin, id, Query::new(&prefix, Detail::Changes), shards.clone());
         }
-        let batch = self.renew(id, |it| it.feed.take());
+        let batch = self.renew(id, |it| it.feed.take_batch());
         let has_gap = cursor.is_some() && known.is_none()
             || batch.as_ref().is_none_or(|it| it.has_loss() || it.status != Status::Live);
         let changes =

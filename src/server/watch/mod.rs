@@ -30,7 +30,7 @@ use crate::task;
 /// The pause before a shard gets a new source.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-const LOST: &str = "more changes came than were read, or a replica has resynced";
+const LOST_REASON: &str = "more changes came than were read, or a replica has resynced";
 
 /// Starts a watch. The stream never ends, and its items are never empty. It covers the local replicas' changes from
 /// this call on. A mirror opens its sources only when it is first polled, and then lists the existing keys.
@@ -38,7 +38,7 @@ pub(crate) fn start(admin: &Arc<Admin>, query: Query) -> Boxed<Vec<Event>> {
     let (admin, sources) = (Arc::clone(admin), VecDeque::new());
     let mut watch = Watch { admin, query, sources, phase: Phase::Starting, events: Vec::new() };
     if !watch.query.is_mirror() {
-        watch.attach(watch.shards());
+        watch.open_sources(watch.shards());
     }
     stream::unfold(watch, async |mut watch| Some((watch.next().await, watch))).boxed()
 }
@@ -81,9 +81,9 @@ impl Watch {
                 future::yield_now().await;
             }
             if !self.sources.is_empty() {
-                self.advance().await;
+                self.handle_next_batch().await;
             } else if let Err(why) = self.start_mirror().await {
-                self.gap(why);
+                self.report_gap(why);
             }
         }
         std::mem::take(&mut self.events)
@@ -100,10 +100,10 @@ impl Watch {
         let read = if hash_tag(&prefix).is_some() { Keys::Type(prefix) } else { Keys::Size };
         let outcome = self.admin.requests.execute(Operation::Keys(read)).await;
         diagnosis::explain(&self.admin, outcome).checked().map_err(|why| why.to_string())?;
-        self.attach(self.shards());
+        self.open_sources(self.shards());
         // A source's first batch has no values, and says whether its replicas are complete.
         for source in &mut self.sources {
-            let batch = source.batches.next().await.ok_or(LOST)?;
+            let batch = source.batches.next().await.ok_or(LOST_REASON)?;
             gap_reason(&batch).map_or(Ok(()), Err)?;
         }
         self.phase = Phase::Starting;
@@ -112,18 +112,18 @@ impl Watch {
     }
 
     /// Handles the next batch of any source.
-    async fn advance(&mut self) {
-        let (at, batch) = future::poll_fn(|context| {
+    async fn handle_next_batch(&mut self) {
+        let (index, batch) = future::poll_fn(|context| {
             let polls = self.sources.iter_mut().map(|it| it.batches.poll_next(context)).enumerate();
             polls
-                .map(|(at, poll)| poll.map(|batch| (at, batch)))
+                .map(|(index, poll)| poll.map(|batch| (index, batch)))
                 .find(Poll::is_ready)
                 .unwrap_or(Poll::Pending)
         })
         .await;
-        let mut source = self.sources.remove(at).expect("it was just polled");
+        let mut source = self.sources.remove(index).expect("it was just polled");
         // A source whose stream has ended is replaced.
-        let Some(batch) = batch else { return self.attach(source.shards) };
+        let Some(batch) = batch else { return self.open_sources(source.shards) };
         let gap_reason = gap_reason(&batch);
         match batch.status {
             Status::Ended(_) => {
@@ -137,7 +137,7 @@ impl Watch {
         }
         self.events.extend(batch.events);
         self.sources.push_back(Source { status: batch.status, ..source });
-        gap_reason.into_iter().for_each(|why| self.gap(why));
+        gap_reason.into_iter().for_each(|why| self.report_gap(why));
         let is_live =
             !self.sources.is_empty() && self.sources.iter().all(|it| it.status == Status::Live);
         if is_live && std::mem::replace(&mut self.phase, Phase::Current) != Phase::Current {
@@ -146,7 +146,7 @@ impl Watch {
     }
 
     /// Tells the reader about a gap, unless it knows already. A mirror drops its sources, to start over.
-    fn gap(&mut self, why: String) {
+    fn report_gap(&mut self, why: String) {
         if std::mem::replace(&mut self.phase, Phase::Gap) != Phase::Gap {
             self.events.push(Event::Gap(why));
         }
@@ -163,12 +163,15 @@ impl Watch {
 
     /// Opens sources for these shards, one per node: this node for the shards that it serves, and otherwise the node
     /// that answers its requests for the shard.
-    fn attach(&mut self, shards: Vec<ShardId>) {
+    fn open_sources(&mut self, shards: Vec<ShardId>) {
         let (Admin { host, requests, .. }, mut by_node) =
             (&*self.admin, BTreeMap::<_, Vec<_>>::new());
         for shard in shards {
-            let own = requests.router.serves(shard).then_some(host.id);
-            by_node.entry(own.or_else(|| requests.router.target(shard))).or_default().push(shard);
+            let this_node = requests.router.serves(shard).then_some(host.id);
+            by_node
+                .entry(this_node.or_else(|| requests.router.target(shard)))
+                .or_default()
+                .push(shard);
         }
         for (node, shards) in by_node {
             let (query, is_local) = (self.query.clone(), node == Some(host.id));
@@ -195,6 +198,6 @@ impl Watch {
 fn gap_reason(batch: &Batch) -> Option<String> {
     match &batch.status {
         Status::Stalled(why) | Status::Ended(why) => Some(why.clone()),
-        _ => batch.has_loss().then(|| LOST.to_owned()),
+        _ => batch.has_loss().then(|| LOST_REASON.to_owned()),
     }
 }

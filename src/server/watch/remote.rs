@@ -85,10 +85,10 @@ impl Remote {
     /// Fetches the pieces of one batch. The very first request also opens the feed.
     async fn read(&self) -> Option<Batch> {
         let open = || Request::Open(self.query.clone(), self.shards.clone());
-        let (mut first, mut inbox) =
+        let (mut open_request, mut inbox) =
             ((self.status == Status::Opening).then(open), Inbox::default());
         loop {
-            let piece = self.call(first.take().unwrap_or(Request::Read)).await?;
+            let piece = self.call(open_request.take().unwrap_or(Request::Read)).await?;
             if let Some(batch) = inbox.add(piece).ok()? {
                 return Some(batch);
             }

@@ -34,7 +34,7 @@ struct Entry {
 impl Arrivals {
     /// Records the writes that `vector` has gained since the last call. Reads the clock only if there are any.
     pub(super) fn record(&mut self, vector: &VersionVector, now: impl Fn() -> Time) {
-        let mut origins = 0;
+        let mut origin_count = 0;
         for (index, (origin, held)) in vector.iter().enumerate() {
             // The vector's origins have changed. Move this origin's last dot to its new index, or start it at 0.
             if self.held.get(index).is_none_or(|it| it.origin != origin) {
@@ -48,9 +48,9 @@ impl Arrivals {
             if last.seq > after {
                 self.add(Entry { after, last, at: now() });
             }
-            origins += 1;
+            origin_count += 1;
         }
-        self.held.truncate(origins);
+        self.held.truncate(origin_count);
     }
 
     /// Returns when `dot` and all earlier writes of its origin had arrived. Returns `None` if they have not, or the

@@ -53,7 +53,7 @@ pub(crate) struct Results {
     /// The latest results, each with when it was recorded.
     recent: VecDeque<(Time, Duration)>,
     /// When a replica last switched modes. The results of writes that were issued earlier are left out of `recent`.
-    switched: Time,
+    switched_at: Time,
     metrics: ConvergenceMetrics,
 }
 
@@ -102,7 +102,7 @@ impl Default for Results {
     fn default() -> Self {
         let (all, linked) = (Histogram::new(BUCKETS), Histogram::new(BUCKETS));
         let metrics = ConvergenceMetrics { all, linked, peer_lost: 0, timed_out: 0 };
-        Self { recent: VecDeque::new(), switched: Time::START, metrics }
+        Self { recent: VecDeque::new(), switched_at: Time::START, metrics }
     }
 }
 
@@ -118,7 +118,7 @@ impl Results {
 
     fn add(&mut self, issued: Time, now: Time, result: Duration) {
         self.metrics.all.observe(result.as_secs_f64().min(NOT_ARRIVED_SECONDS));
-        if issued < self.switched {
+        if issued < self.switched_at {
             return;
         }
         if self.recent.len() == RECENT_MAX {
@@ -158,15 +158,15 @@ impl Samples {
         !self.open.is_empty()
     }
 
-    pub(super) fn refused(&mut self, now: Time) {
+    pub(super) fn record_refusal(&mut self, now: Time) {
         self.results.lock().add(now, now, NOT_ARRIVED);
     }
 
     /// Records a mode switch: the recent results start over, and only the metrics count earlier writes.
-    pub(super) fn switched(&mut self, now: Time) {
+    pub(super) fn record_switch(&mut self, now: Time) {
         let mut results = self.results.lock();
         results.recent.clear();
-        results.switched = now;
+        results.switched_at = now;
     }
 
     /// Opens a sample that waits for `members`. The caller sends the `linked` ones their arrival requests now. Returns
@@ -186,13 +186,13 @@ impl Samples {
     }
 
     /// Records a peer's response. After the last response, it records the sample's result.
-    pub(super) fn confirm(&mut self, id: u64, peer: NodeId, held: &ArrivalReport, now: Time) {
+    pub(super) fn confirm(&mut self, id: u64, peer: NodeId, report: &ArrivalReport, now: Time) {
         let Some(sample) = self.open.get_mut(&id) else { return };
         let Some(sent_at) = sample.awaited.remove(&peer) else { return };
         // The request and the response together travelled this long. The write arrived one return trip plus `ago`
         // before now.
-        let travelled = now.since(sent_at.unwrap_or(sample.issued)).saturating_sub(held.waited);
-        let since_arrival = one_way(travelled, held.round_trip).saturating_add(held.ago);
+        let travelled = now.since(sent_at.unwrap_or(sample.issued)).saturating_sub(report.waited);
+        let since_arrival = one_way(travelled, report.round_trip).saturating_add(report.ago);
         sample.slowest = sample.slowest.max(now.since(sample.issued).saturating_sub(since_arrival));
         let mut results = self.results.lock();
         if sample.linked.remove(&peer) && sample.linked.is_empty() {
@@ -223,14 +223,14 @@ impl Samples {
         &mut self,
         now: Time,
         members: &BTreeSet<NodeId>,
-        send_watch: impl Fn(NodeId, u64, Dot) -> bool,
+        send_request: impl Fn(NodeId, u64, Dot) -> bool,
     ) {
         self.open.retain(|id, sample| {
             sample.awaited.retain(|peer, _| members.contains(peer));
             for (peer, sent_at) in
                 sample.awaited.iter_mut().filter(|(_, sent_at)| sent_at.is_none())
             {
-                *sent_at = send_watch(*peer, *id, sample.dot).then_some(now);
+                *sent_at = send_request(*peer, *id, sample.dot).then_some(now);
             }
             if sample.awaited.is_empty() {
                 let mut results = self.results.lock();
@@ -242,14 +242,14 @@ impl Samples {
     }
 
     /// Counts the samples of the present mode that wait for a member without a link, or are older than `overdue_after`.
-    pub(super) fn overdue(&self, now: Time, overdue_after: Duration) -> usize {
+    pub(super) fn count_overdue(&self, now: Time, overdue_after: Duration) -> usize {
         let is_old = |issued: &Time| now.since(*issued) > overdue_after;
         let is_overdue =
             |it: &&Sample| is_old(&it.issued) || it.awaited.values().any(Option::is_none);
-        let switched = self.results.lock().switched;
+        let switched_at = self.results.lock().switched_at;
         let open = self.open.values().filter(is_overdue).map(|it| it.issued);
         let overdue = open.chain(self.pending.values().copied().filter(is_old));
-        overdue.filter(|issued| *issued >= switched).count()
+        overdue.filter(|issued| *issued >= switched_at).count()
     }
 
     /// Ends the samples and pending writes that are older than `TIMEOUT`, with the result `NOT_ARRIVED`.
@@ -283,7 +283,7 @@ mod tests {
     }
 
     /// Builds a response from times in milliseconds.
-    fn held(waited: u64, ago: u64, round_trip: u64) -> ArrivalReport {
+    fn report(waited: u64, ago: u64, round_trip: u64) -> ArrivalReport {
         ArrivalReport { waited: ms(waited), ago: ms(ago), round_trip: Some(ms(round_trip)) }
     }
 
@@ -297,7 +297,7 @@ mod tests {
         samples.results.lock().recent.iter().map(|(_, result)| *result).collect()
     }
 
-    fn incomplete(samples: &Samples) -> (u64, u64) {
+    fn lost_and_timed_out(samples: &Samples) -> (u64, u64) {
         let metrics = samples.results.lock().metrics();
         (metrics.peer_lost, metrics.timed_out)
     }
@@ -308,11 +308,11 @@ mod tests {
         let mut samples = Samples::new(Arc::default());
         let id = start(&mut samples, &[NEAR, FAR], &[NEAR, FAR]);
         // 5 ms each way and 70 ms of waiting: held at 85 ms.
-        samples.confirm(id, NEAR, &held(70, 0, 10), at(90));
-        samples.confirm(id, NEAR, &held(500, 0, 10), at(100));
+        samples.confirm(id, NEAR, &report(70, 0, 10), at(90));
+        samples.confirm(id, NEAR, &report(500, 0, 10), at(100));
         assert!(results(&samples).is_empty());
         // 50 ms each way: held at 60 ms.
-        samples.confirm(id, FAR, &held(0, 0, 100), at(110));
+        samples.confirm(id, FAR, &report(0, 0, 100), at(110));
         assert_eq!(samples.results.lock().recent(at(110)), [ms(85)]);
         assert!(samples.results.lock().recent(at(111) + RECENT).is_empty());
     }
@@ -321,13 +321,13 @@ mod tests {
     fn writes_from_before_a_switch_are_not_recent() {
         let mut samples = Samples::new(Arc::default());
         let [done, open] = [(); 2].map(|()| start(&mut samples, &[NEAR], &[NEAR]));
-        samples.confirm(done, NEAR, &held(0, 0, 10), at(20));
+        samples.confirm(done, NEAR, &report(0, 0, 10), at(20));
         samples.add_pending(Pending::Proposed(Token(1)), at(25));
-        samples.switched(at(30));
-        assert_eq!(samples.overdue(at(4_000), ms(1_000)), 0);
-        samples.confirm(open, NEAR, &held(0, 0, 10), at(4_500));
+        samples.record_switch(at(30));
+        assert_eq!(samples.count_overdue(at(4_000), ms(1_000)), 0);
+        samples.confirm(open, NEAR, &report(0, 0, 10), at(4_500));
         assert!(results(&samples).is_empty());
-        samples.refused(at(4_600));
+        samples.record_refusal(at(4_600));
         assert_eq!(results(&samples), [NOT_ARRIVED]);
     }
 
@@ -335,11 +335,11 @@ mod tests {
     fn odd_responses_do_not_shorten_the_time() {
         for (response, expected) in [
             // A wait that is longer than the exchange.
-            (ArrivalReport { waited: Duration::MAX, ..held(0, 0, 10) }, 1_000),
+            (ArrivalReport { waited: Duration::MAX, ..report(0, 0, 10) }, 1_000),
             // The request was delayed by a short outage of the link.
-            (held(0, 0, 10), 995),
+            (report(0, 0, 10), 995),
             // The write came 900 ms before the request.
-            (held(0, 900, 10), 95),
+            (report(0, 900, 10), 95),
         ] {
             let mut samples = Samples::new(Arc::default());
             let id = start(&mut samples, &[NEAR], &[NEAR]);
@@ -352,19 +352,22 @@ mod tests {
     fn a_member_is_awaited_until_it_returns_or_is_retired() {
         let mut samples = Samples::new(Arc::default());
         let [first, second] = [(); 2].map(|()| start(&mut samples, &[NEAR, FAR], &[NEAR]));
-        samples.confirm(first, NEAR, &held(0, 0, 10), at(20));
-        samples.confirm(second, NEAR, &held(0, 0, 10), at(20));
+        samples.confirm(first, NEAR, &report(0, 0, 10), at(20));
+        samples.confirm(second, NEAR, &report(0, 0, 10), at(20));
         assert_eq!(
-            (results(&samples), samples.overdue(at(20), TIMEOUT)),
+            (results(&samples), samples.count_overdue(at(20), TIMEOUT)),
             (Vec::<Duration>::new(), 2)
         );
         samples.update_members(at(6_000), &[NEAR, FAR].into(), |peer, id, _| {
             peer == FAR && id == first
         });
-        assert_eq!(samples.overdue(at(6_000), TIMEOUT), 1);
-        samples.confirm(first, FAR, &held(0, 100, 10), at(6_010));
+        assert_eq!(samples.count_overdue(at(6_000), TIMEOUT), 1);
+        samples.confirm(first, FAR, &report(0, 100, 10), at(6_010));
         samples.update_members(at(7_000), &[NEAR].into(), |_, _, _| false);
-        assert_eq!((results(&samples), incomplete(&samples)), (vec![ms(5_905), ms(15)], (0, 0)));
+        assert_eq!(
+            (results(&samples), lost_and_timed_out(&samples)),
+            (vec![ms(5_905), ms(15)], (0, 0))
+        );
     }
 
     #[test]
@@ -376,9 +379,12 @@ mod tests {
         samples.add_pending(Pending::Routed { router: NEAR, batch: 1, call: 0 }, at(0));
         samples.peer_lost(NEAR);
         samples.expire(at(0) + TIMEOUT);
-        assert_eq!(incomplete(&samples), (1, 0));
+        assert_eq!(lost_and_timed_out(&samples), (1, 0));
         samples.expire(at(1) + TIMEOUT);
-        samples.confirm(late, FAR, &held(0, 0, 10), at(2) + TIMEOUT);
-        assert_eq!((results(&samples), incomplete(&samples)), (vec![NOT_ARRIVED; 3], (1, 2)));
+        samples.confirm(late, FAR, &report(0, 0, 10), at(2) + TIMEOUT);
+        assert_eq!(
+            (results(&samples), lost_and_timed_out(&samples)),
+            (vec![NOT_ARRIVED; 3], (1, 2))
+        );
     }
 }

@@ -10,30 +10,30 @@ use crate::protocol::time::Time;
 
 /// The most stored requests: a minute of samples from 64 peers. Further ones are dropped, and time out at their
 /// senders.
-const WATCHES_MAX: usize = 4_096;
+const REQUESTS_MAX: usize = 4_096;
 
 /// A request to report the arrival of a write.
-pub(super) struct Watch {
+pub(super) struct ArrivalRequest {
     pub(super) peer: NodeId,
     /// The id of the sample at `peer`.
     pub(super) id: u64,
     pub(super) dot: Dot,
-    pub(super) arrived: Time,
+    pub(super) requested_at: Time,
 }
 
 /// The requests by origin, and then by sequence number and sample id. So a check needs to look only at each origin's
 /// first request.
 #[derive(Default)]
-pub(super) struct Watches {
-    origins: BTreeMap<Origin, BTreeMap<(u64, u64), Watch>>,
+pub(super) struct ArrivalRequests {
+    origins: BTreeMap<Origin, BTreeMap<(u64, u64), ArrivalRequest>>,
     is_check_scheduled: bool,
 }
 
-impl Watches {
-    pub(super) fn insert(&mut self, watch: Watch) {
-        let dot = watch.dot;
-        if self.origins.values().map(BTreeMap::len).sum::<usize>() < WATCHES_MAX {
-            self.origins.entry(dot.origin).or_default().insert((dot.seq, watch.id), watch);
+impl ArrivalRequests {
+    pub(super) fn insert(&mut self, request: ArrivalRequest) {
+        let dot = request.dot;
+        if self.origins.values().map(BTreeMap::len).sum::<usize>() < REQUESTS_MAX {
+            self.origins.entry(dot.origin).or_default().insert((dot.seq, request.id), request);
         }
     }
 
@@ -43,23 +43,23 @@ impl Watches {
 
     /// Removes and returns the requests whose writes have arrived. If `holds` is true for a dot, it must be true for
     /// all earlier dots of that origin.
-    pub(super) fn take_satisfied(&mut self, holds: impl Fn(Dot) -> bool) -> Vec<Watch> {
+    pub(super) fn take_satisfied(&mut self, holds: impl Fn(Dot) -> bool) -> Vec<ArrivalRequest> {
         let mut satisfied = Vec::new();
-        self.origins.retain(|&origin, watches| {
-            while let Some(first) = watches.first_entry()
+        self.origins.retain(|&origin, requests| {
+            while let Some(first) = requests.first_entry()
                 && holds(Dot { origin, seq: first.key().0 })
             {
                 satisfied.push(first.remove());
             }
-            !watches.is_empty()
+            !requests.is_empty()
         });
         satisfied
     }
 
     pub(super) fn expire(&mut self, now: Time) {
-        self.origins.retain(|_, watches| {
-            watches.retain(|_, watch| now.since(watch.arrived) <= TIMEOUT);
-            !watches.is_empty()
+        self.origins.retain(|_, requests| {
+            requests.retain(|_, request| now.since(request.requested_at) <= TIMEOUT);
+            !requests.is_empty()
         });
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_lite::FutureExt;
 
-use super::{Durable, alive, tag};
+use super::{Durable, live_replicas, tag};
 use crate::net::tick;
 use crate::protocol::id::Origin;
 use crate::protocol::model::integrity::Duty;
@@ -32,7 +32,7 @@ const JOURNAL_BYTES_MIN_BUSY: u64 = 128 << 20;
 
 /// A node that appends at most this many records between two checks counts as idle, because its own housekeeping writes
 /// that many.
-const QUIET_RECORDS_MAX: u64 = 32;
+const IDLE_RECORDS_MAX: u64 = 32;
 
 /// How often the task checks whether a snapshot is due. It also checks with each new segment, because a second of heavy
 /// writing may fill a small disk.
@@ -58,47 +58,47 @@ impl Durable {
     /// Whether a snapshot is due, given the size of the files and of the live state.
     ///
     /// An idle node writes one sooner: it delays no client, and the next start has less to read.
-    fn wants_snapshot(&self, disk_bytes: u64, live_bytes: u64, is_quiet: bool) -> bool {
-        let journal = disk_bytes.saturating_sub(live_bytes);
-        let threshold = if is_quiet {
+    fn wants_snapshot(&self, disk_bytes: u64, live_bytes: u64, is_idle: bool) -> bool {
+        let journal_bytes = disk_bytes.saturating_sub(live_bytes);
+        let threshold = if is_idle {
             JOURNAL_BYTES_MIN.max(live_bytes / 2)
         } else {
             JOURNAL_BYTES_MIN_BUSY.max(live_bytes)
         };
-        journal >= threshold.min(JOURNAL_BYTES_MAX)
+        journal_bytes >= threshold.min(JOURNAL_BYTES_MAX)
     }
 
     /// Whether a snapshot is due to free disk space, which would end or prevent the refusal of writes.
     ///
     /// `garbage` is the space that a snapshot would free. `space.margin` is the room that is kept for deletes between
     /// the refusal of new data and the stop of the journal (`storage::reserve`).
-    fn needs_space(&self, space: Space, has_grown: bool) -> bool {
+    fn needs_space(&self, space: Space, began_segment: bool) -> bool {
         let garbage = self.sizes.garbage(self.journal.appended_bytes());
         let is_near = || !self.journal.directory().has_room(space.margin + SEGMENTS_AHEAD_BYTES);
         // Deletes may use up `margin`. Starting at half of it leaves them the other half while the snapshot is written.
         garbage >= space.margin / 2
-            && (self.is_short() || has_grown && garbage >= self.sizes.live() / 4 && is_near())
+            && (self.is_short() || began_segment && garbage >= self.sizes.live() / 4 && is_near())
     }
 }
 
 /// Writes snapshots as they become due, until the node closes.
 pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
-    let (mut before, mut grew) = (Position::default(), false);
+    let (mut last_position, mut began_segment_last_time) = (Position::default(), false);
     loop {
         // Wait for a new segment or the next tick. An `unguarded` handle does not keep the journal open meanwhile.
-        let has_grown = {
+        let began_segment = {
             let journal =
                 weak.upgrade().and_then(|it| Some(it.durable.as_ref()?.journal.unguarded()));
             let Some(journal) = journal else { return };
-            let grown = async {
+            let on_new_segment = async {
                 journal.segment_begun().await;
                 true
             };
-            let waited = async {
+            let on_tick = async {
                 tick(SNAPSHOT_INTERVAL).await;
                 false
             };
-            grown.or(waited).await
+            on_new_segment.or(on_tick).await
         };
         let Some(replica) = weak.upgrade().filter(|replica| !replica.host.is_closed()) else {
             return;
@@ -106,20 +106,20 @@ pub(in crate::server) async fn compact_periodically(weak: Weak<Replica>) {
         let Some(durable) = &replica.durable else { return };
         let (live_bytes, space) = (durable.sizes.live(), durable.journal.measure_space());
         let position = durable.journal.appended();
-        let records = position.0 - std::mem::replace(&mut before, position).0;
+        let records = position.0 - std::mem::replace(&mut last_position, position).0;
         // The tick after a new segment may come at once, so few records since then do not mean that the node is idle.
-        let had_grown = std::mem::replace(&mut grew, has_grown);
-        let is_quiet = !has_grown && !had_grown && records <= QUIET_RECORDS_MAX;
+        let began_segment_before = std::mem::replace(&mut began_segment_last_time, began_segment);
+        let is_idle = !began_segment && !began_segment_before && records <= IDLE_RECORDS_MAX;
         let disk_bytes = durable.journal.disk_bytes();
         // Refresh the reservation: two replicas that publish their sizes concurrently may have left a stale sum.
         durable.journal.directory().reserve(live_bytes);
         // A snapshot that does not fit would only fill the disk, and so stop the journal.
-        let due = durable.is_open()
+        let is_due = durable.is_open()
             && space.is_none_or(|it| it.free >= live_bytes)
-            && (durable.wants_snapshot(disk_bytes, live_bytes, is_quiet)
-                || space.is_some_and(|it| durable.needs_space(it, has_grown)));
+            && (durable.wants_snapshot(disk_bytes, live_bytes, is_idle)
+                || space.is_some_and(|it| durable.needs_space(it, began_segment)));
         drop(replica);
-        if due {
+        if is_due {
             snapshot(&weak).await;
         }
     }
@@ -165,8 +165,9 @@ impl Durable {
     /// Writes a snapshot of all replicas, and returns its size. Returns `None` while a replica resyncs, because the
     /// data that it has set aside for the resync is only in the journal.
     fn write_snapshot(&self) -> Result<Option<u64>, StorageError> {
-        if let Some(replica) =
-            alive(&self.replicas).iter().find(|it| !it.lock().shard().state().may(Duty::Export))
+        if let Some(replica) = live_replicas(&self.replicas)
+            .iter()
+            .find(|it| !it.lock().shard().state().may(Duty::Export))
         {
             // A partitioned node warns, because its other shards keep writing meanwhile.
             if replica.host.layout.is_some() {
@@ -180,7 +181,7 @@ impl Durable {
         }
         let mut writer = self.journal.begin_snapshot()?;
         // List the replicas only now: one that is created later has all its records in the segments that are kept.
-        for replica in alive(&self.replicas) {
+        for replica in live_replicas(&self.replicas) {
             if !replica.export(&mut writer)? {
                 return Ok(None);
             }
@@ -203,7 +204,7 @@ impl Replica {
                 writer.write(piece)
             }
         };
-        let (log, resyncs) = {
+        let (log, resyncs_before) = {
             let guard = self.lock();
             // The incarnations (`life`); the counter, vector and horizon (`head`); the hard state and the log
             // (`strong`).
@@ -216,17 +217,17 @@ impl Replica {
         log.export(&mut append);
         drop(log);
         append.pieces().try_for_each(&mut write)?;
-        let mut orphan = Some(Dot { origin: Origin(0), seq: 0 });
-        while let Some(from) = orphan {
+        let mut next_orphan = Some(Dot { origin: Origin(0), seq: 0 });
+        while let Some(from) = next_orphan {
             append.reuse();
-            orphan = self.lock().shard().export_orphans(from, SLICE_BYTES, &mut append);
+            next_orphan = self.lock().shard().export_orphans(from, SLICE_BYTES, &mut append);
             append.pieces().try_for_each(&mut write)?;
         }
         let mut cursor = Some(Cursor::default());
         while let Some(from) = cursor {
             append.reuse();
             let guard = self.lock();
-            let has_resynced = guard.shard().counters().rebuilds != resyncs;
+            let has_resynced = guard.shard().counters().rebuilds != resyncs_before;
             if !guard.shard().state().may(Duty::Export) || has_resynced || self.host.is_closed() {
                 return Ok(false);
             }

@@ -35,7 +35,7 @@ pub(crate) fn examine_layout(
     path: &Path,
     wanted: Option<Layout>,
 ) -> Result<Option<Layout>, StartError> {
-    Ok(read(path, wanted, false)?.layout)
+    Ok(resolve(path, wanted, false)?.layout)
 }
 
 impl ResolvedLayout {
@@ -45,9 +45,9 @@ impl ResolvedLayout {
         wanted: Option<Layout>,
         salvage: bool,
     ) -> Result<Self, StartError> {
-        let mut resolved = read(directory.path(), wanted, salvage)?;
+        let mut resolved = resolve(directory.path(), wanted, salvage)?;
         if !directory.has_journal()? {
-            resolved.save(directory)?;
+            resolved.save_if_assumed(directory)?;
             resolved.is_assumed = false;
         }
         Ok(resolved)
@@ -56,13 +56,13 @@ impl ResolvedLayout {
     /// Returns the error for records of a shard that this layout does not have.
     pub(super) fn mismatch(self) -> StartError {
         match self.layout {
-            Some(layout) => refusal(
+            Some(layout) => layout_error(
                 "flags",
                 layout,
                 "the data directory was created with another number of shards. Pass the numbers that the \
                  cluster was created with",
             ),
-            None => lost_file(),
+            None => lost_file_error(),
         }
     }
 
@@ -77,12 +77,12 @@ impl ResolvedLayout {
         let table = StoredTable::read(home).unwrap_or_default().table;
         let is_partitioned = others.len() > 0 || !table.nodes.is_empty();
         let layout = match self.layout {
-            None if table.nodes.contains_key(&home.config().node) => return Err(lost_file()),
+            None if table.nodes.contains_key(&home.config().node) => return Err(lost_file_error()),
             Some(layout) if self.is_assumed => layout,
             _ => return Ok(()),
         };
         if !is_partitioned {
-            return Err(unpartitioned(layout));
+            return Err(unpartitioned_error(layout));
         }
         let mut fits = table.shards.is_empty() || table.shards.len() == layout.shards();
         for shard in others {
@@ -95,10 +95,10 @@ impl ResolvedLayout {
             return Err(self.mismatch());
         }
         log::warn!("{LAYOUT_BLOB}.blob was missing or damaged, and is written again with {layout}");
-        self.save(directory)
+        self.save_if_assumed(directory)
     }
 
-    fn save(self, directory: &Directory) -> Result<(), StartError> {
+    fn save_if_assumed(self, directory: &Directory) -> Result<(), StartError> {
         let Some(layout) = self.layout.filter(|_| self.is_assumed) else { return Ok(()) };
         let bytes = msgpack::encode(&layout);
         Ok(directory.write_blob(LAYOUT_BLOB, &bytes)?)
@@ -106,17 +106,21 @@ impl ResolvedLayout {
 }
 
 /// Reads the stored layout, and compares it with the `wanted` one from the flags. Writes nothing.
-fn read(path: &Path, wanted: Option<Layout>, salvage: bool) -> Result<ResolvedLayout, StartError> {
+fn resolve(
+    path: &Path,
+    wanted: Option<Layout>,
+    salvage: bool,
+) -> Result<ResolvedLayout, StartError> {
     let found = match storage::read_blob(path, LAYOUT_BLOB) {
         Err(StorageError::Damaged { .. }) if salvage && wanted.is_some() => None,
-        Err(StorageError::Damaged { .. }) => return Err(lost_file()),
+        Err(StorageError::Damaged { .. }) => return Err(lost_file_error()),
         found => match found? {
-            Some(bytes) => Some(msgpack::decode(&bytes).map_err(|_| lost_file())?),
+            Some(bytes) => Some(msgpack::decode(&bytes).map_err(|_| lost_file_error())?),
             None => None,
         },
     };
     match (found, wanted) {
-        (Some(found), Some(wanted)) if found != wanted => Err(refusal(
+        (Some(found), Some(wanted)) if found != wanted => Err(layout_error(
             "data directory created with",
             found,
             "the node was given other numbers. Start it with these, or give a new cluster a directory of its own \
@@ -124,15 +128,15 @@ fn read(path: &Path, wanted: Option<Layout>, salvage: bool) -> Result<ResolvedLa
         )),
         // The directory was in use without a layout.
         (None, Some(wanted)) if !salvage && storage::has_journal(path)? => {
-            Err(unpartitioned(wanted))
+            Err(unpartitioned_error(wanted))
         }
         _ => Ok(ResolvedLayout { layout: found.or(wanted), is_assumed: found.is_none() }),
     }
 }
 
 /// Returns the error for a directory that was created without a layout, but is started with one.
-fn unpartitioned(wanted: Layout) -> StartError {
-    refusal(
+fn unpartitioned_error(wanted: Layout) -> StartError {
+    layout_error(
         "flags",
         wanted,
         "the data directory was created without them. Give a new, partitioned cluster a directory of its own with \
@@ -141,8 +145,8 @@ fn unpartitioned(wanted: Layout) -> StartError {
     )
 }
 
-fn lost_file() -> StartError {
-    refusal(
+fn lost_file_error() -> StartError {
+    layout_error(
         "data directory's file",
         format_args!("{LAYOUT_BLOB}.blob"),
         "it is missing or damaged, and the directory belongs to a partitioned cluster. Start the node once with \
@@ -152,6 +156,10 @@ fn lost_file() -> StartError {
 
 /// Builds an error that reads as `what`, its `value` and the `problem`. The public `StartError` cannot gain a variant,
 /// so this uses the existing one for a rejected setting.
-fn refusal(what: &'static str, value: impl std::fmt::Display, problem: &'static str) -> StartError {
+fn layout_error(
+    what: &'static str,
+    value: impl std::fmt::Display,
+    problem: &'static str,
+) -> StartError {
     NetError::Name { what, value: value.to_string(), problem }.into()
 }

@@ -11,7 +11,7 @@ use super::layout::ResolvedLayout;
 use super::replay::Replay;
 use super::space::{Sizes, live_bytes};
 use super::tag;
-use super::{Durable, Recovered, Replicas, alive};
+use super::{Durable, Recovered, Replicas, live_replicas};
 use crate::lock::Mutex;
 use crate::net::NodeIdentity;
 use crate::protocol::cluster::layout::{CONTROL, Layout};
@@ -54,7 +54,7 @@ pub(crate) fn recover_node(
     random: u32,
 ) -> Result<RecoveredNode, StartError> {
     let started = Instant::now();
-    let (directory, lost) = if storage.salvage {
+    let (directory, salvage_losses) = if storage.salvage {
         Directory::salvage(&storage.directory)?
     } else {
         (Directory::open(&storage.directory)?, Vec::new())
@@ -72,25 +72,25 @@ pub(crate) fn recover_node(
     let replicas = Arc::<Replicas>::default();
     let options = journal_options(storage, Arc::clone(&replicas));
     let opened = Journal::open(&directory, options, &mut visit, &mut progress);
-    let (has_stray, mut recoveries) = (replay.has_stray, replay.finish());
-    if has_stray {
+    let (has_unknown_shard, mut recoveries) = (replay.has_unknown_shard, replay.finish());
+    if has_unknown_shard {
         // Refuse to start. A salvage would skip these records as damage, and its snapshot would then drop them.
         return Err(resolved.mismatch());
     }
-    let (journal, found) = opened?;
+    let (journal, report) = opened?;
     let cells = recoveries.all().map(|recovery| recovery.cells()).sum();
-    log_damage(&found, &lost);
-    if storage.salvage && had_journal && found.frames == 0 {
+    log_damage(&report, &salvage_losses);
+    if storage.salvage && had_journal && report.frames == 0 {
         log::warn!(
             "no record could be read in {}: this node starts empty and syncs from its peers",
             storage.directory.display()
         );
     }
     // Records or the identity were lost, so mark every shard as damaged (`doubt`), which makes it resync.
-    if !found.skipped.is_empty() || is_substitute {
+    if !report.skipped.is_empty() || is_substitute {
         recoveries.all().for_each(Recovery::doubt);
     }
-    let (shard, append) = recoveries.home.into_shard(home_config, random);
+    let (home, home_records) = recoveries.home.into_shard(home_config, random);
     let mut others = Vec::new();
     for (id, recovery) in recoveries.others {
         others.push(recovery.into_shard(
@@ -98,11 +98,11 @@ pub(crate) fn recover_node(
             random.wrapping_add(u32::from(id.0) + 1),
         ));
     }
-    resolved.confirm(&directory, &shard, others.iter().map(|(other, _)| other))?;
+    resolved.confirm(&directory, &home, others.iter().map(|(other, _)| other))?;
     // Reserve space before anything is written: a crash may have left the disk full.
-    directory.reserve(others.iter().map(|(other, _)| other).chain([&shard]).map(live_bytes).sum());
-    warn_if_left(&shard, identity.node_id(), storage);
-    persist_start(&journal, &append, &others)?;
+    directory.reserve(others.iter().map(|(other, _)| other).chain([&home]).map(live_bytes).sum());
+    warn_if_left(&home, identity.node_id(), storage);
+    persist_start(&journal, &home_records, &others)?;
     let took = started.elapsed();
     journal.measure_space();
     let durable = Durable {
@@ -141,7 +141,7 @@ fn journal_options(storage: &StorageConfig, replicas: Arc<Replicas>) -> JournalO
         salvage: storage.salvage,
         // This runs on the journal's sync thread.
         on_durable: Box::new(move |position| {
-            let replicas = alive(&replicas);
+            let replicas = live_replicas(&replicas);
             // All replicas share one `Durable`.
             if let Some(durable) = replicas.first().and_then(|first| first.durable.as_ref()) {
                 durable.on_synced();
@@ -153,19 +153,19 @@ fn journal_options(storage: &StorageConfig, replicas: Arc<Replicas>) -> JournalO
 }
 
 /// Logs what the journal's recovery truncated, skipped or set aside, and what the salvage of the directory lost.
-fn log_damage(found: &crate::storage::Recovery, lost: &[Skipped]) {
-    if let Some(cut) = &found.cut {
+fn log_damage(report: &crate::storage::Recovery, salvage_losses: &[Skipped]) {
+    if let Some(cut) = &report.cut {
         log::warn!(
             "{}: truncated {} bytes at byte {}: a crash left an incomplete write",
-            cut.path.display(),
-            cut.bytes,
-            cut.offset
+            truncation.path.display(),
+            truncation.bytes,
+            truncation.offset
         );
     }
-    for skipped in lost.iter().chain(&found.skipped) {
+    for skipped in salvage_losses.iter().chain(&report.skipped) {
         log::warn!("{} at byte {}: {}", skipped.path.display(), skipped.offset, skipped.what);
     }
-    if let Some(folder) = &found.set_aside {
+    if let Some(folder) = &report.set_aside {
         log::warn!(
             "damaged snapshots were moved to {}: the older state was intact",
             folder.display()
@@ -174,8 +174,8 @@ fn log_damage(found: &crate::storage::Recovery, lost: &[Skipped]) {
 }
 
 /// Warns if the roster says that this node has left its cluster.
-fn warn_if_left(home: &Shard, own: NodeId, storage: &StorageConfig) {
-    if home.members().any(|(node, member)| node == own && member.state == MemberState::Left) {
+fn warn_if_left(home: &Shard, this_node: NodeId, storage: &StorageConfig) {
+    if home.members().any(|(node, member)| node == this_node && member.state == MemberState::Left) {
         // The operator's restart overrides the earlier `leave`. Refusing to start would leave no way to undo a mistaken
         // `leave` except giving up the directory.
         log::warn!(

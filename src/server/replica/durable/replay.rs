@@ -22,7 +22,7 @@ pub(super) struct Recoveries {
 }
 
 /// What the merging thread does for one frame. `Other` is for a data shard of a partitioned node.
-enum Step {
+enum MergeStep {
     Home(Piece),
     Other(ShardId, Piece),
     Delete(ShardId),
@@ -34,11 +34,11 @@ pub(super) struct Replay {
     /// By shard; `None` is the home shard.
     decoders: BTreeMap<Option<ShardId>, Decoder>,
     /// The steps that are not handed over yet, and the bytes of their frames.
-    batch: (Vec<Step>, usize),
-    batches: SyncSender<Vec<Step>>,
+    batch: (Vec<MergeStep>, usize),
+    batches: SyncSender<Vec<MergeStep>>,
     merging: JoinHandle<Recoveries>,
     /// Whether there were records of a shard that the layout does not have.
-    pub(super) has_stray: bool,
+    pub(super) has_unknown_shard: bool,
 }
 
 impl Recoveries {
@@ -49,17 +49,17 @@ impl Recoveries {
 
 impl Replay {
     pub(super) fn start(layout: Option<Layout>, hash_seed: u64) -> Self {
-        let (batches, steps) = mpsc::sync_channel::<Vec<Step>>(BATCHES_MAX);
+        let (batches, steps) = mpsc::sync_channel::<Vec<MergeStep>>(BATCHES_MAX);
         let merging = thread::spawn(move || {
             let (mut home, mut others) = (Recovery::new(hash_seed), BTreeMap::new());
             for step in steps.into_iter().flatten() {
                 match step {
-                    Step::Home(piece) => home.apply_piece(piece),
-                    Step::Other(shard, piece) => others
+                    MergeStep::Home(piece) => home.apply_piece(piece),
+                    MergeStep::Other(shard, piece) => others
                         .entry(shard)
                         .or_insert_with(|| Recovery::new(hash_seed))
                         .apply_piece(piece),
-                    Step::Delete(shard) => drop(others.remove(&shard)),
+                    MergeStep::Delete(shard) => drop(others.remove(&shard)),
                 }
             }
             Recoveries { home, others }
@@ -70,7 +70,7 @@ impl Replay {
             batch: (Vec::new(), 0),
             batches,
             merging,
-            has_stray: false,
+            has_unknown_shard: false,
         }
     }
 
@@ -84,19 +84,19 @@ impl Replay {
                 .map_err(|error| Rejected(error.to_string()))
         };
         let step = match tag::read(frame) {
-            Tagged::Home(records) => Step::Home(decode(None, records)?),
+            Tagged::Home(records) => MergeStep::Home(decode(None, records)?),
             Tagged::Records(shard, records)
                 if self.layout.is_some_and(|it| usize::from(shard.0) < it.shards()) =>
             {
-                Step::Other(shard, decode(Some(shard), records)?)
+                MergeStep::Other(shard, decode(Some(shard), records)?)
             }
             Tagged::Records(shard, _) => {
-                self.has_stray = true;
+                self.has_unknown_shard = true;
                 return Err(Rejected(format!("a record of the unknown shard {shard}")));
             }
             Tagged::Deletion(shard) => {
                 self.decoders.remove(&Some(shard));
-                Step::Delete(shard)
+                MergeStep::Delete(shard)
             }
         };
         self.batch.0.push(step);

@@ -26,7 +26,7 @@ pub(super) struct Sizes {
     live: AtomicU64,
     /// The size of the files at the last compaction, minus the journal's count of appended bytes at that time. Adding
     /// the current count gives the estimated size of the files now.
-    compacted: Mutex<i128>,
+    files_offset: Mutex<i128>,
 }
 
 /// Estimates the size of a shard in a snapshot.
@@ -39,7 +39,7 @@ pub(super) fn live_bytes(shard: &Shard) -> u64 {
 
 impl Sizes {
     pub(super) fn new(disk_bytes: u64, appended_bytes: u64) -> Self {
-        let sizes = Self { live: AtomicU64::new(0), compacted: Mutex::default() };
+        let sizes = Self { live: AtomicU64::new(0), files_offset: Mutex::default() };
         sizes.record_compaction(disk_bytes, appended_bytes);
         sizes
     }
@@ -50,13 +50,13 @@ impl Sizes {
 
     /// Records that the journal up to `appended_bytes` now takes `bytes` on disk.
     pub(super) fn record_compaction(&self, bytes: u64, appended_bytes: u64) {
-        *self.compacted.lock() = i128::from(bytes) - i128::from(appended_bytes);
+        *self.files_offset.lock() = i128::from(bytes) - i128::from(appended_bytes);
     }
 
     /// Estimates the bytes that a snapshot would free. It compares estimates only with each other, so that their error
     /// cannot cause an endless series of snapshots.
     pub(super) fn garbage(&self, appended_bytes: u64) -> u64 {
-        let files = *self.compacted.lock() + i128::from(appended_bytes);
+        let files = *self.files_offset.lock() + i128::from(appended_bytes);
         u64::try_from(files - i128::from(self.live())).unwrap_or(0)
     }
 }
@@ -70,13 +70,13 @@ impl Durable {
 
     /// Returns advice on how much space to free to end the refusal. That includes room for data that is only in memory.
     pub(super) fn space_advice(&self) -> String {
-        let unstored = if self.is_open() {
+        let only_in_memory = if self.is_open() {
             0
         } else {
             self.sizes.live().saturating_sub(self.journal.disk_bytes())
         };
         // Add 1 MiB for the short segments that come next.
-        let mebibytes = (self.journal.shortfall() + unstored).div_ceil(1 << 20) + 1;
+        let mebibytes = (self.journal.shortfall() + only_in_memory).div_ceil(1 << 20) + 1;
         let directory = self.journal.directory().path().display();
         format!("free {mebibytes} MiB on the disk of {directory}")
     }

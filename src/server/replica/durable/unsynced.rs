@@ -31,7 +31,7 @@ type Continuation = Box<dyn FnOnce(&Replica, bool) + Send>;
 pub(crate) struct Unsynced {
     appends: Mutex<AppendState>,
     /// Whether a thread is running a continuation.
-    is_answering: AtomicBool,
+    is_running_continuation: AtomicBool,
     /// In the order of their positions.
     continuations: Mutex<VecDeque<(Position, Continuation)>>,
 }
@@ -42,7 +42,7 @@ struct AppendState {
     /// The journal position of the last append.
     last: Position,
     /// The sync tokens to return to the shard, each once its position is durable.
-    waiting: VecDeque<(Position, u64)>,
+    sync_tokens: VecDeque<(Position, u64)>,
     lag: Lag,
     /// The buffer in which a data shard's frames are built.
     frame: Vec<u8>,
@@ -57,29 +57,29 @@ impl Replica {
             // Hold the lock until everything is appended, so that positions are in the order of the shard's outputs.
             let mut appends = self.unsynced.appends.lock();
             // `awaited`: a client's write is among the records. `urgent`: a quorum may be waiting for them.
-            let waited_for = durable.durability == Durability::Always && append.awaited;
-            let at_once = waited_for || append.urgent;
+            let always_waits = durable.durability == Durability::Always && append.awaited;
+            let sync_now = always_waits || append.urgent;
             if !append.records.is_empty() {
-                appends.last = self.write(durable, append, &mut appends.frame, at_once);
-            } else if at_once {
+                appends.last = self.write_frames(durable, append, &mut appends.frame, sync_now);
+            } else if sync_now {
                 journal.sync_now();
             }
             let last = appends.last;
             if let Some(token) = append.tell {
-                appends.waiting.push_back((last, token));
+                appends.sync_tokens.push_back((last, token));
                 if let Some(replica) = self.this.upgrade().filter(|_| last <= journal.durable()) {
                     // The position is durable already, so no sync will return the token. Return it from a task, as the
                     // shard is locked here.
                     task::spawn(async move { replica.on_synced(last) });
                 }
             }
-            let lags = durable.durability == Durability::Interval
+            let is_lagging = durable.durability == Durability::Interval
                 && append.awaited
-                && appends.lag.is_long(journal.durable(), last, Instant::now());
-            if lags {
+                && appends.lag.must_wait(journal.durable(), last, Instant::now());
+            if is_lagging {
                 journal.sync_now();
             }
-            wait_for = (waited_for || lags).then_some(last);
+            wait_for = (always_waits || is_lagging).then_some(last);
         }
         append.reuse();
         wait_for
@@ -87,27 +87,27 @@ impl Replica {
 
     /// Appends the records to the journal, tagged if this is a data shard of a partitioned node. `frame` is a buffer
     /// for tagging. Returns the position of the last frame.
-    fn write(
+    fn write_frames(
         &self,
         durable: &Durable,
         append: &mut Append,
         frame: &mut Vec<u8>,
-        at_once: bool,
+        sync_now: bool,
     ) -> Position {
         let journal = &durable.journal;
         if !self.is_placed {
             return match append.take_large(LARGE_RECORDS_BYTES) {
-                Some(records) => journal.append_owned(records, at_once),
-                None => journal.append_all(append.pieces(), at_once),
+                Some(records) => journal.append_owned(records, sync_now),
+                None => journal.append_all(append.pieces(), sync_now),
             };
         }
         let mut last = Position::default();
         for piece in append.pieces() {
             tag::records(self.id, piece, frame);
             last = if frame.len() > LARGE_RECORDS_BYTES {
-                journal.append_owned(std::mem::take(frame), at_once)
+                journal.append_owned(std::mem::take(frame), sync_now)
             } else {
-                journal.append_all(std::iter::once(&frame[..]), at_once)
+                journal.append_all(std::iter::once(&frame[..]), sync_now)
             };
         }
         last
@@ -123,15 +123,19 @@ impl Replica {
         let Some(position) = wait_for.filter(|_| !replies.is_empty() || !outcomes.is_empty())
         else {
             replies.drain(..).for_each(|(token, reply)| self.replies.send(token, reply));
-            return outcomes.drain(..).for_each(|(token, it)| self.host.pending.answer(token, it));
+            return outcomes
+                .drain(..)
+                .for_each(|(token, outcome)| self.host.pending.answer(token, outcome));
         };
         let (mut replies, mut outcomes) = (std::mem::take(replies), std::mem::take(outcomes));
         self.once_durable(position, move |replica, is_durable| {
             // After a failed sync the outcomes are unknown: the writes are not durable, but they are in memory and
             // peers may have them.
             if !is_durable {
-                replies.iter_mut().for_each(|(_, it)| *it = Reply::Refused(Refusal::Unknown));
-                outcomes.iter_mut().for_each(|(_, it)| *it = Outcome::failed(Refusal::Unknown));
+                replies.iter_mut().for_each(|(_, reply)| *reply = Reply::Refused(Refusal::Unknown));
+                outcomes
+                    .iter_mut()
+                    .for_each(|(_, outcome)| *outcome = Outcome::failed(Refusal::Unknown));
             }
             replica.answer(None, &mut replies, &mut outcomes);
         });
@@ -152,17 +156,17 @@ impl Replica {
     ) {
         self.unsynced.continuations.lock().push_back((position, Box::new(then)));
         // The position may have become durable meanwhile.
-        self.answer_durable();
+        self.run_continuations();
     }
 
     /// Runs the continuations whose positions are durable or have failed.
-    pub(crate) fn answer_durable(&self) {
+    pub(crate) fn run_continuations(&self) {
         let Some(durable) = &self.durable else { return };
         loop {
             let mut continuations = self.unsynced.continuations.lock();
             // Only one thread runs continuations at a time, so that outcomes keep the shard's order. This one can
             // leave, because the running thread checks the queue again afterwards.
-            if self.unsynced.is_answering.load(Ordering::SeqCst) {
+            if self.unsynced.is_running_continuation.load(Ordering::SeqCst) {
                 return;
             }
             let first = continuations.front().map(|(position, _)| *position);
@@ -170,22 +174,22 @@ impl Replica {
                 return;
             };
             let front = continuations.pop_front();
-            self.unsynced.is_answering.store(true, Ordering::SeqCst);
+            self.unsynced.is_running_continuation.store(true, Ordering::SeqCst);
             drop(continuations);
             if let Some((_, then)) = front {
                 then(self, result.is_ok());
             }
-            self.unsynced.is_answering.store(false, Ordering::SeqCst);
+            self.unsynced.is_running_continuation.store(false, Ordering::SeqCst);
         }
     }
 
     /// Handles a sync up to `position`. Called by the journal's sync thread.
     pub(crate) fn on_synced(&self, position: Position) {
-        self.answer_durable();
+        self.run_continuations();
         let last = {
             let mut appends = self.unsynced.appends.lock();
-            let ready = appends.waiting.partition_point(|entry| entry.0 <= position);
-            appends.waiting.drain(..ready).next_back()
+            let ready = appends.sync_tokens.partition_point(|entry| entry.0 <= position);
+            appends.sync_tokens.drain(..ready).next_back()
         };
         // Only the last token is returned, because it covers all earlier ones.
         if let Some((_, token)) = last {
