@@ -10,7 +10,7 @@
 //! interfaces that carry those links.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -71,7 +71,8 @@ impl Addresses {
         members
             .extend(peers.iter().map(|(node, address)| Member { node: *node, address: *address }));
         let (newcomer, others) = members.into_iter().partition(|member| member.node == new);
-        if peers.range(..node.id).filter(|(id, _)| **id != new).count() < ANNOUNCERS {
+        let members_with_lower_ids = peers.range(..node.id).filter(|(id, _)| **id != new).count();
+        if members_with_lower_ids < ANNOUNCERS {
             send_members(node, peers_except(net, new), newcomer);
         }
         send_members(node, vec![new], others);
@@ -171,14 +172,17 @@ fn interface_addresses(net: &Net) -> Vec<SocketAddr> {
     if !listen.ip().is_unspecified() && !is_link_local(listen.ip()) {
         return Vec::new();
     }
-    let carries = |interface: &Interface, link: &SocketAddr| {
-        match link {
+    // A link-local address names its interface by its scope id. Any other link is matched by its /64 subnet.
+    let in_same_subnet = |own: &IpAddr, peer: &Ipv6Addr| {
+        let IpAddr::V6(own) = own else { return false };
+        own.segments()[..4] == peer.segments()[..4]
+    };
+    let carries = |interface: &Interface, link: &SocketAddr| match link {
         SocketAddr::V6(link) if link.scope_id() != 0 => link.scope_id() == interface.index,
-        SocketAddr::V6(link) => interface.addresses.iter().any(
-            |own| matches!(own, IpAddr::V6(own) if own.segments()[..4] == link.ip().segments()[..4]),
-        ),
+        SocketAddr::V6(link) => {
+            interface.addresses.iter().any(|own| in_same_subnet(own, link.ip()))
+        }
         SocketAddr::V4(_) => false,
-    }
     };
     let link_interfaces = interfaces().into_iter().flatten();
     let link_interfaces =

@@ -104,7 +104,8 @@ impl Host {
         };
         let length = |(start, end): (Duration, Duration)| end.saturating_sub(start);
         let transit = one_way(length(caller).saturating_sub(length(callee)), self.round_trip(peer));
-        Timed { result, served: self.epoch + caller.0 + transit..self.epoch + caller.1 - transit }
+        let served = self.epoch + caller.0 + transit..self.epoch + caller.1 - transit;
+        Timed { result, served }
     }
 
     /// Returns the round trip of the link to `peer`, if there is one; zero for this node. It is the measured time, but

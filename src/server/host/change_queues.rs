@@ -99,6 +99,10 @@ impl ChangeQueues {
         self.0.write().retain(|it| !Arc::ptr_eq(it, queue));
     }
 
+    pub(crate) fn has_watches(&self) -> bool {
+        self.any(|_| true)
+    }
+
     /// Whether the query of any watch satisfies `wanted`.
     pub(crate) fn any(&self, wanted: impl Fn(&Query) -> bool) -> bool {
         self.0.read().iter().any(|queue| wanted(&queue.query))
@@ -135,11 +139,13 @@ impl ChangeQueues {
 
     /// Extends a mirror's pause, after it has taken `cost` to read a large key.
     pub(crate) fn pause(&self, queue: &ChangeQueue, cost: Duration, now: Instant) {
-        let is_paused = |it: &Unread| it.paused_until > Some(now) || !it.deferred.is_empty();
-        let others = (self.0.read().iter())
-            .filter(|it| !std::ptr::eq(&***it, queue) && is_paused(&it.unread.lock()))
+        let is_paused =
+            |unread: &Unread| unread.paused_until > Some(now) || !unread.deferred.is_empty();
+        let other_paused_mirrors = (self.0.read().iter())
+            .filter(|other| !std::ptr::eq(&***other, queue) && is_paused(&other.unread.lock()))
             .count();
-        let pause = cost * PAUSE_FACTOR * u32::try_from(1 + others).unwrap_or(u32::MAX);
+        let pause =
+            cost * PAUSE_FACTOR * u32::try_from(1 + other_paused_mirrors).unwrap_or(u32::MAX);
         let paused_until = &mut queue.unread.lock().paused_until;
         *paused_until = Some(paused_until.map_or(now, |until| until.max(now)) + pause);
     }
@@ -251,18 +257,22 @@ impl Unread {
 
     /// Queues an event for each change that `query` covers, until the queue is full.
     fn add_changes(&mut self, query: &Query, reader: &Reader, changes: &Changes, bytes_max: usize) {
-        // The store shows the state after all of these changes, so only a key's last write has its value.
+        // The store shows the state after all of these changes, so only a key's last write can be given its value. The
+        // changes are therefore scanned newest first, and then queued in their original order.
         let (mut written_later, has_values) = (HashSet::new(), query.detail == Detail::Changes);
         let wanted = changes.iter().rev().filter_map(|(key, change)| {
             let name = query.name(key)?;
+            // `$` is the class of string commands in Redis' keyspace notifications.
+            let is_string_write = change.class == '$';
             let has_value = has_values
                 && change.name != "expire"
                 && written_later.insert(name)
-                && change.class == '$';
+                && is_string_write;
             Some((key, name, change.name, has_value))
         });
         for (key, name, event, has_value) in Vec::from_iter(wanted).into_iter().rev() {
-            self.has_loss |= self.bytes > bytes_max || !has_values && self.events.len() >= KEYS_MAX;
+            let is_full = self.bytes > bytes_max || !has_values && self.events.len() >= KEYS_MAX;
+            self.has_loss |= is_full;
             if self.has_loss {
                 return;
             }

@@ -44,8 +44,8 @@ impl Conflicts {
         limit: Option<usize>,
         is_visible_again: impl Fn(&Record) -> bool,
     ) {
-        for (record, must_log) in Vec::from_iter(self.pending.extract_if(.., |it| it.0.at <= until))
-        {
+        let due = Vec::from_iter(self.pending.extract_if(.., |(record, _)| record.at <= until));
+        for (record, must_log) in due {
             self.pending_bytes -= record.bytes();
             if !is_visible_again(&record) {
                 self.add(record, must_log, limit);

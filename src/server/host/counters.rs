@@ -34,9 +34,10 @@ pub(crate) struct SentCounters {
 
 impl SentCounters {
     pub(crate) fn count(&self, kind: &str, bytes: usize) {
-        if let Some(at) = KINDS.iter().position(|known| *known == kind) {
-            self.kinds[at].0.fetch_add(1, Ordering::Relaxed);
-            self.kinds[at].1.fetch_add(bytes as u64, Ordering::Relaxed);
+        if let Some(index) = KINDS.iter().position(|known| *known == kind) {
+            let (message_count, byte_count) = &self.kinds[index];
+            message_count.fetch_add(1, Ordering::Relaxed);
+            byte_count.fetch_add(bytes as u64, Ordering::Relaxed);
         }
     }
 

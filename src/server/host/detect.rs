@@ -114,9 +114,9 @@ impl Detector {
             last_seen.iter().filter_map(|(peer, _)| Some((*peer, host.round_trip(*peer)?))),
         );
         let mut inner = self.inner.lock();
-        let last_seen = last_seen.into_iter().map(|(from, at)| {
-            let at = at.saturating_duration_since(epoch).as_nanos();
-            (from, Time::from_nanos(u64::try_from(at).unwrap_or(u64::MAX)))
+        let last_seen = last_seen.into_iter().map(|(from, instant)| {
+            let nanos = instant.saturating_duration_since(epoch).as_nanos();
+            (from, Time::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
         });
         let DetectorState { membership, output, .. } = &mut *inner;
         membership.on_traffic_from_all(now, last_seen, output);

@@ -115,7 +115,7 @@ impl Host {
                 (envelope.version, encoded) = (level, None);
             }
             let (frame, outline) = encoded.get_or_insert_with(|| {
-                let frame = frame(&envelope);
+                let frame = encode_frame(&envelope);
                 // `cut` marks the large parts, if the message has any.
                 let splitter = (level >= LEVEL_25).then(|| cut(&envelope, &frame)).flatten();
                 let outline = splitter.map(|it| self.transfers.outline(it).striped(forwarders));
@@ -133,7 +133,8 @@ impl Host {
                     (net_lane_of(outline.lane(*lane)), offer.map(|(frame, _)| frame))
                 }
             };
-            let Some((bytes, frame)) = frame.map(|it| (it.len(), it)) else { continue };
+            let Some(frame) = frame else { continue };
+            let bytes = frame.len();
             match net.send(*peer, net_lane, frame) {
                 Queued::Queued => self.sent.count(kind, bytes),
                 // A later round repairs a dropped push.
@@ -203,7 +204,7 @@ mod tests {
     fn a_frame_has_no_spare_capacity() {
         let envelope = wrap(Message::Members { members: Vec::new() });
         for _ in 0..2 {
-            let frame = frame(&envelope);
+            let frame = encode_frame(&envelope);
             assert_eq!(frame, codec::encode(&envelope));
             let length = frame.len();
             assert_eq!(frame.try_into_mut().unwrap().capacity(), length);

@@ -51,10 +51,15 @@ pub(super) fn set_link(home: &Replica, peer: NodeId, fault: LinkFault) -> Result
     }
     let former = net.faults().into_iter().find(|(faulty, _)| *faulty == peer);
     net.set_fault(peer, fault);
-    if former.map(|(_, former)| former).unwrap_or_default() != fault {
-        let linked = net.peers().into_iter().find(|it| it.id == peer).map(|it| it.name);
-        let member = || Some(home.lock().shard().members().find(|it| it.0 == peer)?.1.name.clone());
-        let name = linked.or_else(member);
+    let has_changed = former.map(|(_, former)| former).unwrap_or_default() != fault;
+    if has_changed {
+        let name_on_link = net.peers().into_iter().find(|it| it.id == peer).map(|it| it.name);
+        let name_in_roster = || {
+            let guard = home.lock();
+            let (_, member) = guard.shard().members().find(|(node, _)| *node == peer)?;
+            Some(member.name.clone())
+        };
+        let name = name_on_link.or_else(name_in_roster);
         let name = name.map_or_else(|| format!("{peer:?}"), |name| printable(&name));
         // Either end may enforce the fault. The two names are sorted, so that both ends log the link under the same
         // name.

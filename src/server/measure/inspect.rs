@@ -25,7 +25,7 @@ const CONFLICTS_MAX: usize = 50;
 
 /// Describes a key, or one field of it, at a replica: its type, a preview of its value, the write that set the value
 /// (`winner`) and the concurrent writes that lost.
-pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspection {
+pub(super) fn describe_key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspection {
     let (now, moment, guard) = (replica.host.now(), moment(), replica.lock());
     let shard = guard.shard();
     let provenance = shard.why(now, moment.wall, key, field);

@@ -53,12 +53,12 @@ pub(crate) async fn serve(
         // `report::own` describes this node's replicas.
         Command::Replicas(_) => CommandOutput::Replicas(report::own(&*admin.requests.router)),
         Command::Execute(bytes) => CommandOutput::Executed(execute(&admin.requests, &bytes).await?),
-        Command::Inspect(key, field) => CommandOutput::Inspected(inspect::key(
+        Command::Inspect(key, field) => CommandOutput::Inspected(inspect::describe_key(
             &replica,
             &key,
             field.as_ref().map(|it| it.as_slice()),
         )),
-        Command::Conflicts => CommandOutput::Conflicts(inspect::conflicts(&admin.replicas)),
+        Command::Conflicts => CommandOutput::Conflicts(inspect::latest_conflicts(&admin.replicas)),
         Command::Records(query) => CommandOutput::Records(conflicts::page(&admin.replicas, &query)),
         Command::ClearRecords(key) => {
             admin.conflict_file.clear(key.as_ref()).await.map_err(PeerError::Refused)?;

@@ -139,13 +139,14 @@ pub(super) struct Phase {
 impl Phase {
     pub(super) fn new(keys: ProbeKeys, plan: Plan) -> Result<Self, Refusal> {
         let Plan { seed, value_bytes, steps, variation, .. } = plan;
+        let write_count = steps.iter().filter(|step| !step.is_read).count();
+        let disables_rounds = variation
+            .as_ref()
+            .is_some_and(|it| it.interval == Some(Duration::ZERO) || it.fanout == Some(0));
         if steps.len() > OPERATIONS_MAX
-            || steps.iter().filter(|step| !step.is_read).count().max(1).saturating_mul(value_bytes)
-                > VALUES_BYTES_MAX
+            || write_count.max(1).saturating_mul(value_bytes) > VALUES_BYTES_MAX
             || steps.iter().any(|step| step.key >= keys.count)
-            || variation
-                .as_ref()
-                .is_some_and(|it| it.interval == Some(Duration::ZERO) || it.fanout == Some(0))
+            || disables_rounds
         {
             return Err(Refusal::OutOfBounds);
         }
@@ -268,22 +269,25 @@ impl Phase {
     /// stamps. Replicas with equal hashes have converged.
     pub(super) fn progress(&self, admin: &Admin) -> Progress {
         let pending = self.pending.load(Ordering::SeqCst);
-        let (stamps, before) = (self.stamps(admin), *self.sent_before.lock());
-        let (messages, bytes) = sent(&admin.host);
-        let owners: Vec<_> =
+        let (stamps, (messages_before, bytes_before)) =
+            (self.stamps(admin), *self.sent_before.lock());
+        let (messages, bytes) = total_sent(&admin.host);
+        let key_shards: Vec<_> =
             self.keys.all().map(|key| admin.host.shards().shard_of(&key)).collect();
-        let state = |replica: &Replica| {
-            let own = stamps.iter().zip(&owners).filter(|(_, owner)| **owner == replica.id);
-            let own = rmp_serde::to_vec(&own.map(|(stamp, _)| stamp).collect::<Vec<_>>());
-            XxHash3_64::oneshot(&own.expect("stamps can be encoded"))
+        let hash_stamps = |replica: &Replica| {
+            let in_shard =
+                stamps.iter().zip(&key_shards).filter(|(_, shard)| **shard == replica.id);
+            let encoded = rmp_serde::to_vec(&in_shard.map(|(stamp, _)| stamp).collect::<Vec<_>>());
+            XxHash3_64::oneshot(&encoded.expect("stamps can be encoded"))
         };
+        // A placed replica is a data shard of a partitioned cluster.
         let (placed, unpartitioned): (Vec<_>, _) =
             admin.requests.router.serving().into_iter().partition(|it| it.is_placed);
         Progress {
             pending,
-            state: unpartitioned.first().map_or(0, |replica| state(replica)),
-            sent: (messages - before.0, bytes - before.1),
-            shards: placed.iter().map(|replica| (replica.id, state(replica))).collect(),
+            state: unpartitioned.first().map_or(0, |replica| hash_stamps(replica)),
+            sent: (messages - messages_before, bytes - bytes_before),
+            shards: placed.iter().map(|replica| (replica.id, hash_stamps(replica))).collect(),
         }
     }
 
@@ -344,7 +348,7 @@ fn total_sent(host: &Host) -> (u64, u64) {
     host.sent
         .counts()
         .iter()
-        .fold((0, 0), |sum, count| (sum.0 + count.messages, sum.1 + count.bytes))
+        .fold((0, 0), |(messages, bytes), count| (messages + count.messages, bytes + count.bytes))
 }
 
 #[cfg(test)]

@@ -51,6 +51,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// coordinator deletes the keys and they need not.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// After this long without a command, a node checks whether it is cut off from the session. A sleep that takes this
+/// long means that the node was suspended. It is a fifth of `LEASE`.
+const SILENCE_TIME: Duration = LEASE.checked_div(5).expect("the divisor is not zero");
+
 /// Keys per DEL: about a millisecond in the shard.
 const DELETE_BATCH: usize = 1_000;
 
@@ -82,10 +86,8 @@ impl Probes {
     /// cleaned up.
     pub(crate) fn resume(admin: &Arc<Admin>) -> Arc<Self> {
         let (session, phase, reservation) = Default::default();
-        let (probes, home) = (
-            Arc::new(Self { admin: Arc::clone(admin), session, phase, reservation }),
-            &admin.replicas.home,
-        );
+        let probes = Arc::new(Self { admin: Arc::clone(admin), session, phase, reservation });
+        let home = &admin.replicas.home;
         if let Some((database, (id, mut terms))) =
             admin.replicas.of_key(MARKER_KEY).and_then(|it| stored_marker(&it))
         {
@@ -139,7 +141,8 @@ impl Probes {
                 }
                 let (spreading, variation) = (plan.spreading, plan.variation.clone());
                 self.replace_phase(Some(Arc::new(Phase::new(session()?.keys(), plan)?)));
-                retune(admin, spreading, &variation.unwrap_or_default(), true);
+                let trace = true;
+                retune(admin, spreading, &variation.unwrap_or_default(), trace);
             }
             Command::Start(start) => {
                 drop(task::spawn(phase()?.run(Arc::clone(admin), start, session()?.renew()?)))
@@ -291,11 +294,14 @@ impl Session {
         if last_active.elapsed() < LEASE {
             return false;
         }
-        let peers = links::levels(&admin.host).into_iter().filter(|it| it.1 >= LEVEL_28);
+        // `Command::Check` needs wire level 28.
+        let peers = links::levels(&admin.host).into_iter().filter(|(_, level)| *level >= LEVEL_28);
         let checks =
-            Vec::from_iter(peers.map(|it| (it.0, Request::Probe(self.id, Command::Check))));
+            Vec::from_iter(peers.map(|(peer, _)| (peer, Request::Probe(self.id, Command::Check))));
         let responses = admin.host.call_all(checks).await.each;
-        !responses.iter().any(|it| matches!(it, Some((Response::Probe(Ok(_)), _))))
+        let runs_at_a_peer =
+            responses.iter().any(|it| matches!(it, Some((Response::Probe(Ok(_)), _))));
+        !runs_at_a_peer
     }
 
     /// Sleeps. If the node was suspended or cut off meanwhile, postpones the cleanup, since the session may still be
@@ -303,10 +309,12 @@ impl Session {
     async fn pause(&self, probes: &Weak<Probes>, time: Duration) {
         let began = Instant::now();
         task::sleep(time).await;
-        let is_quiet = self.last_active.lock().is_some_and(|at| at.elapsed() > LEASE / 5);
-        let is_cut_off =
-            |it: Arc<Probes>| it.admin.host.net.get().is_some() && self.is_cut_off(&it.admin);
-        if is_quiet && (began.elapsed() > LEASE / 5 || probes.upgrade().is_some_and(is_cut_off)) {
+        let is_quiet = self.last_active.lock().is_some_and(|at| at.elapsed() > SILENCE_TIME);
+        let was_suspended = || began.elapsed() > SILENCE_TIME;
+        let is_cut_off = |probes: Arc<Probes>| {
+            probes.admin.host.net.get().is_some() && self.is_cut_off(&probes.admin)
+        };
+        if is_quiet && (was_suspended() || probes.upgrade().is_some_and(is_cut_off)) {
             self.mark_active();
         }
     }
@@ -324,10 +332,12 @@ impl Session {
         while !self.has_ended() {
             self.pause(&probes, CHECK_INTERVAL).await;
         }
+        // Every node but the coordinator skips its first attempt.
         let (mut may_clean_up, mut has_deleted, mut last_error) =
             (is_coordinator, false, String::new());
-        let runs =
-            |it: &Arc<Probes>| it.admin.host.net.get().is_some() && !it.admin.host.is_closed();
+        let is_running = |probes: &Arc<Probes>| {
+            probes.admin.host.net.get().is_some() && !probes.admin.host.is_closed()
+        };
         let weak = probes;
         while let Some(probes) = weak.upgrade().filter(is_running) {
             let is_idle = self.in_flight.load(Ordering::SeqCst) == 0;
@@ -360,13 +370,9 @@ impl Session {
             self.delete_keys(admin).await?;
             *has_deleted = true;
         }
-        let is_marked = || async {
-            Ok::<_, String>(
-                self.marker(admin)
-                    .await?
-                    .and_then(|it| decode(&it))
-                    .is_some_and(|(id, _)| id == self.id),
-            )
+        let has_own_marker = || async {
+            let marker = self.read_marker(admin).await?.and_then(|value| decode_marker(&value));
+            Ok::<_, String>(marker.is_some_and(|(id, _)| id == self.id))
         };
         if let Some((mode, epoch)) = self.terms.restore {
             let current = describe(admin).await;
@@ -464,10 +470,9 @@ fn decode_marker(marker: &[u8]) -> Option<(u64, SessionTerms)> {
 fn stored_marker(replica: &Replica) -> Option<(Database, (u64, SessionTerms))> {
     [Database::PROBES, Database::DEFAULT].into_iter().find_map(|database| {
         let key = database.stored(MARKER_KEY);
-        Some((
-            database,
-            replica.read(&key, |reader, _| reader.string(&key, wall(), |it| decode(it?)))?,
-        ))
+        let marker = replica
+            .read(&key, |reader, _| reader.string(&key, wall(), |value| decode_marker(value?)))?;
+        Some((database, marker))
     })
 }
 

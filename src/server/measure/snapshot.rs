@@ -77,7 +77,10 @@ fn capture_replica(replica: &Replica) -> Snapshot {
         voters: strong.voters.iter().map(|voter| voter.node).collect(),
         has_quorum: shard.reaches_voters(),
         waits: advice::waits(shard),
-        blockers: blockers.filter(|it| it.2 == Reason::Down).map(|it| it.0).collect(),
+        blockers: blockers
+            .filter(|(_, _, reason)| *reason == Reason::Down)
+            .map(|(node, ..)| node)
+            .collect(),
         orphans: strong.orphans,
         conflicts: shard.counters().conflicts,
         ..Snapshot::default()

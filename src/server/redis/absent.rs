@@ -94,8 +94,8 @@ impl Redis {
         if !is_absent_majority || is_strong {
             return is_absent_majority;
         }
-        let known = &self.known;
-        let alive = &absent - &known.refusing(&absent).await;
+        let known = &self.known_listeners;
+        let maybe_alive = &absent - &known.probe_for_refusals(&absent).await;
         maybe_alive.iter().any(|node| known.listener(*node) != Listener::Private)
             && is_majority(&maybe_alive)
     }
@@ -183,7 +183,8 @@ impl Redis {
                 Some((bound, None)) if !bound.ip().is_loopback() => Listener::Unknown,
                 _ => Listener::Private,
             };
-            if bound.is_some() && known.listener != Listener::Unknown {
+            let has_final_answer = bound.is_some() && known.listener != Listener::Unknown;
+            if has_final_answer {
                 known.tries = TRIES_MAX;
             }
         }

@@ -33,6 +33,7 @@ const SURVEYS_MAX: usize = 8;
 
 /// How long the readiness check may take. Sentinel clients have short timeouts.
 const READINESS_TIME: Duration = Duration::from_millis(250);
+
 /// A Redis listener, as its node queries it.
 pub(crate) trait RedisListener: Send + Sync {
     /// The address that it is bound to.

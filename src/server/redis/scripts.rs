@@ -110,7 +110,8 @@ impl Cache {
         }
         for entry in entries.into_iter().filter(|entry| entry.cached > self.flushed) {
             self.latest = self.latest.max(entry.cached);
-            if entry.is_loaded { &mut self.loaded } else { &mut self.evaluated }.insert(entry);
+            let pool = if entry.is_loaded { &mut self.loaded } else { &mut self.evaluated };
+            pool.insert(entry);
         }
     }
 }
@@ -221,15 +222,17 @@ impl Scripts {
     /// Asks the linked peers for the missing scripts, for at most `PEER_TIME`. A response has a size limit, so it asks
     /// again as long as the last request brought some script.
     async fn fetch_from_linked(self: &Arc<Self>, shas: &[Sha]) {
-        let mut missed = usize::MAX;
+        let mut missing_before = usize::MAX;
         let fetch = async {
             let _permit = self.lookups.acquire().await;
-            while let request = self.request(shas)
-                && (1..missed).contains(&request.wanted.len())
+            while let request = self.request_for_missing(shas)
+                && (1..missing_before).contains(&request.wanted.len())
             {
-                missed = request.wanted.len();
-                let responses = self.exchange(&request);
-                while responses.recv().await.is_ok() && !self.request(shas).wanted.is_empty() {}
+                missing_before = request.wanted.len();
+                let responses = self.send_to_peers(&request);
+                while responses.recv().await.is_ok()
+                    && !self.request_for_missing(shas).wanted.is_empty()
+                {}
             }
         };
         let _ = timeout(PEER_TIME, fetch).await;

@@ -144,7 +144,9 @@ impl PeerAddresses {
     pub(super) fn of(&self, peer: NodeId, bound: SocketAddr) -> Option<SocketAddr> {
         let (link, advertised) = self.peers.get(&peer)?.split_last()?;
         let has_link_address = |interface: &Interface| interface.addresses.contains(&link.ip());
-        let hosts = if link.ip().is_loopback() || self.interfaces.iter().any(has_link_address) {
+        let is_on_this_machine =
+            link.ip().is_loopback() || self.interfaces.iter().any(has_link_address);
+        let hosts = if is_on_this_machine {
             own_hosts(&self.interfaces, self.local)
         } else {
             [link]
@@ -219,8 +221,8 @@ mod tests {
             ("[fe80::2]", "[fe80::2%3] [fd00::2]", "::1", Some("fe80::2%3")),
             ("[fe80::2]", "[fe80::2%3] [fd00::2]", "fd00::1", None),
         ] {
-            let (address, local) =
-                (|host| format!("{host}:1").parse().unwrap(), local.parse().unwrap());
+            let address = |host| format!("{host}:1").parse().unwrap();
+            let local = local.parse().unwrap();
             let hosts = match hosts {
                 "" => own_hosts(&[], local),
                 _ => hosts.split(' ').map(address).collect(),

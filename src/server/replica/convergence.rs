@@ -83,7 +83,7 @@ impl Sampler {
         // Allow twice the slowest recent time, because the confirmation travels as long as the write did.
         let overdue_after = slowest.map_or(Duration::ZERO, |it| *it * 2).max(OVERDUE_AGE_MIN);
         for replica in replicas {
-            let overdue = replica.convergence.samples.lock().overdue(now, overdue_after);
+            let overdue = replica.convergence.samples.lock().count_overdue(now, overdue_after);
             times.extend(std::iter::repeat_n(NOT_ARRIVED, overdue));
         }
         times
@@ -133,9 +133,9 @@ impl Convergence {
         self.samples.lock().peer_lost(peer);
     }
 
-    fn watch(&self, watch: ArrivalRequest) {
+    fn add_arrival_request(&self, request: ArrivalRequest) {
         let mut arrival_requests = self.arrival_requests.lock();
-        arrival_requests.insert(watch);
+        arrival_requests.insert(request);
         self.has_arrival_requests.store(true, Ordering::Relaxed);
     }
 

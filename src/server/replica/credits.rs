@@ -21,13 +21,15 @@ impl Replica {
             return self.host.send_or_offload(send);
         };
         let mut held = self.credits.0.lock();
-        let is_ahead =
-            |it: &Send| matches!(it.lane, Lane::Exchange { round: own, .. } if own == round);
+        let is_of_this_round =
+            |it: &Send| matches!(it.lane, Lane::Exchange { round: other, .. } if other == round);
         let is_credit = matches!(send.envelope.message, Message::Credit { .. });
-        if !(is_credit && self.is_disk_behind() || held.iter().any(is_ahead)) {
+        let must_hold = is_credit && self.is_disk_behind() || held.iter().any(is_of_this_round);
+        if !must_hold {
             return self.host.send_or_offload(send);
         }
         held.push(send);
+        // The first held message starts the task that releases all of them.
         if let (1, Some(replica)) = (held.len(), self.this.upgrade()) {
             task::spawn(async move {
                 replica.disk_caught_up().await;

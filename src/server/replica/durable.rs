@@ -287,9 +287,9 @@ impl Replica {
     fn is_queue_over(&self, times: usize) -> bool {
         let bytes_max =
             || times * QUEUE_SHARE.of(self.host.memory.limit()).min(PENDING_BYTES_CROWDED);
-        let is_disk_behind =
-            |it: &Durable| it.journal.pending_bytes() >= bytes_max() && it.is_open();
-        self.durable.as_deref().is_some_and(is_disk_behind)
+        let is_over =
+            |durable: &Durable| durable.journal.pending_bytes() >= bytes_max() && durable.is_open();
+        self.durable.as_deref().is_some_and(is_over)
     }
 
     /// Waits until the disk's queue is below its limit, or the journal has stopped.

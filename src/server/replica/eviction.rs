@@ -97,7 +97,11 @@ impl Evictor {
     /// target.
     fn run_passes(&self) {
         let Some(mut rng) = self.rng.try_lock() else { return };
-        let _ = (0..PASSES_MAX).all(|_| self.host.memory.is_eviction_due() && self.evict(&mut rng));
+        for _ in 0..PASSES_MAX {
+            if !self.host.memory.is_eviction_due() || !self.run_pass(&mut rng) {
+                break;
+            }
+        }
         if self.host.memory.is_eviction_due() {
             self.signal.notify(1);
         }

@@ -83,7 +83,8 @@ impl Replica {
             return self.host.instant(due);
         }
         let Some(guard) = self.try_lock() else { return Some(Instant::now() + RETRY_PAUSE) };
-        guard.finish_batch(false, true);
+        let (batches_pushes, has_unflushed) = (false, true);
+        guard.finish_batch(batches_pushes, has_unflushed);
         None
     }
 

@@ -49,9 +49,10 @@ pub(super) struct Inbox {
 impl Inbox {
     /// Whether an input that was queued at the last call is still waiting. `pushed_before` carries the number of inputs
     /// ever queued from one call to the next.
-    pub(super) fn is_held_up(&self, queued: &mut usize) -> bool {
+    pub(super) fn is_held_up(&self, pushed_before: &mut usize) -> bool {
         let (inputs, taken) = (self.inputs.lock(), self.taken.load(Ordering::Relaxed));
-        taken < std::mem::replace(queued, taken + inputs.len())
+        let pushed_at_last_call = std::mem::replace(pushed_before, taken + inputs.len());
+        taken < pushed_at_last_call
     }
 
     fn is_empty(&self) -> bool {
@@ -180,8 +181,9 @@ impl Replica {
             }
             drop(data);
             drop(cork);
+            let time_max = if own_inputs > 0 { WATCH_INTERVAL } else { DRAIN_TIME_MAX };
             if !self.inbox.is_empty()
-                && began.elapsed() >= if own > 0 { WATCH_INTERVAL } else { DRAIN_TIME_MAX }
+                && began.elapsed() >= time_max
                 && let Some(replica) = self.this.upgrade()
             {
                 drop(task::spawn_blocking(move || replica.drain_inbox()));

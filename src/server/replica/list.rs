@@ -128,14 +128,17 @@ impl Replicas {
     /// Alerts watches to changes that come without a write: an outage, or a step of the wall clock. `reading` holds
     /// both clocks as of the last call, and is updated.
     pub(crate) fn alert_watches(&self, reading: &mut (Instant, WallTime), is_serving: bool) {
-        let (queues, (then, before)) = (&self.home.host.change_queues, *reading);
-        *reading = (Instant::now(), wall());
-        let (expected, now) = (before.0 + (reading.0 - then).as_millis() as u64, reading.1.0);
-        if expected.abs_diff(now) > CLOCK_STEP_MILLISECONDS && queues.any(|_| true) {
+        let queues = &self.home.host.change_queues;
+        let (last_instant, last_wall) = *reading;
+        let (instant, now) = (Instant::now(), wall());
+        *reading = (instant, now);
+        let expected_millis = last_wall.0 + (instant - last_instant).as_millis() as u64;
+        let has_clock_stepped = expected_millis.abs_diff(now.0) > CLOCK_STEP_MILLISECONDS;
+        if has_clock_stepped && queues.has_watches() {
             for replica in self.data() {
                 replica.handle(Input::Wake(wall()));
-                // The clock went back, so expired keys may be visible again.
-                if now < expected {
+                // If the clock went back, expired keys may be visible again.
+                if now.0 < expected_millis {
                     queues.report_gap(replica.id);
                 }
             }
@@ -162,8 +165,9 @@ impl Replicas {
         for replica in self.data() {
             let guard = replica.lock();
             for (database, (keys, expiring)) in Database::all().zip(&mut counts) {
-                let own = guard.shard().store().keys_in(database, wall);
-                (*keys, *expiring) = (*keys + own.0, *expiring + own.1);
+                let (replica_keys, replica_expiring) =
+                    guard.shard().store().keys_in(database, wall);
+                (*keys, *expiring) = (*keys + replica_keys, *expiring + replica_expiring);
             }
         }
         counts
@@ -174,7 +178,7 @@ impl Replicas {
 /// subscribers under the shard's lock, so that a watch that ends cannot turn the events off for a watch that starts.
 fn apply_change_subscriptions(replica: &Replica) {
     let (shard, host) = (&mut replica.lock().data.shard, &replica.host);
-    shard.tell_changes(host.listeners.any_wants_changes() || host.change_queues.any(|_| true));
+    shard.tell_changes(host.listeners.any_wants_changes() || host.change_queues.has_watches());
     shard.track_touched(host.change_queues.any(Query::is_mirror));
 }
 

@@ -112,7 +112,8 @@ impl Replica {
         };
         self.sample_routed(shard, &routed);
         for Outgoing { to, message } in routed {
-            let Some(position) = (if message.needs_sync() { self.sync() } else { wait_for }) else {
+            let wait_for = if message.needs_sync() { self.sync() } else { wait_for };
+            let Some(position) = wait_for else {
                 outbox.send(to, self.id, message);
                 continue;
             };

@@ -275,7 +275,7 @@ impl Replica {
         summaries: &BTreeMap<NodeId, (DigestHash, Fingerprint)>,
     ) -> Agreement {
         let ours = self.lock().shard().summary();
-        let opinion = |node| Opinion { node, holds: holds.get(&node).copied() };
+        let opinion = |node| Opinion { node, holds: summaries.get(&node).copied() };
         Agreement { ours, theirs: self.peers().map(opinion).collect() }
     }
 

@@ -32,6 +32,10 @@ const SUBSCRIPTION_TIME: Duration = Duration::from_secs(5);
 const REPORT_BYTES: usize = 64 << 10;
 const SHARD_BYTES_MIN: usize = 1 << 10;
 
+/// A node that is filled above this percentage of its limit when it first subscribes, as after a restart, waits for the
+/// first reports.
+const AWAIT_REPORTS_ABOVE_PERCENT: usize = 50;
+
 /// The messages of this exchange. They need a link of wire level 22.
 #[derive(Debug, Serialize, Deserialize)]
 enum Message {
@@ -64,8 +68,10 @@ impl Subscriptions {
         has_many_keys: bool,
     ) -> bool {
         match &self.own {
-            Some((at, of, since))
-                if at == peers && of == shards && now.since(*since) < RENEWAL_INTERVAL =>
+            Some((last_peers, last_shards, renewed_at))
+                if last_peers == peers
+                    && last_shards == shards
+                    && now.since(*renewed_at) < RENEWAL_INTERVAL =>
             {
                 return false;
             }
@@ -105,7 +111,8 @@ impl Reads {
         let (budget, now) = (host.memory.budget(), host.now());
         if budget.policy.is_lru() {
             let peers = host.net().peers_speaking(LEVEL_22);
-            if subscriptions.renew(now, &peers, &shards, budget.exceeds(50)) {
+            let has_many_keys = budget.exceeds(AWAIT_REPORTS_ABOVE_PERCENT);
+            if subscriptions.renew(now, &peers, &shards, has_many_keys) {
                 let message = Message::Subscribe(shards.clone());
                 peers.iter().for_each(|peer| send(host, *peer, &message));
             }

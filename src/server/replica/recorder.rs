@@ -39,8 +39,10 @@ struct Recording {
     notes: VecDeque<(Time, Note)>,
     /// The cursor after the last note. It rises by one with each note.
     cursor: u64,
-    /// The start of the current second, and how much of [`RATE_MAX`] it has used.
-    window: (Time, u32),
+    /// The start of the second that `RATE_MAX` is being counted in.
+    window_start: Time,
+    /// How much of `RATE_MAX` that second has used.
+    window_count: u32,
     /// When the rate limit last dropped a note.
     skipped_at: Option<Time>,
     /// The last position that was recorded.
@@ -65,13 +67,16 @@ impl Recorder {
         let recording = recording.get_or_insert_with(|| Recording::new(now));
         self.is_on.store(true, Ordering::Relaxed);
         recording.ends_at = now + LEASE;
-        let new = cursor.and_then(|cursor| recording.cursor.checked_sub(cursor));
-        let was_missed = new.is_none_or(|new| new > recording.notes.len().min(notes_max) as u64);
-        let before = recording.cursor;
-        // Record the position again: a new reader needs all slots, and the rate limit may have skipped the last change.
-        recording.position.take_if(|_| was_missed);
+        // `None` for a new viewer, or for a cursor that is ahead of this recording.
+        let unread = cursor.and_then(|cursor| recording.cursor.checked_sub(cursor));
+        let misses_notes =
+            unread.is_none_or(|unread| unread > recording.notes.len().min(notes_max) as u64);
+        let cursor_before = recording.cursor;
+        // Record the position if it has changed, since the rate limit may have skipped the last change. A viewer that
+        // misses notes gets it in any case, with all of the latest log slots.
+        recording.position.take_if(|_| misses_notes);
         recording.record_position(now, shard);
-        let count = new.unwrap_or(u64::MAX).saturating_add(recording.cursor - before);
+        let count = unread.unwrap_or(u64::MAX).saturating_add(recording.cursor - cursor_before);
         let skipped = recording.notes.len().saturating_sub(count.min(notes_max as u64) as usize);
         let notes = recording.notes.iter().skip(skipped);
         Timeline {
@@ -109,11 +114,11 @@ impl Recorder {
         let Some(recording) = &mut *recording else {
             return self.is_on.store(false, Ordering::Relaxed);
         };
-        if now.since(recording.window.0) >= Duration::from_secs(1) {
-            recording.window = (now, 0);
+        if now.since(recording.window_start) >= Duration::from_secs(1) {
+            (recording.window_start, recording.window_count) = (now, 0);
         }
-        if recording.window.1 < RATE_MAX {
-            recording.window.1 += 1;
+        if recording.window_count < RATE_MAX {
+            recording.window_count += 1;
             write(recording);
         } else {
             recording.skipped_at = Some(now);
@@ -123,9 +128,17 @@ impl Recorder {
 
 impl Recording {
     fn new(now: Time) -> Self {
-        // Random, so that a cursor of an earlier recording does not fit this one.
+        // The first cursor is random, so that a cursor of an earlier recording does not fit this one.
         let (cursor, notes) = (fastrand::u64(..1 << 50), VecDeque::new());
-        Self { ends_at: now, notes, cursor, window: (now, 0), skipped_at: None, position: None }
+        Self {
+            ends_at: now,
+            notes,
+            cursor,
+            window_start: now,
+            window_count: 0,
+            skipped_at: None,
+            position: None,
+        }
     }
 
     /// Adds a note if the replica's position has changed. At a voter, the note has the log slots after those that were

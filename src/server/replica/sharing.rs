@@ -47,7 +47,7 @@ impl Sharing {
     /// Whether `output` still awaits its flush.
     #[inline]
     fn is_pending(&self, output: Option<Unflushed>) -> bool {
-        output.is_some_and(|it| it.0 == self.flushes.load(Ordering::Acquire))
+        output.is_some_and(|Unflushed(flushes)| flushes == self.flushes.load(Ordering::Acquire))
     }
 
     /// Records a flush of the shard, which covers the output of all batches.
@@ -81,8 +81,8 @@ impl Replica {
         data: &mut Guarded,
         own: Option<Unflushed>,
     ) -> Option<Position> {
-        let own = usize::from(self.sharing.is_pending(own));
-        let has_others = self.sharing.unflushed_batches.load(Ordering::Relaxed) > own;
+        let own_count = usize::from(self.sharing.is_pending(own));
+        let has_others = self.sharing.unflushed_batches.load(Ordering::Relaxed) > own_count;
         has_others.then(|| self.flush(data, data.shard.state().now()))?
     }
 
@@ -93,9 +93,10 @@ impl Replica {
         output: Unflushed,
         batches_pushes: bool,
     ) -> Option<Position> {
+        let has_unflushed = true;
         while self.sharing.is_pending(Some(output)) {
             match self.try_share(self.host.now()) {
-                Some(guard) => _ = guard.finish_batch(batches_pushes, true),
+                Some(guard) => _ = guard.finish_batch(batches_pushes, has_unflushed),
                 None => std::thread::yield_now(),
             }
         }

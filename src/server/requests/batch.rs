@@ -202,7 +202,7 @@ impl<'a> Batch<'a> {
     /// Locks a replica. Returns whether writes may still be executed there directly, without going through its route.
     #[inline]
     fn lock_for_direct_write(&mut self, local: BatchReplica<'a>) -> Result<bool, Busy> {
-        let guard = self.locks.lock(local, true).ok_or(Busy)?;
+        let guard = self.locks.lock_for_brief_work(local).ok_or(Busy)?;
         Ok(!local.replica.is_placed
             || local.replica.serves_directly()
                 && guard.takes_writes()
@@ -233,7 +233,7 @@ impl<'a> Batch<'a> {
     ) -> Result<Submitted, Busy> {
         self.locks.lock(local, client.is_brief).ok_or(Busy)?;
         self.possible_writes += 1;
-        let is_new_client = std::mem::replace(&mut self.client, client.id) != client.id;
+        let is_new_client = std::mem::replace(&mut self.last_client, client.id) != client.id;
         let (guard, moment) = self.lock_with_moment(local)?;
         // The mode cannot change while the lock is held. `is_direct` means eventual mode, and `Step::Wait` parks a
         // blocked client.
@@ -260,7 +260,7 @@ impl<'a> Batch<'a> {
             return Ok(None);
         }
         self.possible_writes += 1;
-        let outcome = self.locks.lock(local, true).ok_or(Busy)?.set_plain(key, value);
+        let outcome = self.locks.lock_for_brief_work(local).ok_or(Busy)?.set_plain(key, value);
         Ok(outcome.inspect(|it| self.replicas.record_write(local, it)))
     }
 
@@ -282,13 +282,15 @@ impl<'a> Batch<'a> {
         // limit on its reads, because its clients wait for each other anyway.
         let limit = Limit::new(!self.locks.is_only_loop());
         for _ in 0..READ_ATTEMPTS {
-            let expired = reader.expired_reads();
-            match reader.snapshot(&keys, |it| {
-                read(it, &limit, if has_siblings { wall() } else { self.now })
-            }) {
+            let expired_reads_before = reader.expired_reads();
+            let attempt = reader.snapshot(&keys, |snapshot| {
+                read(snapshot, &limit, if has_siblings { wall() } else { self.now })
+            });
+            match attempt {
                 _ if limit.is_exceeded() => break,
-                // Another loop may be renewing the key, in a command that began before it expired.
-                Some(_) if has_siblings && reader.expired_reads() != expired => break,
+                // The read found an expired key. Another loop may be renewing that key, in a command that began before it
+                // expired, so repeat the read under the lock.
+                Some(_) if has_siblings && reader.expired_reads() != expired_reads_before => break,
                 Some(found) => return Ok(found),
                 None => {}
             }
@@ -321,7 +323,7 @@ impl<'a> Batch<'a> {
     /// Takes the home replica's lock, or fails while another thread holds it. Call it before a command that would
     /// otherwise wait for that lock.
     pub(crate) fn ensure_free(&mut self) -> Result<(), Busy> {
-        self.locks.lock(self.replicas.home(), true).map(drop).ok_or(Busy)
+        self.locks.lock_for_brief_work(self.replicas.home()).map(drop).ok_or(Busy)
     }
 
     /// Returns how many tasks may have written so far. A client without such a task need not wait for a sync.
@@ -374,7 +376,7 @@ impl<'a> Batch<'a> {
         local: BatchReplica<'a>,
     ) -> Result<(&mut ShardGuard<'a>, Moment), Busy> {
         let has_siblings = self.locks.has_siblings();
-        let guard = self.locks.lock(local, true).ok_or(Busy)?;
+        let guard = self.locks.lock_for_brief_work(local).ok_or(Busy)?;
         Ok((guard, moment_at(if has_siblings { wall() } else { self.now })))
     }
 }

@@ -114,7 +114,10 @@ impl Requests {
                     self.while_answering(shard, replica.await_dot(dot, deadline)).await
                 }
                 None => {
-                    self.survey(shard, dot, 0, deadline).await.and_then(|all| all.first()?.holds)
+                    // With `enough` at 0, the surveying replica reports only on itself.
+                    self.survey(shard, dot, 0, deadline)
+                        .await
+                        .and_then(|holders| holders.first()?.holds)
                 }
             };
             if holds == Some(true) || !backoff.pause().await {

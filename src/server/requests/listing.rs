@@ -30,7 +30,10 @@ impl Page {
 
 /// Returns the glob pattern for the keys that begin with a literal `prefix`.
 pub(crate) fn pattern(prefix: &[u8]) -> Vec<u8> {
-    let escaped = |byte: &u8| br"*?[\".contains(byte).then_some(b'\\').into_iter().chain([*byte]);
+    let escaped = |byte: &u8| {
+        let is_special = br"*?[\".contains(byte);
+        is_special.then_some(b'\\').into_iter().chain([*byte])
+    };
     prefix.iter().flat_map(escaped).chain([b'*']).collect()
 }
 

@@ -174,12 +174,23 @@ impl<'a> Locks<'a> {
         self.lock_as(self.thread, local, is_brief, Purpose::Write)
     }
 
+    /// Like `lock`, for work that takes constant time.
+    #[inline]
+    pub(super) fn lock_for_brief_work(
+        &mut self,
+        local: BatchReplica<'a>,
+    ) -> Option<&mut ShardGuard<'a>> {
+        self.lock(local, true)
+    }
+
     /// Like `lock`, for a read that may be slow. A writer that waited during the previous read goes first.
     pub(super) fn lock_to_read(&mut self, local: BatchReplica<'a>) -> Option<&mut ShardGuard<'a>> {
         let Replica { turns, host, .. } = local.replica;
         while !self.holds(local) {
             if !turns.is_reserved_for_writers(host) {
-                self.lock_as(self.thread, local, true, Purpose::Read)?;
+                // The other batches' output is flushed below, once this read is sure to keep the lock.
+                let is_brief = true;
+                self.lock_as(self.thread, local, is_brief, Purpose::Read)?;
                 // The lock may have been reserved for writers while this thread waited.
                 if !turns.is_reserved_for_writers(host) {
                     break;
@@ -197,7 +208,8 @@ impl<'a> Locks<'a> {
             }
         }
         self.has_read = true;
-        self.lock_as(self.thread, local, false, Purpose::Read)
+        let is_brief = false;
+        self.lock_as(self.thread, local, is_brief, Purpose::Read)
     }
 
     #[inline]
@@ -218,7 +230,9 @@ impl<'a> Locks<'a> {
 
     /// Waits for the lock, even on an event loop.
     pub(super) fn wait_for(&mut self, local: BatchReplica<'a>) -> &mut ShardGuard<'a> {
-        self.lock_as(None, local, false, Purpose::Write).expect("it has waited")
+        let (thread, is_brief) = (None, false);
+        self.lock_as(thread, local, is_brief, Purpose::Write)
+            .expect("only an event loop does not wait")
     }
 
     /// Takes the lock of `local` unless the batch holds it, and releases any other. Without a `thread` it waits.
@@ -270,7 +284,7 @@ impl<'a> Locks<'a> {
 
     /// Returns how long the first unflushed change may have waited.
     pub(super) fn age(&self) -> Duration {
-        self.since
+        self.locked_since
             .map_or(Duration::ZERO, |since| self.replicas.requests.home.host.now().since(since))
     }
 

@@ -59,7 +59,8 @@ impl Feed {
         let cursors =
             shards.iter().filter(|_| query.is_mirror()).map(|shard| (*shard, 0)).collect();
         let queue = admin.host.change_queues.add(query, shards);
-        admin.replicas.update_change_events(true);
+        let has_new_subscriber = true;
+        admin.replicas.update_change_events(has_new_subscriber);
         let (admin, checked_at) = (Arc::clone(admin), Instant::now());
         Self { admin, queue, cursors, unread_keys: Vec::new(), status: Status::Opening, checked_at }
     }
@@ -116,12 +117,14 @@ impl Feed {
         let is_starting = self.status == Status::Opening && self.queue.query.is_mirror();
         let stall_threshold = if is_starting { Service::Waiting } else { Service::Blocked };
         let why = replicas.iter().find_map(|replica| {
-            if is_starting && let Some(gap) = fitness::gap(&self.admin, replica) {
-                return Some(format!("a replica has only part of the data, because {gap}"));
+            // `fitness::gap` says why a replica lacks data, if it does.
+            if is_starting && let Some(reason) = fitness::gap(&self.admin, replica) {
+                return Some(format!("a replica has only part of the data, because {reason}"));
             }
             let guard = replica.lock();
             let diagnosis = Diagnoser::new(guard.shard(), None, host.now()).conclude(None);
-            let resync = guard.shard().is_filling().then(|| "a replica is resyncing".to_owned());
+            let is_resyncing = guard.shard().is_filling();
+            let resync = is_resyncing.then(|| "a replica is resyncing".to_owned());
             (diagnosis.service >= stall_threshold).then(|| diagnosis.to_string()).or(resync)
         });
         why.map(Status::Stalled)
@@ -137,13 +140,14 @@ impl Feed {
             {
                 self.list_page()?;
             }
-            let (listed, changed) = (self.listed.pop(), self.queue.take_key(Instant::now()));
+            let (listed, changed) = (self.unread_keys.pop(), self.queue.take_key(Instant::now()));
             if listed.is_none() && changed.is_none() {
                 break;
             }
             let first = events.len();
             if let Some(name) = listed {
-                events.push(self.read(&name, wall())?.0);
+                let (event, _cost) = self.read_value(&name, wall())?;
+                events.push(event);
             }
             if let Some((key, read_at)) = changed {
                 self.read_changed(&key, read_at, events)?;
@@ -172,8 +176,10 @@ impl Feed {
     fn read_changed(&self, key: &Key, wall: WallTime, events: &mut Vec<Event>) -> Option<()> {
         let name = self.queue.query.name(key)?;
         let replica = self.admin.replicas.of_key(name)?;
+        // A stream (`Kind::Other`) is always cheap, because only its type is read.
+        let is_read_whole = |kind: Kind| kind != Kind::Other;
         let is_large = replica.reader.is_large(key)
-            && replica.reader.kind(key, wall).is_some_and(|kind| kind != Kind::Other);
+            && replica.reader.kind(key, wall).is_some_and(is_read_whole);
         if is_large && self.queue.defer(key, Instant::now()) {
             return Some(());
         }
@@ -212,7 +218,8 @@ impl Feed {
 impl Drop for Feed {
     fn drop(&mut self) {
         self.admin.host.change_queues.remove(&self.queue);
-        self.admin.replicas.update_change_events(false);
+        let has_new_subscriber = false;
+        self.admin.replicas.update_change_events(has_new_subscriber);
     }
 }
 

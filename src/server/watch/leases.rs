@@ -66,7 +66,8 @@ impl Leases {
             self.open(admin, id, Query::new(&prefix, Detail::Changes), shards.clone());
         }
         let batch = self.renew(id, |it| it.feed.take_batch());
-        let has_gap = cursor.is_some() && known.is_none()
+        let is_feed_replaced = cursor.is_some() && reusable_id.is_none();
+        let has_gap = is_feed_replaced
             || batch.as_ref().is_none_or(|it| it.has_loss() || it.status != Status::Live);
         let changes =
             batch.into_iter().flat_map(|it| it.events).filter_map(Event::into_change).collect();

@@ -56,8 +56,10 @@ impl Arrivals {
     /// Returns when `dot` and all earlier writes of its origin had arrived. Returns `None` if they have not, or the
     /// entry was evicted.
     pub(super) fn time_of(&self, dot: Dot) -> Option<Time> {
-        let mut entries = self.entries.iter().rev().filter(|it| it.last.origin == dot.origin);
-        entries.find(|it| it.after < dot.seq).filter(|it| dot.seq <= it.last.seq).map(|it| it.at)
+        let mut newest_first =
+            self.entries.iter().rev().filter(|entry| entry.last.origin == dot.origin);
+        let entry = newest_first.find(|entry| entry.after < dot.seq)?;
+        (dot.seq <= entry.last.seq).then_some(entry.at)
     }
 
     /// Adds an entry, or extends the entry that its origin has in the same interval.

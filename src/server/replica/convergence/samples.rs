@@ -179,7 +179,8 @@ impl Samples {
         members: &BTreeSet<NodeId>,
         linked: BTreeSet<NodeId>,
     ) -> u64 {
-        let awaited = members.iter().map(|it| (*it, linked.contains(it).then_some(now))).collect();
+        let sent_at = |member: &NodeId| linked.contains(member).then_some(now);
+        let awaited = members.iter().map(|member| (*member, sent_at(member))).collect();
         let id = fastrand::u64(..);
         self.open.insert(id, Sample { dot, issued, awaited, linked, slowest: Duration::ZERO });
         id

@@ -47,7 +47,8 @@ impl ArrivalRequests {
         let mut satisfied = Vec::new();
         self.origins.retain(|&origin, requests| {
             while let Some(first) = requests.first_entry()
-                && holds(Dot { origin, seq: first.key().0 })
+                && let (seq, _) = *first.key()
+                && holds(Dot { origin, seq })
             {
                 satisfied.push(first.remove());
             }

@@ -74,10 +74,13 @@ impl Durable {
     /// the refusal of new data and the stop of the journal (`storage::reserve`).
     fn needs_space(&self, space: Space, began_segment: bool) -> bool {
         let garbage = self.sizes.garbage(self.journal.appended_bytes());
-        let is_near = || !self.journal.directory().has_room(space.margin + SEGMENTS_AHEAD_BYTES);
+        let is_nearly_full =
+            || !self.journal.directory().has_room(space.margin + SEGMENTS_AHEAD_BYTES);
+        // Without a refusal, a snapshot is worth writing only if it frees at least a quarter of its own size.
+        let prevents_refusal =
+            || began_segment && garbage >= self.sizes.live() / 4 && is_nearly_full();
         // Deletes may use up `margin`. Starting at half of it leaves them the other half while the snapshot is written.
-        garbage >= space.margin / 2
-            && (self.is_short() || began_segment && garbage >= self.sizes.live() / 4 && is_near())
+        garbage >= space.margin / 2 && (self.is_short() || prevents_refusal())
     }
 }
 

@@ -35,7 +35,8 @@ pub(crate) fn examine_layout(
     path: &Path,
     wanted: Option<Layout>,
 ) -> Result<Option<Layout>, StartError> {
-    Ok(resolve(path, wanted, false)?.layout)
+    let salvage = false;
+    Ok(resolve(path, wanted, salvage)?.layout)
 }
 
 impl ResolvedLayout {

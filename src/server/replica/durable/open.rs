@@ -120,7 +120,7 @@ pub(crate) fn recover_node(
         callbacks: Mutex::default(),
     };
     let others = others.into_iter().map(|(other, _)| other).collect();
-    Ok(RecoveredNode { durable, directory, identity, layout, home: shard, others })
+    Ok(RecoveredNode { durable, directory, identity, layout, home, others })
 }
 
 /// Returns a callback that logs the progress of a recovery, at most once per [`PROGRESS_INTERVAL`].
@@ -154,7 +154,7 @@ fn journal_options(storage: &StorageConfig, replicas: Arc<Replicas>) -> JournalO
 
 /// Logs what the journal's recovery truncated, skipped or set aside, and what the salvage of the directory lost.
 fn log_damage(report: &crate::storage::Recovery, salvage_losses: &[Skipped]) {
-    if let Some(cut) = &report.cut {
+    if let Some(truncation) = &report.cut {
         log::warn!(
             "{}: truncated {} bytes at byte {}: a crash left an incomplete write",
             truncation.path.display(),

@@ -33,8 +33,10 @@ pub(super) struct Replay {
     layout: Option<Layout>,
     /// By shard; `None` is the home shard.
     decoders: BTreeMap<Option<ShardId>, Decoder>,
-    /// The steps that are not handed over yet, and the bytes of their frames.
-    batch: (Vec<MergeStep>, usize),
+    /// The steps that are not handed over yet.
+    batch: Vec<MergeStep>,
+    /// The bytes of the frames in `batch`.
+    batch_bytes: usize,
     batches: SyncSender<Vec<MergeStep>>,
     merging: JoinHandle<Recoveries>,
     /// Whether there were records of a shard that the layout does not have.
@@ -67,7 +69,8 @@ impl Replay {
         Self {
             layout,
             decoders: BTreeMap::new(),
-            batch: (Vec::new(), 0),
+            batch: Vec::new(),
+            batch_bytes: 0,
             batches,
             merging,
             has_unknown_shard: false,
@@ -99,17 +102,19 @@ impl Replay {
                 MergeStep::Delete(shard)
             }
         };
-        self.batch.0.push(step);
-        self.batch.1 += frame.len();
-        if self.batch.1 >= BATCH_BYTES {
+        self.batch.push(step);
+        self.batch_bytes += frame.len();
+        if self.batch_bytes >= BATCH_BYTES {
             self.hand_over();
         }
         Ok(())
     }
 
+    /// Sends the batch to the merging thread. Blocks while `BATCHES_MAX` batches are waiting.
     fn hand_over(&mut self) {
-        // It fails only after a panic of the other thread, which `finish` passes on.
-        let _ = self.batches.send(std::mem::take(&mut self.batch).0);
+        self.batch_bytes = 0;
+        // Sending fails only after a panic of the merging thread, which `finish` passes on.
+        let _ = self.batches.send(std::mem::take(&mut self.batch));
     }
 
     /// Waits until all frames are merged.

@@ -119,7 +119,8 @@ impl Replica {
         let is_deleted = data.placed.as_ref().is_some_and(|it| it.is_deleted());
         let new = if is_deleted { 0 } else { live_bytes(&data.shard) };
         let old = self.snapshot_bytes.load(Relaxed);
-        if new.abs_diff(old) >= PUBLISHED_STEP_BYTES || (new == 0) != (old == 0) {
+        let has_emptied_or_filled = (new == 0) != (old == 0);
+        if new.abs_diff(old) >= PUBLISHED_STEP_BYTES || has_emptied_or_filled {
             self.snapshot_bytes.store(new, Relaxed);
             // Wrapping arithmetic also subtracts a decrease.
             durable.sizes.live.fetch_add(new.wrapping_sub(old), Relaxed);

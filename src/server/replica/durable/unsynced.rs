@@ -188,7 +188,7 @@ impl Replica {
         self.run_continuations();
         let last = {
             let mut appends = self.unsynced.appends.lock();
-            let ready = appends.sync_tokens.partition_point(|entry| entry.0 <= position);
+            let ready = appends.sync_tokens.partition_point(|(needed, _)| *needed <= position);
             appends.sync_tokens.drain(..ready).next_back()
         };
         // Only the last token is returned, because it covers all earlier ones.
