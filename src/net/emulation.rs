@@ -8,13 +8,13 @@
 //!
 //! Invariants:
 //! - Each UDP packet gets its own random decision. A batch that the kernel would split (GSO) is split first.
-//! - Delayed packets use bounded memory ([`DELAYED_BYTES_MAX`]). Further packets are dropped and counted, as by a switch
-//!   whose buffer is full.
+//! - Delayed packets use bounded memory ([`DELAYED_BYTES_MAX`]). Further packets are dropped and counted, as by a
+//!   switch whose buffer is full.
 //! - Packets that are due at the same time leave in the order in which they were sent.
 //! - Without a profile, or with one that has no effect, packets bypass this module.
 //!
-//! Timers fire about 50 to 100 µs late. Packets are released [`TIMER_LEAD`] early to compensate, so that the mean delay is
-//! right and links of 1 ms can be emulated. [`Emulation::delays`] shows the remaining error.
+//! Timers fire about 50 to 100 µs late. Packets are released [`TIMER_LEAD`] early to compensate, so that the mean delay
+//! is right and links of 1 ms can be emulated. [`Emulation::delays`] shows the remaining error.
 //!
 //! Not implemented: emulation at the receiver, and a medium shared by several processes.
 

@@ -37,8 +37,8 @@ impl Watchdog {
         self.try_end_work(work_step)
     }
 
-    /// Runs the watchdog on this thread, and never returns. `replace_thread` starts a new event loop thread, and returns
-    /// whether it succeeded.
+    /// Runs the watchdog on this thread, and never returns. `replace_thread` starts a new event loop thread, and
+    /// returns whether it succeeded.
     pub(super) fn watch(&self, replace_thread: impl Fn() -> bool) {
         self.thread.get_or_init(thread::current);
         loop {
