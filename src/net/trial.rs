@@ -174,7 +174,7 @@ impl Dialled {
     /// Closes with a code that the peer does not count as a refusal.
     async fn close(self) {
         self.connection.close(CloseCode::Unanswered.number(), b"a trial by `quorumor doctor`");
-        future::or(self.endpoint.wait_idle(), pause(super::CLOSE_MAX)).await;
+        future::or(self.endpoint.wait_idle(), pause(super::CLOSE_TIMEOUT)).await;
     }
 }
 
