@@ -288,8 +288,8 @@ impl<'a> Batch<'a> {
             });
             match attempt {
                 _ if limit.is_exceeded() => break,
-                // The read found an expired key. Another loop may be renewing that key, in a command that began before it
-                // expired, so repeat the read under the lock.
+                // The read found an expired key. Another loop may be renewing that key, in a command that began before
+                // it expired, so repeat the read under the lock.
                 Some(_) if has_siblings && reader.expired_reads() != expired_reads_before => break,
                 Some(found) => return Ok(found),
                 None => {}
