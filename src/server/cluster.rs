@@ -1,8 +1,10 @@
 //! A handle on all members of a cluster, for the dashboard and for teaching programs.
 //!
-//! [`Cluster::of`] reaches the members over one node's links, so it sees what that node sees.
-//! [`Cluster::start_local`] runs them in this process and reaches each directly, also across a cut.
-//! Both send the same commands; only the delivery differs.
+//! A handle has one of two forms. Both send the same commands; only the delivery differs.
+//!
+//! - [`Cluster::of`] reaches the members over the links of one node, the *observer*. It sees what that node sees.
+//! - [`Cluster::start_local`] runs a *local* cluster, with all members in this process. It calls each directly, even
+//!   one whose links are cut.
 
 mod conflicts;
 mod copies;
@@ -38,7 +40,7 @@ pub struct Cluster(Arc<Members>);
 
 #[derive(Debug)]
 struct Members {
-    /// All members of a local cluster. Otherwise only the *observer*: the node whose links reach the others.
+    /// All members of a local cluster. Otherwise only the observer.
     nodes: Vec<Node>,
     is_local: bool,
     /// Notified when a local peer is stopped or started.
@@ -163,8 +165,8 @@ impl Cluster {
         }
     }
 
-    /// Returns when `peer` held a write and all earlier ones of its origin. Waits up to `within` if it lacks them. A
-    /// partitioned cluster needs the write's `shard`.
+    /// Returns the instant from which `peer` has held the write `dot` and all earlier ones of its origin. Waits up to
+    /// `within` if it lacks them. A partitioned cluster needs the write's `shard`.
     pub(crate) async fn arrival(
         &self,
         peer: NodeId,
@@ -214,6 +216,7 @@ impl Cluster {
         node.ok_or_else(|| PeerError::Unknown(peer.to_string()))
     }
 
+    /// Sends a command that concerns the whole member, and no particular shard.
     async fn call(&self, peer: NodeId, command: Command) -> CommandResult {
         self.call_at(peer, None, command).await
     }
@@ -228,6 +231,8 @@ impl Cluster {
         self.call_timed(peer, shard, command).await.result
     }
 
+    /// Delivers a command, directly in a local cluster and otherwise over the observer's link. Also returns when the
+    /// member worked on it.
     async fn call_timed(&self, peer: NodeId, shard: Option<ShardId>, command: Command) -> Timed {
         let Some(observer) = self.observer() else {
             let began = Instant::now();
@@ -240,7 +245,8 @@ impl Cluster {
             };
             return Timed { result, served: began..Instant::now() };
         };
-        // The link stays up for a while after a cut, and a request would wait for its time limit.
+        // Fail at once if the link is cut. It stays up for a while after the cut, so a request would wait for its whole
+        // time limit.
         if observer.net().faults().iter().any(|(other, fault)| *other == peer && fault.cut) {
             return Timed::failed(PeerError::Unreachable);
         }

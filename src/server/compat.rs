@@ -1,7 +1,8 @@
 //! Adapters for released methods and types that expose a node's internals.
 //!
 //! They are defined in terms of [`Reply`], a single shard and journal positions. The rest of the server instead takes
-//! tasks and returns outcomes, in any layout.
+//! tasks and returns outcomes, in any layout. The public names are older than the terms that the rest of the code uses,
+//! and cannot change.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -205,7 +206,8 @@ impl Node {
         self.home().is_durable(position)
     }
 
-    /// Calls `callback` after every sync and change of the journal's state, until the result is dropped. It must not block.
+    /// Calls `callback` after every sync and change of the journal's state, until the returned handle is dropped. The
+    /// callback must not block.
     pub fn when_journaled(
         &self,
         callback: impl Fn() + Send + std::marker::Sync + 'static,
@@ -213,12 +215,12 @@ impl Node {
         self.home().when_journaled(callback)
     }
 
-    /// Whether the disk is so far behind that clients should wait.
+    /// Whether so much waits to be written to disk that clients should wait.
     pub fn is_crowded(&self) -> bool {
         self.home().is_disk_behind()
     }
 
-    /// Waits until the disk has caught up.
+    /// Waits until the disk has caught up, so that `is_crowded` is false.
     pub async fn uncrowded(&self) {
         self.home().disk_caught_up().await;
     }
@@ -300,6 +302,7 @@ impl ShardGuard<'_> {
         let reply = self.request(request);
         if let Reply::Written { dot, .. } | Reply::Operated { written: Some((_, dot)), .. } = reply
         {
+            // Measures how long the write takes to converge, if a sample is due.
             self.sample(Some(dot));
         }
         reply

@@ -50,7 +50,7 @@ pub struct NodeConfig {
     pub consistency: Mode,
     /// How many members vote in strong mode, if this node bootstraps the voter set. An odd number.
     pub voters: usize,
-    /// The direction of rounds.
+    /// The direction of anti-entropy rounds: push, pull or both.
     pub strategy: Strategy,
     /// Whether clients' writes in eventual mode are pushed at once. Otherwise only rounds carry them.
     pub eager: bool,
@@ -58,7 +58,7 @@ pub struct NodeConfig {
     pub interval: Duration,
     /// The most peers that this node pushes a write to directly.
     pub fanout: usize,
-    /// How long a relaying node batches pushes; `None`: about the latency of one hop.
+    /// How long a node that forwards others' pushes collects them into a batch; `None`: about the latency of one hop.
     pub relay_window: Option<Duration>,
     /// The storage settings; `None`: in memory only.
     pub storage: Option<StorageConfig>,

@@ -45,13 +45,16 @@ use crate::task;
 #[derive(Clone)]
 pub struct Node(Arc<Parts>);
 
-/// A node's top-level parts, which own the lower ones. Background tasks hold no strong reference to them.
+/// A node's top-level parts, which own the lower ones. Background tasks hold only weak references, so that dropping the
+/// last `Node` stops them.
 struct Parts {
     admin: Arc<Admin>,
     evictor: Arc<Evictor>,
     cluster_file: Arc<ClusterFile>,
     redis: Redis,
+    /// The feeds of changes that peers' watches have opened at this node.
     leases: Leases,
+    /// This node's part in a `compare --attach` session.
     probes: Arc<Probes>,
 }
 
@@ -60,9 +63,11 @@ struct Loaded {
     /// The configuration, with the data directory's identity if there is one.
     config: NodeConfig,
     layout: Option<Layout>,
+    /// The only shard, or the control shard.
     home: Shard,
     /// The data shards of a partitioned node.
     others: Vec<Shard>,
+    /// The journal and the locked data directory; `None` for an in-memory node.
     storage: Option<(Arc<Durable>, Directory)>,
 }
 
@@ -93,6 +98,7 @@ impl Node {
     /// As [`Node::start`].
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub async fn start_with(config: NodeConfig, options: StartOptions) -> Result<Self, StartError> {
+        // Complete the configuration. A data directory that remembers members' addresses expects peers too.
         let epoch = options.epoch.unwrap_or_else(Instant::now);
         let consistency = options.consistency.unwrap_or(config.consistency);
         let stored = config.storage.as_ref().and_then(|it| ClusterRecord::read(&it.directory));
@@ -101,6 +107,7 @@ impl Node {
         let config = NodeConfig { consistency, expects_peers, ..config };
         check_secret(&config, &stored)?;
         let levels = setup::supported_levels(&options)?;
+        // Load the shards, and note what the network layer must know to accept or refuse links.
         let Loaded { config, layout, home: mut shard, others, storage } =
             load_shards(config, options.layout).await?;
         let (durable, directory) = storage.unzip();
@@ -113,6 +120,7 @@ impl Node {
         setup::apply_levels(&mut shard, levels)?;
         let level = shard.wire_level();
         let launch = setup::launch(&config, &options, layout)?;
+        // Build the parts, lowest first. Only the router and the procedures differ between the layouts.
         let host = Host::new(config, layout, options.overlay.clone(), levels, epoch);
         let host = Arc::new(host.map_err(StartError::Random)?);
         let mut output = Output::default();
@@ -142,6 +150,7 @@ impl Node {
                 }
             };
         let parts = Parts::new(replicas, router, members, procedures, directory, &stored).await;
+        // Open the links last, because peers' messages reach the parts from then on.
         if let Err(error) = parts.open_links(level, membership, options) {
             // Unlock the directory now, so that the caller can retry.
             home.host.close();
@@ -167,6 +176,7 @@ impl Node {
     /// a data directory also leaves the cluster, unless it votes.
     pub async fn close(&self) {
         self.admin().members.leave_if_ephemeral();
+        // Only the first call goes on.
         if !self.host().close() {
             return;
         }
@@ -259,7 +269,8 @@ impl Parts {
             outage: Default::default(),
         });
         let cluster_file = Arc::new(ClusterFile::new(home, directory, stored.clone()));
-        // Resume before the links open, or a peer could delete the marker of an interrupted session.
+        // A `compare --attach` session that a stop interrupted has left a marker key. Read it before the links open, or
+        // a peer's cleanup could delete it first.
         let probes = Probes::resume(&admin);
         let redis = Redis::new(&admin);
         Arc::new(Self { admin, evictor, cluster_file, redis, leases: Leases::default(), probes })
@@ -294,6 +305,7 @@ async fn load_shards(mut config: NodeConfig, wanted: Option<Layout>) -> Result<L
         return Ok(Loaded { config, layout: wanted, home, others: Vec::new(), storage: None });
     };
     task::spawn_blocking(move || {
+        // This makes the new incarnation unique, even among copies of one data directory.
         let random = random()? as u32;
         let shard_config = |id, part| shard_config(&config, id, part);
         let RecoveredNode { durable, directory, identity, layout, home, others } =

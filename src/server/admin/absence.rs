@@ -1,4 +1,8 @@
-//! Sums, over a node's replicas, the backlog kept for absent members and the orphans of returning ones.
+//! Node-wide totals of what the absence of members leaves behind, for `/status` and the metrics.
+//!
+//! Each replica keeps its own backlog for retired members, and its own orphans. But `--backlog-size` limits the whole
+//! node, and the roster has one orphan count per member. So a periodic task also passes the totals back to the
+//! replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -31,7 +35,7 @@ pub(crate) struct BacklogStatus {
 pub(crate) struct Absent {
     pub(crate) node: String,
     pub(crate) name: String,
-    /// Whether some replica of this node no longer keeps a backlog for it.
+    /// Whether the member is past the backlog: some replica of this node no longer keeps what the member has missed.
     pub(crate) past: bool,
 }
 
@@ -43,9 +47,11 @@ pub(crate) struct MemberOrphans {
     pub(crate) count: usize,
 }
 
+/// Sums the backlog of this node's replicas, and lists the retired members.
 pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
     let (mut status, mut retired) = (BacklogStatus::default(), BTreeMap::<NodeId, Absent>::new());
-    // The home replica comes last, and knows which members are absent from the whole cluster.
+    // The home replica's roster covers the whole cluster. It comes last, so that it can take a member off the list that
+    // only a data shard has retired.
     for replica in replicas.all() {
         let guard = replica.lock();
         let shard = guard.shard();
@@ -64,6 +70,7 @@ pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
     BacklogStatus { members: retired.into_values().collect(), ..status }
 }
 
+/// Returns the members that have unapplied orphans, this node first. The others' counts come from the roster.
 pub(crate) fn orphan_counts(replicas: &Replicas) -> Vec<MemberOrphans> {
     let (host, own) = (&replicas.home.host, own_orphans(replicas));
     let guard = replicas.home.lock();

@@ -1,11 +1,15 @@
 //! Backups: a node's data as one stream, and restoring it into a node or a new directory.
 //!
-//! A backup starts with the version vector and copies one slice at a time while writes continue, so a slow reader holds
-//! one slice. It has every earlier write or a newer version, and some concurrent writes. [`Restore`] follows the rules
-//! of [`crate::protocol::restore`]; [`make_directory`] keeps stamps and dots, under a new identity.
+//! A backup starts with the version vector. It then copies the store one *slice* (about 256 KiB of whole keys) at a
+//! time while writes continue, so a slow reader ties up the memory of only one slice. Each slice is encoded as one
+//! *piece* of the stream. The backup contains every write from before its start, or a newer version of the cell, and
+//! some of the writes made meanwhile.
 //!
-//! In a partitioned cluster `collect` reads all shards, `distribute` writes them, and `transfer` is a replica's part.
-//! Such a backup has only user keys and no version vector, so it cannot become a data directory.
+//! There are two ways back. [`Restore`] writes into a running node, by the rules of [`crate::protocol::restore`].
+//! [`make_directory`] creates a data directory that keeps the stamps and dots, under a new node identity.
+//!
+//! In a partitioned cluster `collect` reads all shards, `distribute` writes them, and `transfer` serves their requests
+//! at each replica. Such a backup has only user keys and no version vector, so it cannot become a data directory.
 
 mod collect;
 pub(super) mod distribute;
@@ -53,7 +57,7 @@ const UNFINISHED_SUFFIX: &str = "restoring";
 pub struct About {
     /// The version of the program that made it.
     pub version: String,
-    /// The version of its records.
+    /// The version of the format of its records.
     pub records: u32,
     /// The cluster.
     pub cluster: String,
@@ -70,6 +74,7 @@ pub struct About {
 struct Description<'a> {
     #[serde(flatten)]
     about: &'a About,
+    /// The node's generation and mode, from which a restored directory derives its own.
     source: BackupSource,
     #[serde(skip_serializing_if = "Option::is_none")]
     layout: Option<Layout>,
@@ -81,7 +86,8 @@ struct Description<'a> {
     warning: Option<String>,
 }
 
-/// The part of a [`Description`] that version 0.1.0 did not write.
+/// The fields of a [`Description`] that a restore reads besides `About`. All have defaults, because version 0.1.0 did
+/// not write them.
 #[derive(Debug, Default, Deserialize)]
 struct Provenance {
     #[serde(default)]
@@ -104,11 +110,12 @@ pub(crate) fn warning(description: &[u8]) -> Option<String> {
 pub struct Backup {
     admin: Arc<Admin>,
     _node: NodeKeepAlive,
+    /// `None` once the stream has ended or failed.
     writer: Option<BackupWriter>,
     next: Next,
     /// The shards to read, if the cluster is partitioned.
     collector: Option<Collector>,
-    /// The node's number of resyncs when the backup began.
+    /// How often the node had resynced when the version vector was copied. A further resync aborts the backup.
     resyncs: u64,
 }
 
@@ -118,7 +125,9 @@ type NodeKeepAlive = Arc<dyn Any + Send + std::marker::Sync>;
 /// The part of the backup to produce next.
 #[derive(Debug)]
 enum Next {
+    /// The file header with the description, already encoded.
     Beginning(Vec<u8>),
+    /// The version vector, and the other state that is not cells.
     Head,
     Cells(Cursor),
     End,
@@ -182,7 +191,9 @@ pub struct Restore {
 struct BackupDecoder {
     reader: BackupReader,
     about: Option<About>,
+    /// The description's other fields; the default until the description has been read.
     provenance: Provenance,
+    /// How many cells were decoded, to check against the trailer.
     cells: u64,
 }
 
@@ -248,7 +259,7 @@ impl BackupDecoder {
 /// Why a backup cannot be taken now.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupRefused {
-    /// The node knows that its copy is partial, for example during a sync.
+    /// The node knows that its copy is partial, for example during a resync.
     #[error("this node has only part of the data: back up another node, or try again later")]
     Filling,
     /// The system's random number generator failed.
@@ -274,7 +285,7 @@ impl From<BeginBackupError> for BackupRefused {
     }
 }
 
-/// Returns the reachable serving replicas of a shard, the local one first.
+/// Returns the nodes with a serving replica of `shard` that this node can reach, itself first.
 fn serving_replicas(admin: &Admin, shard: ShardId) -> Vec<NodeId> {
     let stored = admin.requests.router.table();
     let placement = stored.table.placement(shard).filter(|placement| placement.is_open);
@@ -331,7 +342,7 @@ impl Backup {
 
     /// Returns the next bytes of the backup, or `None` at its end.
     ///
-    /// A backup that cannot be completed logs why and ends without its footer, so that [`check`] and every restore
+    /// A backup that cannot be completed logs why and ends without its trailer, so that [`check`] and every restore
     /// reject it. In a partitioned cluster this blocks while other nodes answer: do not call it on an executor's
     /// thread.
     pub fn next_bytes(&mut self) -> Option<Vec<u8>> {
@@ -346,6 +357,8 @@ impl Backup {
     /// Like [`Self::next_bytes`], without blocking and with the reason for an early end.
     pub(crate) async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, BackupAborted> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
+        // `Head` follows `Beginning`, and every other step sets its successor below. A collector tracks its own
+        // position, so with a collector only `Beginning` matters.
         let slice = match (std::mem::replace(&mut self.next, Next::Head), &mut self.collector) {
             (Next::Beginning(bytes), _) => {
                 self.writer = Some(writer);
@@ -364,6 +377,7 @@ impl Backup {
         Ok(Some(bytes))
     }
 
+    /// Copies the version vector. Notes the number of resyncs (`rebuilds`), for which that vector is valid.
     fn head(&mut self) -> Slice {
         let (guard, mut append) = (self.admin.replicas.home.lock(), Append::default());
         guard.shard().export_head(&mut append);
@@ -371,6 +385,7 @@ impl Backup {
         Slice { records: append.records.into(), cells: 0, next: Some(Cursor::default()) }
     }
 
+    /// Copies the slice of an unpartitioned store that begins at `from`.
     fn cells(&self, from: &Cursor) -> Result<Slice, BackupAborted> {
         let guard = self.admin.replicas.home.lock();
         if guard.shard().counters().rebuilds != self.resyncs {
@@ -420,7 +435,7 @@ impl Restore {
     }
 }
 
-/// A summary of a backup.
+/// A summary of a backup that was verified or made into a data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Made {
     /// Its metadata.
@@ -495,9 +510,10 @@ pub(crate) fn each_piece<E: From<MakeError>>(
 ///
 /// The directory is built under a temporary name beside `path`, so it appears complete or not at all.
 ///
-/// The cells keep their stamps and dots: a node on this directory starts a new generation, which members of the
-/// backed-up cluster cannot overwrite. If that cluster has been in eventual mode ever since the backup, the node joins
-/// it like a peer that was away. To put data back into a cluster that still runs, restore into one of its nodes.
+/// The cells keep their stamps and dots. A node on this directory starts a new generation, so members of the backed-up
+/// cluster cannot overwrite its data. The exception is a cluster that has been in eventual mode ever since the backup:
+/// the node joins that like a peer that was away. To put data back into a cluster that still runs, restore into one of
+/// its nodes.
 ///
 /// # Errors
 /// If the directory exists and is not empty, the backup is damaged or incomplete, or a disk write fails. A backup of a
@@ -507,6 +523,7 @@ pub fn make_directory(
     source: impl Read,
     progress: impl FnMut(u64),
 ) -> Result<Made, MakeError> {
+    // The target counts as empty if it has only *clutter*: files that the system creates, such as `.DS_Store`.
     let Ok(Some(clutter)) = system::only_clutter(path) else {
         return Err(MakeError::Exists { path: path.to_owned() });
     };
@@ -534,6 +551,7 @@ pub fn make_directory(
     summary
 }
 
+/// Creates a data directory at `path` with a new identity, and with one snapshot that holds the backup's records.
 fn write_directory(
     path: &Path,
     source: impl Read,
@@ -544,12 +562,14 @@ fn write_directory(
     let options = JournalOptions::new(Sync::Always);
     let (journal, _) = Journal::open(&directory, options, &mut |_| Ok(()), &mut |_| {})?;
     let mut writer = journal.begin_snapshot()?;
+    // Gathers the backup's version vector and latest epoch, from which the new generation branches off.
     let mut extent = Extent::default();
     let (summary, provenance) = read(source, progress, |provenance, records, cells| {
         provenance.check_unpartitioned()?;
         extent.add(records, cells);
         writer.write(records).map_err(MakeError::from)
     })?;
+    // Check again, because the callback never runs for a backup without records.
     provenance.check_unpartitioned()?;
     let mut append = Append::default();
     let id = getrandom::u64().map_err(IdentityError::from)?;
@@ -560,6 +580,7 @@ fn write_directory(
     Ok(summary)
 }
 
+/// Decodes and verifies a whole backup. Passes each piece to `on_piece`, both as encoded records and as cells.
 fn read<E: From<MakeError>>(
     mut source: impl Read,
     mut progress: impl FnMut(u64),

@@ -1,8 +1,8 @@
 //! `cluster.blob`: the cluster that a data directory belongs to, and its members' last addresses.
 //!
-//! The network layer accepts or refuses links without taking a shard's lock. A task therefore copies the roster to that
-//! layer, and rewrites the file when something has changed. The file is advisory: without it, the directory is taken to
-//! belong to the current secret and cluster name, and no addresses are known.
+//! The network layer must accept or refuse links without taking a shard's lock, so it needs its own copy of the roster.
+//! A periodic task updates that copy, and rewrites the file when something has changed. The file is advisory: without
+//! it, the directory is taken to belong to the current secret and cluster name, and no addresses are known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -31,6 +31,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ClusterRecord {
+    /// The cluster's original ID (`home`), the other members, and whether the directory has data.
     pub(crate) membership: Membership,
     /// The last addresses of the active members. They are text because serde drops IPv6 scope ids.
     addresses: BTreeMap<NodeId, Vec<String>>,
@@ -44,7 +45,8 @@ impl ClusterRecord {
         crate::msgpack::decode_named(&storage::read_blob(directory, BLOB).ok()??).ok()
     }
 
-    /// Whether the directory was ever used with a secret.
+    /// Whether the directory was ever used with a secret. Before 0.4.0, only the original cluster ID shows that: it is
+    /// *public* if the cluster began without a secret.
     pub(crate) fn had_secret(&self) -> bool {
         self.had_secret || self.membership.home.is_some_and(|home| !home.is_public)
     }
@@ -58,11 +60,13 @@ impl ClusterRecord {
 /// Keeps the file up to date while a node runs.
 pub(crate) struct ClusterFile {
     home: Arc<Replica>,
+    /// `None` without a data directory, and once the node is closed.
     open: Mutex<Option<Open>>,
 }
 
 struct Open {
     directory: Directory,
+    /// The contents that were last read or written, even if that write failed.
     latest: ClusterRecord,
     /// Whether the last write failed.
     write_failed: bool,
@@ -84,7 +88,8 @@ impl ClusterFile {
         self.open.lock().take();
     }
 
-    /// Copies the roster to the network layer and to the file. The future does not keep the node running.
+    /// Copies the roster to the network layer, and starts a write of the file if that is out of date. The returned
+    /// future only waits for the write, and does not keep the node running.
     pub(crate) fn record(self: &Arc<Self>) -> impl Future<Output = ()> + use<> {
         let (host, guard) = (&self.home.host, self.home.lock());
         let shard = guard.shard();
@@ -137,6 +142,7 @@ impl ClusterFile {
         let Open { directory, latest, write_failed } = open;
         let bytes = rmp_serde::to_vec_named(&record).expect("ids and text can be encoded");
         let written = directory.write_blob(BLOB, &bytes);
+        // Warn only at the first of a series of failures.
         if let (Err(error), false) = (&written, *write_failed) {
             log::warn!("cannot save the members' addresses: {error}; retrying");
         }

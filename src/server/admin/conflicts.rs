@@ -1,5 +1,8 @@
 //! Maintains a node's conflict records: resolves their writers' names, and logs, saves and serves them.
 //!
+//! A record describes two concurrent writes to one key, with the value that lost. If the value was only deleted or
+//! hidden, it may yet return, so the record is first *pending* and is checked again after a second.
+//!
 //! All of that runs once a second or on request, off the write path. `conflicts.blob` is advisory: a node that cannot
 //! read it starts without records.
 
@@ -25,7 +28,8 @@ use crate::text::{printable, quoted_start};
 
 const BLOB: &str = "conflicts";
 
-/// Leaves room for the writers' names and the names of the fields.
+/// The file's size limit. It is twice that of the records in memory, to leave room for the writers' names and for
+/// MessagePack's field names.
 const BLOB_BYTES_MAX: usize = 2 * BYTES_MAX;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -46,10 +50,11 @@ const PAGE_BYTES: usize = 1 << 20;
 struct Saved {
     /// Oldest first.
     records: Vec<Record>,
+    /// How many older records were dropped for lack of room.
     dropped: u64,
 }
 
-/// The records' file.
+/// Loads and saves `conflicts.blob`. The records themselves are in the node's `Host`.
 pub(crate) struct ConflictFile {
     replicas: Arc<Replicas>,
     /// `None` without a data directory, and once the node is closed.
@@ -122,6 +127,7 @@ impl ConflictFile {
         confirm_pending(&self.replicas, Duration::ZERO);
         {
             let conflicts = &mut *self.host().conflicts.lock();
+            // Clearing all records also resets the count of dropped ones, which the file contains.
             let dropped = conflicts.records.dropped;
             conflicts.is_changed |= !conflicts.records.clear(key).is_empty() || dropped > 0;
         }
@@ -130,6 +136,7 @@ impl ConflictFile {
     }
 }
 
+/// Returns the pause after saving a file of this size.
 fn save_pause(bytes: usize) -> Duration {
     SAVE_PAUSE_MAX.min(Duration::from_secs(bytes as u64 / SAVED_BYTES_PER_SECOND))
 }
@@ -159,6 +166,7 @@ fn name_writers(replicas: &Replicas) {
     };
     let names = BTreeMap::from_iter(unnamed.into_iter().filter_map(name));
     let conflicts = &mut *conflicts.lock();
+    // These names were looked up when the conflicts occurred, in case the replica is deleted soon after.
     let cached_names = conflicts.take_writers();
     for (_, stamp, writer) in conflicts.records.unnamed() {
         *writer =
@@ -166,8 +174,8 @@ fn name_writers(replicas: &Replicas) {
     }
 }
 
-/// Turns pending losses (values that were deleted or hidden) into records once they are `age` old, unless the value is
-/// visible again.
+/// Confirms the pending records that are at least `age` old, or all if `age` is zero. A record whose losing value is
+/// visible again is dropped instead.
 fn confirm_pending(replicas: &Replicas, age: Duration) {
     let (host, now) = (&replicas.home.host, wall().0);
     let until =
@@ -178,7 +186,8 @@ fn confirm_pending(replicas: &Replicas, age: Duration) {
     host.conflicts.lock().confirm_pending(until, limit, is_visible_again);
 }
 
-/// Removes the expired values. A key can get its TTL after the conflict.
+/// Removes expired values from the records. It applies the keys' current TTLs first, because a key can get its TTL
+/// after the conflict.
 fn expire(replicas: &Replicas) {
     let conflicts = &mut *replicas.home.host.conflicts.lock();
     let has_new_ttls =

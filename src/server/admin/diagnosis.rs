@@ -1,4 +1,7 @@
 //! Computes a node's diagnosis, logs it when it changes, and puts it into clients' errors.
+//!
+//! The diagnosis is a sentence that says whether the node serves, and if not, why and what to do. `protocol::diagnosis`
+//! phrases it.
 
 use std::sync::Weak;
 use std::time::{Duration, Instant};
@@ -18,6 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Serialize)]
 pub(crate) struct DiagnosisStatus {
     service: Service,
+    /// `situation` and `advice` together.
     text: String,
     situation: String,
     advice: String,
@@ -31,8 +35,10 @@ impl From<Diagnosis> for DiagnosisStatus {
     }
 }
 
-/// Computes the current diagnosis. Takes the locks of the replicas, one at a time.
+/// Computes the current diagnosis, and stores it for `explain` if an operator has to act. Takes the locks of the
+/// replicas, one at a time.
 pub(crate) fn of(admin: &Admin) -> Diagnosis {
+    // A stalled network thread explains everything else.
     if let Some(time) = stalled_for() {
         return Diagnosis::stalled(time);
     }
@@ -48,7 +54,8 @@ pub(crate) fn of(admin: &Admin) -> Diagnosis {
     diagnosis
 }
 
-/// Replaces the fixed text of a refusal by the last diagnosis, if that explains it. Takes no replica's lock.
+/// If a request failed because of the cluster's state and an operator has to act, puts the last diagnosis in place of
+/// the error's generic text. Takes no replica's lock.
 #[inline]
 pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
     if let Err(failure) = &mut outcome.answer
@@ -60,7 +67,8 @@ pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
     outcome
 }
 
-/// Logs each new diagnosis, and alerts the watches, until the node closes.
+/// Computes the diagnosis every second and logs it when it changes, until the node closes. Also tells key watches of an
+/// outage or a step of the wall clock, which no write would announce.
 pub(crate) async fn log_changes(admin: Weak<Admin>) {
     let (mut last, mut clock) = (None, (Instant::now(), wall()));
     loop {
@@ -68,6 +76,7 @@ pub(crate) async fn log_changes(admin: Weak<Admin>) {
         let Some(admin) = admin.upgrade().filter(|it| !it.host.is_closed()) else { return };
         let diagnosis = of(&admin);
         admin.replicas.alert_watches(&mut clock, diagnosis.is_serving());
+        // `stable_situation` omits the details that change with every write, and would flood the log.
         let current =
             Some((diagnosis.service, diagnosis.stable_situation.clone(), diagnosis.advice.clone()));
         if last != current {

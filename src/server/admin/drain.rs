@@ -1,4 +1,7 @@
 //! Hands data and votes over to peers before a node stops, and logs any data that no peer has confirmed.
+//!
+//! That is called *draining*. A replica whose `durable` is `None` has no data directory, so a stop loses its data and
+//! its vote for good.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +14,13 @@ use crate::protocol::id::NodeId;
 use crate::server::replica::Replica;
 use crate::text::counted;
 
-/// How long a stopping node waits for a transfer to begin: three rounds at the default interval.
+/// How long a stopping node waits while no data is moving: three rounds at the default interval.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 
 /// Sending this many bytes to one peer within [`IDLE_TIME`] counts as a transfer, and not just as heartbeats.
 const TRANSFER_BYTES_MIN: u64 = 32 << 10;
 
-/// How long a stopping voter waits for the removal of voters that stopped before it.
+/// How long a stopping voter waits for a change of the voters, such as the removal of those that stopped before it.
 const SHRINK_TIME: Duration = Duration::from_secs(10);
 
 /// How long peers get to confirm, on top of two round trips, before a stopping node checks its links again.
@@ -46,7 +49,7 @@ pub(super) async fn home(members: &Members, deadline: Instant) -> Handover {
     {
         log::warn!("stopping without passing the vote on: {error}");
     }
-    // Wait for a running change of the voters, after which the others have a quorum without this node.
+    // Let a running change of the voters finish. Until then the others may need this node for their quorum.
     let limit = deadline.min(Instant::now() + SHRINK_TIME);
     while home.lock().shard().is_changing_voters(home.host.now()) && Instant::now() < limit {
         task::sleep(CONFIRM_TIME / 10).await;
@@ -95,7 +98,8 @@ pub(super) fn leave_timeout(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).min(IDLE_TIME)
 }
 
-/// Announces a graceful stop to this replica's peers, if they confirm all its writes.
+/// Announces a clean stop, after which the peers leave this node out of their majorities. Does so only once a peer has
+/// confirmed all of this replica's writes.
 pub(super) async fn announce_stop(replica: &Replica) {
     // The first pass waits for a copy of the data, and the second for a copy of the announcement.
     for is_announced in [false, true] {
@@ -111,20 +115,23 @@ pub(super) async fn announce_stop(replica: &Replica) {
     }
 }
 
-/// Waits until a peer holds all of this replica's writes, for as long as data is moving.
+/// Waits until a peer holds all of this replica's writes. Gives up at `deadline`, or when no data has moved for
+/// `IDLE_TIME`.
 pub(super) async fn await_copy(replica: &Replica, deadline: Instant) -> Handover {
     let (vector, has_open_link) = {
         let guard = replica.lock();
         (guard.shard().vector().clone(), guard.shard().startup_view().has_open_link)
     };
-    // Only a node without a disk waits for a handshake.
+    // Data can move only after a link's handshake. A node with a data directory loses nothing by stopping, so it does
+    // not wait for a handshake.
     let waits = has_open_link || replica.durable.is_none();
     let mut idle_until = Instant::now() + if waits { IDLE_TIME } else { Duration::ZERO };
     let (mut handover, mut sent) = (Handover::Alone, bytes_sent(replica));
     let mut has_waited = false;
     while let Some(writes) = least_lag(replica) {
         handover = Handover::Unconfirmed(writes);
-        // An exchange ends when its last chunk is queued, which on a slow link is long before it arrives.
+        // Counting the deltas being sent is not enough to see whether data is moving. A delta ends when its last chunk
+        // is queued, which on a slow link is long before it arrives. So watch the links' byte counts too.
         let sent_now = bytes_sent(replica);
         let is_transferring = sent_now.iter().any(|(peer, bytes)| {
             bytes.saturating_sub(sent.get(peer).copied().unwrap_or(0)) >= TRANSFER_BYTES_MIN
@@ -154,7 +161,8 @@ fn least_lag(replica: &Replica) -> Option<u64> {
     guard.shard().peers().map(|peer| guard.shard().lag_max(peer)).min()
 }
 
-/// Whether this node is one of fewer than three voters and has a peer to take over.
+/// Whether the other voters would have no quorum without this node, and a peer is there to take its vote. With fewer
+/// than three voters, a majority is all of them.
 pub(super) fn is_needed_for_quorum(replica: &Replica) -> bool {
     let guard = replica.lock();
     let shard = guard.shard();

@@ -1,4 +1,4 @@
-//! Why a node holds requests, by reason and shard: `holding` in `/status`.
+//! The `holding` list in `/status`: why a node makes client requests wait, by reason and shard.
 
 use serde::Serialize;
 
@@ -15,7 +15,7 @@ pub(crate) struct Holding {
     text: String,
 }
 
-/// Returns the reasons for which the node's serving replicas hold requests.
+/// Returns one entry for each reason for which some serving replica of this node holds requests.
 pub(crate) fn of(admin: &Admin) -> Vec<Holding> {
     let serving = admin.requests.router.serving();
     let holding = |reason| {

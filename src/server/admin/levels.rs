@@ -1,4 +1,4 @@
-//! Which wire levels a node speaks, and which its cluster uses.
+//! Reports which wire levels (protocol versions) a node and the other members support, and which one the cluster uses.
 
 use serde::Serialize;
 
@@ -18,7 +18,7 @@ pub struct WireStatus {
     pub max: u8,
     /// The other active members, including those that are down.
     pub members: Vec<MemberLevel>,
-    /// This node's replicas in a partitioned cluster. They follow `level`.
+    /// This node's replicas in a partitioned cluster. Their levels rise after the cluster's `level` does.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<ShardLevel>,
 }

@@ -1,4 +1,6 @@
-//! The member list, from the roster and this node's links; retiring a member; leaving.
+//! Lists the cluster's members, retires a member that is down, and takes this node out of the cluster.
+//!
+//! The list combines the roster, which names all members, with this node's links, which show who is up.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -113,7 +115,7 @@ pub enum LeaveError {
          data directory keeps everything"
     )]
     Alone,
-    /// No peer has confirmed this node's writes.
+    /// No peer has confirmed in time that it holds this node's writes.
     #[error(
         "no peer has confirmed within {within:?} that it holds all of this node's writes: try \
          again when `quorumor status --wait-converged 30s` succeeds"
@@ -146,6 +148,7 @@ pub enum LeaveError {
     Leaving,
 }
 
+/// Formats the subject and verb of a sentence: `A is`, or `A, B are`.
 fn list(nodes: &[NodeId]) -> String {
     let ids: Vec<_> = nodes.iter().map(NodeId::to_string).collect();
     format!("{} {}", ids.join(", "), if ids.len() == 1 { "is" } else { "are" })
@@ -195,6 +198,7 @@ impl Members {
             ),
         });
         let mut members: Vec<MemberStatus> = peers.collect();
+        // Add the members in the roster that have no link. One that is active counts as down.
         let now = self.home.host.now();
         let guard = self.home.lock();
         for (node, member) in guard.shard().members().filter(|(node, _)| *node != self.home.host.id)
@@ -229,10 +233,12 @@ impl Members {
         self.home.lock().shard().split_warning()
     }
 
+    /// Finds a member by name or id prefix.
     pub(crate) fn find(&self, wanted: &str) -> Result<MemberStatus, MemberError> {
         find(self.list(), wanted)
     }
 
+    /// Retires the member with this name or id prefix. It must not be up.
     pub(crate) fn retire(&self, wanted: &str) -> Result<MemberStatus, MemberError> {
         let member = self.find(wanted)?;
         let Ok(node) = member.node.parse::<NodeId>() else {
@@ -249,6 +255,7 @@ impl Members {
             Reply::Unwritable => {
                 Err(MemberError::Unwritable { why: self.home.refuses_writes().unwrap_or_default() })
             }
+            // Retiring a member twice is not an error.
             _ if member.state == MemberState::Retired => Ok(member),
             _ => Err(MemberError::Unknown { wanted: wanted.to_owned() }),
         }
@@ -279,7 +286,8 @@ impl Members {
 
     /// Removes this node from the roster if it is an in-memory non-voter, because it would return under a new id.
     ///
-    /// This relies on an eager push, which is flushed when the node closes. Nothing waits for a confirmation.
+    /// The roster entry goes out with the pushes that are flushed when the node closes. Nothing waits for a
+    /// confirmation.
     pub(crate) fn leave_if_ephemeral(&self) {
         if self.home.durable.is_none() && self.home.takes_writes() {
             let mut guard = self.home.lock();
@@ -289,6 +297,7 @@ impl Members {
         }
     }
 
+    /// Marks this node as having left, and waits until the others have its data and no longer need its vote.
     async fn hand_over(&self, within: Duration) -> Result<(), LeaveError> {
         let deadline = Instant::now() + within;
         if self.home.lock().shard().peers().count() == 0 {
@@ -303,7 +312,7 @@ impl Members {
             if announces_leave {
                 self.home.lock().request(Request::Leave);
             }
-            // This includes earlier incarnations, and writes of others that only this node holds.
+            // The whole vector counts: also this node's earlier origins, and others' writes that only this node holds.
             let vector = self.home.lock().shard().vector().clone();
             if !self.home.is_copied(&vector, || deadline).await {
                 return Err(LeaveError::NotCovered { within });
@@ -320,8 +329,8 @@ impl Members {
     }
 }
 
-/// Finds a member by name, or else by id prefix. Among members of the same name it prefers one that is down, which is
-/// the old identity of a machine that lost its directory.
+/// Finds a member by name, or else by id prefix. Among members of the same name it prefers one that is down. That is
+/// the old identity of a machine that lost its directory, and so the one that an operator wants to retire.
 fn find(mut found: Vec<MemberStatus>, wanted: &str) -> Result<MemberStatus, MemberError> {
     let is_named = |member: &MemberStatus| !wanted.is_empty() && member.name == wanted;
     let is_away = |member: &MemberStatus| is_named(member) && member.state == MemberState::Down;
@@ -372,6 +381,7 @@ mod tests {
         let error = found("a").unwrap_err().to_string();
         assert!(error.contains("(ada)") && error.contains("(eve)"), "{error}");
         assert_eq!(found("eve").as_deref(), Ok("eve"));
+        // A name takes precedence over an id prefix, and a member that is down over one that is up.
         let mut members =
             vec![member(0xab << 120, "ac"), member(0xac << 120, "eve"), member(1, "eve")];
         let node = |members: &Vec<_>, wanted| find(members.clone(), wanted).map(|it| it.node);

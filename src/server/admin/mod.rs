@@ -1,7 +1,7 @@
 //! A node's administrative operations: status, members, mode, readiness, backup and recovery.
 //!
-//! Most are written once, over the list of replicas. [`Procedures`] declares the steps that differ between the layouts,
-//! and `unpartitioned` and `partitioned` implement them.
+//! Most are written once, over the list of replicas. [`Procedures`] declares the steps that differ between the two
+//! layouts, a cluster without `--shards` and one with it. `unpartitioned` and `partitioned` implement them.
 
 pub(crate) mod absence;
 pub(crate) mod backup;
@@ -50,7 +50,8 @@ pub(crate) struct Admin {
     pub(crate) members: Members,
     pub(crate) conflict_file: Arc<ConflictFile>,
     pub(crate) procedures: Arc<dyn Procedures>,
-    /// The last diagnosis, if it needs an operator to act.
+    /// The text of the last diagnosis, while the node refuses requests until an operator acts. Clients' errors quote
+    /// it.
     pub(crate) outage: Mutex<Option<String>>,
 }
 
@@ -68,22 +69,26 @@ pub(crate) trait Procedures: Send + Sync {
     /// Describes the nodes that a new cluster waits for, if it serves no client until they arrive.
     fn waits_to_begin(&self) -> Option<String>;
 
-    /// Counts the shards that are held, moving or short of replicas.
+    /// Counts the shards that this node has a replica of, and those that are moving or short of replicas.
     fn shard_counts(&self) -> ShardCounts;
 
-    /// Runs the layout's part of the readiness check. If the result is undecided, the replicas decide.
+    /// Runs the layout's part of the readiness check. If the result is `Undecided`, the caller goes on to check each
+    /// serving replica.
     fn startup<'a>(&'a self, admin: &'a Admin) -> ProcedureFuture<'a, Readiness>;
 
     /// Waits until the live replicas of every shard hold the same data, or until `deadline`.
     fn agreement(&self, deadline: Instant) -> ProcedureFuture<'_, Agreement>;
 
+    /// Switches the consistency mode of the whole cluster.
     fn switch<'a>(&'a self, order: &'a SwitchOrder) -> ProcedureFuture<'a, SwitchReport>;
 
+    /// Takes this node out of the cluster for good, once the others have its data.
     fn leave(&self, timeout: Duration) -> ProcedureFuture<'_, Result<(), LeaveError>>;
 
     /// Replicates the writes that only this node has, before it stops.
     fn drain(&self, deadline: Instant) -> ProcedureFuture<'_, ()>;
 
+    /// Recovers from a lost quorum, by continuing as a new generation with the reachable members.
     fn recover(
         &self,
         options: RecoverOptions,

@@ -1,4 +1,4 @@
-//! The consistency mode: its status, and switching it.
+//! Reports the consistency mode and the voters, and runs `quorumor mode`: requests a switch and phrases its outcome.
 
 use serde::Serialize;
 
@@ -37,7 +37,8 @@ pub struct StrongStatus {
     pub mode: String,
     /// The current epoch. Even epochs are eventual, and odd ones strong.
     pub epoch: u32,
-    /// How requests are answered here: `direct`, `held`, `log` or `forward`.
+    /// How requests are answered here: `direct` from the local copy, `held` for now, through this voter's `log`, or by
+    /// a voter that they are sent to (`forward`).
     pub posture: &'static str,
     /// Whether a switch is in progress.
     pub switching: bool,
@@ -63,9 +64,9 @@ pub struct StrongStatus {
     pub applied: Option<u64>,
     /// How many slots this node knows to be decided.
     pub committed: u64,
-    /// How many cells the log of the last strong epoch has written.
+    /// How many cells were written through the log in the last strong epoch.
     pub written: u64,
-    /// How many of those cells this node holds, up to the first gap.
+    /// How many of those cells this node has received, up to the first that is missing.
     pub held: u64,
     /// How many [orphans](crate::server::Node::orphans) this node keeps.
     pub orphans: usize,
@@ -181,7 +182,7 @@ impl AbsentMember {
     }
 }
 
-/// Switches the mode of the whole cluster.
+/// Switches the mode of the whole cluster, and adds notes for the operator to the report's text.
 pub(crate) async fn switch(
     admin: &Admin,
     to: Mode,
@@ -195,7 +196,8 @@ pub(crate) async fn switch(
     }
     let voters = options.voters.map(|voters| u32::try_from(voters).unwrap_or(u32::MAX));
     let order = SwitchOrder { to, without: nodes, voters, dry_run: options.dry_run };
-    // Check this before the switch, which retires the members that it leaves out.
+    // The warning that a minority may split the cluster. Get it before the switch, which retires the members that it
+    // leaves out.
     let caution = admin.members.split_caution().filter(|_| to == Mode::Strong);
     let mut report = admin.procedures.switch(&order).await;
     match (report.outcome, options.voters) {
@@ -232,7 +234,8 @@ pub(crate) async fn switch(
     Ok(report)
 }
 
-/// Returns the members to leave out so that a switch that was refused as `unreachable` can succeed.
+/// Returns the members to leave out so that a switch that was refused as `unreachable` can succeed. That includes those
+/// that `options` left out already.
 pub(crate) fn absent_members(
     members: &Members,
     options: &SwitchOptions,
@@ -273,6 +276,7 @@ impl SwitchReport {
         self
     }
 
+    /// Phrases the outcome of a switch to mode `to`, with advice.
     pub(crate) fn of(members: &Members, to: Mode, outcome: Switched) -> Self {
         let (caution, members) = (members.split_caution(), members.list());
         let nodes = nodes_concerned(&members, &outcome);

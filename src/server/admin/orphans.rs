@@ -1,4 +1,5 @@
-//! Lists and dismisses orphans: writes that this node has set aside.
+//! Lists and dismisses orphans, for `quorumor orphans`. An orphan is a write that this node made while it was away, and
+//! set aside on its return because it could not merge. `apply` writes orphans again.
 
 pub(crate) mod apply;
 
@@ -16,10 +17,10 @@ use crate::server::replica::Replica;
 use crate::server::replica::list::Replicas;
 use crate::server::rpc::member::Version;
 
-/// How many orphans are read at a time. Their bytes are shared, so this takes microseconds.
+/// How many orphans are cloned under one lock of the shard. Their bytes are shared, so this takes microseconds.
 const SLICE_ORPHANS: usize = 256;
 
-/// A client's bytes in JSON, without loss.
+/// A key, field or value in JSON, encoded so that its exact bytes can be restored.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(untagged, expecting = r#"expected a string or {"base64": "…"}"#)]
 pub enum Exact {
@@ -45,7 +46,7 @@ pub struct OrphanStatus {
     pub value: Option<Exact>,
     /// The write's original stamp.
     pub stamp: String,
-    /// Whether the log has applied it since.
+    /// Whether it has been applied since it was set aside.
     pub adopted: bool,
 }
 
@@ -74,6 +75,7 @@ impl Exact {
 impl OrphanStatus {
     fn of(orphan: &Orphan) -> Self {
         let Orphan { stamp, cell, adopted, .. } = orphan;
+        // `Told` is a cell as a client would recognize it: an event, a field's name and a value.
         let decoded = Told::of(&cell.field, &cell.content);
         Self {
             key: Exact::of(cell.key.to_vec()),
@@ -107,7 +109,8 @@ fn of_replica(replica: Arc<Replica>) -> impl Iterator<Item = (OrphanStatus, Vers
     slices.flatten().map(|(orphan, version)| (OrphanStatus::of(&orphan), version))
 }
 
-/// Forgets all orphans if there are exactly `count`. Returns whether it did.
+/// Discards all orphans if there are exactly `count`, so that none is lost that the operator has not seen. Returns
+/// whether it did.
 pub(crate) fn dismiss(replicas: &Replicas, count: usize) -> bool {
     let replicas = replicas.data();
     let counts: Vec<_> = replicas.iter().map(|it| it.lock().shard().orphans().count()).collect();

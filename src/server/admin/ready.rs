@@ -1,5 +1,11 @@
 //! The readiness check: whether a node serves correctly, so that a rolling restart may move on to the next one.
 //!
+//! The check has three stages. Each can decide, or return `Undecided` and leave the answer to the next.
+//!
+//! 1. Nothing waits for an operator.
+//! 2. The node's start-up has ended. This stage differs between the layouts.
+//! 3. Each serving replica can answer. In strong mode that takes a linearizable read.
+//!
 //! `protocol::lifecycle::startup` evaluates the start-up of one replica, and `protocol::cluster::readiness` the rest.
 
 use std::sync::Arc;
@@ -33,8 +39,8 @@ const HALT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// may be up.
 const FIRST_SYNC_SECONDS_MAX: f64 = 2.0;
 
-/// Whether a node has linked with its peers and has all the data that it can get, but lacks a quorum. Another node may
-/// have to start first.
+/// Whether a missing quorum is all that keeps this node from being ready: it has linked with its peers, and has all the
+/// data that it can get. Another node may have to start first.
 #[cfg(feature = "cli")]
 pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
     use crate::protocol::diagnosis::Service;
@@ -69,7 +75,8 @@ pub(crate) async fn unready(admin: &Admin) -> Option<String> {
     first
 }
 
-/// Checks the start-up of a node without `--shards`. A node that only waits for more nodes to start is ready.
+/// Checks the start-up of a node without `--shards`. A node that only waits for more nodes to start is ready, or a
+/// rolling start would never get to those nodes.
 pub(super) fn startup(admin: &Admin) -> Readiness {
     let home = &admin.replicas.home;
     let starting = || Some(home.lock().shard().unready(home.host.now())?.to_string());
@@ -85,6 +92,7 @@ impl Status {
     ///
     /// A node that expects peers is not ready until its first round, for at most two seconds.
     pub fn unready(&self) -> Option<String> {
+        // `fill` is the progress of a full sync, and `filling` says that a resync still waits for its full copy.
         if let Some(sync) = &self.fill {
             let SyncStatus { from, percent, .. } = sync;
             return Some(format!("syncing from {from}: {percent} % received"));
@@ -96,6 +104,7 @@ impl Status {
                  continue with their own data after {timeout_seconds} seconds"
             ));
         }
+        // `unmet`: the node expects peers, and has not completed a round with one.
         if self.unmet && self.uptime_seconds < FIRST_SYNC_SECONDS_MAX {
             return Some("has just been started and has met no peer yet".to_owned());
         }
@@ -118,12 +127,14 @@ impl Partitioned {
             if let Some(why) = self.starting(&overview).await {
                 return Readiness::Unready(format!("starting: {why}"));
             }
+            // Without a quorum some start-up checks are skipped, so they must run again later.
             self.has_been_ready.store(overview.has_quorum, Ordering::Relaxed);
         }
         node
     }
 
-    /// Describes the start-up step that is still pending, if any.
+    /// Describes the start-up step that is still pending, if any. Checks this node's replicas, then the cluster, and
+    /// last the voters, which needs a report from every node.
     async fn starting(&self, overview: &Overview) -> Option<String> {
         let starting = |it: &Arc<Replica>| {
             readiness::replica_starting(overview, it.lock().shard(), self.host.now())
@@ -165,7 +176,7 @@ async fn probe_quorum(replica: &Replica) -> Option<String> {
     }
 }
 
-/// Waits until a replica cannot read its log. Returns the reason.
+/// Waits until some replica halts because it cannot read its log. Returns the reason.
 pub(crate) async fn halted(replicas: &Replicas) -> String {
     loop {
         let is_halted = |it: &Arc<Replica>| it.state().service == ServiceState::Halted;
@@ -202,8 +213,11 @@ fn blocked(home: &Replica) -> Option<String> {
     } else if is_empty_and_alone && is_refused {
         Some("is empty, and a peer has another version or secret: see the log".to_owned())
     } else if shard.is_superseded() || is_empty_and_alone {
+        // A node that a recovery has left behind (*superseded*) always has this warning. An empty, lone node has it if
+        // its peers are of another generation, and otherwise has no problem.
         shard.generation_warning()
     } else {
+        // `--consistency` (the *flag*) asks for a switch that cannot happen without the operator.
         let what = shard.flag_waits_for().filter(|_| shard.is_flag_blocked())?;
         Some(format!("waits for {what}"))
     }

@@ -1,4 +1,7 @@
-//! `quorumor recover` at a running node: starting the recovery of a shard, waiting for it, and reporting.
+//! `quorumor recover` at a running node: after a lost quorum, continues as a new generation with the surviving members.
+//!
+//! This file recovers one shard and builds the report. `partitioned::recover` uses it for each shard of a partitioned
+//! cluster.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +22,11 @@ use crate::server::replica::advice::display_name;
 use crate::server::replica::list::Replicas;
 use crate::server::rpc::recovery::MERGE_TIME;
 
-/// How long a node runs before it decides that the peers it has not reached are lost.
+/// How long a node must have run before a recovery treats the peers that it has not reached as lost.
 const UPTIME_MIN: Duration = Duration::from_secs(3);
 
-/// How long a refusal is retried: the failure detector needs seconds to notice a crash.
+/// How long a refused recovery is retried. A lost member counts as up until the failure detector has noticed its crash,
+/// which takes seconds.
 pub(super) const DETECTION_TIME: Duration = Duration::from_secs(5);
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -58,6 +62,7 @@ pub(crate) struct RecoveryReport {
 /// Why a recovery is not complete.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecoverError {
+    /// The shard sees no reason for a recovery, or cannot begin one now.
     #[error("{0}. Nothing was changed")]
     Refused(#[from] RecoveryRefused),
     #[error("this node cannot record a recovery: {0}")]
@@ -67,13 +72,15 @@ pub(crate) enum RecoverError {
          `quorumor status` shows when it has finished"
     )]
     Unfinished,
+    /// A partitioned cluster's recovery cannot begin, for example because the survivors do not all reach each other.
     #[error("{0}. Nothing was changed")]
     Blocked(String),
+    /// A partitioned cluster's control shard was recovered, but not all of its data shards.
     #[error("the recovery has begun but is not complete: {0}. Run `quorumor recover` again")]
     Interrupted(String),
 }
 
-/// Continues as a new generation with the reachable peers.
+/// Runs a recovery in either layout, once the node has had time to link with its peers.
 pub(crate) async fn begin(
     admin: &Admin,
     options: RecoverOptions,
@@ -88,6 +95,7 @@ pub(super) async fn single_shard(
     options: RecoverOptions,
 ) -> Result<RecoveryReport, RecoverError> {
     let plan = || replicas.home.lock().shard().plan_recovery(options.to);
+    // Ignore the result: if the recovery is still refused, the next step returns that error.
     wait_until(DETECTION_TIME, || plan().is_ok()).await;
     let plan = if options.dry_run {
         plan()?
@@ -100,7 +108,7 @@ pub(super) async fn single_shard(
     Ok(report(replicas, &plan, None, options.dry_run))
 }
 
-/// Recovers a replica even if its shard has a majority.
+/// Recovers a replica even if its shard has a majority, as a step of a partitioned cluster's recovery.
 pub(super) async fn force(replica: &Replica, to: Mode) -> Result<RecoveryPlan, RecoverError> {
     let begin = |shard: &mut Shard, now, output: &mut Output| {
         let plan = shard.plan_forced_recovery(to)?;
@@ -110,7 +118,8 @@ pub(super) async fn force(replica: &Replica, to: Mode) -> Result<RecoveryPlan, R
     run(replica, begin).await
 }
 
-/// Begins a recovery of a replica, and waits until its result is durable.
+/// Plans and begins a replica's recovery with `begin`. Waits until the survivors' data is merged and durable, and
+/// returns the plan.
 async fn run(
     replica: &Replica,
     begin: impl FnOnce(&mut Shard, Time, &mut Output) -> Result<RecoveryPlan, RecoveryRefused>,
@@ -123,11 +132,13 @@ async fn run(
         return Err(RecoverError::Unfinished);
     }
     replica.synced().await.map_err(|stopped| RecoverError::Unwritable(stopped.to_string()))?;
+    // A survivor that went down during the merge is reported as lost.
     let up = replica.reached();
     plan.lost.extend(plan.survivors.extract_if(.., |node| !up.contains(node)));
     Ok(plan)
 }
 
+/// Describes a plan for the operator. `shards` lists the affected shards of a partitioned cluster.
 pub(super) fn report(
     replicas: &Replicas,
     plan: &RecoveryPlan,

@@ -1,4 +1,6 @@
 //! A node's status, as the HTTP listener, `INFO` and the command line show it.
+//!
+//! The field names are those of the JSON. In them, *fill* means a sync or resync: receiving a full copy from a peer.
 
 use std::time::Duration;
 
@@ -79,7 +81,7 @@ pub struct PeerStatus {
     pub name: String,
     /// Its address.
     pub address: String,
-    /// The recent round trip without queues, in milliseconds.
+    /// The recent round trip, excluding time spent in queues, in milliseconds.
     pub round_trip_ms: f64,
     /// Its state in the failure detector.
     pub state: PeerState,
@@ -108,12 +110,12 @@ pub struct StorageStatus {
     pub directory: String,
     /// When writes become durable.
     pub durability: Durability,
-    /// The time between two syncs, unless every write waits for one.
+    /// The time between two syncs of the journal to disk, unless every write waits for one.
     #[serde(serialize_with = "in_seconds", rename = "sync_interval_seconds")]
     pub sync_interval: Duration,
     /// Bytes on disk.
     pub disk_bytes: u64,
-    /// The number of syncs.
+    /// The number of syncs of the journal to disk.
     pub syncs: u64,
     /// How long the last sync took, in milliseconds.
     pub sync_last_ms: f64,
@@ -216,7 +218,7 @@ pub struct Status {
     pub security: Security,
     /// The consistency mode; `mixed` while a partitioned cluster switches.
     pub consistency: String,
-    /// The direction of rounds.
+    /// The direction of anti-entropy rounds: push, pull or both.
     pub strategy: String,
     /// Whether writes are pushed at once.
     pub eager: bool,
@@ -304,6 +306,7 @@ pub(crate) fn of(admin: &Admin) -> Status {
     Status { digest: digest.to_string(), fingerprint: fingerprint.to_string(), counters, ..status }
 }
 
+/// Returns the node-wide part of the status. The figures about data are zero, for `add_data` to fill.
 fn without_data(admin: &Admin) -> Status {
     let (host, home, config) = (&admin.host, &admin.replicas.home, &admin.host.config);
     let (strong, uptime_seconds) = (admin.procedures.mode_status(), host.uptime().as_secs_f64());
@@ -371,7 +374,8 @@ fn without_data(admin: &Admin) -> Status {
     }
 }
 
-/// Returns the status of each linked peer of this cluster, without its replication progress.
+/// Returns the status of each linked peer, except those of another generation or cluster. `add_data` fills in how far
+/// each is behind.
 fn linked_peers(admin: &Admin, liveness: &[(NodeId, Liveness)]) -> Vec<PeerStatus> {
     let (host, home) = (&admin.host, &admin.replicas.home);
     let mut peers = host.net().peers();
@@ -399,14 +403,14 @@ fn linked_peers(admin: &Admin, liveness: &[(NodeId, Liveness)]) -> Vec<PeerStatu
     peers.collect()
 }
 
-/// Adjusts the failure detector's list to the roster: drops the members that are gone, and adds those never seen.
+/// Adjusts the failure detector's list to the roster: drops the members that were retired or have left, and adds as
+/// down those that it has never seen.
 fn member_liveness(
     detected: Vec<(NodeId, Liveness)>,
     active: Vec<MemberStatus>,
     gone: &[MemberStatus],
     uptime_seconds: f64,
 ) -> Vec<Liveness> {
-    // Members that are gone are not expected to answer.
     let is_active = |it: &Liveness| gone.iter().all(|member| member.node != it.node);
     let mut liveness: Vec<_> =
         detected.into_iter().map(|(_, liveness)| liveness).filter(is_active).collect();
@@ -421,6 +425,7 @@ fn member_liveness(
     liveness
 }
 
+/// Adds one data replica's figures to `sum`.
 fn add_data(sum: &mut Status, shard: &Shard, now: Time, wall: WallTime) {
     let store = shard.store();
     sum.memory_bytes += shard.memory_bytes();
@@ -444,6 +449,7 @@ fn add_data(sum: &mut Status, shard: &Shard, now: Time, wall: WallTime) {
     for node in shard.peers() {
         let id = node.to_string();
         let Some(peer) = sum.peers.iter_mut().find(|peer| peer.node == id) else { continue };
+        // Whether the peer is resyncing.
         peer.filling |= shard.fills_itself(node);
         if let Some((writes, at)) = shard.lag(node) {
             *peer.behind_writes.get_or_insert(0) += writes;

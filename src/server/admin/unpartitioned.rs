@@ -18,6 +18,7 @@ use crate::server::replica::advice;
 use crate::server::replica::list::Replicas;
 use crate::server::replica::queries::Agreement;
 
+/// Administers a node whose home replica holds all keys.
 pub(crate) struct SingleShard {
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) members: Members,

@@ -59,8 +59,8 @@ pub struct ConflictWrite {
     pub change: &'static str,
     /// The field of a hash, or the member of a set or sorted set.
     pub field: Option<Vec<u8>>,
-    /// The value, if the write has one. A score, a count and an expiry time (in Unix milliseconds) are decimal. A count
-    /// is its node's total, including increments that did not lose, so it must not be added again.
+    /// The value, if the write has one. A score, a count and an expiry time (in Unix milliseconds) are decimal. For a
+    /// counter, this is the writer's running total and not the lost increment, so do not add it back.
     pub value: Option<Vec<u8>>,
     /// Why the value is missing or incomplete.
     pub omitted: Option<Omitted>,
@@ -69,10 +69,11 @@ pub struct ConflictWrite {
 impl ConflictWrite {
     /// Converts one side of a record. `is_same_cell` says whether the other write is to the same field.
     fn of(Side { stamp, field, content, omitted, writer, .. }: Side, is_same_cell: bool) -> Self {
+        // `Told` is a cell as a client would recognize it: an event, a field's name and a value.
         let Told { change, name, value } = Told::of(&field, &content);
         let change = match change {
             _ if omitted == Some(Omitted::Expired) => "none",
-            // Two pushes never write the same element.
+            // Two pushes never write the same element, so this must have been an `LSET`.
             "lpush" | "rpush" if is_same_cell => "lset",
             change => change,
         };
@@ -112,7 +113,7 @@ impl Cluster {
         conflicts
     }
 
-    /// Drops the records of one key or of all at every member. Returns the members that have not done so.
+    /// At every member, drops the records of `key`, or all records. Returns the members that have not done so.
     pub(crate) async fn clear_conflicts(&self, key: Option<Key>) -> Vec<(String, PeerError)> {
         let clear = async |peer: Peer| {
             let result = self.call_for_records(&peer, Command::ClearRecords(key.clone())).await;
@@ -152,6 +153,7 @@ impl Cluster {
         }
     }
 
+    /// Sends a command about conflict records, unless the member is below wire level 26, which introduced them.
     async fn call_for_records(
         &self,
         peer: &Peer,
@@ -166,8 +168,9 @@ impl Cluster {
     }
 }
 
-/// Ranks members' records of the same losing write, the most informative highest. A member may not have known the TTL,
-/// or had no room for the value.
+/// Ranks the members' records of the same losing write; the highest is kept. A record that knows that the value has
+/// expired wins, because the other members may not have known the TTL. Next comes one with the whole value, for which
+/// others may have had no room.
 fn rank(Record { winner, loser, .. }: &Record) -> impl Ord + use<> {
     let is_expired = loser.omitted == Some(Omitted::Expired);
     (

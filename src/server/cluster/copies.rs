@@ -1,9 +1,13 @@
-//! Compares the replicas' copies of one key.
+//! Compares the replicas' copies of one key, for `quorumor get --all` and the dashboard.
 //!
 //! Two replicas agree if their visible values come from the same writes. Equal values from different writes do not
 //! agree, since one of those writes has yet to arrive. All missing keys are equal, with or without a tombstone.
 //!
-//! In strong mode, a replica that applies the log a moment after the others does not count as differing.
+//! Each replica reports an `Inspection`: the start of the value (its *preview*), the highest stamp and, from wire level
+//! 26, a fingerprint of the whole key.
+//!
+//! In strong mode a replica may apply the log a moment after the others. So differing copies are polled again for a
+//! while, and a replica that catches up does not count as differing.
 
 use std::time::{Duration, Instant};
 
@@ -36,10 +40,12 @@ pub(crate) struct KeyCopy {
 pub(crate) enum Likeness {
     Same,
     Differs,
-    /// In strong mode: the copy has caught up with the newest one of the first poll, but the key keeps changing.
+    /// In strong mode: the copy still differs, but only because the key keeps changing. It has caught up with the
+    /// newest copy of the first poll.
     Trailing,
-    /// The previews are equal but incomplete, and the wire level has no fingerprints.
+    /// The previews are equal but incomplete, and there is no fingerprint to compare the rest.
     Unsure,
+    /// The replica did not answer.
     Silent,
 }
 
@@ -61,7 +67,7 @@ impl Cluster {
         latest.unwrap_or(first)
     }
 
-    /// Resolves the writer of a stamp of `key`, if a node in this process holds the key's shard.
+    /// Pairs a stamp of `key` with its writer's name, if a node in this process serves the key's shard.
     pub(crate) fn version(&self, key: &[u8], stamp: Stamp) -> Option<Version> {
         let replica = self
             .nodes()
@@ -103,6 +109,7 @@ fn mark_trailing(first: &[KeyCopy], mut later: Vec<KeyCopy>) -> Vec<KeyCopy> {
     later
 }
 
+/// Compares two copies by their fingerprints, or without those by their previews and stamps.
 fn compare(one: &Inspection, other: &Inspection) -> Likeness {
     let same_if = |is_same| if is_same { Likeness::Same } else { Likeness::Differs };
     match (one.kind.as_str(), one.fingerprint.zip(other.fingerprint)) {
@@ -129,7 +136,7 @@ mod tests {
     use crate::protocol::stamp::{Epoch, Lamport};
     use crate::server::cluster::Presence;
 
-    /// Returns an inspection with a truncated preview.
+    /// Returns an inspection with a truncated preview. With `lamport` 0, the key has no stamp.
     fn inspection(kind: &str, lamport: u64, fingerprint: Option<u64>) -> Option<Inspection> {
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin: Origin(1) };
         let winner = (lamport > 0).then(|| Version { stamp, writer: "bob".to_owned() });
@@ -141,7 +148,7 @@ mod tests {
     fn copies_are_compared_with_the_newest() {
         for (copies, expected) in [
             ([inspection("hash", 5, Some(1)), inspection("hash", 5, Some(2))], [Same, Differs]),
-            // Only one still has the tombstone of a field.
+            // The stamps differ, because only one replica still has the tombstone of a field.
             ([inspection("hash", 5, Some(1)), inspection("hash", 6, Some(1))], [Same, Same]),
             ([inspection("none", 0, Some(0)), inspection("none", 6, Some(0))], [Same, Same]),
             ([inspection("none", 0, Some(0)), inspection("string", 6, Some(1))], [Differs, Same]),
@@ -168,6 +175,7 @@ mod tests {
             };
             compare_all((0..).zip(stamps).map(copy).collect())
         };
+        // The first poll finds the stamps 5 and 3. A copy is trailing only if it has changed since, and has reached 5.
         for (later, expected) in [
             ([5, 5], [Same, Same]),
             ([7, 5], [Same, Trailing]),

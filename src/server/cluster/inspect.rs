@@ -49,9 +49,11 @@ impl Cluster {
             .collect()
     }
 
-    /// Returns the members' timelines after these cursors, each with the local instant that corresponds to its `now`.
-    /// That instant is exact for a node in this process, and otherwise the midpoint of the call. Members that cannot
-    /// answer are left out.
+    /// Returns each member's timeline entries after its cursor. Members that cannot answer are left out.
+    ///
+    /// A timeline is timed by its member's clock. To align the clocks, each comes with the local instant that
+    /// corresponds to its `now`. That instant is exact for a node in this process, and otherwise the midpoint of the
+    /// call.
     pub(crate) async fn timelines(
         &self,
         shard: Option<ShardId>,
@@ -62,6 +64,7 @@ impl Cluster {
         let links = self.observer().map(|node| node.net().peers()).unwrap_or_default();
         let fetch = async |peer: NodeId| {
             let local = self.local_node(peer).ok();
+            // Timelines exist from wire level 22.
             if local.is_none() && self.observer()?.net().level(peer)? < LEVEL_22 {
                 return None;
             }
@@ -75,13 +78,14 @@ impl Cluster {
             else {
                 return None;
             };
+            // `epoch` is the zero of the node's clock.
             let exact = local.map(|node| node.host().epoch + timeline.now);
             Some((peer, exact.unwrap_or_else(|| sent_at + sent_at.elapsed() / 2), timeline))
         };
         join_all(peers.iter().map(|peer| fetch(peer.id))).await.into_iter().flatten().collect()
     }
 
-    /// Returns the state of a member, if it responds.
+    /// Returns what the dashboard shows of a member, if it responds.
     pub(crate) async fn snapshot(&self, peer: NodeId) -> Option<Snapshot> {
         match self.call(peer, Command::Snapshot).await {
             Ok(CommandOutput::Snapshot(snapshot)) => Some(*snapshot),

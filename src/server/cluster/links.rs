@@ -1,7 +1,8 @@
 //! Injects faults on the links between members.
 //!
-//! One end enforces a fault in both directions. On the links of the *observer*, the node through which the handle
-//! reaches the cluster, that end is the observer. So it can always undo its own isolation and reach the others again.
+//! A fault is set at only one end of its link, which enforces it in both directions. The *observer* is the node through
+//! which the handle reaches the cluster. On the observer's own links, the enforcing end is always the observer, so that
+//! it can undo its own isolation and reach the others again.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,13 +16,14 @@ use crate::server::measure::faults::FaultError;
 use crate::server::rpc::member::{Command, CommandOutput, PeerError};
 use crate::task;
 
-/// How long [`Cluster::heal`] waits for members behind a cut that it has just removed.
+/// How long [`Cluster::heal`] waits for members to link again after it has removed a fault, so that it can heal them
+/// too.
 const RELINK_TIME: Duration = Duration::from_secs(10);
 
 const RELINK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a change waits for the other end to clear its own fault. After that, the request continues in the
-/// background.
+/// How long `set_link` waits for the other end of the link to clear any fault that it enforces. After that, the request
+/// continues in the background.
 const OTHER_END_TIME: Duration = Duration::from_secs(1);
 
 /// A link with a fault.
@@ -76,14 +78,17 @@ impl Cluster {
         if a == b {
             return Err(PeerError::Invalid("a link needs two different peers".to_owned()));
         }
-        // Prefer `b` as the enforcing end: callers pass the peer to isolate as `a`, which is unreachable afterwards.
+        // Unless `a` is the observer, prefer `b` as the enforcing end. Callers pass the peer to isolate as `a`, and
+        // that peer cannot be reached afterwards to undo the fault.
         let (near, far) = if self.is_observer(a) { (a, b) } else { (b, a) };
         if let Err(error) = self.call(near, Command::SetLink(far, fault)).await {
             if self.is_observer(near) {
                 return Err(error);
             }
+            // Fall back to the other end. If that fails too, report the first error.
             return self.call(far, Command::SetLink(near, fault)).await.map(drop).or(Err(error));
         }
+        // An earlier fault may be set at the other end, and would add to this one. So clear it.
         let (cluster, clear) = (self.clone(), Command::SetLink(near, LinkFault::default()));
         let cleared = task::spawn(async move { cluster.call(far, clear).await });
         // Ignore failures: the other end may be cut off, or may forbid faults.
@@ -117,6 +122,7 @@ impl Cluster {
     /// When this handle may not set faults.
     pub async fn heal(&self) -> Result<Vec<Peer>, PeerError> {
         self.check_faults()?;
+        // Retry only after a fault was removed, because only then can a missed member become reachable.
         let mut deadline = Instant::now();
         loop {
             let mut missed = Vec::new();
@@ -140,6 +146,7 @@ impl Cluster {
         self.observer().is_some_and(|node| node.id() == peer)
     }
 
+    /// Fails unless this handle may set faults.
     pub(crate) fn check_faults(&self) -> Result<(), PeerError> {
         if self.allows_faults() {
             Ok(())

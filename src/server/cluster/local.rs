@@ -1,8 +1,8 @@
 //! A cluster of in-memory nodes in this process, over QUIC on loopback.
 //!
-//! A stopped peer keeps its identity and data, as a node with a data directory does. It sends and
-//! receives nothing, so the others see a crash. Restarting an in-memory node instead would make it a
-//! new member, and stopping a majority would lose the quorum for good.
+//! Stopping a peer only takes its links offline. It keeps its identity and data, as a node with a data directory would,
+//! and the others see a crash. A real restart would not do: an in-memory node returns as a new member, so stopping a
+//! majority would lose the quorum for good.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +80,7 @@ impl Cluster {
         let mut nodes: Vec<Node> = Vec::new();
         let identities = options.names.iter().map(|_| NodeIdentity::fresh());
         let identities: Vec<_> = identities.collect::<Result<_, _>>()?;
+        // The graph of who gossips with whom, unless that is a full mesh.
         let graph = options.profile.as_ref().and_then(|profile| {
             options.topology.unwrap_or(Topology::of(profile)).graph(identities.len(), profile)
         });
@@ -95,6 +96,7 @@ impl Cluster {
                 ..Default::default()
             };
             let node = Node::start_with(config, start).await?;
+            // Tell the earlier nodes' emulations which of the profile's node numbers the new address has.
             for emulation in nodes.iter().filter_map(|it| it.config().emulation.as_ref()) {
                 emulation.place(node.address(), nodes.len());
             }
@@ -142,6 +144,7 @@ impl Cluster {
     }
 }
 
+/// Completes the configuration of the next node, which dials the `earlier` ones.
 fn node_config(
     options: &LocalOptions,
     mut config: NodeConfig,

@@ -1,4 +1,4 @@
-//! Start-up options beyond [`NodeConfig`](super::NodeConfig), whose released fields are fixed.
+//! Start-up options beyond [`NodeConfig`](super::NodeConfig), which cannot gain fields without breaking the public API.
 
 use std::time::Instant;
 
@@ -17,13 +17,13 @@ pub struct StartOptions {
     pub consistency: Option<Mode>,
     /// How many members a new strong cluster waits for; `None`: `NodeConfig::voters`.
     pub initial_voters: Option<usize>,
-    /// Turns off convergence sampling, for experiments that measure the links themselves.
+    /// Turns off the sampling of how long writes take to converge, for experiments that measure the links themselves.
     pub(crate) skips_sampling: bool,
-    /// The gossip overlay, for experiments.
+    /// Along which links gossip spreads writes, for experiments.
     pub(crate) overlay: Overlay,
     /// The clock that stamps this node's writes in eventual mode.
     pub clock: Clock,
-    /// The instant that the node's clock counts from; `None`: its start.
+    /// The zero of the node's monotonic clock; `None`: its start. It is unrelated to the epochs between mode switches.
     pub epoch: Option<Instant>,
     /// The host (name or IP address) and port that other members should dial, behind a port mapping.
     pub advertise: Option<(String, u16)>,
@@ -37,8 +37,8 @@ pub struct StartOptions {
     pub layout: Option<Layout>,
     /// Links with peers even if the data directory comes from another cluster, which merges their data.
     pub merge: bool,
-    /// How many bytes of deletes, expired keys and unfolded counts the node keeps for retired members.
-    /// `None`: 64 MiB, or a tenth of the memory limit if that is less.
+    /// How many bytes the node keeps for retired members: tombstones, expired keys, and counter entries that a fold
+    /// would otherwise merge. `None`: 64 MiB, or a tenth of the memory limit if that is less.
     pub backlog_size: Option<usize>,
     /// For upgrade tests: the lowest and highest wire level to claim in place of this build's.
     #[doc(hidden)]

@@ -25,22 +25,24 @@ use crate::protocol::wire::declaration::Dialect;
 use crate::protocol::wire::level::Levels;
 use crate::system;
 
-/// How long a node that starts strong looks for peers by mDNS before it begins alone.
+/// How long a node that starts in strong mode looks for peers by mDNS before it begins alone.
 const DISCOVERY_TIME: Duration = Duration::from_secs(3);
 
-/// How long a node that looks for peers by mDNS holds requests unless it finds one. A responder answers at
-/// most once a second, and the cluster that it belongs to may be in strong mode.
+/// How long a starting node holds requests while it looks for peers by mDNS, because their cluster may be in strong
+/// mode. It must exceed one second, because an mDNS responder answers at most once a second.
 const DISCOVERY_HOLD_TIME: Duration = Duration::from_secs(2);
 
+/// How this build runs Lua scripts. Members compare it, to detect that their results might differ.
 static DIALECT: LazyLock<Dialect> =
     LazyLock::new(|| Dialect { platform: system::platform(), fingerprint: script::fingerprint() });
 
-/// Describes where and with which flags the node runs.
+/// Describes where and with which flags the node runs, for `Shard::launch`.
 pub(crate) fn launch(
     config: &NodeConfig,
     options: &StartOptions,
     layout: Option<Layout>,
 ) -> Result<Launch, StartError> {
+    // A wildcard address does not identify the machine, so use its first interface's address.
     let mut address = config.listen;
     if address.ip().is_unspecified() {
         let mut own = interfaces().into_iter().flatten().flat_map(|interface| interface.addresses);
@@ -55,7 +57,9 @@ pub(crate) fn launch(
         entropy: entropy()?,
         site: Site { address, directory },
         started: Some(WallTime(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))),
-        // The control shard stays strong, and begins as soon as the data shards can.
+        // `flag` is the explicit `--consistency`. A partitioned node launches its control shard here, which ignores the
+        // flag because it stays strong. It waits for as many members as a data shard has replicas, so that it begins as
+        // soon as the data shards can.
         flag: options.consistency.filter(|_| layout.is_none()),
         initial_voters: layout.map(Layout::replicas).or(options.initial_voters),
         is_placed: false,
@@ -72,17 +76,20 @@ pub(crate) fn entropy() -> Result<[u8; 32], StartError> {
     Ok(entropy)
 }
 
+/// Returns a random number from the system.
 pub(crate) fn random() -> Result<u64, StartError> {
     getrandom::u64().map_err(StartError::Random)
 }
 
-/// Returns the configuration of node `id`'s only shard, or of one shard of a partitioned cluster.
+/// Returns the configuration of node `id`'s only shard. In a partitioned cluster, `part` has the layout and the shard
+/// to configure.
 pub(crate) fn shard_config(
     config: &NodeConfig,
     id: NodeId,
     part: Option<(Layout, ShardId)>,
 ) -> Result<Config, StartError> {
-    // Without storage each start needs a new incarnation, far below the highest that peers accept.
+    // Without storage a node cannot count its starts, so each start takes a random incarnation. 48 bits keep it far
+    // below the highest that peers accept, 2⁶².
     let incarnation = random()? >> 16;
     let origin = Origin::of(id, incarnation);
     let seed = match config.seed {
@@ -100,11 +107,13 @@ pub(crate) fn shard_config(
     shard.trace = config.trace;
     shard.starts_strong = config.consistency == Mode::Strong;
     let has_peers = config.expects_peers || !config.peers.is_empty();
+    // How long a node that starts in strong mode looks for peers before it begins alone; `None` is forever.
     shard.alone_after = match (has_peers, config.discovery) {
         (true, _) => None,
         (false, true) => Some(DISCOVERY_TIME),
         (false, false) => Some(Duration::ZERO),
     };
+    // How long it holds requests after its start, in case a peer reports that the cluster is in strong mode.
     shard.hesitates =
         if config.discovery { Some(DISCOVERY_HOLD_TIME) } else { has_peers.then_some(HESITATION) };
     shard.voters = config.voters;
@@ -121,6 +130,7 @@ pub(crate) fn shard_config(
     Ok(shard)
 }
 
+/// Returns the configuration of the node's links, which speak wire levels up to `level_max`.
 pub(crate) fn net_config(config: &NodeConfig, level_max: u8) -> NetConfig {
     NetConfig {
         listen: config.listen,
@@ -157,8 +167,8 @@ pub(crate) fn apply_levels(shard: &mut Shard, levels: Levels) -> Result<(), NetE
     Ok(())
 }
 
-/// Returns the error for an unusable wire level. `StartError` cannot gain variants, so this reuses the one for a
-/// rejected setting.
+/// Returns the error for an unusable wire level. `StartError` is released and cannot gain variants, so this reuses
+/// `NetError::Name`, which reports a rejected setting.
 fn unusable(level: u8, problem: &'static str) -> NetError {
     NetError::Name { what: "wire level", value: level.to_string(), problem }
 }

@@ -1,4 +1,7 @@
 //! Opens the links, and dispatches their events and frames to the node's parts.
+//!
+//! A frame arrives on a *lane* of its link: as a datagram, or on a stream. Two streams have fixed ids, one for calls
+//! between servers and one for eviction's reports of recently read keys.
 
 use std::sync::Arc;
 
@@ -21,7 +24,7 @@ use crate::server::rpc::{Request, Response};
 use crate::task;
 
 impl Parts {
-    /// Binds the socket, starts to look for peers that speak `level` and starts the host's tasks.
+    /// Binds the socket, starts to look for peers that speak at least wire level `level`, and starts the host's tasks.
     pub(super) fn open_links(
         self: &Arc<Self>,
         level: u8,
@@ -51,11 +54,12 @@ impl Parts {
         if let Some(secret) = config.secret.as_ref().filter(|_| config.discovery) {
             net.discover(secret);
         }
-        // No relayed links under emulation: an experiment must have only the links of its profile.
+        // Allow links that are relayed through a third member. Not under emulation: an experiment must have only the
+        // links of its profile.
         if config.emulation.is_none() {
             net.relay();
         }
-        // This cannot fail, because nothing else sets it.
+        // This cannot fail, because nothing else sets `host.net`.
         let _ = host.net.set(net);
         let weak = Arc::downgrade(self);
         host.serve_with(Box::new(move |request| Some(Box::pin(weak.upgrade()?.serve(request)))));
@@ -72,6 +76,7 @@ impl Parts {
         match event {
             // The network layer has already logged the refusal.
             NetEvent::Refused { .. } => {}
+            // An older node has this node's identity.
             NetEvent::GivesWay { why } => host.stopping.stop_as_duplicate(why),
             NetEvent::Up { peer, name, round_trip, .. } => {
                 host.on_link_up(net, peer, round_trip);
@@ -92,6 +97,7 @@ impl Parts {
                 host.detector.datagram(net, host.now(), peer, &bytes);
             }
             NetEvent::Frame { peer, lane: Lane::Exchange { id: calls::EXCHANGE, .. }, bytes } => {
+                // The host handles calls and responses itself, and returns only the messages of convergence sampling.
                 if let Some((shard, message)) = host.receive_rpc(peer, &bytes)
                     && let Some(replica) = replicas.get(shard)
                 {
@@ -107,6 +113,7 @@ impl Parts {
                     Err(error) => host.drop_frame(peer, error),
                 }
             }
+            // Decoding a large frame would block this thread, so a background thread does it.
             NetEvent::Frame { peer, lane, bytes } if Host::is_large(lane, bytes.len()) => {
                 let (parts, net) = (Arc::clone(&self), net.clone());
                 host.offload(bytes.len(), move |_| parts.receive(&net, peer, &bytes));
@@ -115,12 +122,15 @@ impl Parts {
         }
     }
 
+    /// Carries out what a frame of a large-value transfer has caused: sends packets, delivers the messages that are now
+    /// complete (`restore` reassembles one), and wakes a shard that waited for the transfer.
     fn carry_out(self: &Arc<Self>, net: &Net, Actions { send, arrived, wake }: Actions) {
         let Admin { host, replicas, .. } = &*self.admin;
         host.send_packets(send);
         for message in arrived {
             let (from, bytes) = (message.from, message.bytes());
-            // Log messages are never offloaded: a voter would request a slot again if later ones overtook it.
+            // Log messages are never offloaded to a background thread. Later ones would overtake them, and the voter
+            // would request the missing slot again.
             if message.kind == Kind::Log || bytes <= offload::LARGE_BYTES {
                 self.receive(net, from, &message.restore());
             } else {
@@ -133,6 +143,7 @@ impl Parts {
         }
     }
 
+    /// Decodes a whole message, and passes it to the router, the host or the replica of its shard.
     fn receive(&self, net: &Net, peer: NodeId, frame: &[u8]) {
         let Admin { host, replicas, requests, .. } = &*self.admin;
         if requests.router.take_frame(peer, frame) {
@@ -147,7 +158,8 @@ impl Parts {
             }
             Ok(envelope) => match (replicas.get(envelope.shard), envelope.shard.0) {
                 (Some(replica), _) => replica.receive(peer, envelope),
-                // The replica has just been deleted, or is about to be created.
+                // The shard exists, but its replica here has just been deleted or is about to be created. Drop the
+                // message silently.
                 (None, shard) if usize::from(shard) < host.shards().shards() => {}
                 (None, shard) => {
                     host.drop_frame(peer, format_args!("this node does not hold shard {shard}"));

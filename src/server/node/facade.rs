@@ -165,7 +165,8 @@ impl Node {
         self.admin().procedures.warning()
     }
 
-    /// Whether strong mode is stuck because too few voters are up to remove a departed one.
+    /// Whether strong mode is stuck on a member that has left or was retired. That member still counts as a voter, and
+    /// too few voters are up to remove it.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn needs_who_is_gone(&self) -> bool {
         ready::is_blocked_by_departed_voter(self.admin())
@@ -215,8 +216,8 @@ impl Node {
         self.host().stopping.left().await;
     }
 
-    /// Waits until an older node turns out to have this node's identity. This node then refuses writes, and the caller
-    /// should close it.
+    /// Waits until this node stops as a duplicate: an older node turns out to have the same identity. This node then
+    /// refuses writes, and the caller should close it.
     pub async fn gave_way(&self) -> GaveWay {
         self.host().stopping.stopped_as_duplicate(self.config()).await
     }
@@ -263,7 +264,8 @@ impl Node {
         orphans::list(self.replicas()).map(|(orphan, _)| orphan)
     }
 
-    /// Forgets all orphans if there are exactly `count`, so that none goes unseen. Returns whether it did.
+    /// Discards all orphans if there are exactly `count`, so that none is lost that the caller has not seen. Returns
+    /// whether it did.
     pub fn dismiss_orphans(&self, count: usize) -> bool {
         orphans::dismiss(self.replicas(), count)
     }

@@ -10,6 +10,7 @@ use crate::protocol::config::Durability;
 use crate::server::config::{NodeConfig, StorageConfig};
 use crate::server::rpc::timeline::Note;
 
+/// Starts two in-memory nodes, of which the second dials the first. They push nothing, so only rounds carry writes.
 fn pair() -> (Node, Node) {
     async_std::task::block_on(async {
         let secret = Secret::ephemeral().unwrap();
@@ -27,8 +28,11 @@ fn pair() -> (Node, Node) {
     })
 }
 
-/// Races a resync against the request that `prepare` returns, at a node that holds `k` = `5`. The shard stays locked
-/// until both have started.
+/// Races a resync against the request that `prepare` returns, at a node that holds `k` = `5`. Returns the request's
+/// result.
+///
+/// The shard stays locked until both have started. With `is_request_first`, the request already waits for the lock when
+/// the resync begins.
 pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
     is_request_first: bool,
     prepare: impl FnOnce(&Node) -> F,
@@ -43,6 +47,7 @@ pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
     let request = prepare(&node);
     let result = std::thread::scope(|scope| {
         let mut guard = node.enter();
+        // `Rebuild` starts a resync.
         let mut resync = || assert_eq!(guard.request(Request::Rebuild), Reply::Begun);
         if !is_request_first {
             resync();
@@ -69,11 +74,13 @@ fn a_deferred_reply_waits_for_the_disk() {
         config.storage = Some(StorageConfig { durability, ..StorageConfig::new(folder.path()) });
         let node = Node::start(config).await.unwrap();
         let (home, (sender, receiver)) = (node.home(), mpsc::channel());
+        // Each reply is sent here together with the journal's durable position at the time of its delivery.
         let journal = home.durable.as_ref().unwrap().journal.unguarded();
         let on_reply = move |_, reply| sender.send((reply, journal.durable())).unwrap();
         let answers = node.answers(on_reply, std::task::Waker::noop().clone());
         for _ in 0..100 {
             let before = home.durable.as_ref().unwrap().journal.appended();
+            // Write, and queue the outcome as the deferred reply to a request.
             home.lock().change(|shard, now, output| {
                 let outcome = shard.set(now, b"key", b"value", output).unwrap();
                 shard.answered().push((answers.token(), outcome));
@@ -113,7 +120,8 @@ fn polling_does_not_starve_the_timers() {
     }
 }
 
-/// The dashboard shows a delta as having no effect unless the receiver's next timeline entry is a new position.
+/// The dashboard shows a delta as having no effect unless the receiver's next timeline entry is a new position. So the
+/// two entries must be adjacent, and have the same time.
 #[test]
 fn a_receipt_is_recorded_together_with_its_effect() {
     let (first, second) = pair();
@@ -125,6 +133,7 @@ fn a_receipt_is_recorded_together_with_its_effect() {
         assert!(Instant::now() < deadline, "the write did not arrive");
         std::thread::sleep(Duration::from_millis(5));
     }
+    // The identities of the messages that carried the write.
     let carriers = Vec::from_iter(notes(&first).notes.iter().filter_map(|(_, note)| match note {
         Note::Sent { identity, narration, .. } => {
             narration.commands.iter().any(|it| it == "SET k v").then_some(*identity)
@@ -154,7 +163,7 @@ fn agreement_requires_a_live_peer() {
     assert!(!async_std::task::block_on(first.agreement(Instant::now())).is_unanimous());
 }
 
-/// A program may call these methods while it holds the shard's lock.
+/// A program may call `is_loading` and `is_filling` (whether the node is resyncing) while it holds the shard's lock.
 #[test]
 fn loading_and_resyncing_are_read_without_the_lock() {
     let (node, _peer) = pair();
@@ -165,6 +174,8 @@ fn loading_and_resyncing_are_read_without_the_lock() {
     drop(guard);
 }
 
+/// An empty node links with any cluster that has its secret and name. The network layer must learn of the first write
+/// at once.
 #[test]
 fn a_node_stops_being_empty_with_its_first_write() {
     let (first, second) = pair();
@@ -202,14 +213,17 @@ fn a_voter_with_a_stalled_disk_bounds_its_queue_and_catches_up() {
                 assert!(Instant::now() < deadline, "strong mode has not begun");
             }
         }
+        // Put the primary last. The first node, a backup, gets the stalled disk.
         let is_primary = |it: &Node| it.status().strong.primary == Some(it.id().to_string());
         nodes.sort_by_key(is_primary);
+        // Block that node's sync thread until `resume` is dropped.
         let (resume, resumed) = async_std::channel::bounded::<()>(1);
         let _stall = nodes[0].when_journaled(move || {
             if std::thread::current().name() == Some("journal-sync") {
                 let _ = resumed.recv_blocking();
             }
         });
+        // Write 20 MB, which the other two voters commit.
         for number in 0..40 {
             assert!(set(&nodes[2], &vec![number; 500_000]).await);
         }

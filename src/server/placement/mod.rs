@@ -1,7 +1,8 @@
 //! Shard placement: which replicas a node holds, and which node answers its requests.
 //!
 //! The higher parts of the server query a [`Router`]. Without `--shards` that is [`Unpartitioned`], whose answers are
-//! trivial. Otherwise it is a `partition`, which follows the placement `table`.
+//! trivial. With it, the router is a `Partition`: `partition` has its routes, and `table` makes it follow the placement
+//! table.
 
 pub(super) mod partition;
 pub(super) mod table;
@@ -40,7 +41,7 @@ pub(crate) trait Router: Send + Sync {
     /// Returns the number of live, serving replicas in the shard that has the fewest.
     fn fewest_replicas(&self) -> usize;
 
-    /// Returns the replica state that decides whether this node admits requests.
+    /// Returns the state from which a listener decides whether to serve, hold or refuse a request.
     fn state(&self) -> ReplicaState;
 
     /// Returns the placement table as this node last saw it.

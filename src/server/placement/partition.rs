@@ -1,6 +1,8 @@
 //! The router of a partitioned cluster: a route to every shard, and the messages between routes and replicas.
 //!
-//! The decisions are made in `protocol::cluster`. This module carries them out with threads, locks and links.
+//! A shard's *route* sends this node's requests, in batches, to one of the shard's replicas, and matches the replies.
+//! The replica may be this node's own. The decisions are made in `protocol::cluster`. This module carries them out with
+//! threads, locks and links.
 //!
 //! Each shard has its own two locks, the replica's and the route's. A route's lock is never held while a replica is
 //! locked or a message is sent. The lock of `links` is taken before either.
@@ -46,22 +48,26 @@ pub(crate) struct Partition {
     pub(super) host: Arc<Host>,
     /// By shard id.
     routes: Box<[Mutex<Route<CallWaiter>>]>,
-    /// The linked peers with their round trips. It stays locked while replicas are notified of a change, so that a new
-    /// replica misses none.
+    /// The linked peers with their round trips. It stays locked while replicas are notified of a change. A replica is
+    /// created under the same lock, so it misses no change.
     pub(super) links: Mutex<BTreeMap<NodeId, Duration>>,
+    /// Replies that found their link's queue full, and are retried.
     pub(super) unsent: Mutex<Unsent>,
+    /// Decides which replicas to create or delete, and which edits of the table to propose.
     pub(super) agent: Mutex<NodeAgent>,
     /// The table that the routes follow.
     pub(super) stored: RwLock<Arc<StoredTable>>,
+    /// Whether all shards are in eventual mode. It is copied from the table, so that `mode` takes no lock.
     pub(super) is_eventual: AtomicBool,
-    /// Triggers the next pass over the table early.
+    /// Triggers the next *pass* early: the periodic step that reconciles this node's replicas with the table.
     pub(super) pass_requested: Signal,
+    /// The settings for a new data replica.
     pub(super) template: Template,
     pub(super) this: Weak<Self>,
 }
 
 impl Partition {
-    /// `flag` is the node's `--consistency`.
+    /// Creates a router that has no table yet. `flag` is the mode that the node asks for with `--consistency`.
     pub(crate) fn new(
         replicas: &Arc<Replicas>,
         template: Template,
@@ -92,8 +98,10 @@ impl Partition {
         Overview::of(self.replicas.home.lock().shard(), stored, self.layout, flag)
     }
 
-    /// Sends tasks. Local replicas execute their batches before this returns, unless they are busy.
+    /// Sends tasks to their shards' routes. Local replicas execute their batches before this returns, unless they are
+    /// busy.
     pub(crate) fn submit(&self, outbound: Outbound) {
+        // A `Cork` defers the wake-ups of other threads until it is dropped, so all batches share one.
         let (now, _cork) = (self.host.now(), Cork::new());
         for (shard, calls) in outbound.into_batches() {
             self.with_route(shard, |route, out| route.submit(now, calls, out));
@@ -106,7 +114,8 @@ impl Partition {
         self.routes[usize::from(shard.0)].lock().is_local(self.host.now()).then_some(replica)
     }
 
-    /// Reports a write that has bypassed its route.
+    /// Reports a write that has bypassed its route. If the route later switches to another replica, that one must have
+    /// the write before it answers this node.
     pub(crate) fn wrote_directly(&self, written: Written) {
         let mut route = self.routes[usize::from(written.shard.0)].lock();
         route.wrote_directly(self.host.now(), (written.stamp, written.dot));
@@ -126,7 +135,7 @@ impl Partition {
         let Some(route) = self.routes.get(usize::from(shard.0)) else { return };
         let mut out = Routed::default();
         change(&mut route.lock(), &mut out);
-        // The listener is woken once for all replies.
+        // With the cork, the listener is woken once for all replies.
         let _cork = Cork::new();
         let completed =
             out.replies.into_iter().filter_map(|(requester, outcome)| requester.complete(outcome));
@@ -153,11 +162,13 @@ impl Outbox for Partition {
                     Message::Declined { batch: batch.id, why: Decline::Loading },
                 );
             }
+            // Nothing else resends a reply, so keep it for the next pass.
             (Sent::QueueFull, Message::Replies { .. } | Message::Declined { .. }) => {
                 self.unsent.lock().push(to, frame);
                 self.pass_requested.notify(1);
             }
-            // Other losses need no action: a check is repeated, and the sender of a batch notices a lost link.
+            // Other losses need no action. A request to confirm a copy during a move is repeated. If a reply is lost
+            // with its link, the sender of the batch notices that the link is down.
             _ => {}
         }
     }
@@ -233,7 +244,8 @@ impl Router for Partition {
     }
 }
 
-/// Adapts a `Partition` to the trait through which `protocol::cluster::host` drives it.
+/// Lets `protocol::cluster::host` drive a `Partition`. The trait has `&mut self` methods, and a `Partition` is shared,
+/// hence the wrapper.
 pub(super) struct PartitionHost<'a>(pub(super) &'a Partition);
 
 impl host::Host for PartitionHost<'_> {

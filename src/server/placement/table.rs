@@ -1,4 +1,8 @@
-//! Follows the placement table: creates and deletes replicas, and writes this node's edits.
+//! Makes a partitioned node follow the placement table, and commits this node's edits of it.
+//!
+//! The table is one key in the control shard, and is changed by compare-and-set. A periodic *pass* reads it, creates
+//! and deletes this node's replicas to match, updates the routes, and may propose the next edit. `NodeAgent` makes the
+//! decisions. An operator's commands change the table through `edit`.
 
 use crate::net::{Alarm, tick};
 use crate::protocol::strong::voters::fault_tolerance;
@@ -51,7 +55,7 @@ impl Partition {
         shards.into_iter().try_for_each(|shard| self.install(shard, Output::default()).map(drop))
     }
 
-    /// Starts the timers of the adopted replicas, and the passes over the table.
+    /// Starts the timers of the recovered replicas, and the passes over the table.
     pub(crate) fn start(&self) {
         self.replicas.data().iter().for_each(|replica| replica.start());
         // Publish the stored table at once, so that status and `leave` do not mistake a restarted node for a new one.
@@ -64,14 +68,15 @@ impl Partition {
         task::spawn(reconcile_periodically(self.this.clone()));
     }
 
-    /// Applies `edit` to the latest table and commits the result; `edit` may run several times.
-    /// Returns the result of the run that took effect, and the table's version.
+    /// Applies `edit` to the latest table and commits the result. After a conflict it tries again, so `edit` may run
+    /// several times. Returns the result of the run that took effect, and the table's version.
     pub(crate) async fn edit<T>(
         &self,
         mut edit: impl FnMut(&mut Table) -> T,
     ) -> Result<(T, u64), TableError> {
         let (control, deadline) = (&self.replicas.home, Instant::now() + EDIT_TIME);
-        // An attempt whose voter failed before it answered. A compare-and-set is safe to repeat.
+        // The last attempt whose outcome is unknown, because its voter failed before it answered. A compare-and-set is
+        // safe to repeat, so keep trying. If the attempt then shows up in the table, return its result.
         let mut in_doubt = None;
         while Instant::now() < deadline {
             let stored = StoredTable::read(control.lock().shard());
@@ -85,6 +90,7 @@ impl Partition {
                 let outcome = control.execute(proposal.operation()).await;
                 match outcome.answer {
                     _ if Proposal::is_committed(&outcome) => return Ok((result, proposal.version)),
+                    // Another edit came first, or the log is busy.
                     Ok(_) | Err(Failure::Refused(Refusal::Busy)) => {}
                     Err(Failure::Refused(Refusal::Unknown)) => in_doubt = Some((result, proposal)),
                     Err(_) => break,
@@ -95,6 +101,7 @@ impl Partition {
         Err(if in_doubt.is_some() { TableError::Unknown } else { TableError::NoQuorum })
     }
 
+    /// Creates an empty replica of a shard, and starts it.
     pub(super) fn create_replica(&self, id: ShardId) -> Result<(), StartError> {
         let config = shard_config(&self.host.config, self.host.id, Some((self.layout, id)))?;
         let (shard, output) =
@@ -103,8 +110,10 @@ impl Partition {
         Ok(())
     }
 
+    /// Launches a data shard, and adds it to the node's replicas. Its timers do not run yet.
     fn install(&self, mut shard: Shard, mut output: Output) -> Result<Arc<Replica>, StartError> {
         self.template.launch(self.host.now(), &mut shard, entropy()?, &mut output);
+        // Keep `links` locked until the replica is in the list, so that it misses no change of a link.
         let links = self.links.lock();
         let placed = Placed::new(self.template.agent(&links, random()?), self.this.clone());
         Ok(self.replicas.insert(Guarded { shard, output, placed: Some(placed) }))
@@ -119,7 +128,7 @@ impl Partition {
         self.agent.lock().propose(now, draft, &PartitionHost(self).held())
     }
 
-    /// Updates the routes from a new table.
+    /// Makes `stored` the table that the routes follow, and logs what has changed.
     pub(super) fn publish(&self, stored: Arc<StoredTable>) {
         let is_eventual =
             !stored.table.shards.is_empty() && stored.table.settled_mode() == Some(Mode::Eventual);
@@ -138,6 +147,7 @@ impl Partition {
             log::info!("forming the cluster: {} of {wanted} nodes are here", table.nodes.len());
         }
         for (shard, placement) in table.placements() {
+            // An open shard is closed again only when it is reset, after the loss of its last replica.
             if !placement.is_open
                 && before.placement(shard).is_some_and(|old| old.is_open)
                 && !table.nodes.is_empty()
@@ -175,7 +185,8 @@ impl Partition {
         )
     }
 
-    /// Logs the absent members that a switch to strong mode has stopped waiting for.
+    /// Logs the members that a switch to strong mode has stopped waiting for: they have no link, and the new table
+    /// drops their replicas from shards that had not switched yet.
     fn log_left_out(&self, before: &Table, table: &Table) {
         let pairs = before.shards.iter().zip(&table.shards).filter(|(old, _)| !old.is_settled);
         let dropped = pairs.flat_map(|(old, new)| old.nodes().filter(|it| new.role(*it).is_none()));
@@ -207,12 +218,14 @@ async fn reconcile_periodically(weak: Weak<Partition>) {
         let is_searching = partition.tick_routes();
         let interval = partition.agent.lock().interval(is_searching);
         drop(partition);
+        // Sleep for `interval`, or until a pass is requested, but at least for the minimum.
         let earliest = Alarm::new(Instant::now() + PASS_INTERVAL_MIN);
         future::or(pass_requested, tick(interval)).await;
         earliest.await;
     }
 }
 
+/// Tries once to commit the edit that a pass has proposed, and tells the agent the result.
 async fn propose(partition: Arc<Partition>, proposal: Proposal) {
     let outcome = partition.replicas.home.execute(proposal.operation()).await;
     let is_committed = Proposal::is_committed(&outcome);

@@ -1,4 +1,4 @@
-//! Buffers and retries routed replies whose link's queue was full.
+//! Buffers and retries the replies to other nodes' routed requests that found their link's queue full.
 //!
 //! Nothing else resends a lost reply, and a few large values can fill the queue of a healthy link.
 
@@ -13,6 +13,7 @@ use crate::protocol::id::NodeId;
 /// requests time out.
 const BYTES_MAX: usize = 1 << 30;
 
+/// The frames that wait, oldest first, each with its receiver.
 #[derive(Debug, Default)]
 pub(super) struct Unsent {
     frames: VecDeque<(NodeId, Bytes)>,

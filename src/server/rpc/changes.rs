@@ -1,4 +1,5 @@
-//! The messages of a watch in 0.5.0, at wire level 24. Later nodes use those of `watch` among themselves.
+//! The messages of a key watch in release 0.5.0 (wire level 24), kept for clusters and clients that still run it. Later
+//! nodes use the messages in `watch` among themselves.
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -6,7 +7,7 @@ use serde_bytes::ByteBuf;
 use super::watch::KeyChange;
 use crate::protocol::id::ShardId;
 
-/// Asks for the changes after a cursor. If it or its response is lost, the watch reports a gap.
+/// Asks for the changes after a cursor. If the request or its response is lost, the watch reports a gap.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) prefix: ByteBuf,
@@ -29,17 +30,17 @@ pub(crate) struct Response {
 /// A position in one node's changes.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Cursor {
-    /// The id of the feed.
+    /// The id of the feed, the queue of changes that the node keeps for this watch.
     pub(crate) recording: u64,
-    /// This and `next` mean something only to a source that runs 0.5.0.
+    /// This and `next` are used only by a node that runs 0.5.0. Later nodes send zeros.
     pub(crate) resyncs: u64,
     pub(crate) next: u64,
 }
 
-/// The payload that a listener publishes for `quorumor watch`, following a serial number.
+/// What a Redis listener publishes to `quorumor watch` of 0.5.0. Each update is sent with a serial number.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Update {
     pub(crate) changes: Vec<KeyChange>,
-    /// Whether changes are lost, or a shard has no source now.
+    /// Whether changes were lost, or no replica reports the changes of some shard at present.
     pub(crate) has_gap: bool,
 }

@@ -1,4 +1,7 @@
 //! Commands to one member and their results: for the dashboard, for FaceTwit, and for queries about its replicas.
+//!
+//! `measure::serve` executes them. Fields are encoded by position, and an older peer refuses a message with more fields
+//! than it knows. So new data travels in a new variant, or in a last field that is omitted when empty.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,10 +31,10 @@ use crate::text::{printable, short_id, with_id};
 /// The largest encoded operation and the largest answer. One RPC frame holds either.
 const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
-/// Covers a round trip on the slowest emulated link, with a retransmission.
+/// The time limit of most commands. It covers a round trip on the slowest emulated link, with a retransmission.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(10);
 
-/// Covers the several round trips of a strong write on such links.
+/// The time limit of an operation. It covers the several round trips of a strong write on such links.
 pub(crate) const EXECUTION_MAX: Duration = Duration::from_secs(60);
 
 /// The convergence time of a write that was refused or has not arrived: slower than all others.
@@ -40,35 +43,37 @@ pub(crate) const NOT_ARRIVED: Duration = Duration::MAX;
 /// A request to one member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
+    /// Asks for the member's state, as the dashboard shows it.
     Snapshot,
-    /// Asks for the member's replicas; the caller waits this long.
+    /// Asks for the member's report on its replicas. The caller waits this long.
     Replicas(Duration),
-    /// An encoded [`Operation`].
+    /// Executes an encoded [`Operation`] as a client of the member would.
     Execute(ByteBuf),
     /// Inspects a key, or one field of it.
     Inspect(ByteBuf, Option<ByteBuf>),
+    /// Asks for the recent conflicts, in the form that was used below wire level 26.
     Conflicts,
-    /// Asks a replica's peers about a write, until `enough` replicas hold it.
+    /// Makes the replica ask its peers whether they hold the write `dot`, until `enough` replicas do or `within` is
+    /// over.
     Survey {
         dot: Dot,
-        /// Up to 0.7.0, a 64-bit node sends `u64::MAX` for all.
+        /// A 64-bit node of 0.7.0 or older sends `u64::MAX` to mean all replicas, so this cannot be a `usize`.
         enough: u64,
         within: Duration,
     },
     /// Waits at most this long until the replica holds the write with this dot.
     Hold(Dot, Duration),
+    /// Asks for the link faults that the member enforces.
     Faults,
+    /// Replaces the fault that the member enforces on its link to this peer.
     SetLink(NodeId, LinkFault),
     /// Removes all faults that the member enforces, and returns them.
     Heal,
     /// Requests up to `notes_max` timeline entries, and keeps the replica recording for a while. From wire level 22.
-    Timeline {
-        cursor: Option<u64>,
-        notes_max: usize,
-    },
+    Timeline { cursor: Option<u64>, notes_max: usize },
     /// Requests a page of conflict records. From wire level 26, in place of `Conflicts`.
     Records(RecordsQuery),
-    /// Drops the conflict records of one key or of all. From wire level 26.
+    /// Drops the conflict records of one key, or all records. From wire level 26.
     ClearRecords(Option<Key>),
 }
 
@@ -81,6 +86,7 @@ pub(crate) enum CommandOutput {
     Inspected(Inspection),
     Conflicts(Vec<Conflict>),
     Surveyed(Vec<Holder>),
+    /// Whether the write of a `Hold` arrived in time.
     Holds(bool),
     Faults(Vec<(NodeId, LinkFault)>),
     Timeline(Timeline),
@@ -88,7 +94,7 @@ pub(crate) enum CommandOutput {
     Arrived(Duration),
     Records(RecordsPage),
     Cleared,
-    /// From wire level 28, in place of `Snapshot`.
+    /// From wire level 28, in place of `Snapshot`: the same, with the measured quality of the link to each peer.
     MeasuredSnapshot(Box<Snapshot>, BTreeMap<NodeId, Quality>),
 }
 
@@ -158,7 +164,8 @@ pub struct Inspection {
     pub winner: Option<Version>,
     /// Versions that lost a conflict at this member, the latest first.
     pub losers: Vec<Version>,
-    /// A hash of the writes that make up the whole key and its TTL. From wire level 26; older peers refuse the field.
+    /// A hash of the writes that make up the whole key and its TTL. It is sent from wire level 26, because older peers
+    /// refuse the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fingerprint: Option<u64>,
 }
@@ -177,7 +184,7 @@ pub struct Version {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RecordsQuery {
     pub(crate) key: Option<Key>,
-    /// Selects only records with a lower number, to continue after the previous page.
+    /// Selects only records whose `number` is lower than this, to continue after the previous page.
     pub(crate) before: Option<u64>,
     pub(crate) records_max: usize,
     /// Whether values may be truncated.
@@ -197,12 +204,13 @@ impl RecordsQuery {
 pub(crate) struct RecordsPage {
     pub(crate) records: Vec<Record>,
     pub(crate) has_more: bool,
+    /// How many older records the member has dropped for lack of room.
     pub(crate) dropped: u64,
-    /// The member's clock.
+    /// The member's wall clock, from which the caller computes the records' ages.
     pub(crate) now: WallTime,
 }
 
-/// Two concurrent writes of a key, for a member below wire level 26.
+/// Two concurrent writes of a key, as reported below wire level 26. Later levels use a `Record`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Conflict {
     pub(crate) key: String,
@@ -215,13 +223,14 @@ pub(crate) struct Conflict {
 
 /// What the dashboard needs to know about a member.
 ///
-/// A member of a partitioned cluster has no vector, summary, mode or voters of its own: see `replicas`.
-/// Its `has_quorum` says whether it can change the placement.
+/// A member of a partitioned cluster has no vector, summary, mode or voters of its own: see `replicas`. Its
+/// `has_quorum` says whether it can change the placement.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
     /// The member's monotonic clock.
     pub(crate) uptime: Duration,
     pub(crate) vector: VersionVector,
+    /// The hashes of the version vector and of the data.
     pub(crate) summary: (DigestHash, Fingerprint),
     pub(crate) keys: usize,
     pub(crate) mode: Mode,
@@ -230,8 +239,8 @@ pub(crate) struct Snapshot {
     pub(crate) primary: Option<NodeId>,
     pub(crate) voters: Vec<NodeId>,
     pub(crate) has_quorum: bool,
-    /// The members that a switch or the start of strong mode waits for, and the remedy. Otherwise, from level 24, why
-    /// requests are held.
+    /// The members that a switch or the start of strong mode waits for, and the remedy. Otherwise, from wire level 24,
+    /// why requests are held.
     pub(crate) waits: Option<String>,
     /// Members that are down and keep deleted or expired keys from being collected.
     pub(crate) blockers: Vec<NodeId>,
@@ -241,12 +250,14 @@ pub(crate) struct Snapshot {
     /// The linked peers, with the UDP bytes sent to each.
     pub(crate) sent: Vec<(NodeId, u64)>,
     pub(crate) faults: Vec<(NodeId, LinkFault)>,
-    /// The convergence times of the writes sampled here in the last minute. [`NOT_ARRIVED`] from level 25.
+    /// The convergence times of the writes sampled here in the last minute. From wire level 25, they may include
+    /// [`NOT_ARRIVED`].
     pub(crate) convergence: Vec<Duration>,
     /// The data replicas of a partitioned node. Omitted if empty, because older peers refuse the field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) replicas: BTreeMap<ShardId, ReplicaSnapshot>,
-    /// Travels beside the snapshot: see [`CommandOutput::MeasuredSnapshot`].
+    /// The quality of the link to each peer. It is not encoded here, but beside the snapshot in
+    /// [`CommandOutput::MeasuredSnapshot`].
     #[serde(skip)]
     pub(crate) links: BTreeMap<NodeId, Quality>,
 }
@@ -271,7 +282,7 @@ impl Command {
         check_size(bytes.len()).map(|()| Self::Execute(bytes.into()))
     }
 
-    /// Builds a survey that a 32-bit node of any release can decode.
+    /// Builds a `Survey`. It caps `enough` at 32 bits, so that a 32-bit node of any release can decode it.
     pub(crate) fn survey(dot: Dot, enough: usize, within: Duration) -> Self {
         Self::Survey { dot, enough: u32::try_from(enough).unwrap_or(u32::MAX).into(), within }
     }
@@ -286,7 +297,8 @@ impl Command {
         }
     }
 
-    /// Whether a stopped local peer refuses it. Its links and its last state stay accessible.
+    /// Whether a stopped peer of a local cluster refuses this command. Such a peer still reports its last state, and
+    /// lets its links be changed.
     pub(crate) fn needs_running(&self) -> bool {
         matches!(self, Self::Execute(_) | Self::Inspect(..) | Self::Hold(..))
     }
@@ -298,6 +310,7 @@ impl Version {
         Self::named(stamp, Self::name(shard, stamp.origin))
     }
 
+    /// Pairs a stamp with its writer's name. Without a name, it describes the writer.
     pub(crate) fn named(stamp: Stamp, name: Option<String>) -> Self {
         let writer = name.unwrap_or_else(|| {
             if stamp.epoch.is_strong() {
@@ -352,6 +365,7 @@ impl Snapshot {
     }
 }
 
+/// Fails if an encoded operation or answer of this size would not fit one frame.
 pub(crate) fn check_size(bytes: usize) -> Result<(), PeerError> {
     if bytes <= PAYLOAD_BYTES_MAX {
         Ok(())

@@ -19,30 +19,34 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::id::ShardId;
 use crate::protocol::stamp::Dot;
 
-/// The longest frame or relayed batch; the largest operation of a `cluster` command fits.
+/// The longest frame of a call, or of a batch of calls that a node relays. It fits the largest operation of a
+/// `member::Command` with its envelope.
 pub(crate) const FRAME_BYTES_MAX: usize = 17 << 20;
 
 /// A request from one server to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// A step of the measurement session with this id.
+    /// A step of the `compare --attach` session with this id.
     Probe(u64, probe::Command),
+    /// A command of the dashboard or FaceTwit, or a query about the callee's replicas.
     Cluster(member::Command),
     /// Like `Cluster`, addressed to the callee's replica of a shard.
     Shard(ShardId, member::Command),
     /// A step of a backup or restore at the callee's replica of a shard.
     Transfer(ShardId, transfer::Request),
+    /// A step of `quorumor recover` in a partitioned cluster.
     Recovery(recovery::Request),
+    /// A query about the callee's Redis listeners.
     Listeners(redis::Request),
-    /// From wire level 22.
+    /// An exchange between the script caches. From wire level 22.
     Scripts(scripts::Message),
-    /// From wire level 24.
+    /// A key watch's poll, in the form of 0.5.0. From wire level 24.
     Changes(changes::Request),
-    /// From wire level 25: a request about the feed with this id.
+    /// A key watch's request to the feed with this id. From wire level 25.
     Feed(u64, watch::Request),
 }
 
-/// The answer to the [`Request`] of the same name.
+/// The answer to the [`Request`] of the same name. `Cluster` also answers `Shard`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
     Probe(Result<probe::Outcome, probe::Refusal>),
@@ -74,12 +78,13 @@ pub(crate) struct Responses {
     pub(crate) now: Duration,
 }
 
-/// A message of convergence sampling. If one is lost with its link, the watch is sent again on the next link.
+/// A message of *convergence sampling*, in which a node measures how long some of its writes take to reach its peers.
+/// If a message is lost with its link, the `Watch` is sent again on the next link.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Sampling {
     /// Asks for [`Sampling::Held`] once the receiver holds `dot` and all earlier writes of its origin.
     Watch { id: u64, dot: Dot },
-    /// The response, sent `waited` after the watch arrived.
+    /// The response. `waited` is the time between the arrival of the `Watch` and this response.
     Held { id: u64, waited: Duration },
     /// The response from wire level 25, which also says how long `ago` the write arrived.
     Arrived { id: u64, waited: Duration, ago: Duration },
@@ -87,8 +92,9 @@ pub(crate) enum Sampling {
 
 /// Estimates the one-way delay of a link, given that a request and its response together `travelled` this long.
 ///
-/// It is half of that, as in NTP (RFC 5905, section 8), but at most half of the link's `round_trip`. The rest was spent
-/// in a queue or during an outage, and subtracting it would make a write look faster than it was.
+/// The delay is half of that, as in NTP (RFC 5905, section 8), but at most half of the link's usual `round_trip`. Any
+/// excess was spent in a queue or during an outage. Callers subtract the delay from a measured time, so counting the
+/// excess would make a write look faster than it was.
 pub(crate) fn one_way(travelled: Duration, round_trip: Option<Duration>) -> Duration {
     travelled.min(round_trip.unwrap_or(travelled)) / 2
 }

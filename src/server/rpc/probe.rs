@@ -1,7 +1,11 @@
-//! The commands of a measurement session for `compare --attach`, and their results.
+//! The commands with which `compare --attach` and `link test` measure a running cluster, and their results.
 //!
-//! `lab::attached` opens a session at every node and runs phases in it. In a phase each node issues its
-//! share of the operations and records, on its own monotonic clock, when probe writes become visible.
+//! `lab::attached` opens a *session* at every node. The session has its own *probe keys*, and a *lease* that the
+//! commands renew. When the lease ends, each node deletes the keys and undoes any other change.
+//!
+//! A session runs *phases*, each a planned workload of reads and writes. In a phase each node issues its share of the
+//! operations and records, on its own monotonic clock, when the writes become visible. Writes and keys are identified
+//! by their numbers in the plan.
 
 use std::time::Duration;
 
@@ -20,7 +24,7 @@ use crate::protocol::store::Fingerprint;
 /// A session ends this long after its last command: twice the wait for a silent peer.
 pub(crate) const LEASE: Duration = Duration::from_secs(10);
 
-/// The most operations of a phase and keys of a session. A node's records then fit one frame.
+/// The most operations in a phase, and also the most keys in a session. A node's `Records` then fit one frame.
 pub(crate) const OPERATIONS_MAX: usize = 20_000;
 
 /// The most bytes of values that a phase writes, and that a session's keys hold.
@@ -36,7 +40,7 @@ pub(crate) fn key_name(prefix: &str, number: usize) -> Vec<u8> {
 }
 
 /// Returns the value of a workload's write: its number in 16 hexadecimal digits, then random characters. Values must
-/// differ, because a repeated value would be transferred only once.
+/// differ, because a large value that is repeated would be transferred only once, and distort the measurement.
 pub(crate) fn value(seed: u64, write: usize, bytes: usize) -> Vec<u8> {
     // 2⁶⁴ divided by the golden ratio gives neighbouring writes unrelated seeds.
     let mut random =
@@ -46,17 +50,19 @@ pub(crate) fn value(seed: u64, write: usize, bytes: usize) -> Vec<u8> {
     value
 }
 
-/// The length of the prefix that distinguishes a value from those of other writes and phases.
+/// How many leading bytes suffice to tell a write's value from those of other writes and phases.
 pub(crate) const VALUE_HEAD_BYTES: usize = 32;
 
-/// A step of a session. Each one renews the lease.
+/// A step of a session. Those that prepare, run or read a phase also renew the lease.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
     /// Returns [`Outcome::Described`]; needs no session.
     Describe,
+    /// Opens the session, with its keys in database 0.
     Open(SessionTerms),
+    /// Only renews the lease.
     Renew,
-    /// Switches the cluster away from the mode in [`SessionTerms::restore`].
+    /// Switches the cluster to the other mode than the original one in [`SessionTerms::restore`].
     Switch,
     /// Leaves the mode as it is when the session ends.
     KeepMode,
@@ -73,7 +79,7 @@ pub(crate) enum Command {
     /// Returns [`Outcome::Level`]; needs no session. A node below wire level 26 may not know this command, and the
     /// following ones need that level.
     Level,
-    /// Like [`Command::Open`], with the keys in the database of probes.
+    /// Like [`Command::Open`], with the keys in a database that clients cannot see.
     OpenHidden(SessionTerms),
     /// Returns [`Outcome::Writes`].
     Writes,
@@ -86,11 +92,7 @@ pub(crate) enum Command {
     /// Returns [`Outcome::Levels`]. This and the following commands need no session.
     Levels,
     /// Sends `count` packets to each peer in turn, with a pause after each. Returns [`Outcome::Echoes`].
-    Ping {
-        peers: Vec<NodeId>,
-        count: u16,
-        pause: Duration,
-    },
+    Ping { peers: Vec<NodeId>, count: u16, pause: Duration },
     /// Downloads padding from a peer for the given time. Returns [`Outcome::Rate`].
     Fetch(NodeId, Duration),
     /// Refused unless the lease still runs. Does not renew it.
@@ -106,13 +108,15 @@ pub(crate) const PING_TIME_MAX: Duration = Duration::from_secs(120);
 /// The result of pinging one peer.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Echoes {
+    /// There is no link to the peer.
     NoLink,
+    /// The link goes through a third member, so it is not measured.
     Relayed,
     /// The round trip of each packet that returned.
     Direct(Vec<Duration>),
 }
 
-/// The syncs of a node's journal since its start. A node without a directory has none.
+/// How often and how long a node has synced its journal since its start. Zero without a data directory.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Syncs {
     pub(crate) count: u64,
@@ -134,12 +138,13 @@ pub(crate) struct ProbeWrite {
 pub(crate) struct Writes {
     /// The writes that the node has issued.
     pub(crate) own: Vec<ProbeWrite>,
-    /// The key number and stamp of each write that the node saw lose a conflict. Stamps alone are not unique across
-    /// shards.
+    /// The key number and stamp of each write that the node saw lose a conflict. The key is needed, because stamps are
+    /// not unique across shards.
     pub(crate) losers: Vec<(usize, Stamp)>,
 }
 
 impl Command {
+    /// How long a caller waits for the result. Most commands must answer well within the lease.
     pub(super) fn time_limit(&self) -> Duration {
         match self {
             Self::Switch => Duration::from_secs(65),
@@ -160,7 +165,7 @@ impl Command {
 /// A session's parameters, with which a node can undo the session by itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct SessionTerms {
-    /// The member that relays the commands.
+    /// The member that the lab is attached to, which relays the commands to the others.
     pub(crate) coordinator: NodeId,
     /// The number of probe keys.
     pub(crate) keys: usize,
@@ -174,14 +179,14 @@ pub(crate) struct SessionTerms {
 /// One node's share of a phase.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Plan {
-    /// Overrides the strategy and eager push.
+    /// Overrides how writes spread: the direction of rounds, and whether writes are pushed at once.
     pub(crate) spreading: Option<(Strategy, bool)>,
     /// Seeds the values.
     pub(crate) seed: u64,
     pub(crate) value_bytes: usize,
     /// In order of time.
     pub(crate) steps: Vec<Step>,
-    /// Needs wire level 22.
+    /// Further overrides. Needs wire level 22.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) variation: Option<Variation>,
 }
@@ -199,13 +204,14 @@ pub(crate) struct Variation {
 /// A planned GET or SET.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Step {
-    /// Identifies the write, or the write that a read looks for.
+    /// The number of this write, or for a read, of the write whose value it expects.
     pub(crate) write: usize,
-    /// From the start of the phase.
+    /// When to issue it, from the start of the phase.
     pub(crate) at: Duration,
+    /// The key's number.
     pub(crate) key: usize,
     pub(crate) is_read: bool,
-    /// Whether a read accepts the replica's own data. Needs wire level 28.
+    /// Whether a read may be answered from the replica's own data, which may be stale. Needs wire level 28.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_local: bool,
 }
@@ -220,15 +226,16 @@ pub(crate) enum Outcome {
     /// The cluster's wire level.
     Level(u8),
     Writes(Writes),
-    /// The number of each write in a shard that the node serves, and when its dot arrived.
+    /// The number of each write in a shard that the node serves, and when it arrived there, if it has.
     Received(Vec<(usize, Option<Duration>)>),
     Syncs(Syncs),
     /// How long each answered read of the phase took.
     Waits(Vec<Duration>),
     /// The wire level of each link, and the node's own highest.
     Levels(Vec<(NodeId, u8)>),
+    /// One result for each peer of a `Ping`.
     Echoes(Vec<Echoes>),
-    /// In bytes per second; `None` if the link is gone.
+    /// The rate of a `Fetch`, in bytes per second; `None` if the link is gone.
     Rate(Option<f32>),
 }
 
@@ -255,18 +262,19 @@ pub(crate) struct Description {
     pub(crate) epoch: u32,
     /// Why it cannot serve clients now.
     pub(crate) unready: Option<String>,
+    /// The direction of rounds, and whether writes are pushed at once.
     pub(crate) spreading: (Strategy, bool),
     pub(crate) interval: Duration,
     pub(crate) fanout: usize,
     pub(crate) clock: Clock,
     /// The active members, up or down, with their names.
     pub(crate) members: Vec<(NodeId, String)>,
-    /// Absent in a replicated mesh, which is all that wire level 21 can measure.
+    /// `None` for the default structure, which is all that wire level 21 can measure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) structure: Option<Structure>,
 }
 
-/// How a cluster differs from a replicated mesh.
+/// How a cluster differs from the default, in which every node holds all keys and gossips with all others.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Structure {
     pub(crate) topology: Topology,
@@ -293,20 +301,22 @@ pub(crate) struct Progress {
 /// What a node recorded in a phase. Times are on its own clock.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Records {
-    /// Write number and time.
+    /// The number of each write that the node issued, and when.
     pub(crate) issued: Vec<(usize, Duration)>,
-    /// Write number, stamp and time.
+    /// The number and stamp of each acknowledged write, and when it was acknowledged.
     pub(crate) acked: Vec<(usize, Stamp, Duration)>,
-    /// Key number, stamp and time.
+    /// The key number and stamp of each write that became visible at the node, and when.
     pub(crate) seen: Vec<(usize, Stamp, Duration)>,
-    /// Write number, start of the read, and whether it missed the write.
+    /// For each answered read: the number of the write that it expected, when it began, and whether it missed that
+    /// write.
     pub(crate) reads: Vec<(usize, Duration, bool)>,
     /// Writes that lost to a concurrent one.
     pub(crate) losers: Vec<Stamp>,
     /// The final stamp of each key.
     pub(crate) stamps: Vec<Option<Stamp>>,
+    /// The hashes of the home replica's version vector and of its data.
     pub(crate) summary: (DigestHash, Fingerprint),
-    /// Filled in a partitioned cluster, and after a [`Variation`].
+    /// One entry for each serving replica. Empty unless the cluster is partitioned or the plan had a [`Variation`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) shards: Vec<ShardRecords>,
 }
@@ -316,5 +326,6 @@ pub(crate) struct Records {
 pub(crate) struct ShardRecords {
     pub(crate) shard: ShardId,
     pub(crate) summary: (DigestHash, Fingerprint),
+    /// From which peer and by which kind of message each write first came.
     pub(crate) arrivals: Vec<Arrival>,
 }

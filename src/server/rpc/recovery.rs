@@ -10,7 +10,8 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
 use crate::protocol::stamp::Epoch;
 
-/// How long a node may take to list its replicas. It is short, because a node that has just crashed still has a link.
+/// How long a node may take to list its replicas. It is short, because a node that has just crashed still has a link
+/// for a while, and the caller should soon ask again without it.
 const SURVEY_TIME: Duration = Duration::from_secs(2);
 
 /// How long a replica waits for the new table and its surviving peers.
@@ -19,17 +20,14 @@ pub(crate) const SURVIVORS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the caller waits for the survivors' data to be merged.
 pub(crate) const MERGE_TIME: Duration = Duration::from_secs(20);
 
-/// A request to a survivor. If it or its answer is lost, the caller times out.
+/// A request to a survivor. If the request or its answer is lost, the caller times out.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
+    /// Asks which nodes the survivor reaches, and which replicas it has.
     Survey,
-    /// Recovers a data shard with these replicas, once the node follows this version of the table.
-    Recover {
-        shard: ShardId,
-        mode: Mode,
-        with: Vec<NodeId>,
-        version: u64,
-    },
+    /// Recovers a data shard into `mode`, together `with` the replicas at these nodes. The survivor first waits until
+    /// it follows this `version` of the placement table.
+    Recover { shard: ShardId, mode: Mode, with: Vec<NodeId>, version: u64 },
 }
 
 /// The answer to a [`Request`].
@@ -42,6 +40,7 @@ pub(crate) enum Response {
 }
 
 impl Request {
+    /// How long a caller waits: for a recovery, the survivor's two waits and a margin.
     pub(crate) fn time_limit(&self) -> Duration {
         match self {
             Self::Survey => SURVEY_TIME,

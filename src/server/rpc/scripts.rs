@@ -1,4 +1,8 @@
-//! The messages that the nodes' script caches exchange, from wire level 22.
+//! The messages that the nodes' Lua script caches exchange, from wire level 22.
+//!
+//! A node announces each `SCRIPT LOAD` and `SCRIPT FLUSH` to its peers, and asks them for a script that it lacks. Every
+//! message carries the time of the sender's last flush, and scripts cached before that are dropped. So a node that
+//! missed a flush cannot bring scripts back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,18 +35,23 @@ impl Sha {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CacheTime(pub(crate) u64);
 
+/// A cached script.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) script: Arc<Script>,
+    /// When it was cached.
     pub(crate) cached: CacheTime,
-    /// Whether it came with `SCRIPT LOAD`.
+    /// Whether it came with `SCRIPT LOAD`, and not with `EVAL`.
     pub(crate) is_loaded: bool,
 }
 
 /// A request between two caches, or its response. If either is lost, the peer catches up at its next lookup.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Message {
+    /// The time of the last flush that the sender knows of.
     pub(crate) flushed: CacheTime,
+    /// Scripts for the receiver to cache.
     pub(crate) entries: Vec<Entry>,
+    /// Scripts that the sender lacks, and wants in the response.
     pub(crate) wanted: Vec<Sha>,
 }

@@ -1,4 +1,5 @@
-//! The entries (*notes*) that a replica records for the dashboard's timeline. From wire level 22.
+//! The entries (*notes*) that a replica records for the dashboard's timeline, which shows the messages between members
+//! and their effects. From wire level 22.
 
 use std::time::Duration;
 
@@ -14,12 +15,13 @@ pub(crate) struct Timeline {
     pub(crate) now: Duration,
     /// The cursor for the next request.
     pub(crate) cursor: u64,
-    /// Whether something was left out to bound the work.
+    /// Whether some notes were left out, to bound the work of recording and sending them.
     pub(crate) has_gaps: bool,
     pub(crate) notes: Vec<(Duration, Note)>,
 }
 
-/// One timeline entry. `identity` matches a sent message with its receipt.
+/// One timeline entry. `identity` is derived from the message, and so matches its `Sent` note with its `Received` notes
+/// at other members. `narration` is the message in plain words.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Note {
     Sent {
@@ -31,6 +33,7 @@ pub(crate) enum Note {
         from: NodeId,
         identity: u32,
     },
-    /// The replica reached a new position. Lists the slots that may have changed since the previous one.
+    /// The replica's position, its version vector or its progress in the log, has changed. Lists the log slots that may
+    /// have changed since the previous position.
     Reached(Position, Vec<Slot>),
 }

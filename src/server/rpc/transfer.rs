@@ -1,4 +1,7 @@
-//! The requests that the node running a backup or a restore sends to a replica.
+//! The requests that the node running a backup or a restore of a partitioned cluster sends to a replica.
+//!
+//! A backup first asks a shard's replicas to *describe* themselves, picks one, and reads it in *slices* of whole keys.
+//! A restore sends batches of cells.
 
 use std::time::Duration;
 
@@ -18,10 +21,11 @@ const DESCRIBE_TIME: Duration = Duration::from_secs(5);
 /// How long a caller waits for a slice or a batch. It stays below the 60 s for which an HTTP transfer may stall.
 const CALL_TIME: Duration = Duration::from_secs(50);
 
-/// The longest slice. With its envelope it fits both a frame of a backup and a frame of a link.
+/// The most bytes of a slice. It leaves 128 KiB for the envelope, so that a slice fits both a frame of a backup and a
+/// frame of a link.
 const SLICE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - (128 << 10);
 
-/// A request to a replica. If it or its answer is lost, the caller times out.
+/// A request to a replica. If the request or its answer is lost, the caller times out.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Requests the replica's version vector and state. With `reads_first`, a replica in strong mode first applies all
@@ -43,14 +47,18 @@ pub(crate) enum Response {
     Absent,
 }
 
-/// Identifies a replica's store. It changes when the replica restarts or resyncs, which invalidates its cursors.
+/// Identifies a replica's store by its origin and its number of resyncs. It changes when the replica restarts or
+/// resyncs, which invalidates its cursors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct StoreId(Origin, u64);
 
+/// A replica's answer to `Describe`, from which a backup picks its source.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Described {
     pub(crate) store: StoreId,
+    /// Whether the replica serves requests, and does not know of missing data.
     pub(crate) is_serving: bool,
+    /// The writes that it holds.
     pub(crate) held: VersionVector,
 }
 
@@ -58,7 +66,9 @@ pub(crate) struct Described {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Slice {
     pub(crate) records: ByteBuf,
+    /// How many cells `records` contains.
     pub(crate) cells: u64,
+    /// Where the next slice begins; `None` after the last.
     pub(crate) next: Option<Cursor>,
 }
 
@@ -84,7 +94,7 @@ impl StoreId {
 }
 
 impl Slice {
-    /// Encodes cells; an error if they do not fit a frame.
+    /// Encodes cells. Fails if they do not fit a frame.
     pub(crate) fn of(cells: Vec<BackedUp>, next: Option<Cursor>) -> Result<Self, String> {
         // Only the last key can be too large, since a slice ends with the key that fills it.
         let (count, last) = (cells.len() as u64, cells.last().map(|it| it.0.cell.key.clone()));

@@ -1,6 +1,8 @@
 //! The queries and events of a watch: within a node, between nodes, and between a node and `quorumor watch`.
 //!
-//! A *feed* is a watch's source of events at one node. A *mirror* is a watch that follows current values.
+//! A *watch* follows the keys with a prefix. A *feed* is its source of events at one node. A *mirror* is a watch that
+//! first lists the existing keys, and then follows their current values. A feed's events travel in batches, and a batch
+//! between nodes in *pieces*.
 
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ use crate::protocol::model::database::Database;
 use crate::protocol::operation::{ANSWER_BYTES_MAX, Answer};
 use crate::protocol::store::Kind;
 
-/// How long a peer may take. The slowest supported links have a round trip of 4 s.
+/// How long a peer may take to answer. The slowest supported links have a round trip of 4 s.
 pub(crate) const PEER_TIME: Duration = Duration::from_secs(5);
 
 /// The size of a [`Piece`]. It fits a socket's buffer, and crosses a slow link well within [`PEER_TIME`].
@@ -47,17 +49,17 @@ pub(crate) enum Detail {
 /// One item of a watch.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Event {
-    /// A write or an expiry. The key `remains` after a delete that lost to a concurrent write.
+    /// A write or an expiry. `remains` says that the key still exists, after a delete that lost to a concurrent write.
     Change { change: KeyChange, remains: bool },
-    /// A key's type and the answer to its `listing::read_whole`, or `None` if it does not exist.
+    /// A key with its type and whole value (see `listing::read_whole`), or with `None` if it does not exist.
     Value(ByteBuf, Option<(Kind, Answer)>),
-    /// Some earlier changes were not reported.
+    /// The feed has dropped some earlier changes without reporting them.
     Lost,
     /// The watch may be incomplete, for this reason, until the next [`Event::Current`].
     Gap(String),
     /// A mirror starts over: the reader must discard earlier values.
     Reset,
-    /// Every shard reports its changes, and a mirror has all present values.
+    /// The watch is complete: every shard reports its changes, and a mirror has delivered all present values.
     Current,
 }
 
@@ -88,14 +90,14 @@ pub(crate) enum Status {
     Live,
     /// A replica may be missing writes, for example without a quorum.
     Stalled(String),
-    /// The feed has ended, and its shards need another.
+    /// The feed has ended for this reason, and the watch must open another feed for its shards.
     Ended(String),
 }
 
-/// A watch's request to a feed at a peer. If it or its response is lost, the watch abandons the feed.
+/// A watch's request to a feed at a peer. If the request or its response is lost, the watch abandons the feed.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Opens the feed, and reads from it.
+    /// Opens the feed for these shards, and reads from it.
     Open(Query, Vec<ShardId>),
     /// Asks for the next piece of a [`Batch`].
     Read,
@@ -104,18 +106,19 @@ pub(crate) enum Request {
     Close,
 }
 
-/// A part of an encoded message. The receiver asks for each, so a large value neither fills a queue nor times out.
+/// A part of an encoded message. The receiver asks for each piece, so a large value neither fills a link's queue nor
+/// times out.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Piece {
     bytes: Bytes,
     is_last: bool,
 }
 
-/// The unsent rest of a message.
+/// Splits an encoded message into pieces. It holds the bytes that are not sent yet.
 #[derive(Default)]
 pub(crate) struct Outbox(Bytes);
 
-/// The received start of a message.
+/// Reassembles a message from its pieces. It holds the bytes that have arrived.
 #[derive(Default)]
 pub(crate) struct Inbox(Vec<u8>);
 
@@ -133,7 +136,7 @@ impl Query {
         self.detail == Detail::Mirror
     }
 
-    /// Whether a node that runs 0.5.0 can serve it.
+    /// Whether a node that runs 0.5.0 can serve this query. That release has no mirrors, and watches only database 0.
     pub(crate) fn suits_0_5(&self) -> bool {
         !self.is_mirror() && self.database == Database::DEFAULT
     }
@@ -178,11 +181,13 @@ impl Batch {
         Self { events: Vec::new(), status: Status::Ended(why.into()) }
     }
 
-    /// Whether the batch has anything new for a reader that last saw `status`. A listing advances even without events.
+    /// Whether the batch has anything new for a reader that last saw `status`. A batch of a listing always counts,
+    /// because the listing advances even when it finds no matching key.
     pub(crate) fn has_update(&self, status: &Status) -> bool {
         !self.events.is_empty() || self.status != *status || self.status == Status::Listing
     }
 
+    /// Whether the feed has dropped changes.
     pub(crate) fn has_loss(&self) -> bool {
         self.events.iter().any(|event| matches!(event, Event::Lost))
     }
@@ -197,6 +202,7 @@ impl Outbox {
         self.0.is_empty()
     }
 
+    /// Removes and returns the next piece.
     pub(crate) fn take(&mut self) -> Piece {
         let bytes = self.0.split_to(self.0.len().min(PIECE_BYTES));
         Piece { bytes, is_last: self.0.is_empty() }

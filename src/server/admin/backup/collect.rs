@@ -1,9 +1,11 @@
 //! Reads a partitioned cluster for a backup: one shard after another, each from one replica.
 //!
-//! A shard's source is a serving replica that holds every write that any reachable replica held when the
-//! shard's turn came. A local source is kept alive by its handle, so it may move away meanwhile. If a remote
-//! source is lost after its first slice, the backup fails: replicas order keys differently, and to start the
-//! shard again would leave two versions of a key in the file.
+//! A shard's *source* is a serving replica that holds every write that any reachable replica held when the backup
+//! reached that shard. The source is read in slices, each of which ends with the cursor for the next.
+//!
+//! The collector keeps a local source alive with an `Arc`, so the backup continues even if that replica moves away. If
+//! a remote source is lost after its first slice, the backup fails. Another replica cannot continue from the cursor,
+//! because replicas order keys differently, and to start the shard again would leave two versions of a key in the file.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use crate::server::replica::advice::display_name;
 use crate::server::rpc::transfer::{Described, Request, Response, Slice, StoreId};
 use crate::task;
 
-/// How long a shard may be without an up-to-date replica.
+/// How long the backup looks for a shard's source before it fails.
 const SEARCH_TIME: Duration = Duration::from_secs(20);
 
 /// How long a replica may take to get the other replicas' writes. After that their vectors are queried again, as a
@@ -29,14 +31,17 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The shards that a backup has yet to read.
+/// Produces the slices of a backup, shard by shard.
 #[derive(Debug)]
 pub(super) struct Collector {
     admin: Arc<Admin>,
+    /// The shards that have not been started. Their sources are known in advance only in a local backup.
     waiting: VecDeque<(ShardId, Option<Source>)>,
+    /// The shard in progress, with the cursor of its next slice.
     reading: Option<(ShardId, Source, Cursor)>,
 }
 
+/// The replica that a shard is read from. Its `StoreId` changes with a restart or resync, which invalidates cursors.
 #[derive(Debug)]
 enum Source {
     Local(Arc<Replica>, StoreId),
@@ -104,7 +109,7 @@ impl Collector {
         Ok(Some(slice))
     }
 
-    /// Finds a source and reads its first slice.
+    /// Finds a source and reads its first slice. Retries for up to `SEARCH_TIME`.
     async fn begin(&self, shard: ShardId) -> Result<(Source, Slice), String> {
         let deadline = Instant::now() + SEARCH_TIME;
         let mut is_first = true;
@@ -123,10 +128,12 @@ impl Collector {
         }
     }
 
-    /// Finds a serving replica that holds all writes of the other serving replicas.
+    /// Waits up to `CATCH_UP_TIME` for a serving replica that holds all writes that the serving replicas have at the
+    /// start.
     ///
-    /// With `includes_leaving`, the writes of leaving replicas count too. They are about to be handed over, unless they come
-    /// from a retired node and never will be.
+    /// With `includes_leaving`, it must also hold those of replicas that do not serve. A leaving replica is usually
+    /// about to hand its writes over. But writes from a retired node never arrive, so only the first attempt waits for
+    /// them.
     async fn find(&self, shard: ShardId, includes_leaving: bool) -> Option<Source> {
         let deadline = Instant::now() + CATCH_UP_TIME;
         let mut replicas = self.describe(shard, true).await;
@@ -149,7 +156,10 @@ impl Collector {
         }
     }
 
-    /// Queries a shard's replicas. Returns those that answer, the local one first and any that are being replaced last.
+    /// Asks a shard's replicas for their version vectors. Returns those that answer in the order of preference: the
+    /// local one first, and any that are being replaced last.
+    ///
+    /// With `reads_first`, a replica in strong mode first does a quorum read, which brings it up to date.
     async fn describe(&self, shard: ShardId, reads_first: bool) -> Vec<(NodeId, Described)> {
         let stored = self.admin.requests.router.table();
         let placement = stored.table.placement(shard).cloned().unwrap_or_else(Placement::default);

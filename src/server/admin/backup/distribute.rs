@@ -1,7 +1,7 @@
 //! Restores into a partitioned cluster: each key goes to a serving replica of its shard.
 //!
-//! That replica applies the rules of an unpartitioned restore. They need nothing of the backup but a key's own
-//! cells, so it does not matter how the backed-up cluster was partitioned.
+//! That replica applies the same rules as in an unpartitioned restore. The rules look only at a key's own cells, so it
+//! does not matter how the backed-up cluster was partitioned.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,15 +16,17 @@ use crate::server::replica::advice::display_name;
 use crate::server::rpc::transfer::{Request, Response};
 use crate::task;
 
-/// How many shards are written at once: half of the requests that one node serves.
+/// How many shards are written at once: half of the 64 requests that a peer serves concurrently.
 const SHARDS_AT_ONCE_MAX: usize = 32;
 
-/// How long a shard may be without a serving replica.
+/// How long the restore waits for a shard to have a serving replica before it fails.
 const SEARCH_TIME: Duration = Duration::from_secs(15);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Restores `cells`, which are in key order, durably. After an error, `counts` covers the cells restored so far.
+///
+/// Internal keys, such as the roster's, are skipped. Tombstones are only counted, because a restore never deletes.
 pub(crate) async fn distribute(
     admin: &Arc<Admin>,
     cells: Vec<BackedUp>,
@@ -56,9 +58,11 @@ pub(crate) async fn distribute(
     Ok(())
 }
 
-/// Sends cells to one replica, and any that it declines to the next. Returns the counts and the error, if any.
+/// Sends `cells` to the shard's serving replicas in turn, until all are restored. A replica that stops serving midway
+/// leaves the rest to the next one. Returns the counts and the error, if any.
 ///
-/// No cell is restored twice, because a partly restored key would count as present.
+/// If a replica does not answer, this fails and does not send its cells again. That replica may have restored part of a
+/// key, and a second attempt would skip the key as already present.
 async fn deliver(
     admin: Arc<Admin>,
     shard: ShardId,
@@ -76,6 +80,7 @@ async fn deliver(
                     cells.drain(..progress.done.min(cells.len()));
                     progress.error
                 }
+                // The node no longer has a replica of the shard, so try the next one.
                 Some(_) => None,
                 None => Some(transfer::unfinished(&cells)),
             };

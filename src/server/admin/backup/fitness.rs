@@ -1,8 +1,9 @@
-//! Whether a node's data is fit for a backup.
+//! Decides whether a node's data is complete enough for a backup.
 //!
-//! A node that knows that its copy is partial refuses, so that a good backup is not replaced by a bad one. A node
-//! that may only be stale warns, because operators rescue data from broken clusters. The remote replicas of a
-//! partitioned cluster apply the same rule in `transfer`.
+//! A node that knows that its copy is partial refuses, so that a good backup is not replaced by a bad one. A `Gap` is
+//! the reason why a copy is known to be partial. A node that may only be stale makes the backup with a warning, because
+//! operators must be able to rescue data from broken clusters. In a partitioned cluster, each replica checks itself for
+//! a gap in `transfer`.
 
 use crate::protocol::diagnosis::Service;
 use crate::protocol::model::replica_state::Gap;
@@ -21,8 +22,10 @@ fn cure(gap: Gap) -> &'static str {
     }
 }
 
-/// Returns the warning that a backup needs, if any. With `is_local`, only a sync in progress is refused. `is_unpartitioned`
-/// says that the home replica should have all keys.
+/// Returns the warning that a backup needs, if any, or refuses the backup.
+///
+/// `is_unpartitioned` says that the home replica should have all keys. `is_local` is `quorumor backup --local`, which
+/// saves whatever the node has: only a sync in progress refuses it, and any other gap becomes a warning.
 pub(super) fn check(
     admin: &Admin,
     is_unpartitioned: bool,
@@ -32,10 +35,12 @@ pub(super) fn check(
     let has_never_synced = is_unpartitioned && has_never_synced(admin);
     let is_damaged = replicas.iter().any(|it| it.lock().shard().state().integrity().is_damaged());
     let mut gaps = Vec::new();
+    // Otherwise the backup reads each shard from whichever replica is complete, so gaps at this node do not matter.
     if is_unpartitioned || is_local {
         gaps.extend(replicas.iter().filter_map(|replica| replica.lock().shard().gap()));
     }
-    // A damaged or empty node may have lost its list of members too, and so not know that it lacks data.
+    // A damaged or empty node may have lost its list of members too, and then reports no gap. So assume one until the
+    // node has synced with a peer.
     if has_never_synced && is_damaged {
         gaps.push(Gap::Damaged);
     } else if has_never_synced && admin.replicas.home.lock().shard().store().keys_live() == 0 {
@@ -62,7 +67,8 @@ pub(super) fn check(
     })
 }
 
-/// Returns why a backup would refuse this replica's copy, if it would.
+/// Returns why a backup would refuse this replica's copy, if it would. A data shard of a partitioned cluster
+/// (`is_placed`) is checked on its own, and the only shard together with its node.
 pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
     if replica.is_placed {
         replica.lock().shard().gap()

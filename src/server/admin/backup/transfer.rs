@@ -1,4 +1,4 @@
-//! One replica's part in a backup or a restore that another node runs.
+//! The requests of a partitioned backup or restore to one replica: `call` sends them, and `serve` answers them.
 //!
 //! A replica keeps no state between requests, so a caller that disappears leaves nothing behind.
 
@@ -23,14 +23,15 @@ use crate::server::replica::list::Replicas;
 use crate::server::rpc;
 use crate::server::rpc::transfer::{Described, Progress, Request, Response, Slice, StoreId};
 
-/// How long a replica in strong mode waits to apply the committed slots.
+/// How long a replica in strong mode waits for the quorum read that brings it up to date.
 const READ_TIME: Duration = Duration::from_secs(3);
-/// How long a slice or a batch may take. Its caller waits longer.
+/// How long a replica may take to restore a batch of cells. The caller waits longer, so that it learns of the timeout.
 const WORK_TIME: Duration = Duration::from_secs(45);
 /// How often a caller checks that the replica's node still has a link.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Sends a request to the replica at `peer`, which may be this node. `None` if there is no answer.
+/// Sends a request to the replica at `peer`, which may be this node. Returns `None` after a timeout, or as soon as the
+/// link to `peer` is down.
 pub(super) async fn call(
     admin: Arc<Admin>,
     peer: NodeId,
@@ -73,11 +74,13 @@ pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Resul
     }
     let (mut cells, next) = guard.shard().back_up(cursor, SLICE_BYTES);
     drop(guard);
-    // Every shard has its own roster under the same keys.
+    // Drop the internal keys. Every shard has its own roster under the same keys, so they would collide in the backup.
     cells.retain(|it| !it.0.cell.key.is_internal());
     Slice::of(cells, next)
 }
 
+/// Returns the replica's version vector, and whether it can be a backup's source: it serves, and does not know of
+/// missing data (a `gap`).
 async fn describe(replica: &Replica, reads_first: bool) -> Described {
     if reads_first && !replica.is_local() && replica.lock().shard().has_quorum() {
         // A quorum read brings the replica up to date. If it fails, the backup has only the slots applied so far.
@@ -89,6 +92,7 @@ async fn describe(replica: &Replica, reads_first: bool) -> Described {
     Described { store, is_serving, held }
 }
 
+/// Restores encoded cells durably, and reports how far it got.
 async fn restore(replica: &Replica, records: &[u8]) -> Progress {
     let mut cells = match restore::cells(records) {
         Ok(cells) => VecDeque::from(cells),
@@ -110,8 +114,8 @@ async fn restore(replica: &Replica, records: &[u8]) -> Progress {
     Progress { counts, done: all - cells.len(), error }
 }
 
-/// Returns the error text for a batch whose outcome is unknown. It names a large key, since only such a key is written
-/// in parts and may be incomplete.
+/// Returns the error text for a batch whose outcome is unknown. If a key in `cells` is larger than a slice and has
+/// several cells, the text names it: only such a key is written in parts, and so may be incomplete.
 pub(super) fn unfinished(cells: &VecDeque<BackedUp>) -> String {
     let mut text = "the replica did not answer in time".to_owned();
     let cells: Vec<_> = cells.iter().collect();

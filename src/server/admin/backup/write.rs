@@ -1,4 +1,4 @@
-//! Writes the cells of a backup into one replica, in either mode.
+//! Writes the cells of a backup into one replica: directly in eventual mode, and through the log in strong mode.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,8 @@ use crate::server::replica::guard::ShardGuard;
 /// How many bytes of cells are restored per lock of the shard. That takes under a millisecond.
 const BATCH_BYTES: usize = 16 * 1024;
 
-/// Restores cells into a replica. If the replica stops serving, the remaining cells stay in `cells`.
+/// Restores cells into a replica, removing them from `cells` and adding the results to `total`. If the replica stops
+/// serving, this returns `Ok`, and the remaining cells stay in `cells`.
 pub(crate) async fn write(
     replica: &Replica,
     cells: &mut VecDeque<BackedUp>,
@@ -34,6 +35,7 @@ pub(crate) async fn write(
             guard.change(|shard, now, output| shard.restore(now, cells, BATCH_BYTES, total, output))
         };
         match restored {
+            // In strong mode the shard writes nothing directly.
             Err(RestoreRefused::Strong) => push_through_log(replica, cells, total).await?,
             restored => restored.map_err(RestoreError::Refused)?,
         }
@@ -43,7 +45,10 @@ pub(crate) async fn write(
     Ok(())
 }
 
-/// Restores the first batch of keys through the log and removes them from `cells`, unless strong mode ends first.
+/// Restores the first keys of `cells` through the log, and removes them from `cells`. If strong mode ends before any of
+/// them is written, they stay there, and the caller tries again.
+///
+/// Small keys share one log entry. A large key is split into several *parts*, so a failure may leave it incomplete.
 async fn push_through_log(
     replica: &Replica,
     cells: &mut VecDeque<BackedUp>,
@@ -55,6 +60,7 @@ async fn push_through_log(
         Batch::take(cells, value_bytes_max, &mut counts).map_err(RestoreError::Refused)?;
     let is_split = parts.len() > 1;
     for mut part in parts {
+        // A later part must add to the key that an earlier part has created, and not skip it as already present.
         part.continues = counts.restored > 0;
         let (key, moment) = (part.key(), moment());
         let propose = |guard: &mut ShardGuard<'_>, token| {
@@ -70,6 +76,7 @@ async fn push_through_log(
                     out,
                 )
             });
+            // No immediate outcome: it arrives from the log, under `token`.
             None
         };
         let outcome = replica.submit_with(propose).await;
@@ -80,6 +87,7 @@ async fn push_through_log(
                     counts.add(more);
                     continue;
                 }
+                // Strong mode ended before this part was applied.
                 None if !part.continues => return Ok(()),
                 None => "the consistency mode was switched".to_owned(),
             },

@@ -1,7 +1,8 @@
-//! Applies a node's orphans, one batch of keys at a time.
+//! Runs `quorumor orphans --apply`: writes a node's orphans into the cluster, one batch of keys at a time.
 //!
-//! A batch takes the path of a client's write, because the replica that keeps the orphans may no longer serve its
-//! shard. Its orphans are marked after the reply. A crash in between is harmless: a batch can be applied twice.
+//! A batch is submitted like a client's write, because the replica that keeps the orphans may no longer serve its
+//! shard. The protocol calls this *adopting* them. The batch's orphans are marked as applied after the reply. A crash
+//! in between is harmless, because a batch can safely be applied twice.
 
 use std::sync::Arc;
 
@@ -27,13 +28,17 @@ const NOT_CAUGHT_UP: &str =
 /// One run of `quorumor orphans --apply`.
 pub(crate) struct Apply {
     admin: Arc<Admin>,
+    /// Whether orphans also replace newer writes.
     overwrites: bool,
+    /// The cluster's wire level.
     level: u8,
     /// The replicas that are not finished. The last is the current one.
     replicas: Vec<Arc<Replica>>,
     /// The last key that was tried at the current replica.
     after: Option<Key>,
+    /// How many orphans were applied so far.
     applied: usize,
+    /// The first failure.
     error: Option<String>,
 }
 
@@ -87,10 +92,11 @@ impl Apply {
                 Err(error) => drop(self.error.get_or_insert(error)),
             }
         } else if dismiss_if_applied(&replica) {
-            // Ignore errors: a replica kept only for its orphans may be deleted at once, and the marks are already
-            // durable.
+            // Wait until the dismissal is durable, but ignore errors. A replica that was kept only for its orphans may
+            // be deleted at once, and the orphans are already durably marked as applied.
             let _ = replica.synced().await;
         }
+        // This replica is finished or has failed. Go on with the next one.
         self.after = None;
         self.replicas.pop();
         Some(Vec::new())
@@ -101,12 +107,14 @@ impl Apply {
         let replicas = self.admin.replicas.data();
         let remaining: usize =
             replicas.iter().map(|it| it.lock().shard().orphan_store().unapplied()).sum();
+        // A node that has just returned may not have found its orphans yet. Report that, and not a success.
         let is_early = self.applied + remaining == 0
             && replicas.iter().any(|it| it.lock().shard().may_gain_orphans());
         let error = self.error.or_else(|| is_early.then(|| NOT_CAUGHT_UP.to_owned()));
         Summary { applied: self.applied, remaining, error }
     }
 
+    /// Returns the replica's next keys with unapplied orphans: about `BATCH_BYTES` of them, but at least one key.
     fn gather(&mut self, replica: &Replica) -> Vec<Group> {
         let guard = replica.lock();
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
@@ -124,6 +132,7 @@ impl Apply {
         batch
     }
 
+    /// Submits a batch, and durably marks the orphans that were applied. Returns the keys that were not.
     async fn apply(&mut self, replica: &Replica, batch: &[Group]) -> Result<Vec<Skipped>, String> {
         let Some(answers) = self.submit(batch).await? else {
             return Ok(batch.iter().map(|(key, _)| Skipped::new(key, "too-large")).collect());

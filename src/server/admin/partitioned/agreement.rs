@@ -1,4 +1,7 @@
-//! Whether the live replicas of every shard hold the same data.
+//! Checks whether the live replicas of every shard hold the same data.
+//!
+//! The result has the same form as without shards: one pair of hashes per node (its `Opinion`), which must all be
+//! equal.
 
 use std::time::{Duration, Instant};
 
@@ -39,8 +42,9 @@ pub(super) async fn wait(partition: &Partition, deadline: Instant) -> Agreement 
 
 /// Sums the digest hashes and fingerprints of all shards for `node`.
 ///
-/// For a shard that `node` does not hold, it uses the querying node's replica, or else the first live one. So all nodes
-/// have the same sum exactly if each shard's replicas agree.
+/// Nodes hold different shards, so their own sums could not be compared. For a shard that `node` does not hold, this
+/// therefore uses the querying node's replica, or else the first that has reported. Then all nodes have the same sum
+/// exactly if each shard's replicas agree.
 fn summary(overview: &Overview, reports: &Reports, node: NodeId) -> (DigestHash, Fingerprint) {
     let shards = overview.table().placements().filter_map(|(shard, placement)| {
         let candidates = [node, overview.me].into_iter().chain(placement.nodes());

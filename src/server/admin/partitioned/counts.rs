@@ -1,4 +1,4 @@
-//! Counts the shards by their state, from what this node knows. It asks no peer.
+//! Counts the shards by their state, from what this node knows, without querying peers.
 
 use crate::protocol::cluster::table::Role;
 use crate::protocol::operation::Mode;
@@ -9,9 +9,10 @@ use crate::server::replica::Replica;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ShardCounts {
     pub(crate) total: usize,
+    /// The shards of which this node has a replica, in any role.
     pub(crate) held: usize,
     pub(crate) moving: usize,
-    /// Not open yet, or without a serving replica that this node can reach.
+    /// Still being set up (not `is_open`), or without a serving replica that this node can reach.
     pub(crate) unavailable: usize,
     /// Available, but with fewer reachable serving replicas than the layout asks for.
     pub(crate) under_replicated: usize,

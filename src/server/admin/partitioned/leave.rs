@@ -1,4 +1,13 @@
-//! Takes a node out of a partitioned cluster, by the decisions in `protocol::cluster::departure`.
+//! Hands a node's replicas over when it leaves a partitioned cluster or stops. `protocol::cluster::departure` makes the
+//! decisions.
+//!
+//! To *leave*, a node marks itself as *draining* in the placement table, and the planner moves its replicas away. Once
+//! it holds none, it leaves the roster of the control shard. Only that last step sets `stopping.is_leaving()`, and
+//! cannot be cancelled.
+//!
+//! A node that only *stops* keeps its replicas, and first waits until other nodes can serve without it. An in-memory
+//! node would lose them, so it *evacuates*: it drains, but waits only for the last copies and for the votes that a
+//! quorum needs.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -56,9 +65,10 @@ pub(crate) enum DrainError {
 /// Tracks whether a stopping node's hand-over still advances.
 struct Progress {
     deadline: Instant,
-    /// A progress counter: the table's version plus the applied slots of the local logs, which a change of voters
-    /// advances.
+    /// The table's version plus the applied slots of the local logs. A move raises the former, and a change of voters
+    /// the latter, so any change of the sum is progress.
     steps: u64,
+    /// When the hand-over counts as stalled, unless it makes progress first.
     stalls_at: Instant,
 }
 
@@ -72,6 +82,8 @@ impl Progress {
         STALL_TIME.min(self.deadline.saturating_duration_since(Instant::now()))
     }
 
+    /// Records any progress since the last call. Returns whether waiting is still worthwhile: the table can change, the
+    /// hand-over has not stalled, and the deadline has not passed.
     fn is_advancing(&mut self, replicas: &Replicas, overview: &Overview) -> bool {
         let replicas = replicas.data();
         let slots = replicas.iter().filter_map(|it| it.lock().shard().strong_status().applied);
@@ -85,7 +97,7 @@ impl Progress {
 }
 
 impl Partitioned {
-    /// Whether replicas have to move before this node can leave.
+    /// Whether this node leaves by draining. Otherwise no shards are assigned yet, and it only has to leave the roster.
     pub(crate) fn leaves_by_moves(&self) -> bool {
         !self.partition.table().table.shards.is_empty() || !self.replicas.data().is_empty()
     }
@@ -139,7 +151,7 @@ impl Partitioned {
         }
     }
 
-    /// Drains this node, and cancels the drain unless it ends `within` this time.
+    /// Drains this node and waits until it has left. Cancels the drain if it takes longer than `within`.
     pub(super) async fn leave_by_moves(&self, within: Duration) -> Result<(), LeaveError> {
         let not_covered = LeaveError::NotCovered { within };
         let version = self.begin_leave().await.map_err(|error| match error {
@@ -151,6 +163,7 @@ impl Partitioned {
         }
         match self.cancel_leave().await {
             Ok(()) | Err(DrainError::NotLeaving) => Err(not_covered),
+            // The drain could not be cancelled, usually because it is in its last step. Give that time to finish.
             Err(_) => timeout(ATTEMPT_TIME, self.host.stopping.left())
                 .await
                 .map_err(|_| LeaveError::Leaving),
@@ -173,6 +186,7 @@ impl Partitioned {
         let copies: Vec<_> = self.replicas.data().into_iter().map(spawn).collect();
         let mut outcomes = join_all(copies).await;
         let overview = self.partition.overview();
+        // Correct the outcomes by the placement table, so that the log warns of the right keys.
         for (replica, handover) in &mut outcomes {
             match overview.table().placement(replica.id) {
                 Some(it) if it.role(overview.me).is_none() => *handover = Handover::Confirmed,
@@ -190,8 +204,9 @@ impl Partitioned {
         }
     }
 
-    /// Hands over the last copies and the indispensable votes of an in-memory node that is about to stop.
-    /// Gives up as soon as no node is left to take them, as when all stop together.
+    /// Hands over what an in-memory node must not take with it when it stops: the last copy of a shard, and any vote
+    /// without which a shard has no quorum. Gives up as soon as no node is left to take them, as when all stop
+    /// together.
     async fn evacuate(&self, deadline: Instant) {
         let overview = self.partition.overview();
         let voting =
@@ -203,6 +218,7 @@ impl Partitioned {
         let begin = |table: &mut Table| departure::evacuate(table, &overview, &voting);
         let mut progress = Progress::new(deadline);
         let step_timeout = progress.step_timeout();
+        // This fails on a timeout, if the table cannot be changed, or (`false`) if no other node can take replicas.
         let Ok(Ok((true, version))) = timeout(step_timeout, self.partition.edit(begin)).await
         else {
             return log::warn!("stopping although no other node takes this node's replicas");
@@ -214,7 +230,8 @@ impl Partitioned {
             let pending = latest.shards_where(|_, it| departure::is_evacuating(&overview, it));
             if table.version >= version && pending.is_empty() {
                 if latest.shards_of(overview.me).is_empty() {
-                    // `leave_when_drained` takes it from here. Stopping is safe either way.
+                    // The node is fully drained, so `leave_when_drained` makes it leave. Give that a moment, but
+                    // stopping is safe either way.
                     let _ = timeout(step_timeout, self.host.stopping.left()).await;
                 }
                 return;
@@ -231,8 +248,11 @@ impl Partitioned {
         }
     }
 
-    /// Before a stop: waits until the shards that depend on this node have other voting replicas, where possible. To
-    /// that end, the replicas of gracefully stopped (resting) nodes are given up.
+    /// Before a stop: waits until the shards that cannot serve without this node have another replica or voter, if they
+    /// can get one.
+    ///
+    /// A *resting* node has stopped cleanly, and normally keeps its place in the table. This removes its replicas from
+    /// such shards, so that the planner replaces them.
     async fn await_copies(&self, deadline: Instant) {
         let (mut progress, mut has_waited) = (Progress::new(deadline), false);
         loop {
@@ -253,6 +273,7 @@ impl Partitioned {
             let Overview { layout, resting, up, me, .. } = &overview;
             let relieve =
                 |table: &mut Table| planner::remove_resting(table, *layout, resting, up, Some(*me));
+            // Try the edit on a copy first, and write to the control shard only if it changes something.
             let mut relieved = overview.table().clone();
             relieve(&mut relieved);
             if relieved != *overview.table() {
@@ -263,6 +284,7 @@ impl Partitioned {
         }
     }
 
+    /// Whether the shard's log needs this node's replica until a change of its voters is complete.
     fn is_needed_as_voter(&self, shard: ShardId) -> bool {
         let replica = self.replicas.get(shard);
         replica.is_some_and(|it| {
@@ -272,7 +294,8 @@ impl Partitioned {
 
     /// Leaves the control shard, if the latest table still asks for that.
     async fn finish_leave(&self) {
-        // This node's copy of the table may predate its previous leave, or a cancellation.
+        // This node's copy of the table may be stale, and show the mark of an earlier or a cancelled drain. `edit`
+        // commits through the log, so it checks the latest table.
         let Ok((true, _)) = self.partition.edit(|table| is_drained(table, self.host.id)).await
         else {
             return;
@@ -282,8 +305,8 @@ impl Partitioned {
             Err(LeaveError::Leaving) => {}
             Err(error) => {
                 log::warn!("cannot leave yet: {error}");
-                // The others remove the draining mark when they see that a node has left. The leave was undone, so
-                // restore the mark.
+                // The other nodes remove the draining mark as soon as they see that this node has left. The failed
+                // attempt was undone, so restore the mark for the next one.
                 if let Err(error) =
                     self.partition.edit(|table| mark_draining(table, self.host.id)).await
                 {

@@ -48,7 +48,7 @@ pub(crate) struct Partitioned {
     pub(super) replicas: Arc<Replicas>,
     pub(super) partition: Arc<Partition>,
     members: Members,
-    /// Whether start-up has ended; see `ready`.
+    /// Whether the node has passed the start-up checks in `ready`, which are not repeated after that.
     pub(super) has_been_ready: AtomicBool,
 }
 

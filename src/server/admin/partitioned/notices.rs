@@ -1,4 +1,9 @@
-//! Notices for the operator: a partitioned cluster's problems, each with its remedy.
+//! Phrases a partitioned cluster's problems as *notices* for the operator, each with its remedy.
+//!
+//! `protocol::cluster::trouble` detects most problems, as a `Trouble` with the shards that it affects. It uses the
+//! `Overview`, which is this node's view of the placement table and the members, and the `Reports` of the nodes on
+//! their replicas. A new cluster *forms* once enough nodes have started: it assigns its shards and opens them for
+//! requests.
 
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +76,7 @@ pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice
         ));
     }
     let mut troubles = troubles(overview, reports);
+    // Every member that is down gets a notice, even if no shard is affected.
     for node in overview.members().difference(&overview.up) {
         troubles.entry(Trouble::Down(*node)).or_default();
     }
@@ -88,7 +94,7 @@ pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice
     all
 }
 
-/// Describes what a new cluster needs, as the text that follows "waiting for".
+/// Describes the nodes that a new cluster still needs to form, as the text that follows "waiting for".
 pub(super) fn awaited_to_form(overview: &Overview) -> Option<String> {
     (overview.missing > 0).then(|| {
         let (missing, layout) = (counted(overview.missing, "more node"), overview.layout);
@@ -125,6 +131,7 @@ fn forming(overview: &Overview) -> Option<ShardNotice> {
     Some(ShardNotice::new(NoticeKind::Forming, text))
 }
 
+/// Phrases one problem, which affects `shards`.
 fn explain(
     overview: &Overview,
     reports: &Reports,
@@ -205,7 +212,10 @@ fn explain(
     ShardNotice::new(kind, format!("{}: {text}", format_shards(shards)))
 }
 
+/// Phrases the notice for a member that is down, and says whether that blocks a move or a switch.
 fn down(overview: &Overview, node: NodeId) -> ShardNotice {
+    // The table as the planner would change it next if the absent members with replicas were up. A move in it that
+    // involves this member is therefore waiting for the member.
     let planned = overview.planned(&overview.awaited());
     let own = || planned.shards.iter().filter(|placement| placement.role(node).is_some());
     let blocks = if own().any(Placement::is_moving) {
@@ -238,6 +248,7 @@ fn leaving(overview: &Overview, node: NodeId) -> ShardNotice {
     ShardNotice::new(NoticeKind::Leaving, text)
 }
 
+/// Returns a notice for each node that keeps a replica only for its orphans, after the table has moved that shard away.
 fn orphans(overview: &Overview, reports: &Reports) -> impl Iterator<Item = ShardNotice> {
     reports.0.keys().filter_map(move |&node| {
         let shards = overview.shards_where(|shard, placement| {

@@ -1,11 +1,13 @@
-//! `quorumor recover` for a partitioned cluster.
+//! `quorumor recover` for a partitioned cluster: continues with the surviving nodes after others are lost for good.
 //!
-//! 1. Every node that can be reached lists its replicas. If the control shard and all data shards have their
-//!    majorities, there is nothing to do.
-//! 2. The control shard becomes a new generation, in strong mode, which retires the lost nodes. That happens even
-//!    if it has a quorum: a lost node that returns must not bring replicas of the old generation into the shards.
-//! 3. The table is changed for the shards without a serving replica.
-//! 4. Each affected shard is recovered at one of its replicas, and the table learns its new epoch.
+//! 1. Every node that can be reached lists its replicas (the *survey*). If the control shard and all data shards have
+//!    their majorities, there is nothing to do.
+//! 2. The control shard becomes a new generation, in strong mode, which retires the lost nodes. That happens even if it
+//!    has a quorum: a lost node that returns must not bring replicas of the old generation into the shards.
+//! 3. The placement table drops the lost replicas of the affected shards. A shard without a serving replica continues
+//!    with the best copy that is left, or starts empty.
+//! 4. Each affected shard becomes a new generation at one of its replicas, the *coordinator*, and the table records its
+//!    new epoch.
 //!
 //! Each step starts from what the nodes report, so running the command again finishes an interrupted recovery.
 
@@ -30,12 +32,13 @@ use crate::server::replica::advice::display_name;
 use crate::server::rpc;
 use crate::server::rpc::recovery::{MERGE_TIME, Request, Response};
 
-/// How long the survivors may disagree on which nodes are up, and how long a change of the table is retried.
+/// How long a step is retried while the survivors disagree on which nodes are up, or the table cannot be changed.
 const AGREEMENT_TIME: Duration = Duration::from_secs(20);
 
-/// How many shards are recovered at once: half of the requests that one node serves.
+/// How many shards are recovered at once: half of the 64 requests that a peer serves concurrently.
 const SHARDS_AT_ONCE_MAX: usize = 32;
 
+/// The plan for each shard that needs recovery.
 type Plans = BTreeMap<ShardId, ShardPlan>;
 
 /// What a recovery did or would do with one shard.
@@ -54,6 +57,7 @@ pub(super) struct ClusterRecovery<'a> {
 }
 
 impl ClusterRecovery<'_> {
+    /// Runs all steps, or for a dry run only the first.
     pub(super) async fn run(&self) -> Result<RecoveryReport, RecoverError> {
         let began = Instant::now();
         let (control, plans) = loop {
@@ -71,6 +75,7 @@ impl ClusterRecovery<'_> {
             return Ok(self.report(control, &plans));
         }
         self.check_loss(&plans).map_err(RecoverError::Blocked)?;
+        // Step 2.
         let control = recover::force(self.control(), Mode::Strong).await?;
         let plans = self.recover_shards(&plans).await.map_err(RecoverError::Interrupted)?;
         Ok(self.report(control, &plans))
@@ -82,6 +87,7 @@ impl ClusterRecovery<'_> {
         let control = self.control().lock().shard().plan_forced_recovery(Mode::Strong)?;
         let plans = survey.plan(&self.table(), &BTreeSet::new());
         let plans = plans.map_err(|undecided| RecoverError::Blocked(undecided.to_string()))?;
+        // An unforced plan is refused while the control shard has its majority. Then nothing needs recovery.
         if plans.is_empty() && self.control().lock().shard().plan_recovery(None).is_err() {
             return Err(RecoveryRefused::HasQuorum.into());
         }
@@ -111,12 +117,15 @@ impl ClusterRecovery<'_> {
         Ok(survey)
     }
 
-    /// Steps 3 and 4. `expected` was planned from this node's table, which the merge may have updated.
+    /// Steps 3 and 4. Returns the plans that were carried out. They may differ from the `expected` ones of step 1,
+    /// because step 2 merges the survivors' control shards, and so may have brought a newer table.
     async fn recover_shards(&self, expected: &Plans) -> Result<Plans, String> {
-        // Retiring the lost nodes gives an eventual shard a majority again, but not necessarily its epoch.
+        // Step 2 has retired the lost nodes, so a shard in eventual mode may seem to have a majority again. It may
+        // still lack the epoch in the table, so recover every shard that step 1 found without a majority.
         let known = expected.iter().filter(|(_, plan)| plan.action == Action::Recover);
         let known = known.map(|(shard, _)| *shard).collect();
         let (plans, mode, version) = retry(|| self.place(&known)).await?;
+        // A shard's first replica coordinates its recovery. A shard that starts empty has none, and needs no step 4.
         let work: Vec<_> = plans
             .iter()
             .filter_map(|(shard, plan)| Some((*shard, *plan.nodes.first()?, &plan.nodes)))
@@ -124,6 +133,7 @@ impl ClusterRecovery<'_> {
         for chunk in work.chunks(SHARDS_AT_ONCE_MAX) {
             self.recover_chunk(chunk, mode, version).await?;
         }
+        // Step 3 could not request the new mode if an earlier switch was still running. Do that now.
         if let Some(to) = self.options.to.filter(|to| *to != mode) {
             let switch = |table: &mut Table| {
                 if table.switch_to(to) {
@@ -145,7 +155,8 @@ impl ClusterRecovery<'_> {
         }
     }
 
-    /// Step 3: updates the placement table. Returns the plans, the table's mode and its version.
+    /// Step 3: updates the placement table. The shards in `known_lost` count as having lost their majority. Returns the
+    /// plans, the table's mode and its version.
     async fn place(&self, known: &BTreeSet<ShardId>) -> Result<(Plans, Mode, u64), String> {
         let survey = self.survey().await?;
         let edit = |table: &mut Table| {
@@ -185,8 +196,8 @@ impl ClusterRecovery<'_> {
                 }
             }
         }
-        // A replica drives its shard only once it has reached the epoch in the table. The survivors may have missed
-        // that epoch, so record the new one.
+        // A replica drives its shard's moves and switches only once it has reached the epoch in the table. The
+        // survivors may have missed that epoch, so record the new one.
         let record_epochs = |table: &mut Table| {
             for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
                 if let Some(epoch) = epochs.get(&shard) {
@@ -199,6 +210,7 @@ impl ClusterRecovery<'_> {
         if errors.is_empty() { Ok(()) } else { Err(errors.join("; ")) }
     }
 
+    /// Applies a fallible edit to the placement table. Returns its result and the table's version.
     async fn edit<T>(
         &self,
         edit: impl FnMut(&mut Table) -> Result<T, String>,
@@ -208,6 +220,7 @@ impl ClusterRecovery<'_> {
         Ok((result?, version))
     }
 
+    /// Fails if a plan loses keys and the operator has not passed `--accept-loss`.
     fn check_loss(&self, plans: &Plans) -> Result<(), String> {
         let lost = plans.iter().filter(|(_, plan)| plan.action.loses_keys());
         let lost: Vec<_> = lost.map(|(shard, _)| shard.to_string()).collect();
@@ -222,7 +235,8 @@ impl ClusterRecovery<'_> {
         ))
     }
 
-    /// Reads the table directly from the control shard, because a superseded node's router does not follow it.
+    /// Reads the table directly from the control shard. The router's copy may be stale: a node that another recovery
+    /// has left behind (*superseded*) no longer updates it.
     fn table(&self) -> Table {
         StoredTable::read(self.control().lock().shard()).unwrap_or_default().table
     }

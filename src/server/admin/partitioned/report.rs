@@ -1,4 +1,5 @@
-//! Collects the reports of all nodes, with one request each.
+//! Collects each node's report on its replicas, with one request per node. The reports feed `quorumor shards`, the
+//! readiness check and mode switches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,11 +23,12 @@ pub(crate) fn own(router: &dyn Router) -> NodeReport {
     let report =
         |it: &Arc<Replica>| (it.id, ReplicaReport::of(it.lock().shard(), it.host.now(), wall()));
     let replicas = router.replicas().data().iter().map(report).collect();
+    // A node that is leaving the roster refuses writes on purpose, so that is not reported as a problem.
     let unwritable = home.refuses_writes().filter(|_| !home.host.stopping.is_leaving());
     NodeReport::new(home.lock().shard(), version, replicas, unwritable)
 }
 
-/// Requests a report from every node that is up, including this one.
+/// Requests a report from every node that is up, including this one. Nodes that do not answer in time are left out.
 pub(crate) async fn collect(partition: &Partition, overview: &Overview) -> Reports {
     let host = &partition.replicas.home.host;
     let round_trip = host.net().peers().iter().map(|peer| peer.round_trip).max();

@@ -1,4 +1,6 @@
 //! The status of a whole partitioned cluster, for `/shards`, `quorumor shards` and the dashboard.
+//!
+//! It combines this node's view of the placement table (`Overview`) with the nodes' `Reports` on their replicas.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +23,9 @@ pub struct ShardsStatus {
     pub version: u64,
     /// `eventual`, `strong`, or `mixed` during a switch.
     pub mode: String,
-    /// Whether the cluster has formed, every live node has registered and follows this placement, no
-    /// move or switch is running or due, and every shard tolerates as many failures as its replica count allows.
+    /// Whether nothing is left to change. That means that the shards are assigned and open, every live node has
+    /// registered and follows this placement, no move or switch is running or due, and every shard tolerates as many
+    /// failures as its replica count allows.
     pub at_rest: bool,
     /// By shard id; empty until enough nodes have started.
     pub shards: Vec<ShardStatus>,
@@ -108,7 +111,7 @@ pub struct NodeShare {
 }
 
 impl ShardsStatus {
-    /// Whether the cluster is at rest and every shard is available.
+    /// Whether nothing is left to change (`at_rest`) and every shard is available.
     pub fn is_settled(&self) -> bool {
         self.at_rest && self.shards.iter().all(|shard| shard.available)
     }
@@ -145,6 +148,8 @@ fn shard(
     placement: &Placement,
 ) -> ShardStatus {
     let serving = reports.serving(id, placement);
+    // `None` stands for mixed modes. Without a report, the table shows whether the shard has reached its mode
+    // (`is_settled`).
     let mode = match serving.first() {
         Some((_, first)) => {
             serving.iter().all(|(_, it)| it.mode == first.mode).then_some(first.mode)

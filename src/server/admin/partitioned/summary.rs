@@ -1,4 +1,4 @@
-//! The mode and the logs of a partitioned cluster, summed up for one node's status.
+//! Sums up the mode and the logs of a partitioned cluster in one `StrongStatus`, for a node's `/status`.
 
 use crate::protocol::cluster::switching::last_epoch;
 use std::collections::BTreeMap;
@@ -27,6 +27,7 @@ pub(super) fn mode(partition: &Partition) -> StrongStatus {
 pub(super) fn warning(partition: &Partition) -> Option<String> {
     let overview = partition.overview();
     let own = Reports(BTreeMap::from([(overview.me, report::own(partition))]));
+    // Keep only the notices about redundancy or service. `quorumor shards` lists the others too.
     let warnings = notices(&overview, &own).into_iter().filter(|notice| {
         use NoticeKind::{Forming, Leaving, NodeDown, Unwritable};
         !matches!(notice.kind, Forming | NodeDown | Leaving | Unwritable)
@@ -36,9 +37,11 @@ pub(super) fn warning(partition: &Partition) -> Option<String> {
     texts.reduce(|all, next| format!("{all}. Also, {next}"))
 }
 
-/// Returns the cluster's mode. Primaries and voters differ by shard, so none are listed.
+/// Returns the cluster's mode, with zero counters for `add_log` to fill. Primaries and voters differ by shard, so none
+/// are listed.
 fn cluster_mode(overview: &Overview) -> StrongStatus {
     let (table, mode) = (overview.table(), overview.mode());
+    // A switch waits for the members that are down and have a replica in a shard that has not switched yet.
     let mut blockers = overview.members();
     blockers.retain(|node| {
         let mut unsettled = table.shards.iter().filter(|placement| !placement.is_settled);
@@ -74,6 +77,8 @@ fn cluster_mode(overview: &Overview) -> StrongStatus {
     }
 }
 
+/// Adds one replica's log to `sum`. The posture (how requests are answered) becomes `held` if any serving replica holds
+/// requests, and otherwise `log` if any answers through its log.
 fn add_log(sum: &mut StrongStatus, shard: &Shard, is_serving: bool) {
     let log = shard.strong_status();
     sum.committed += log.committed;

@@ -1,5 +1,7 @@
-//! Serves the requests that a surviving node of a partitioned cluster gets from the node that runs a quorum-loss
-//! recovery.
+//! A surviving node's part in `quorumor recover` in a partitioned cluster.
+//!
+//! The node that runs the recovery first *surveys* all survivors: it asks which nodes they reach and which replicas
+//! they have. Later it asks one replica of each affected shard to recover that shard.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The operator's side of a mode switch in a partitioned cluster: check, change the table, wait.
+//! `quorumor mode` in a partitioned cluster: checks that every shard can switch, writes the new mode into the placement
+//! table, and waits until the shards have followed.
 //!
 //! The decisions are in `protocol::cluster::switching`.
 
@@ -17,16 +18,17 @@ use crate::protocol::strong::{SwitchOrder, Switched};
 use crate::server::admin::mode::SwitchReport;
 use crate::server::placement::table::TableError;
 
-/// How long the caller waits for the shards, within the 100 s of `quorumor mode`.
+/// How long to wait for the shards. It is less than the 100 s after which `quorumor mode` gives up.
 const SWITCH_TIME: Duration = Duration::from_secs(70);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Partitioned {
-    /// Switches all shards.
+    /// Switches all shards, or for a dry run checks whether that is possible.
     pub(super) async fn switch_shards(&self, order: &SwitchOrder) -> SwitchReport {
         let (overview, to) = (self.partition.overview(), order.to);
         let report = |outcome| SwitchReport::of(&self.members, to, outcome);
+        // A report with its own outcome and text. `Switched::Unknown` only supplies the other fields.
         let report_text =
             |outcome, text| SwitchReport { outcome, text, ..report(Switched::Unknown) };
         if order.voters.is_some() {
@@ -67,12 +69,14 @@ impl Partitioned {
         let begin = |table: &mut Table| switching::begin(table, order, overview.level);
         let version = match self.partition.edit(begin).await {
             Ok((None, version)) => version,
+            // There is nothing to begin: the mode is active already, or another switch must finish first.
             Ok((Some(outcome), _)) => return report(outcome),
             Err(error @ TableError::NoQuorum) => {
                 return report_text("no-quorum", error.to_string());
             }
             Err(error @ TableError::Unknown) => return report_text("unknown", error.to_string()),
         };
+        // The table no longer has the left-out nodes. Retire them from the roster too.
         for node in order.without.iter().copied().collect::<BTreeSet<_>>() {
             self.members.retire_id(node);
         }
@@ -119,10 +123,12 @@ impl Partitioned {
         })
     }
 
-    /// Waits until the switch that table `version` asked for is complete, also at this node's replicas, and the
-    /// live nodes know that.
+    /// Waits until the switch that table `version` asked for is complete, also at this node's replicas, and the live
+    /// nodes know that. Returns `Underway` if another request has switched the mode back, and `Unknown` after a
+    /// timeout.
     async fn await_switch(&self, to: Mode, version: u64) -> Switched {
         let deadline = Instant::now() + SWITCH_TIME;
+        // The first table version that was seen with all shards switched.
         let mut settled_in = None;
         while Instant::now() < deadline {
             let overview = self.partition.overview();
