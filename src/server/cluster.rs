@@ -44,7 +44,7 @@ struct Members {
     nodes: Vec<Node>,
     is_local: bool,
     /// Notified when a local peer is stopped or started.
-    toggled: Signal,
+    stopped_or_started: Signal,
 }
 
 /// A member of a [`Cluster`].
@@ -75,7 +75,11 @@ pub enum Presence {
 impl Cluster {
     /// Returns a handle that reaches the cluster of `node` over that node's links.
     pub fn of(node: Node) -> Self {
-        Self(Arc::new(Members { nodes: vec![node], is_local: false, toggled: Signal::new() }))
+        Self(Arc::new(Members {
+            nodes: vec![node],
+            is_local: false,
+            stopped_or_started: Signal::new(),
+        }))
     }
 
     /// Returns the nodes in this process.
@@ -254,12 +258,12 @@ impl Cluster {
     }
 
     /// Sends a command to all members concurrently.
-    async fn call_each(&self, command: Command) -> Vec<(Peer, CommandResult)> {
-        self.call_these(self.peers(), None, command).await
+    async fn call_all(&self, command: Command) -> Vec<(Peer, CommandResult)> {
+        self.call_peers(self.peers(), None, command).await
     }
 
     /// Like [`Self::call_at`] for several members, concurrently.
-    async fn call_these(
+    async fn call_peers(
         &self,
         peers: Vec<Peer>,
         shard: Option<ShardId>,

@@ -72,7 +72,7 @@ impl Node {
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<Option<Dot>, WriteError> {
-        written(self.requests().set(key.as_ref(), value.as_ref()).await)
+        dot_or_error(self.requests().set(key.as_ref(), value.as_ref()).await)
     }
 
     /// Deletes `key`, in either mode. Returns the write's dot, or `None` if there was nothing to delete.
@@ -82,7 +82,7 @@ impl Node {
     /// [`WriteError`], if the write failed or its outcome is unknown.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Option<Dot>, WriteError> {
         let delete = Operation::Keys(Keys::Delete(vec![Argument(key.as_ref())]));
-        written(self.requests().execute(delete).await)
+        dot_or_error(self.requests().execute(delete).await)
     }
 
     /// Returns the string at `key` in this node's memory.
@@ -290,7 +290,7 @@ impl ShardGuard<'_> {
     fn execute_now(&mut self, request: Request<'_>) -> Reply {
         let is_read =
             matches!(request, Request::Operate { operation, .. } if !operation.is_write());
-        let grows = match request {
+        let may_grow = match request {
             Request::Operate { operation, .. } => operation.may_grow(),
             request => !matches!(request, Request::Delete(_)),
         };
@@ -310,7 +310,7 @@ impl ShardGuard<'_> {
 }
 
 /// Returns the dot of a write, or its failure as the released error type.
-fn written(outcome: Outcome) -> Result<Option<Dot>, WriteError> {
+fn dot_or_error(outcome: Outcome) -> Result<Option<Dot>, WriteError> {
     let dot = outcome.last_write().map(|(_, dot)| dot);
     outcome.checked().map(|_| dot).map_err(|failure| match failure.without_details() {
         Failure::Command(why) => why.into(),

@@ -66,7 +66,7 @@ struct Loaded {
     /// The only shard, or the control shard.
     home: Shard,
     /// The data shards of a partitioned node.
-    others: Vec<Shard>,
+    data_shards: Vec<Shard>,
     /// The journal and the locked data directory; `None` for an in-memory node.
     storage: Option<(Arc<Durable>, Directory)>,
 }
@@ -108,12 +108,12 @@ impl Node {
         check_secret(&config, &stored)?;
         let levels = setup::supported_levels(&options)?;
         // Load the shards, and note what the network layer must know to accept or refuse links.
-        let Loaded { config, layout, home: mut shard, others, storage } =
+        let Loaded { config, layout, home: mut shard, data_shards, storage } =
             load_shards(config, options.layout).await?;
         let (durable, directory) = storage.unzip();
         let membership = Membership {
             home: stored.membership.home,
-            has_data: super::replica::has_data(&shard) || !others.is_empty(),
+            has_data: super::replica::has_data(&shard) || !data_shards.is_empty(),
             members: cluster_file::other_members(&shard),
         };
         shard.use_clock(options.clock);
@@ -143,7 +143,7 @@ impl Node {
                         options.consistency.or(Some(consistency).filter(|it| *it == Mode::Strong));
                     let template = Template::new(layout, launch, options.clock, levels);
                     let partition = Partition::new(&replicas, template, flag);
-                    partition.adopt(others)?;
+                    partition.install_recovered(data_shards)?;
                     let partitioned =
                         Arc::new(Partitioned::new(Arc::clone(&partition), members.clone()));
                     (partition, Arc::clone(&partitioned) as _, Some(partitioned))

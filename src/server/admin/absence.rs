@@ -72,7 +72,7 @@ pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
 
 /// Returns the members that have unapplied orphans, this node first. The others' counts come from the roster.
 pub(crate) fn orphan_counts(replicas: &Replicas) -> Vec<MemberOrphans> {
-    let (host, own) = (&replicas.home.host, own_orphans(replicas));
+    let (host, own) = (&replicas.home.host, count_own_orphans(replicas));
     let guard = replicas.home.lock();
     let others = guard.shard().orphans_by_member().filter(|(node, _)| *node != host.id);
     let others = others.map(|(node, count)| MemberOrphans {
@@ -80,12 +80,15 @@ pub(crate) fn orphan_counts(replicas: &Replicas) -> Vec<MemberOrphans> {
         name: name_in(guard.shard(), node).unwrap_or_default().to_owned(),
         count,
     });
-    let own =
-        MemberOrphans { node: host.id.to_string(), name: host.config.name.clone(), count: own };
+    let own = MemberOrphans {
+        node: host.id.to_string(),
+        name: host.config.name.clone(),
+        count: own_count,
+    };
     [own].into_iter().chain(others).filter(|it| it.count > 0).collect()
 }
 
-fn own_orphans(replicas: &Replicas) -> usize {
+fn count_own_orphans(replicas: &Replicas) -> usize {
     replicas.data().iter().map(|it| it.lock().shard().orphan_store().unapplied()).sum()
 }
 
@@ -102,10 +105,10 @@ fn share_totals(replicas: &Replicas) {
     let all = replicas.all();
     let bytes: Vec<_> = all.iter().map(|it| backlog_bytes(it.lock().shard())).collect();
     let total: usize = bytes.iter().sum();
-    for (replica, own) in all.iter().zip(bytes) {
-        replica.lock().data.shard.share_backlog(total - own);
+    for (replica, own_bytes) in all.iter().zip(bytes) {
+        replica.lock().data.shard.share_backlog(total - own_bytes);
     }
-    let (home, count) = (&replicas.home, own_orphans(replicas));
+    let (home, count) = (&replicas.home, count_own_orphans(replicas));
     if home.takes_writes() {
         home.lock().change(|shard, now, output| shard.declare_orphans(now, count, output));
     }

@@ -182,7 +182,7 @@ pub enum RestoreError {
 pub struct Restore {
     admin: Arc<Admin>,
     _node: NodeKeepAlive,
-    reader: BackupDecoder,
+    decoder: BackupDecoder,
     counts: Restored,
 }
 
@@ -217,7 +217,7 @@ impl BackupDecoder {
     }
 
     /// Returns the next complete piece of records, with its cells.
-    fn next_part(&mut self) -> Result<Option<Piece>, RestoreError> {
+    fn next_piece(&mut self) -> Result<Option<Piece>, RestoreError> {
         while let Some(part) = self.reader.next_part()? {
             match part {
                 BackupPart::About(bytes) => {
@@ -365,8 +365,8 @@ impl Backup {
                 return Ok(Some(bytes));
             }
             (_, Some(collector)) => collector.next().await,
-            (Next::Head, None) => Ok(Some(self.head())),
-            (Next::Cells(from), None) => self.cells(&from).map(Some),
+            (Next::Head, None) => Ok(Some(self.head_slice())),
+            (Next::Cells(from), None) => self.cells_slice(&from).map(Some),
             (Next::End, None) => Ok(None),
         };
         let Some(slice) = slice.inspect_err(|error| log::warn!("backup aborted: {error}"))? else {
@@ -378,7 +378,7 @@ impl Backup {
     }
 
     /// Copies the version vector. Notes the number of resyncs (`rebuilds`), for which that vector is valid.
-    fn head(&mut self) -> Slice {
+    fn head_slice(&mut self) -> Slice {
         let (guard, mut append) = (self.admin.replicas.home.lock(), Append::default());
         guard.shard().export_head(&mut append);
         self.resyncs = guard.shard().counters().rebuilds;
@@ -386,7 +386,7 @@ impl Backup {
     }
 
     /// Copies the slice of an unpartitioned store that begins at `from`.
-    fn cells(&self, from: &Cursor) -> Result<Slice, BackupAborted> {
+    fn cells_slice(&self, from: &Cursor) -> Result<Slice, BackupAborted> {
         let guard = self.admin.replicas.home.lock();
         if guard.shard().counters().rebuilds != self.resyncs {
             // The version vector at the start of the backup no longer matches this node's data.
@@ -400,8 +400,8 @@ impl Backup {
 
 impl Restore {
     pub(crate) fn begin(admin: &Arc<Admin>, node: NodeKeepAlive) -> Self {
-        let (reader, counts) = Default::default();
-        Self { admin: Arc::clone(admin), _node: node, reader, counts }
+        let (decoder, counts) = Default::default();
+        Self { admin: Arc::clone(admin), _node: node, decoder, counts }
     }
 
     /// Takes the next bytes of the backup, and restores the records that they complete. Waits while the disk is behind.
@@ -410,8 +410,8 @@ impl Restore {
     /// If the stream is not a valid backup, or a cell cannot be written. Earlier cells stay restored; see
     /// [`Self::counts`].
     pub async fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        self.reader.push(bytes);
-        while let Some((_, cells)) = self.reader.next_part()? {
+        self.decoder.push(bytes);
+        while let Some((_, cells)) = self.decoder.next_piece()? {
             self.admin.procedures.restore(&self.admin, cells, &mut self.counts).await?;
         }
         Ok(())
@@ -427,8 +427,8 @@ impl Restore {
     /// # Errors
     /// If the backup is incomplete, or the disk cannot make it durable.
     pub async fn finish(self) -> Result<Restored, RestoreError> {
-        let Self { admin, reader, counts, _node } = self;
-        reader.finish()?;
+        let Self { admin, decoder, counts, _node } = self;
+        decoder.finish()?;
         let synced = admin.replicas.home.synced().await;
         synced.map_err(|stopped| RestoreError::Unwritable { reason: stopped.to_string() })?;
         Ok(counts)
@@ -493,7 +493,7 @@ pub enum MakeError {
 /// # Errors
 /// If the backup cannot be read, or is damaged or incomplete.
 pub fn check(source: impl Read, progress: impl FnMut(u64)) -> Result<Made, MakeError> {
-    read(source, progress, |_, _, _| Ok(())).map(|(summary, _)| summary)
+    read_pieces(source, progress, |_, _, _| Ok(())).map(|(summary, _)| summary)
 }
 
 /// Passes the cells of each piece of a backup to `on_piece`; no key spans two pieces. Returns the backup's [`warning`].
@@ -503,7 +503,8 @@ pub(crate) fn each_piece<E: From<MakeError>>(
     progress: impl FnMut(u64),
     mut on_piece: impl FnMut(&[BackedUp]) -> Result<(), E>,
 ) -> Result<Option<String>, E> {
-    read(source, progress, |_, _, cells| on_piece(cells)).map(|(_, provenance)| provenance.warning)
+    read_pieces(source, progress, |_, _, cells| on_piece(cells))
+        .map(|(_, provenance)| provenance.warning)
 }
 
 /// Creates a data directory from a backup, with a new node identity. Blocks.
@@ -535,13 +536,13 @@ pub fn make_directory(
         return Err(MakeError::Unfinished { path: unfinished });
     }
     let summary = write_directory(&unfinished, source, progress).and_then(|summary| {
-        let rename = |source| MakeError::Rename { path: path.to_owned(), source };
-        clutter.iter().try_for_each(fs::remove_file).map_err(rename)?;
+        let rename_error = |source| MakeError::Rename { path: path.to_owned(), source };
+        clutter.iter().try_for_each(fs::remove_file).map_err(rename_error)?;
         // Windows does not rename onto an empty directory.
         let _ = fs::remove_dir(path);
         system::rename(&unfinished, path)
             .and_then(|()| system::sync_parent(path))
-            .map_err(rename)?;
+            .map_err(rename_error)?;
         Ok(summary)
     });
     if summary.is_err() {
@@ -564,7 +565,7 @@ fn write_directory(
     let mut writer = journal.begin_snapshot()?;
     // Gathers the backup's version vector and latest epoch, from which the new generation branches off.
     let mut extent = Extent::default();
-    let (summary, provenance) = read(source, progress, |provenance, records, cells| {
+    let (summary, provenance) = read_pieces(source, progress, |provenance, records, cells| {
         provenance.check_unpartitioned()?;
         extent.add(records, cells);
         writer.write(records).map_err(MakeError::from)
@@ -572,8 +573,8 @@ fn write_directory(
     // Check again, because the callback never runs for a backup without records.
     provenance.check_unpartitioned()?;
     let mut append = Append::default();
-    let id = getrandom::u64().map_err(IdentityError::from)?;
-    provenance.source.fork(id, extent.epoch, &extent.held, &mut append);
+    let generation_id = getrandom::u64().map_err(IdentityError::from)?;
+    provenance.source.fork(generation_id, extent.epoch, &extent.held, &mut append);
     writer.write(&append.records)?;
     writer.finish()?;
     journal.close();
@@ -581,12 +582,12 @@ fn write_directory(
 }
 
 /// Decodes and verifies a whole backup. Passes each piece to `on_piece`, both as encoded records and as cells.
-fn read<E: From<MakeError>>(
+fn read_pieces<E: From<MakeError>>(
     mut source: impl Read,
     mut progress: impl FnMut(u64),
     mut on_piece: impl FnMut(&Provenance, &[u8], &[BackedUp]) -> Result<(), E>,
 ) -> Result<(Made, Provenance), E> {
-    let mut reader = BackupDecoder::default();
+    let mut decoder = BackupDecoder::default();
     let mut buffer = vec![0; READ_BYTES];
     let (mut live, mut deleted, mut bytes) = (0, 0, 0);
     loop {
@@ -597,16 +598,16 @@ fn read<E: From<MakeError>>(
             Err(error) => return Err(MakeError::Read(error).into()),
         };
         bytes += count as u64;
-        reader.push(buffer.get(..count).unwrap_or_default());
-        while let Some((records, cells)) = reader.next_part().map_err(MakeError::from)? {
+        decoder.push(buffer.get(..count).unwrap_or_default());
+        while let Some((records, cells)) = decoder.next_piece().map_err(MakeError::from)? {
             for cell in cells.iter().filter(|it| !it.0.cell.key.is_internal()) {
                 *(if cell.is_deletion() { &mut deleted } else { &mut live }) += 1;
             }
-            on_piece(&reader.provenance, &records, &cells)?;
+            on_piece(&decoder.provenance, &records, &cells)?;
         }
         progress(bytes);
     }
-    let provenance = std::mem::take(&mut reader.provenance);
-    let about = reader.finish().map_err(MakeError::from)?;
+    let provenance = std::mem::take(&mut decoder.provenance);
+    let about = decoder.finish().map_err(MakeError::from)?;
     Ok((Made { about, live, deleted, bytes }, provenance))
 }

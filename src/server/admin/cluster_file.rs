@@ -61,10 +61,10 @@ impl ClusterRecord {
 pub(crate) struct ClusterFile {
     home: Arc<Replica>,
     /// `None` without a data directory, and once the node is closed.
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<OpenFile>>,
 }
 
-struct Open {
+struct OpenFile {
     directory: Directory,
     /// The contents that were last read or written, even if that write failed.
     latest: ClusterRecord,
@@ -79,7 +79,7 @@ impl ClusterFile {
         directory: Option<Directory>,
         latest: ClusterRecord,
     ) -> Self {
-        let open = directory.map(|directory| Open { directory, latest, write_failed: false });
+        let open = directory.map(|directory| OpenFile { directory, latest, write_failed: false });
         Self { home, open: Mutex::new(open) }
     }
 
@@ -103,7 +103,7 @@ impl ClusterFile {
             let active = active.into_iter().map(|id| (id, known.remove(&id).unwrap_or_default()));
             let (file, active) = (Arc::clone(self), active.collect());
             let is_current =
-                |open: &Open| self.changed(open, membership.clone(), &active).is_none();
+                |open: &OpenFile| self.changed(open, membership.clone(), &active).is_none();
             let is_current =
                 self.open.try_lock().is_some_and(|it| it.as_ref().is_none_or(is_current));
             (!is_current).then(|| task::spawn_blocking(move || file.update(membership, &active)))
@@ -117,9 +117,9 @@ impl ClusterFile {
 
     /// Returns the new contents, or `None` if the file is current. An `active` member without known addresses keeps its
     /// previous ones.
-    fn changed(
+    fn new_contents(
         &self,
-        Open { latest, write_failed, .. }: &Open,
+        OpenFile { latest, write_failed, .. }: &OpenFile,
         membership: Membership,
         active: &BTreeMap<NodeId, Vec<SocketAddr>>,
     ) -> Option<ClusterRecord> {
@@ -138,8 +138,8 @@ impl ClusterFile {
     /// Writes the file if it has changed. Blocks.
     fn update(&self, membership: Membership, active: &BTreeMap<NodeId, Vec<SocketAddr>>) {
         let Some(open) = &mut *self.open.lock() else { return };
-        let Some(record) = self.changed(open, membership, active) else { return };
-        let Open { directory, latest, write_failed } = open;
+        let Some(record) = self.new_contents(open, membership, active) else { return };
+        let OpenFile { directory, latest, write_failed } = open;
         let bytes = rmp_serde::to_vec_named(&record).expect("ids and text can be encoded");
         let written = directory.write_blob(BLOB, &bytes);
         // Warn only at the first of a series of failures.

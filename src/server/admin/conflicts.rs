@@ -60,14 +60,14 @@ pub(crate) struct ConflictFile {
     /// `None` without a data directory, and once the node is closed.
     directory: Mutex<Option<Directory>>,
     /// When the next periodic save is due.
-    saves_at: Mutex<Instant>,
+    next_save_at: Mutex<Instant>,
 }
 
 impl ConflictFile {
     /// Loads the records of earlier runs. Blocks.
     pub(crate) fn open(replicas: Arc<Replicas>, directory: Option<Directory>) -> Self {
         let host = &replicas.home.host;
-        match directory.as_ref().map(read) {
+        match directory.as_ref().map(read_file) {
             Some(Ok(Some(Saved { records, dropped }))) => {
                 let kept = &mut host.conflicts.lock().records;
                 records.into_iter().for_each(|it| kept.add(it, host.memory.limit()));
@@ -79,7 +79,11 @@ impl ConflictFile {
             }
             Some(Ok(None)) | None => {}
         }
-        Self { replicas, directory: Mutex::new(directory), saves_at: Mutex::new(Instant::now()) }
+        Self {
+            replicas,
+            directory: Mutex::new(directory),
+            next_save_at: Mutex::new(Instant::now()),
+        }
     }
 
     /// Saves the records and releases the directory. Blocks.
@@ -99,7 +103,7 @@ impl ConflictFile {
         if !std::mem::take(&mut self.host().conflicts.lock().is_changed) {
             return Ok(());
         }
-        name_writers(&self.replicas);
+        fill_in_writer_names(&self.replicas);
         let Some(directory) = &*directory else { return Ok(()) };
         let saved = {
             let kept = &self.host().conflicts.lock().records;
@@ -109,7 +113,7 @@ impl ConflictFile {
         let bytes = rmp_serde::to_vec_named(&saved).expect("numbers and bytes can be encoded");
         let written = directory.write_blob_up_to(BLOB, &bytes, BLOB_BYTES_MAX);
         let pause = written.as_ref().map_or(SAVE_PAUSE_MAX, |()| save_pause(bytes.len()));
-        *self.saves_at.lock() = Instant::now() + pause;
+        *self.next_save_at.lock() = Instant::now() + pause;
         written.map_err(|error| {
             self.host().conflicts.lock().is_changed = true;
             format!("cannot save the records of conflicts: {error}")
@@ -141,7 +145,7 @@ fn save_pause(bytes: usize) -> Duration {
     SAVE_PAUSE_MAX.min(Duration::from_secs(bytes as u64 / SAVED_BYTES_PER_SECOND))
 }
 
-fn read(directory: &Directory) -> Result<Option<Saved>, String> {
+fn read_file(directory: &Directory) -> Result<Option<Saved>, String> {
     let bytes = directory.read_blob_up_to(BLOB, BLOB_BYTES_MAX).map_err(|error| match error {
         // The usual advice is about the whole directory, which is not affected.
         StorageError::Damaged { path, .. } => {
@@ -149,13 +153,14 @@ fn read(directory: &Directory) -> Result<Option<Saved>, String> {
         }
         error => error.to_string(),
     })?;
-    let decode =
-        |bytes: Vec<u8>| msgpack::decode_named(&bytes).map_err(|it| format!("{BLOB}.blob: {it}"));
+    let decode = |bytes: Vec<u8>| {
+        msgpack::decode_named(&bytes).map_err(|error| format!("{BLOB}.blob: {error}"))
+    };
     bytes.map(decode).transpose()
 }
 
 /// Copies each writer's name into its records, because they may outlive both its roster entry and this node's replica.
-fn name_writers(replicas: &Replicas) {
+fn fill_in_writer_names(replicas: &Replicas) {
     let conflicts = &replicas.home.host.conflicts;
     let unnamed = BTreeMap::from_iter(
         conflicts.lock().records.unnamed().map(|(key, stamp, _)| (stamp.origin, key.clone())),
@@ -180,15 +185,16 @@ fn confirm_pending(replicas: &Replicas, age: Duration) {
     let (host, now) = (&replicas.home.host, wall().0);
     let until =
         WallTime(if age.is_zero() { u64::MAX } else { now.saturating_sub(age.as_millis() as u64) });
-    let is_visible_again =
-        |it: &Record| replicas.of_key(&it.key).is_some_and(|at| at.reader.reflects_loser(it));
+    let is_visible_again = |record: &Record| {
+        replicas.of_key(&record.key).is_some_and(|replica| replica.reader.reflects_loser(record))
+    };
     let limit = host.memory.limit();
     host.conflicts.lock().confirm_pending(until, limit, is_visible_again);
 }
 
 /// Removes expired values from the records. It applies the keys' current TTLs first, because a key can get its TTL
 /// after the conflict.
-fn expire(replicas: &Replicas) {
+fn remove_expired_values(replicas: &Replicas) {
     let conflicts = &mut *replicas.home.host.conflicts.lock();
     let has_new_ttls =
         conflicts.records.apply_current_ttls(|key| replicas.of_key(key)?.reader.deadline(key));
@@ -198,8 +204,8 @@ fn expire(replicas: &Replicas) {
 /// Returns a page of this node's records, newest first.
 pub(crate) fn page(replicas: &Replicas, query: &RecordsQuery) -> RecordsPage {
     confirm_pending(replicas, Duration::ZERO);
-    name_writers(replicas);
-    expire(replicas);
+    fill_in_writer_names(replicas);
+    remove_expired_values(replicas);
     let (now, conflicts) = (wall(), replicas.home.host.conflicts.lock());
     let all = conflicts.records.newest_first(query.key.as_ref()).into_iter();
     let mut rest = all.filter(|it| query.before.is_none_or(|before| it.number < before));
@@ -220,33 +226,34 @@ pub(crate) fn page(replicas: &Replicas, query: &RecordsQuery) -> RecordsPage {
 
 /// Expires, reports and saves the records until the node closes.
 pub(crate) async fn save_periodically(file: Weak<ConflictFile>) {
-    let (mut reports_at, mut pause) = (Instant::now(), INTERVAL);
+    let (mut next_report_at, mut report_pause) = (Instant::now(), INTERVAL);
     loop {
         tick(INTERVAL).await;
         let Some(file) = file.upgrade().filter(|it| !it.host().is_closed()) else { return };
         let now = Instant::now();
         confirm_pending(&file.replicas, INTERVAL);
-        expire(&file.replicas);
+        remove_expired_values(&file.replicas);
         let (is_changed, lost) = {
             let conflicts = &mut *file.host().conflicts.lock();
-            (conflicts.is_changed, (now >= reports_at).then(|| conflicts.unreported.take()))
+            (conflicts.is_changed, (now >= next_report_at).then(|| conflicts.unreported.take()))
         };
         match lost {
             Some(Some((count, key, writer))) => {
                 log::warn!("{}", report(writer.as_deref().unwrap_or("a member"), count, &key));
-                (reports_at, pause) = (now + pause, REPORT_PAUSE_MAX.min(2 * pause));
+                (next_report_at, report_pause) =
+                    (now + report_pause, REPORT_PAUSE_MAX.min(2 * report_pause));
             }
-            Some(None) => pause = INTERVAL,
+            Some(None) => report_pause = INTERVAL,
             None => {}
         }
-        if is_changed && now >= *file.saves_at.lock() {
+        if is_changed && now >= *file.next_save_at.lock() {
             task::spawn_blocking(move || file.save_or_warn()).await;
         }
     }
 }
 
 /// Formats the log line for writes that have lost. It omits the values, since reading those needs a password.
-fn report(node: &str, count: u64, key: &Key) -> String {
+fn log_line(node: &str, count: u64, key: &Key) -> String {
     let (node, key) = (printable(node), quoted_start(Database::split(key).1, 60));
     let what = match count {
         1 => format!("{node}'s write to {key} lost to a concurrent write"),

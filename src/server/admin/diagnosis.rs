@@ -59,10 +59,10 @@ pub(crate) fn of(admin: &Admin) -> Diagnosis {
 #[inline]
 pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
     if let Err(failure) = &mut outcome.answer
-        && let Some(opening) = failure.outage()
+        && let Some(error_start) = failure.outage()
         && let Some(diagnosis) = &*admin.outage.lock()
     {
-        *failure = Failure::Reported(format!("{opening} {diagnosis}"));
+        *failure = Failure::Reported(format!("{error_start} {diagnosis}"));
     }
     outcome
 }
@@ -70,23 +70,23 @@ pub(crate) fn explain(admin: &Admin, mut outcome: Outcome) -> Outcome {
 /// Computes the diagnosis every second and logs it when it changes, until the node closes. Also tells key watches of an
 /// outage or a step of the wall clock, which no write would announce.
 pub(crate) async fn log_changes(admin: Weak<Admin>) {
-    let (mut last, mut clock) = (None, (Instant::now(), wall()));
+    let (mut last_logged, mut clock_reading) = (None, (Instant::now(), wall()));
     loop {
         tick(INTERVAL).await;
         let Some(admin) = admin.upgrade().filter(|it| !it.host.is_closed()) else { return };
         let diagnosis = of(&admin);
-        admin.replicas.alert_watches(&mut clock, diagnosis.is_serving());
+        admin.replicas.alert_watches(&mut clock_reading, diagnosis.is_serving());
         // `stable_situation` omits the details that change with every write, and would flood the log.
         let current =
             Some((diagnosis.service, diagnosis.stable_situation.clone(), diagnosis.advice.clone()));
-        if last != current {
+        if last_logged != current {
             let level = if diagnosis.service == Service::Blocked {
                 log::Level::Warn
             } else {
                 log::Level::Info
             };
             log::log!(level, "{diagnosis}");
-            last = current;
+            last_logged = current;
         }
     }
 }

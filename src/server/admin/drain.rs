@@ -21,7 +21,7 @@ const IDLE_TIME: Duration = Duration::from_secs(3);
 const TRANSFER_BYTES_MIN: u64 = 32 << 10;
 
 /// How long a stopping voter waits for a change of the voters, such as the removal of those that stopped before it.
-const SHRINK_TIME: Duration = Duration::from_secs(10);
+const VOTER_CHANGE_TIME: Duration = Duration::from_secs(10);
 
 /// How long peers get to confirm, on top of two round trips, before a stopping node checks its links again.
 const CONFIRM_TIME: Duration = Duration::from_millis(250);
@@ -39,7 +39,7 @@ pub(super) enum Handover {
 
 /// Drains the home replica. An in-memory replica also hands its vote over if the other voters would have no quorum
 /// without it.
-pub(super) async fn home(members: &Members, deadline: Instant) -> Handover {
+pub(super) async fn drain_home(members: &Members, deadline: Instant) -> Handover {
     let home = &members.home;
     let handover = await_copy(home, deadline).await;
     if handover == Handover::Confirmed
@@ -50,7 +50,7 @@ pub(super) async fn home(members: &Members, deadline: Instant) -> Handover {
         log::warn!("stopping without passing the vote on: {error}");
     }
     // Let a running change of the voters finish. Until then the others may need this node for their quorum.
-    let limit = deadline.min(Instant::now() + SHRINK_TIME);
+    let limit = deadline.min(Instant::now() + VOTER_CHANGE_TIME);
     while home.lock().shard().is_changing_voters(home.host.now()) && Instant::now() < limit {
         task::sleep(CONFIRM_TIME / 10).await;
     }
@@ -59,20 +59,21 @@ pub(super) async fn home(members: &Members, deadline: Instant) -> Handover {
 }
 
 /// Logs the data that only this node may hold, given the outcome for each of its data replicas.
-pub(super) fn report(home: &Replica, outcomes: &[(Arc<Replica>, Handover)]) {
-    let (mut keys, mut writes, mut orphans) = (0, 0, 0);
+pub(super) fn log_unconfirmed(home: &Replica, outcomes: &[(Arc<Replica>, Handover)]) {
+    let (mut unconfirmed_keys, mut unconfirmed_writes, mut orphans) = (0, 0, 0);
     for (replica, handover) in outcomes {
         let guard = replica.lock();
         orphans += guard.shard().orphans().count();
         if *handover != Handover::Confirmed {
-            keys += guard.shard().store().keys_live();
+            unconfirmed_keys += guard.shard().store().keys_live();
         }
         if let Handover::Unconfirmed(count) = handover {
-            writes += count;
+            unconfirmed_writes += count;
         }
     }
     if home.durable.is_none() {
-        for (count, noun) in [(keys, "key"), (orphans, "orphan")].into_iter().filter(|it| it.0 > 0)
+        for (count, noun) in
+            [(unconfirmed_keys, "key"), (orphans, "orphan")].into_iter().filter(|it| it.0 > 0)
         {
             log::warn!(
                 "stopping with what may be the last copy of {}: no peer has confirmed another, and this node \
@@ -80,15 +81,15 @@ pub(super) fn report(home: &Replica, outcomes: &[(Arc<Replica>, Handover)]) {
                 counted(count, noun)
             );
         }
-    } else if writes > 0 {
+    } else if unconfirmed_writes > 0 {
         log::warn!(
             "stopping although the peers may lack up to {}, which the data directory keeps until the next start",
-            counted(writes, "write")
+            counted(unconfirmed_writes, "write")
         );
-    } else if keys > 0 && home.lock().shard().roster().actives().count() > 1 {
+    } else if unconfirmed_keys > 0 && home.lock().shard().roster().actives().count() > 1 {
         log::info!(
             "stopping with the last reachable copy of {}, which the data directory keeps",
-            counted(keys, "key")
+            counted(unconfirmed_keys, "key")
         );
     }
 }
@@ -124,22 +125,22 @@ pub(super) async fn await_copy(replica: &Replica, deadline: Instant) -> Handover
     };
     // Data can move only after a link's handshake. A node with a data directory loses nothing by stopping, so it does
     // not wait for a handshake.
-    let waits = has_open_link || replica.durable.is_none();
-    let mut idle_until = Instant::now() + if waits { IDLE_TIME } else { Duration::ZERO };
-    let (mut handover, mut sent) = (Handover::Alone, bytes_sent(replica));
-    let mut has_waited = false;
+    let may_wait = has_open_link || replica.durable.is_none();
+    let mut give_up_at = Instant::now() + if may_wait { IDLE_TIME } else { Duration::ZERO };
+    let (mut handover, mut sent_before) = (Handover::Alone, bytes_sent(replica));
+    let mut has_logged = false;
     while let Some(writes) = least_lag(replica) {
         handover = Handover::Unconfirmed(writes);
         // Counting the deltas being sent is not enough to see whether data is moving. A delta ends when its last chunk
         // is queued, which on a slow link is long before it arrives. So watch the links' byte counts too.
         let sent_now = bytes_sent(replica);
         let is_transferring = sent_now.iter().any(|(peer, bytes)| {
-            bytes.saturating_sub(sent.get(peer).copied().unwrap_or(0)) >= TRANSFER_BYTES_MIN
+            bytes.saturating_sub(sent_before.get(peer).copied().unwrap_or(0)) >= TRANSFER_BYTES_MIN
         });
         if is_transferring || replica.lock().shard().exchanges().0 > 0 {
-            (idle_until, sent) = (Instant::now() + IDLE_TIME, sent_now);
+            (give_up_at, sent_before) = (Instant::now() + IDLE_TIME, sent_now);
         }
-        if Instant::now() >= idle_until.min(deadline) {
+        if Instant::now() >= give_up_at.min(deadline) {
             break;
         }
         let round_trip = replica.host.net().peers().iter().map(|it| it.round_trip).max();
@@ -147,7 +148,7 @@ pub(super) async fn await_copy(replica: &Replica, deadline: Instant) -> Handover
         if replica.is_copied(&vector, || deadline.min(Instant::now() + confirm_timeout)).await {
             return Handover::Confirmed;
         }
-        if !std::mem::replace(&mut has_waited, true) {
+        if !std::mem::replace(&mut has_logged, true) {
             let left = deadline.saturating_duration_since(Instant::now());
             log::info!("handing data over to a peer before stopping, for at most {left:.0?}");
         }

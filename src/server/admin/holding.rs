@@ -18,16 +18,16 @@ pub(crate) struct Holding {
 /// Returns one entry for each reason for which some serving replica of this node holds requests.
 pub(crate) fn of(admin: &Admin) -> Vec<Holding> {
     let serving = admin.requests.router.serving();
-    let holding = |reason| {
+    let entry_for = |reason| {
         let mut held = serving.iter().filter(|it| it.state().wait() == Some(reason)).peekable();
         held.peek()?;
         let shards: Vec<_> = held.filter(|it| it.is_placed).map(|it| u64::from(it.id.0)).collect();
-        let place = match shards[..] {
+        let prefix = match shards[..] {
             [] => String::new(),
             [shard] => format!("in shard {shard}, "),
             _ => format!("in {} shards, ", shards.len()),
         };
-        Some(Holding { reason, shards, text: format!("{place}this node waits for {reason}") })
+        Some(Holding { reason, shards, text: format!("{prefix}this node waits for {reason}") })
     };
-    Wait::ALL.into_iter().filter_map(holding).collect()
+    Wait::ALL.into_iter().filter_map(entry_for).collect()
 }

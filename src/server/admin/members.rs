@@ -128,7 +128,7 @@ pub enum LeaveError {
     #[error(
         "without this node's vote no majority of the voters would be up: {} down. Start the \
          missing voters, or remove them with `quorumor retire`, then try again",
-        list(missed)
+        ids_with_verb(missed)
     )]
     Needed {
         /// The voters that are away.
@@ -149,7 +149,7 @@ pub enum LeaveError {
 }
 
 /// Formats the subject and verb of a sentence: `A is`, or `A, B are`.
-fn list(nodes: &[NodeId]) -> String {
+fn ids_with_verb(nodes: &[NodeId]) -> String {
     let ids: Vec<_> = nodes.iter().map(NodeId::to_string).collect();
     format!("{} {}", ids.join(", "), if ids.len() == 1 { "is" } else { "are" })
 }
@@ -303,8 +303,8 @@ impl Members {
         if self.home.lock().shard().peers().count() == 0 {
             return Err(LeaveError::Alone);
         }
-        let missed = self.home.lock().shard().voters_missed();
-        if !missed.is_empty() {
+        let absent_voters = self.home.lock().shard().voters_missed();
+        if !absent_voters.is_empty() {
             return Err(LeaveError::Needed { missed });
         }
         // Wait twice for a copy: of this node's writes before it leaves the roster, and then of the roster entry.
@@ -333,10 +333,11 @@ impl Members {
 /// the old identity of a machine that lost its directory, and so the one that an operator wants to retire.
 fn find(mut found: Vec<MemberStatus>, wanted: &str) -> Result<MemberStatus, MemberError> {
     let is_named = |member: &MemberStatus| !wanted.is_empty() && member.name == wanted;
-    let is_away = |member: &MemberStatus| is_named(member) && member.state == MemberState::Down;
+    let is_named_and_down =
+        |member: &MemberStatus| is_named(member) && member.state == MemberState::Down;
     let prefix = wanted.to_ascii_lowercase();
-    if found.iter().any(is_away) {
-        found.retain(is_away);
+    if found.iter().any(is_named_and_down) {
+        found.retain(is_named_and_down);
     } else if found.iter().any(is_named) {
         found.retain(is_named);
     } else {

@@ -74,7 +74,7 @@ pub(crate) trait Procedures: Send + Sync {
 
     /// Runs the layout's part of the readiness check. If the result is `Undecided`, the caller goes on to check each
     /// serving replica.
-    fn startup<'a>(&'a self, admin: &'a Admin) -> ProcedureFuture<'a, Readiness>;
+    fn check_startup<'a>(&'a self, admin: &'a Admin) -> ProcedureFuture<'a, Readiness>;
 
     /// Waits until the live replicas of every shard hold the same data, or until `deadline`.
     fn agreement(&self, deadline: Instant) -> ProcedureFuture<'_, Agreement>;

@@ -75,10 +75,10 @@ pub struct StrongStatus {
 impl StrongStatus {
     pub(super) fn of(shard: &Shard) -> Self {
         let status = shard.strong_status();
-        let own = shard.config();
+        let config = shard.config();
         let name = |node: NodeId| match name_in(shard, node) {
             Some(name) => name.to_owned(),
-            None if node == own.node => own.name.clone(),
+            None if node == config.node => config.name.clone(),
             None => String::new(),
         };
         let voters = status.voters.iter().map(|voter| VoterStatus {
@@ -168,10 +168,10 @@ impl AbsentMember {
     fn new(member: &MemberStatus, all: &[MemberStatus]) -> Self {
         let MemberStatus { node, name, .. } = member.clone();
         let others = || all.iter().filter(|other| other.node != node);
-        let is_plain = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        let needs_no_quoting = name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
         let prefix = &crate::text::short_id(&node);
-        let argument = if is_plain && others().all(|other| other.name != name) {
+        let argument = if needs_no_quoting && others().all(|other| other.name != name) {
             &name
         } else if others().all(|other| other.name != *prefix && !other.node.starts_with(prefix)) {
             prefix
@@ -188,14 +188,14 @@ pub(crate) async fn switch(
     to: Mode,
     options: &SwitchOptions,
 ) -> Result<SwitchReport, MemberError> {
-    let mut nodes = Vec::new();
+    let mut left_out = Vec::new();
     for wanted in &options.without {
         let member = admin.members.find(wanted)?;
         let unknown = || MemberError::Unknown { wanted: wanted.clone() };
-        nodes.push(member.node.parse::<NodeId>().map_err(|_| unknown())?);
+        left_out.push(member.node.parse::<NodeId>().map_err(|_| unknown())?);
     }
     let voters = options.voters.map(|voters| u32::try_from(voters).unwrap_or(u32::MAX));
-    let order = SwitchOrder { to, without: nodes, voters, dry_run: options.dry_run };
+    let order = SwitchOrder { to, without: left_out, voters, dry_run: options.dry_run };
     // The warning that a minority may split the cluster. Get it before the switch, which retires the members that it
     // leaves out.
     let caution = admin.members.split_caution().filter(|_| to == Mode::Strong);

@@ -92,10 +92,10 @@ impl OrphanStatus {
 pub(crate) fn list(
     replicas: &Replicas,
 ) -> impl Iterator<Item = (OrphanStatus, Version)> + Send + use<> {
-    replicas.data().into_iter().flat_map(of_replica)
+    replicas.data().into_iter().flat_map(list_replica)
 }
 
-fn of_replica(replica: Arc<Replica>) -> impl Iterator<Item = (OrphanStatus, Version)> + Send {
+fn list_replica(replica: Arc<Replica>) -> impl Iterator<Item = (OrphanStatus, Version)> + Send {
     let mut next = Some(Dot { origin: Origin(0), seq: 0 });
     let slices = iter::from_fn(move || {
         let from = next.take()?;
@@ -114,8 +114,8 @@ fn of_replica(replica: Arc<Replica>) -> impl Iterator<Item = (OrphanStatus, Vers
 pub(crate) fn dismiss(replicas: &Replicas, count: usize) -> bool {
     let replicas = replicas.data();
     let counts: Vec<_> = replicas.iter().map(|it| it.lock().shard().orphans().count()).collect();
-    let dismiss = |(replica, own): (&Arc<Replica>, usize)| {
-        replica.lock().change(|shard, _, output| shard.dismiss_orphans(own, output))
+    let dismiss = |(replica, replica_count): (&Arc<Replica>, usize)| {
+        replica.lock().change(|shard, _, output| shard.dismiss_orphans(replica_count, output))
     };
     counts.iter().sum::<usize>() == count && replicas.iter().zip(counts).all(dismiss)
 }

@@ -58,26 +58,26 @@ pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
 /// Returns why the node is not ready. It is ready when nothing waits for an operator, its start-up has ended, and each
 /// replica that it serves from can answer.
 pub(crate) async fn unready(admin: &Admin) -> Option<String> {
-    if let Some(why) = blocked(&admin.replicas.home) {
+    if let Some(why) = operator_problem(&admin.replicas.home) {
         return Some(why);
     }
-    match admin.procedures.startup(admin).await {
+    match admin.procedures.check_startup(admin).await {
         Readiness::Ready => return None,
         Readiness::Unready(why) => return Some(why),
         Readiness::Undecided => {}
     }
     let serving = admin.requests.router.serving();
-    let checks: Vec<_> = serving.into_iter().map(|it| task::spawn(not_serving(it))).collect();
-    let mut first = None;
+    let checks: Vec<_> = serving.into_iter().map(|it| task::spawn(why_not_serving(it))).collect();
+    let mut first_reason = None;
     for check in checks {
-        first = first.or(check.await);
+        first_reason = first_reason.or(check.await);
     }
-    first
+    first_reason
 }
 
 /// Checks the start-up of a node without `--shards`. A node that only waits for more nodes to start is ready, or a
 /// rolling start would never get to those nodes.
-pub(super) fn startup(admin: &Admin) -> Readiness {
+pub(super) fn check_unpartitioned_startup(admin: &Admin) -> Readiness {
     let home = &admin.replicas.home;
     let starting = || Some(home.lock().shard().unready(home.host.now())?.to_string());
     match status::of(admin).unready().or_else(starting) {
@@ -124,20 +124,20 @@ impl Partitioned {
         }
         let node = readiness::node(&overview, self.replicas.home.lock().shard(), self.host.now());
         if node == Readiness::Undecided && !self.has_been_ready.load(Ordering::Relaxed) {
-            if let Some(why) = self.starting(&overview).await {
+            if let Some(why) = self.pending_startup_step(&overview).await {
                 return Readiness::Unready(format!("starting: {why}"));
             }
             // Without a quorum some start-up checks are skipped, so they must run again later.
             self.has_been_ready.store(overview.has_quorum, Ordering::Relaxed);
         }
-        node
+        readiness
     }
 
     /// Describes the start-up step that is still pending, if any. Checks this node's replicas, then the cluster, and
     /// last the voters, which needs a report from every node.
-    async fn starting(&self, overview: &Overview) -> Option<String> {
-        let starting = |it: &Arc<Replica>| {
-            readiness::replica_starting(overview, it.lock().shard(), self.host.now())
+    async fn pending_startup_step(&self, overview: &Overview) -> Option<String> {
+        let starting = |replica: &Arc<Replica>| {
+            readiness::replica_starting(overview, replica.lock().shard(), self.host.now())
         };
         let why = self.partition.serving().iter().find_map(starting);
         if why.is_some() || !readiness::expects_quorum(overview) {
@@ -155,7 +155,7 @@ impl Partitioned {
 }
 
 /// Returns why a serving replica cannot answer requests now.
-async fn not_serving(replica: Arc<Replica>) -> Option<String> {
+async fn why_not_serving(replica: Arc<Replica>) -> Option<String> {
     let readiness = readiness::replica(replica.lock().shard());
     let why = match readiness {
         Readiness::Ready => return None,
@@ -196,12 +196,12 @@ pub(crate) fn is_blocked_by_departed_voter(admin: &Admin) -> bool {
 }
 
 /// Describes a condition that only the operator can resolve, if there is one.
-fn blocked(home: &Replica) -> Option<String> {
+fn operator_problem(home: &Replica) -> Option<String> {
     if stalled_for().is_some() {
         return Some("cannot reach its peers while its network thread is stalled".to_owned());
     }
     let refused = home.host.net().stats().refused;
-    let is_refused = [RefusedReason::Version, RefusedReason::WrongSecret]
+    let has_refused_link = [RefusedReason::Version, RefusedReason::WrongSecret]
         .iter()
         .any(|it| refused.contains_key(it));
     let guard = home.lock();
@@ -210,7 +210,7 @@ fn blocked(home: &Replica) -> Option<String> {
         shard.store().keys_live() == 0 && shard.members().all(|(node, _)| node == home.host.id);
     if let Some(reason) = shard.halted() {
         Some(reason.to_owned())
-    } else if is_empty_and_alone && is_refused {
+    } else if is_empty_and_alone && has_refused_link {
         Some("is empty, and a peer has another version or secret: see the log".to_owned())
     } else if shard.is_superseded() || is_empty_and_alone {
         // A node that a recovery has left behind (*superseded*) always has this warning. An empty, lone node has it if

@@ -90,7 +90,7 @@ pub(crate) async fn begin(
 }
 
 /// Recovers an unpartitioned cluster.
-pub(super) async fn single_shard(
+pub(super) async fn recover_single_shard(
     replicas: &Replicas,
     options: RecoverOptions,
 ) -> Result<RecoveryReport, RecoverError> {
@@ -100,27 +100,30 @@ pub(super) async fn single_shard(
     let plan = if options.dry_run {
         plan()?
     } else {
-        run(&replicas.home, |shard, now, out| {
+        begin_and_await(&replicas.home, |shard, now, out| {
             shard.plan_recovery(options.to).inspect(|plan| shard.begin_recovery(now, plan, out))
         })
         .await?
     };
-    Ok(report(replicas, &plan, None, options.dry_run))
+    Ok(build_report(replicas, &plan, None, options.dry_run))
 }
 
 /// Recovers a replica even if its shard has a majority, as a step of a partitioned cluster's recovery.
-pub(super) async fn force(replica: &Replica, to: Mode) -> Result<RecoveryPlan, RecoverError> {
+pub(super) async fn force_recovery(
+    replica: &Replica,
+    to: Mode,
+) -> Result<RecoveryPlan, RecoverError> {
     let begin = |shard: &mut Shard, now, output: &mut Output| {
         let plan = shard.plan_forced_recovery(to)?;
         shard.begin_recovery(now, &plan, output);
         Ok(plan)
     };
-    run(replica, begin).await
+    begin_and_await(replica, begin).await
 }
 
 /// Plans and begins a replica's recovery with `begin`. Waits until the survivors' data is merged and durable, and
 /// returns the plan.
-async fn run(
+async fn begin_and_await(
     replica: &Replica,
     begin: impl FnOnce(&mut Shard, Time, &mut Output) -> Result<RecoveryPlan, RecoveryRefused>,
 ) -> Result<RecoveryPlan, RecoverError> {
@@ -139,7 +142,7 @@ async fn run(
 }
 
 /// Describes a plan for the operator. `shards` lists the affected shards of a partitioned cluster.
-pub(super) fn report(
+pub(super) fn build_report(
     replicas: &Replicas,
     plan: &RecoveryPlan,
     shards: Option<Vec<ShardReport>>,
@@ -147,14 +150,14 @@ pub(super) fn report(
 ) -> RecoveryReport {
     let wall = wall();
     let keys: usize = replicas.data().iter().map(|it| it.lock().keys_shown(wall)).sum();
-    let lines: String = shards.iter().flatten().map(|shard| shard.line(dry_run)).collect();
+    let shard_lines: String = shards.iter().flatten().map(|shard| shard.line(dry_run)).collect();
     let guard = replicas.home.lock();
     let names = |nodes: &[NodeId]| -> Vec<_> {
         nodes.iter().map(|node| display_name(guard.shard(), *node)).collect()
     };
     let (survivors, lost) = (names(&plan.survivors), names(&plan.lost));
     let (generation, mode) = (plan.generation, plan.mode);
-    let (outcome, verb, next) = if dry_run {
+    let (outcome, verb, next_step) = if dry_run {
         (
             "possible",
             "Would recover",
@@ -174,9 +177,9 @@ pub(super) fn report(
          survivors    {}\n\
          left behind  {}\n\
          keys here    {keys}\n\
-         {lines}\
+         {shard_lines}\
          may be lost  acknowledged writes and deletions that no survivor has applied\n\
-         {next}",
+         {next_step}",
         survivors.join(", "),
         if lost.is_empty() { "none".to_owned() } else { lost.join(", ") },
     );

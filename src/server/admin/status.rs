@@ -296,7 +296,7 @@ impl Security {
 
 /// Returns a node's status. Figures about data are sums over its data replicas.
 pub(crate) fn of(admin: &Admin) -> Status {
-    let mut status = without_data(admin);
+    let mut status = status_without_data(admin);
     let (mut digest, mut fingerprint) = (DigestHash::default(), Fingerprint::default());
     let counters = admin.replicas.count(|shard| {
         let summary = shard.summary();
@@ -307,7 +307,7 @@ pub(crate) fn of(admin: &Admin) -> Status {
 }
 
 /// Returns the node-wide part of the status. The figures about data are zero, for `add_data` to fill.
-fn without_data(admin: &Admin) -> Status {
+fn status_without_data(admin: &Admin) -> Status {
     let (host, home, config) = (&admin.host, &admin.replicas.home, &admin.host.config);
     let (strong, uptime_seconds) = (admin.procedures.mode_status(), host.uptime().as_secs_f64());
     let liveness = host.detector.liveness(host.now());
@@ -316,14 +316,14 @@ fn without_data(admin: &Admin) -> Status {
         .members
         .list()
         .into_iter()
-        .partition(|it| matches!(it.state, MemberState::Left | MemberState::Retired));
+        .partition(|member| matches!(member.state, MemberState::Left | MemberState::Retired));
     let liveness = member_liveness(liveness, active, &gone, uptime_seconds);
     let (storage, writes_refused) =
         (home.durable.as_deref().map(StorageStatus::of), home.refuses_growth());
     let (refused, detector) = (host.net().stats().refused.values().sum(), host.detector.counters());
     let (discovery, guard) = (host.net().discovery(), home.lock());
     let shard = guard.shard();
-    let has_others = !config.peers.is_empty()
+    let expects_peers = !config.peers.is_empty()
         || shard.members().any(|(node, member)| node != host.id && member.state == State::Active);
     Status {
         version: env!("CARGO_PKG_VERSION"),
@@ -383,7 +383,7 @@ fn linked_peers(admin: &Admin, liveness: &[(NodeId, Liveness)]) -> Vec<PeerStatu
     let peers = peers.into_iter().map(|peer| {
         let known = liveness.iter().find(|(node, _)| *node == peer.id);
         let (state, state_seconds) =
-            known.map_or((PeerState::Up, 0.0), |(_, it)| (it.state, it.state_seconds));
+            known.map_or((PeerState::Up, 0.0), |(_, known)| (known.state, known.state_seconds));
         PeerStatus {
             node: peer.id.to_string(),
             name: peer.name,
@@ -451,9 +451,9 @@ fn add_data(sum: &mut Status, shard: &Shard, now: Time, wall: WallTime) {
         let Some(peer) = sum.peers.iter_mut().find(|peer| peer.node == id) else { continue };
         // Whether the peer is resyncing.
         peer.filling |= shard.fills_itself(node);
-        if let Some((writes, at)) = shard.lag(node) {
+        if let Some((writes, digest_at)) = shard.lag(node) {
             *peer.behind_writes.get_or_insert(0) += writes;
-            let age = now.since(at).as_secs_f64();
+            let age = now.since(digest_at).as_secs_f64();
             peer.behind_seconds = Some(peer.behind_seconds.unwrap_or(0.0).max(age));
         }
     }

@@ -42,8 +42,8 @@ impl Procedures for SingleShard {
         ShardCounts { total: 1, held: 1, ..ShardCounts::default() }
     }
 
-    fn startup<'a>(&'a self, admin: &'a Admin) -> ProcedureFuture<'a, Readiness> {
-        Box::pin(std::future::ready(super::ready::startup(admin)))
+    fn check_startup<'a>(&'a self, admin: &'a Admin) -> ProcedureFuture<'a, Readiness> {
+        Box::pin(std::future::ready(super::ready::check_unpartitioned_startup(admin)))
     }
 
     fn agreement(&self, deadline: Instant) -> ProcedureFuture<'_, Agreement> {
@@ -85,6 +85,6 @@ impl Procedures for SingleShard {
         &self,
         options: RecoverOptions,
     ) -> ProcedureFuture<'_, Result<RecoveryReport, RecoverError>> {
-        Box::pin(recover::single_shard(&self.replicas, options))
+        Box::pin(recover::recover_single_shard(&self.replicas, options))
     }
 }

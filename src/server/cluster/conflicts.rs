@@ -89,7 +89,8 @@ impl Cluster {
     pub(crate) async fn conflicts(&self, query: &RecordsQuery) -> Conflicts {
         let (found, peers) = (Mutex::<Found>::default(), self.peers());
         let results =
-            join_all(peers.iter().map(|peer| self.collect(peer, query.clone(), &found))).await;
+            join_all(peers.iter().map(|peer| self.collect_records(peer, query.clone(), &found)))
+                .await;
         let mut conflicts = Conflicts::default();
         for (peer, result) in peers.into_iter().zip(results) {
             match result {
@@ -123,7 +124,7 @@ impl Cluster {
     }
 
     /// Adds a member's records to `found`, and returns how many it has dropped.
-    async fn collect(
+    async fn collect_records(
         &self,
         peer: &Peer,
         mut query: RecordsQuery,

@@ -99,10 +99,11 @@ fn compare_all(results: Vec<(Peer, Result<Inspection, PeerError>)>) -> Vec<KeyCo
 /// Marks as trailing the `later` copies that have changed since the `first` poll, and are at least as new as any was
 /// then.
 fn mark_trailing(first: &[KeyCopy], mut later: Vec<KeyCopy>) -> Vec<KeyCopy> {
-    let newest = first.iter().filter_map(|it| stamp(it.result.as_ref().ok()?)).max();
+    let newest = first.iter().filter_map(|it| highest_stamp(it.result.as_ref().ok()?)).max();
     for copy in later.iter_mut().filter(|it| it.likeness == Likeness::Differs) {
-        let has_changed = first.iter().any(|it| it.peer == copy.peer && it.result != copy.result);
-        if has_changed && copy.result.as_ref().is_ok_and(|it| stamp(it) >= newest) {
+        let has_changed =
+            first.iter().any(|earlier| earlier.peer == copy.peer && earlier.result != copy.result);
+        if has_changed && copy.result.as_ref().is_ok_and(|it| highest_stamp(it) >= newest) {
             copy.likeness = Likeness::Trailing;
         }
     }
@@ -116,7 +117,9 @@ fn compare(one: &Inspection, other: &Inspection) -> Likeness {
         (kind, _) if kind != other.kind => Likeness::Differs,
         ("none", _) => Likeness::Same,
         (_, Some((one, other))) => same_if(one == other),
-        _ if one.preview != other.preview || stamp(one) != stamp(other) => Likeness::Differs,
+        _ if one.preview != other.preview || highest_stamp(one) != highest_stamp(other) => {
+            Likeness::Differs
+        }
         // A string comes from one write, so equal stamps mean equal values even if the preview is truncated.
         ("string", _) => Likeness::Same,
         (kind, _) if kind == "stream" || one.truncated || other.truncated => Likeness::Unsure,
@@ -124,7 +127,7 @@ fn compare(one: &Inspection, other: &Inspection) -> Likeness {
     }
 }
 
-fn stamp(copy: &Inspection) -> Option<Stamp> {
+fn highest_stamp(copy: &Inspection) -> Option<Stamp> {
     copy.winner.as_ref().map(|it| it.stamp)
 }
 

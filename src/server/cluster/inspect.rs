@@ -40,7 +40,7 @@ impl Cluster {
     ) -> Vec<(Peer, Result<Inspection, PeerError>)> {
         let command = Command::Inspect(ByteBuf::from(key), field.map(ByteBuf::from));
         let (shard, holders) = self.holders(key);
-        let results = self.call_these(holders, shard, command).await.into_iter();
+        let results = self.call_peers(holders, shard, command).await.into_iter();
         results
             .map(|(peer, result)| match result {
                 Ok(CommandOutput::Inspected(inspection)) => (peer, Ok(inspection)),

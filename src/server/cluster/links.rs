@@ -61,7 +61,7 @@ impl Cluster {
     /// Returns the faults that the reachable members enforce.
     pub async fn links(&self) -> Vec<Link> {
         let mut ends = Vec::new();
-        for (peer, result) in self.call_each(Command::Faults).await {
+        for (peer, result) in self.call_all(Command::Faults).await {
             if let Ok(CommandOutput::Faults(faults)) = result {
                 ends.extend(faults.into_iter().map(|(to, fault)| (peer.id, to, fault)));
             }
@@ -80,17 +80,21 @@ impl Cluster {
         }
         // Unless `a` is the observer, prefer `b` as the enforcing end. Callers pass the peer to isolate as `a`, and
         // that peer cannot be reached afterwards to undo the fault.
-        let (near, far) = if self.is_observer(a) { (a, b) } else { (b, a) };
-        if let Err(error) = self.call(near, Command::SetLink(far, fault)).await {
-            if self.is_observer(near) {
+        let (enforcer, other_end) = if self.is_observer(a) { (a, b) } else { (b, a) };
+        if let Err(error) = self.call(enforcer, Command::SetLink(other_end, fault)).await {
+            if self.is_observer(enforcer) {
                 return Err(error);
             }
             // Fall back to the other end. If that fails too, report the first error.
-            return self.call(far, Command::SetLink(near, fault)).await.map(drop).or(Err(error));
+            return self
+                .call(other_end, Command::SetLink(enforcer, fault))
+                .await
+                .map(drop)
+                .or(Err(error));
         }
         // An earlier fault may be set at the other end, and would add to this one. So clear it.
-        let (cluster, clear) = (self.clone(), Command::SetLink(near, LinkFault::default()));
-        let cleared = task::spawn(async move { cluster.call(far, clear).await });
+        let (cluster, clear) = (self.clone(), Command::SetLink(enforcer, LinkFault::default()));
+        let cleared = task::spawn(async move { cluster.call(other_end, clear).await });
         // Ignore failures: the other end may be cut off, or may forbid faults.
         let _ = timeout(OTHER_END_TIME, cleared).await;
         Ok(())
@@ -101,10 +105,10 @@ impl Cluster {
         &self,
         links: Vec<(NodeId, NodeId, LinkFault)>,
     ) -> Result<(), PeerError> {
-        let (own, others): (Vec<_>, Vec<_>) =
+        let (observers, others): (Vec<_>, Vec<_>) =
             links.into_iter().partition(|(a, b, _)| self.is_observer(*a) || self.is_observer(*b));
         let mut result = Ok(());
-        for group in [others, own] {
+        for group in [others, observers] {
             let spawn = |(a, b, fault)| {
                 let cluster = self.clone();
                 task::spawn(async move { cluster.set_link(a, b, fault).await })
@@ -126,7 +130,7 @@ impl Cluster {
         let mut deadline = Instant::now();
         loop {
             let mut missed = Vec::new();
-            for (peer, result) in self.call_each(Command::Heal).await {
+            for (peer, result) in self.call_all(Command::Heal).await {
                 match result {
                     Ok(CommandOutput::Faults(removed)) if !removed.is_empty() => {
                         deadline = Instant::now() + RELINK_TIME;

@@ -102,7 +102,7 @@ impl Cluster {
             }
             nodes.push(node);
         }
-        Ok(Self(Arc::new(Members { nodes, is_local: true, toggled: Signal::new() })))
+        Ok(Self(Arc::new(Members { nodes, is_local: true, stopped_or_started: Signal::new() })))
     }
 
     /// Stops a local peer without notice to the others. It keeps its data.
@@ -123,7 +123,7 @@ impl Cluster {
 
     /// Completes when a peer is next stopped or started.
     pub(crate) fn toggled(&self) -> EventListener {
-        self.0.toggled.listen()
+        self.0.stopped_or_started.listen()
     }
 
     fn set_stopped(&self, peer: NodeId, stopped: bool) -> Result<(), PeerError> {
@@ -139,7 +139,7 @@ impl Cluster {
             log::info!("{} is {}", node.name(), if stopped { "stopped" } else { "running again" });
         }
         node.net().set_offline(stopped);
-        self.0.toggled.notify(usize::MAX);
+        self.0.stopped_or_started.notify(usize::MAX);
         Ok(())
     }
 }
@@ -163,7 +163,7 @@ fn node_config(
         let first = earlier.first().and_then(|node| node.config().emulation.as_ref());
         let emulation =
             Emulation::new(profile, earlier.len(), fastrand::u64(..)).sharing_medium_with(first);
-        config.peers.iter().enumerate().for_each(|(at, peer)| emulation.place(*peer, at));
+        config.peers.iter().enumerate().for_each(|(number, peer)| emulation.place(*peer, number));
         emulation
     });
     config

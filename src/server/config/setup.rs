@@ -45,8 +45,9 @@ pub(crate) fn launch(
     // A wildcard address does not identify the machine, so use its first interface's address.
     let mut address = config.listen;
     if address.ip().is_unspecified() {
-        let mut own = interfaces().into_iter().flatten().flat_map(|interface| interface.addresses);
-        address.set_ip(own.next().unwrap_or(address.ip()));
+        let mut addresses =
+            interfaces().into_iter().flatten().flat_map(|interface| interface.addresses);
+        address.set_ip(addresses.next().unwrap_or(address.ip()));
     }
     let directory = config.storage.as_ref().map(|storage| {
         let path = storage.directory.canonicalize().unwrap_or_else(|_| storage.directory.clone());
@@ -151,7 +152,10 @@ pub(crate) fn supported_levels(options: &StartOptions) -> Result<Levels, NetErro
         options.simulated_wire_levels.map_or(Levels::BUILD, |(min, max)| Levels { min, max });
     let max = options.wire_level.map_or(build.max, |pinned| pinned.min(build.max));
     if max < build.min {
-        return Err(unusable(max, "this release no longer speaks it; start without --wire-level"));
+        return Err(unusable_level(
+            max,
+            "this release no longer speaks it; start without --wire-level",
+        ));
     }
     Ok(Levels { max, ..build })
 }
@@ -162,13 +166,13 @@ pub(crate) fn apply_levels(shard: &mut Shard, levels: Levels) -> Result<(), NetE
     if shard.wire_level() > levels.max {
         let problem = "the cluster of this data directory already uses a higher one; start the newer \
                        release without --wire-level, or restore a backup from before the upgrade";
-        return Err(unusable(levels.max, problem));
+        return Err(unusable_level(levels.max, problem));
     }
     Ok(())
 }
 
 /// Returns the error for an unusable wire level. `StartError` is released and cannot gain variants, so this reuses
 /// `NetError::Name`, which reports a rejected setting.
-fn unusable(level: u8, problem: &'static str) -> NetError {
+fn unusable_level(level: u8, problem: &'static str) -> NetError {
     NetError::Name { what: "wire level", value: level.to_string(), problem }
 }

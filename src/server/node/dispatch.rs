@@ -35,7 +35,7 @@ impl Parts {
             (&self.admin.host, &self.admin.host.config, Arc::downgrade(self));
         let handler = move |net: &Net, event: NetEvent| {
             if let Some(parts) = weak.upgrade() {
-                parts.link_event(net, event);
+                parts.on_link_event(net, event);
             }
         };
         let (links, second_secret) =
@@ -71,7 +71,7 @@ impl Parts {
     }
 
     /// Handles an event on the links' thread, which must not wait.
-    fn link_event(self: Arc<Self>, net: &Net, event: NetEvent) {
+    fn on_link_event(self: Arc<Self>, net: &Net, event: NetEvent) {
         let Admin { host, replicas, requests, .. } = &*self.admin;
         match event {
             // The network layer has already logged the refusal.
@@ -81,14 +81,14 @@ impl Parts {
             NetEvent::Up { peer, name, round_trip, .. } => {
                 host.on_link_up(net, peer, round_trip);
                 replicas.home.handle(Input::PeerUp(peer, round_trip));
-                requests.router.follow_link(peer, Some(round_trip));
+                requests.router.on_link_change(peer, Some(round_trip));
                 host.detector.linked(net, host.now(), peer, &name);
                 host.addresses.introduce(host, net, peer);
             }
             NetEvent::Down { peer, .. } => {
                 host.transfers.link_down(peer);
                 replicas.home.peer_down(peer);
-                requests.router.follow_link(peer, None);
+                requests.router.on_link_change(peer, None);
                 host.addresses.unlinked(peer);
                 host.in_flight.unlinked(peer);
                 host.detector.unlinked(net, host.now(), peer);
@@ -109,7 +109,7 @@ impl Parts {
             }
             NetEvent::Frame { peer, bytes, .. } if is_frame(&bytes) => {
                 match host.transfers.receive(host.now(), peer, &bytes) {
-                    Ok(actions) => self.carry_out(net, actions),
+                    Ok(actions) => self.apply_transfer_actions(net, actions),
                     Err(error) => host.drop_frame(peer, error),
                 }
             }
@@ -124,7 +124,11 @@ impl Parts {
 
     /// Carries out what a frame of a large-value transfer has caused: sends packets, delivers the messages that are now
     /// complete (`restore` reassembles one), and wakes a shard that waited for the transfer.
-    fn carry_out(self: &Arc<Self>, net: &Net, Actions { send, arrived, wake }: Actions) {
+    fn apply_transfer_actions(
+        self: &Arc<Self>,
+        net: &Net,
+        Actions { send, arrived, wake }: Actions,
+    ) {
         let Admin { host, replicas, .. } = &*self.admin;
         host.send_packets(send);
         for message in arrived {
@@ -146,7 +150,7 @@ impl Parts {
     /// Decodes a whole message, and passes it to the router, the host or the replica of its shard.
     fn receive(&self, net: &Net, peer: NodeId, frame: &[u8]) {
         let Admin { host, replicas, requests, .. } = &*self.admin;
-        if requests.router.take_frame(peer, frame) {
+        if requests.router.try_handle_frame(peer, frame) {
             return;
         }
         match codec::decode_within(frame, host.levels) {

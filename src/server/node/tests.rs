@@ -11,7 +11,7 @@ use crate::server::config::{NodeConfig, StorageConfig};
 use crate::server::rpc::timeline::Note;
 
 /// Starts two in-memory nodes, of which the second dials the first. They push nothing, so only rounds carry writes.
-fn pair() -> (Node, Node) {
+fn start_pair() -> (Node, Node) {
     async_std::task::block_on(async {
         let secret = Secret::ephemeral().unwrap();
         let start = async |peers| {
@@ -37,7 +37,7 @@ pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
     is_request_first: bool,
     prepare: impl FnOnce(&Node) -> F,
 ) -> T {
-    let (donor, node) = pair();
+    let (donor, node) = start_pair();
     let deadline = Instant::now() + Duration::from_secs(30);
     donor.enter().set(b"k", b"5");
     while node.get("k").is_none() || node.is_loading() {
@@ -96,7 +96,7 @@ fn a_deferred_reply_waits_for_the_disk() {
 /// Polling a node's status in a tight loop does not starve its timers: rounds continue and deliver the write.
 #[test]
 fn polling_does_not_starve_the_timers() {
-    let (first, second) = pair();
+    let (first, second) = start_pair();
     let deadline = Instant::now() + Duration::from_secs(30);
     while second.enter().shard().peers().count() == 0 {
         assert!(Instant::now() < deadline, "not linked");
@@ -124,7 +124,7 @@ fn polling_does_not_starve_the_timers() {
 /// two entries must be adjacent, and have the same time.
 #[test]
 fn a_receipt_is_recorded_together_with_its_effect() {
-    let (first, second) = pair();
+    let (first, second) = start_pair();
     let notes = |node: &Node| node.home().timeline(None, usize::MAX);
     let (_, start) = (notes(&first), notes(&second).cursor);
     first.enter().set(b"k", b"v");
@@ -142,8 +142,8 @@ fn a_receipt_is_recorded_together_with_its_effect() {
     }));
     let notes = second.home().timeline(Some(start), usize::MAX).notes;
     let shows_effect = notes.windows(2).any(|pair| match pair {
-        [(received, Note::Received { identity, .. }), (reached, Note::Reached(..))] => {
-            carriers.contains(identity) && received == reached
+        [(received_at, Note::Received { identity, .. }), (reached_at, Note::Reached(..))] => {
+            carriers.contains(identity) && received_at == reached_at
         }
         _ => false,
     });
@@ -152,11 +152,11 @@ fn a_receipt_is_recorded_together_with_its_effect() {
 
 #[test]
 fn agreement_requires_a_live_peer() {
-    let (first, second) = pair();
-    let soon = || Instant::now() + Duration::from_secs(30);
-    assert!(async_std::task::block_on(first.agreement(soon())).is_unanimous());
+    let (first, second) = start_pair();
+    let in_30_seconds = || Instant::now() + Duration::from_secs(30);
+    assert!(async_std::task::block_on(first.agreement(in_30_seconds())).is_unanimous());
     async_std::task::block_on(second.close());
-    let deadline = soon();
+    let deadline = in_30_seconds();
     while first.enter().shard().peers().count() > 0 {
         assert!(Instant::now() < deadline, "the closed peer's link is still up");
     }
@@ -166,7 +166,7 @@ fn agreement_requires_a_live_peer() {
 /// A program may call `is_loading` and `is_filling` (whether the node is resyncing) while it holds the shard's lock.
 #[test]
 fn loading_and_resyncing_are_read_without_the_lock() {
-    let (node, _peer) = pair();
+    let (node, _peer) = start_pair();
     let (answers, answered) = mpsc::channel();
     let (guard, caller) = (node.enter(), node.clone());
     std::thread::spawn(move || answers.send((caller.is_loading(), caller.is_filling())));
@@ -178,7 +178,7 @@ fn loading_and_resyncing_are_read_without_the_lock() {
 /// at once.
 #[test]
 fn a_node_stops_being_empty_with_its_first_write() {
-    let (first, second) = pair();
+    let (first, second) = start_pair();
     assert!(first.net().is_empty());
     first.enter().set(b"k", b"v");
     assert!(!first.net().is_empty());
@@ -242,7 +242,7 @@ fn a_voter_with_a_stalled_disk_bounds_its_queue_and_catches_up() {
 
 #[test]
 fn peers_with_the_same_name_are_distinguished() {
-    let (first, second) = pair();
+    let (first, second) = start_pair();
     let (cluster, deadline) =
         (crate::server::Cluster::of(first.clone()), Instant::now() + Duration::from_secs(30));
     while cluster.peers().len() < 2 {

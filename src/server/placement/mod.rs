@@ -50,10 +50,10 @@ pub(crate) trait Router: Send + Sync {
     }
 
     /// Records that the link to a peer is up with this round trip, or down (`None`).
-    fn follow_link(&self, _peer: NodeId, _round_trip: Option<Duration>) {}
+    fn on_link_change(&self, _peer: NodeId, _round_trip: Option<Duration>) {}
 
     /// Handles a frame if it is a routing message. Returns whether it was.
-    fn take_frame(&self, _peer: NodeId, _frame: &[u8]) -> bool {
+    fn try_handle_frame(&self, _peer: NodeId, _frame: &[u8]) -> bool {
         false
     }
 

@@ -204,7 +204,13 @@ impl Router for Partition {
     fn fewest_replicas(&self) -> usize {
         let (links, stored) = (self.host.net().addresses(), self.table());
         let is_up = |node: &NodeId| *node == self.host.id || links.contains_key(node);
-        stored.table.shards.iter().map(|it| it.serving().filter(is_up).count()).min().unwrap_or(0)
+        stored
+            .table
+            .shards
+            .iter()
+            .map(|placement| placement.serving().filter(is_up).count())
+            .min()
+            .unwrap_or(0)
     }
 
     /// Always admits requests: a replica that is loading declines them, and another replica takes them.
@@ -216,7 +222,7 @@ impl Router for Partition {
         Arc::clone(&self.stored.read())
     }
 
-    fn follow_link(&self, peer: NodeId, round_trip: Option<Duration>) {
+    fn on_link_change(&self, peer: NodeId, round_trip: Option<Duration>) {
         let mut links = self.links.lock();
         match round_trip {
             Some(round_trip) => links.insert(peer, round_trip),
@@ -225,7 +231,7 @@ impl Router for Partition {
         host::on_link_change(&mut PartitionHost(self), &self.table().table, &links, peer);
     }
 
-    fn take_frame(&self, peer: NodeId, frame: &[u8]) -> bool {
+    fn try_handle_frame(&self, peer: NodeId, frame: &[u8]) -> bool {
         match Message::decode(frame) {
             Some(Ok((shard, message))) => self.receive(peer, shard, message),
             Some(Err(error)) => self.host.drop_frame(peer, error),

@@ -51,7 +51,7 @@ pub(crate) enum TableError {
 
 impl Partition {
     /// Installs the replicas recovered from the data directory. Call it before the links are opened.
-    pub(crate) fn adopt(&self, shards: Vec<Shard>) -> Result<(), StartError> {
+    pub(crate) fn install_recovered(&self, shards: Vec<Shard>) -> Result<(), StartError> {
         shards.into_iter().try_for_each(|shard| self.install(shard, Output::default()).map(drop))
     }
 
@@ -81,7 +81,9 @@ impl Partition {
         while Instant::now() < deadline {
             let stored = StoredTable::read(control.lock().shard());
             if let Some(stored) = stored {
-                if let Some((result, _)) = in_doubt.take_if(|(_, it)| stored.is_result_of(it)) {
+                if let Some((result, _)) =
+                    in_doubt.take_if(|(_, proposal)| stored.is_result_of(proposal))
+                {
                     return Ok((result, stored.table.version));
                 }
                 let mut draft = stored.table.clone();
@@ -120,7 +122,7 @@ impl Partition {
     }
 
     /// Reconciles this node's replicas with the table once. Returns the edit to propose, if any.
-    fn pass(&self) -> Option<Proposal> {
+    fn run_pass(&self) -> Option<Proposal> {
         let (now, control) = (self.host.now(), self.replicas.home.lock());
         let pass = self.agent.lock().begin(now, control.shard());
         drop(control);
@@ -166,8 +168,10 @@ impl Partition {
             }
         }
         self.log_left_out(before, table);
-        let state = |table: &Table| table.settled_mode().filter(|_| table.is_formed());
-        if let Some(mode) = state(table).filter(|_| state(table) != state(before)) {
+        let mode_when_open = |table: &Table| table.settled_mode().filter(|_| table.is_formed());
+        if let Some(mode) =
+            mode_when_open(table).filter(|_| mode_when_open(table) != mode_when_open(before))
+        {
             log::info!("all {} shards are open, in {mode} mode", table.shards.len());
             if mode == Mode::Strong {
                 log::info!("in each shard, {}", self.describe_voters());
@@ -212,11 +216,11 @@ impl Partition {
 async fn reconcile_periodically(weak: Weak<Partition>) {
     while let Some(partition) = weak.upgrade().filter(|it| !it.host.is_closed()) {
         let pass_requested = partition.pass_requested.listen();
-        if let Some(proposal) = partition.pass() {
+        if let Some(proposal) = partition.run_pass() {
             task::spawn(propose(Arc::clone(&partition), proposal));
         }
-        let is_searching = partition.tick_routes();
-        let interval = partition.agent.lock().interval(is_searching);
+        let has_waiting_requests = partition.tick_routes();
+        let interval = partition.agent.lock().interval(has_waiting_requests);
         drop(partition);
         // Sleep for `interval`, or until a pass is requested, but at least for the minimum.
         let earliest = Alarm::new(Instant::now() + PASS_INTERVAL_MIN);

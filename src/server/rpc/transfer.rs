@@ -100,7 +100,7 @@ impl Slice {
         let (count, last) = (cells.len() as u64, cells.last().map(|it| it.0.cell.key.clone()));
         let mut append = Append::default();
         restore::record(cells, &mut append);
-        match last.filter(|_| append.records.len() > SLICE_BYTES_MAX) {
+        match last_key.filter(|_| append.records.len() > SLICE_BYTES_MAX) {
             Some(key) => Err(format!(
                 "{key} takes more than the {} MiB that a backup allows for one key: split or delete it",
                 SLICE_BYTES_MAX >> 20

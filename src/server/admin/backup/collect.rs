@@ -52,12 +52,12 @@ impl Collector {
     /// Returns a collector for all shards of the cluster. With `is_local` it reads only the node's own replicas,
     /// whatever their role or lag.
     pub(super) fn new(admin: Arc<Admin>, is_local: bool) -> Self {
-        let local = |replica: Arc<Replica>| {
+        let with_local_source = |replica: Arc<Replica>| {
             let store = StoreId::of(replica.lock().shard());
             (replica.id, Some(Source::Local(replica, store)))
         };
         let waiting = if is_local {
-            admin.replicas.data().into_iter().map(local).collect()
+            admin.replicas.data().into_iter().map(with_local_source).collect()
         } else {
             admin.host.shards().ids().map(|shard| (shard, None)).collect()
         };
@@ -90,32 +90,32 @@ impl Collector {
 
     /// Returns the next slice, or `None` after the last.
     pub(super) async fn next(&mut self) -> Result<Option<Slice>, BackupAborted> {
-        let (shard, read) = match self.reading.take() {
+        let (shard, result) = match self.reading.take() {
             Some((shard, source, cursor)) => {
-                (shard, self.read(shard, &source, cursor).await.map(|slice| (source, slice)))
+                (shard, self.read_slice(shard, &source, cursor).await.map(|slice| (source, slice)))
             }
             None => match self.waiting.pop_front() {
                 Some((shard, Some(source))) => {
-                    let slice = self.read(shard, &source, Cursor::default()).await;
+                    let slice = self.read_slice(shard, &source, Cursor::default()).await;
                     (shard, slice.map(|slice| (source, slice)))
                 }
-                Some((shard, None)) => (shard, self.begin(shard).await),
+                Some((shard, None)) => (shard, self.begin_shard(shard).await),
                 None => return Ok(None),
             },
         };
         let (source, mut slice) =
-            read.map_err(|why| BackupAborted(format!("cannot read shard {shard}: {why}")))?;
+            result.map_err(|why| BackupAborted(format!("cannot read shard {shard}: {why}")))?;
         self.reading = slice.next.take().map(|cursor| (shard, source, cursor));
         Ok(Some(slice))
     }
 
     /// Finds a source and reads its first slice. Retries for up to `SEARCH_TIME`.
-    async fn begin(&self, shard: ShardId) -> Result<(Source, Slice), String> {
+    async fn begin_shard(&self, shard: ShardId) -> Result<(Source, Slice), String> {
         let deadline = Instant::now() + SEARCH_TIME;
-        let mut is_first = true;
+        let mut is_first_attempt = true;
         loop {
-            let why = match self.find(shard, std::mem::take(&mut is_first)).await {
-                Some(source) => match self.read(shard, &source, Cursor::default()).await {
+            let why = match self.find_source(shard, std::mem::take(&mut is_first)).await {
+                Some(source) => match self.read_slice(shard, &source, Cursor::default()).await {
                     Ok(slice) => return Ok((source, slice)),
                     Err(why) => why,
                 },
@@ -134,9 +134,9 @@ impl Collector {
     /// With `includes_leaving`, it must also hold those of replicas that do not serve. A leaving replica is usually
     /// about to hand its writes over. But writes from a retired node never arrive, so only the first attempt waits for
     /// them.
-    async fn find(&self, shard: ShardId, includes_leaving: bool) -> Option<Source> {
+    async fn find_source(&self, shard: ShardId, includes_leaving: bool) -> Option<Source> {
         let deadline = Instant::now() + CATCH_UP_TIME;
-        let mut replicas = self.describe(shard, true).await;
+        let mut replicas = self.describe_replicas(shard, true).await;
         let mut wanted = VersionVector::default();
         for (_, replica) in replicas.iter().filter(|(_, it)| includes_leaving || it.is_serving) {
             wanted.join(&replica.held);
@@ -152,7 +152,7 @@ impl Collector {
                 None if replicas.is_empty() || Instant::now() >= deadline => return None,
                 None => task::sleep(POLL_INTERVAL).await,
             }
-            replicas = self.describe(shard, false).await;
+            replicas = self.describe_replicas(shard, false).await;
         }
     }
 
@@ -160,7 +160,11 @@ impl Collector {
     /// local one first, and any that are being replaced last.
     ///
     /// With `reads_first`, a replica in strong mode first does a quorum read, which brings it up to date.
-    async fn describe(&self, shard: ShardId, reads_first: bool) -> Vec<(NodeId, Described)> {
+    async fn describe_replicas(
+        &self,
+        shard: ShardId,
+        reads_first: bool,
+    ) -> Vec<(NodeId, Described)> {
         let stored = self.admin.requests.router.table();
         let placement = stored.table.placement(shard).cloned().unwrap_or_else(Placement::default);
         let mut peers = reachable(&self.admin, placement.nodes());
@@ -179,7 +183,12 @@ impl Collector {
         replicas
     }
 
-    async fn read(&self, shard: ShardId, source: &Source, cursor: Cursor) -> Result<Slice, String> {
+    async fn read_slice(
+        &self,
+        shard: ShardId,
+        source: &Source,
+        cursor: Cursor,
+    ) -> Result<Slice, String> {
         let (peer, request) = match source {
             Source::Local(replica, store) => return transfer::slice(replica, *store, &cursor),
             Source::Remote(peer, store) => (*peer, Request::Slice(*store, cursor)),

@@ -47,8 +47,8 @@ pub(crate) async fn distribute(
         let tasks: Vec<_> = batches.by_ref().take(SHARDS_AT_ONCE_MAX).map(spawn).collect();
         let mut errors = Vec::new();
         for (shard, task) in tasks {
-            let (more, error) = task.await;
-            counts.add(more);
+            let (shard_counts, error) = task.await;
+            counts.add(shard_counts);
             errors.extend(error.map(|error| format!("shard {shard}: {error}")));
         }
         if !errors.is_empty() {
@@ -82,7 +82,7 @@ async fn deliver(
                 }
                 // The node no longer has a replica of the shard, so try the next one.
                 Some(_) => None,
-                None => Some(transfer::unfinished(&cells)),
+                None => Some(transfer::timeout_message(&cells)),
             };
             if let Some(error) = error {
                 let name = display_name(admin.replicas.home.lock().shard(), peer);

@@ -12,10 +12,10 @@ use crate::server::replica::Replica;
 
 /// A refusal to back up a partial copy.
 #[derive(Debug, thiserror::Error)]
-#[error("this node has only part of the data, because {0}: back up another node, or {cure}", cure = cure(*.0))]
+#[error("this node has only part of the data, because {0}: back up another node, or {remedy}", remedy = remedy(*.0))]
 pub(crate) struct Partial(Gap);
 
-fn cure(gap: Gap) -> &'static str {
+fn remedy(gap: Gap) -> &'static str {
     match gap {
         Gap::Syncing => "try again later",
         _ => "try again after it has synced; `quorumor backup --local` saves what it has",

@@ -98,7 +98,7 @@ async fn restore(replica: &Replica, records: &[u8]) -> Progress {
         Ok(cells) => VecDeque::from(cells),
         Err(error) => return Progress { error: Some(error.to_string()), ..Progress::default() },
     };
-    let (all, mut counts) = (cells.len(), Restored::default());
+    let (cell_count, mut counts) = (cells.len(), Restored::default());
     let work = async {
         write(replica, &mut cells, &mut counts).await.map_err(|error| match error {
             RestoreError::Unwritable { reason } => reason,
@@ -109,14 +109,14 @@ async fn restore(replica: &Replica, records: &[u8]) -> Progress {
     let result = timeout(WORK_TIME, work).await;
     let error = match result {
         Ok(result) => result.err(),
-        Err(_) => Some(unfinished(&cells)),
+        Err(_) => Some(timeout_message(&cells)),
     };
-    Progress { counts, done: all - cells.len(), error }
+    Progress { counts, done: cell_count - cells.len(), error }
 }
 
 /// Returns the error text for a batch whose outcome is unknown. If a key in `cells` is larger than a slice and has
 /// several cells, the text names it: only such a key is written in parts, and so may be incomplete.
-pub(super) fn unfinished(cells: &VecDeque<BackedUp>) -> String {
+pub(super) fn timeout_message(cells: &VecDeque<BackedUp>) -> String {
     let mut text = "the replica did not answer in time".to_owned();
     let cells: Vec<_> = cells.iter().collect();
     let keys = cells.chunk_by(|one, other| one.0.cell.key == other.0.cell.key);

@@ -36,7 +36,7 @@ pub(crate) async fn write(
         };
         match restored {
             // In strong mode the shard writes nothing directly.
-            Err(RestoreRefused::Strong) => push_through_log(replica, cells, total).await?,
+            Err(RestoreRefused::Strong) => restore_through_log(replica, cells, total).await?,
             restored => restored.map_err(RestoreError::Refused)?,
         }
         // Let this node's clients run between batches.
@@ -49,14 +49,14 @@ pub(crate) async fn write(
 /// them is written, they stay there, and the caller tries again.
 ///
 /// Small keys share one log entry. A large key is split into several *parts*, so a failure may leave it incomplete.
-async fn push_through_log(
+async fn restore_through_log(
     replica: &Replica,
     cells: &mut VecDeque<BackedUp>,
     total: &mut Restored,
 ) -> Result<(), RestoreError> {
     let value_bytes_max = replica.lock().shard().config().value_bytes_max;
     let mut counts = Restored::default();
-    let (parts, taken) =
+    let (parts, cells_taken) =
         Batch::take(cells, value_bytes_max, &mut counts).map_err(RestoreError::Refused)?;
     let is_split = parts.len() > 1;
     for mut part in parts {
@@ -83,8 +83,8 @@ async fn push_through_log(
         let may_be_partial = part.continues || is_split && outcome.may_have_written();
         let mut reason = match outcome.answer {
             Ok(answer) => match Batch::outcome(&answer) {
-                Some(more) => {
-                    counts.add(more);
+                Some(part_counts) => {
+                    counts.add(part_counts);
                     continue;
                 }
                 // Strong mode ended before this part was applied.
@@ -105,6 +105,6 @@ async fn push_through_log(
         return Err(RestoreError::Unwritable { reason });
     }
     total.add(counts);
-    cells.drain(..taken);
+    cells.drain(..cells_taken);
     Ok(())
 }

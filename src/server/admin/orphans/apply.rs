@@ -35,7 +35,7 @@ pub(crate) struct Apply {
     /// The replicas that are not finished. The last is the current one.
     replicas: Vec<Arc<Replica>>,
     /// The last key that was tried at the current replica.
-    after: Option<Key>,
+    last_key: Option<Key>,
     /// How many orphans were applied so far.
     applied: usize,
     /// The first failure.
@@ -69,7 +69,7 @@ pub(crate) struct Summary {
 pub(crate) struct LevelTooLow(u8);
 
 /// A key and its orphans. The list is empty if they are too large for one write.
-type Group = (Key, Vec<Orphan>);
+type KeyOrphans = (Key, Vec<Orphan>);
 
 impl Apply {
     /// Starts a run. With `overwrites`, orphans also replace newer writes.
@@ -79,13 +79,13 @@ impl Apply {
             return Err(LevelTooLow(level));
         }
         let (admin, replicas) = (Arc::clone(admin), admin.replicas.data());
-        Ok(Self { admin, overwrites, level, replicas, after: None, applied: 0, error: None })
+        Ok(Self { admin, overwrites, level, replicas, last_key: None, applied: 0, error: None })
     }
 
     /// Applies the next batch and returns the keys that it skipped, or `None` at the end.
     pub(crate) async fn next_batch(&mut self) -> Option<Vec<Skipped>> {
         let replica = self.replicas.last()?.clone();
-        let batch = self.gather(&replica);
+        let batch = self.collect_batch(&replica);
         if !batch.is_empty() {
             match self.apply(&replica, &batch).await {
                 Ok(skipped) => return Some(skipped),
@@ -97,7 +97,7 @@ impl Apply {
             let _ = replica.synced().await;
         }
         // This replica is finished or has failed. Go on with the next one.
-        self.after = None;
+        self.last_key = None;
         self.replicas.pop();
         Some(Vec::new())
     }
@@ -108,17 +108,18 @@ impl Apply {
         let remaining: usize =
             replicas.iter().map(|it| it.lock().shard().orphan_store().unapplied()).sum();
         // A node that has just returned may not have found its orphans yet. Report that, and not a success.
-        let is_early = self.applied + remaining == 0
+        let is_too_early = self.applied + remaining == 0
             && replicas.iter().any(|it| it.lock().shard().may_gain_orphans());
-        let error = self.error.or_else(|| is_early.then(|| NOT_CAUGHT_UP.to_owned()));
+        let error = self.error.or_else(|| is_too_early.then(|| NOT_CAUGHT_UP.to_owned()));
         Summary { applied: self.applied, remaining, error }
     }
 
     /// Returns the replica's next keys with unapplied orphans: about `BATCH_BYTES` of them, but at least one key.
-    fn gather(&mut self, replica: &Replica) -> Vec<Group> {
+    fn collect_batch(&mut self, replica: &Replica) -> Vec<KeyOrphans> {
         let guard = replica.lock();
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
-        while let Some((key, orphans)) = guard.shard().orphan_store().next_key(self.after.as_ref())
+        while let Some((key, orphans)) =
+            guard.shard().orphan_store().next_key(self.last_key.as_ref())
         {
             let bytes: usize = orphans.clone().map(Orphan::bytes).sum();
             batch_bytes += bytes;
@@ -127,34 +128,38 @@ impl Apply {
             }
             let orphans = orphans.take_while(|_| bytes <= WRITE_BYTES_MAX);
             batch.push((key.clone(), orphans.cloned().collect()));
-            self.after = Some(key.clone());
+            self.last_key = Some(key.clone());
         }
         batch
     }
 
     /// Submits a batch, and durably marks the orphans that were applied. Returns the keys that were not.
-    async fn apply(&mut self, replica: &Replica, batch: &[Group]) -> Result<Vec<Skipped>, String> {
+    async fn apply(
+        &mut self,
+        replica: &Replica,
+        batch: &[KeyOrphans],
+    ) -> Result<Vec<Skipped>, String> {
         let Some(answers) = self.submit(batch).await? else {
             return Ok(batch.iter().map(|(key, _)| Skipped::new(key, "too-large")).collect());
         };
-        let (mut skipped, mut dots) = (Vec::new(), Vec::new());
+        let (mut skipped, mut applied_dots) = (Vec::new(), Vec::new());
         for ((key, orphans), answer) in batch.iter().zip(&answers) {
             match Conflict::of(answer) {
-                None => dots.extend(orphans.iter().map(|orphan| orphan.dot)),
+                None => applied_dots.extend(orphans.iter().map(|orphan| orphan.dot)),
                 Some(Conflict::Newer) => skipped.push(Skipped::new(key, "newer")),
                 Some(Conflict::OtherType) => skipped.push(Skipped::new(key, "other-type")),
                 Some(Conflict::Counter) => skipped.push(Skipped::new(key, "counter")),
             }
         }
-        replica.lock().change(|shard, _, output| shard.mark_orphans_adopted(&dots, output));
-        self.applied += dots.len();
+        replica.lock().change(|shard, _, output| shard.mark_orphans_adopted(&applied_dots, output));
+        self.applied += applied_dots.len();
         let synced = replica.synced().await;
         synced.map_err(|error| format!("cannot record which orphans were applied: {error}"))?;
         Ok(skipped)
     }
 
     /// Returns one answer per key, or `None` if the batch is too large.
-    async fn submit(&self, batch: &[Group]) -> Result<Option<Vec<Answer>>, String> {
+    async fn submit(&self, batch: &[KeyOrphans]) -> Result<Option<Vec<Answer>>, String> {
         if batch.iter().any(|(_, orphans)| orphans.is_empty()) {
             return Ok(None);
         }
@@ -179,8 +184,8 @@ fn dismiss_if_applied(replica: &Replica) -> bool {
 }
 
 impl Skipped {
-    fn new(stored: &[u8], reason: &'static str) -> Self {
-        let (database, name) = Database::split(stored);
+    fn new(stored_key: &[u8], reason: &'static str) -> Self {
+        let (database, name) = Database::split(stored_key);
         Self { key: Exact::of(name.to_vec()), database, reason }
     }
 }

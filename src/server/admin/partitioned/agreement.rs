@@ -26,11 +26,11 @@ pub(super) async fn wait(partition: &Partition, deadline: Instant) -> Agreement 
         let reports = report::collect(partition, &overview).await;
         let opinion = |node: &NodeId| Opinion {
             node: *node,
-            holds: reports.0.contains_key(node).then(|| summary(&overview, &reports, *node)),
+            holds: reports.0.contains_key(node).then(|| sum_hashes(&overview, &reports, *node)),
         };
         let peers = overview.up.iter().filter(|node| **node != overview.me);
         let agreement = Agreement {
-            ours: summary(&overview, &reports, overview.me),
+            ours: sum_hashes(&overview, &reports, overview.me),
             theirs: peers.map(opinion).collect(),
         };
         if agreement.is_unanimous() || Instant::now() >= deadline {
@@ -45,8 +45,8 @@ pub(super) async fn wait(partition: &Partition, deadline: Instant) -> Agreement 
 /// Nodes hold different shards, so their own sums could not be compared. For a shard that `node` does not hold, this
 /// therefore uses the querying node's replica, or else the first that has reported. Then all nodes have the same sum
 /// exactly if each shard's replicas agree.
-fn summary(overview: &Overview, reports: &Reports, node: NodeId) -> (DigestHash, Fingerprint) {
-    let shards = overview.table().placements().filter_map(|(shard, placement)| {
+fn sum_hashes(overview: &Overview, reports: &Reports, node: NodeId) -> (DigestHash, Fingerprint) {
+    let shard_reports = overview.table().placements().filter_map(|(shard, placement)| {
         let candidates = [node, overview.me].into_iter().chain(placement.nodes());
         let mut members = candidates.filter(|node| placement.role(*node).is_some());
         members.find_map(|member| reports.replica(member, shard))

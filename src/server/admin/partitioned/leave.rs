@@ -108,7 +108,8 @@ impl Partitioned {
         if overview.is_draining(overview.me) || self.host.stopping.is_leaving() {
             return Ok(0);
         }
-        let (begun, version) = self.partition.edit(|it| departure::begin(it, &overview)).await?;
+        let (begun, version) =
+            self.partition.edit(|table| departure::begin(table, &overview)).await?;
         begun.map_err(|TooFewNodes { remaining, wanted }| DrainError::TooFew {
             remaining,
             wanted,
@@ -153,16 +154,16 @@ impl Partitioned {
 
     /// Drains this node and waits until it has left. Cancels the drain if it takes longer than `within`.
     pub(super) async fn leave_by_moves(&self, within: Duration) -> Result<(), LeaveError> {
-        let not_covered = LeaveError::NotCovered { within };
+        let timed_out = LeaveError::NotCovered { within };
         let version = self.begin_leave().await.map_err(|error| match error {
             DrainError::TooFew { .. } => LeaveError::Alone,
-            _ => not_covered.clone(),
+            _ => timed_out.clone(),
         })?;
         if self.await_leave(version, within).await.is_ok() {
             return Ok(());
         }
         match self.cancel_leave().await {
-            Ok(()) | Err(DrainError::NotLeaving) => Err(not_covered),
+            Ok(()) | Err(DrainError::NotLeaving) => Err(timed_out),
             // The drain could not be cancelled, usually because it is in its last step. Give that time to finish.
             Err(_) => timeout(ATTEMPT_TIME, self.host.stopping.left())
                 .await
@@ -175,7 +176,7 @@ impl Partitioned {
         if self.replicas.home.durable.is_none() {
             self.evacuate(deadline).await;
         }
-        self.await_copies(deadline).await;
+        self.await_replacements(deadline).await;
         let spawn = |replica: Arc<Replica>| {
             task::spawn(async move {
                 let handover = drain::await_copy(&replica, deadline).await;
@@ -195,12 +196,12 @@ impl Partitioned {
                 _ => {}
             }
         }
-        drain::report(&self.replicas.home, &outcomes);
+        drain::log_unconfirmed(&self.replicas.home, &outcomes);
         if self.host.stopping.is_leaving() {
             // The node holds no data any more, so it may stop whether or not this finishes.
             let _ = timeout(drain::leave_timeout(deadline), self.host.stopping.left()).await;
         } else {
-            drain::home(&self.members, deadline).await;
+            drain::drain_home(&self.members, deadline).await;
         }
     }
 
@@ -209,13 +210,16 @@ impl Partitioned {
     /// together.
     async fn evacuate(&self, deadline: Instant) {
         let overview = self.partition.overview();
-        let voting =
-            self.partition.serving().into_iter().filter(|it| drain::is_needed_for_quorum(it));
-        let voting: Vec<_> = voting.map(|it| it.id).collect();
-        if !departure::must_evacuate(&overview, &voting) {
+        let shards_needing_vote = self
+            .partition
+            .serving()
+            .into_iter()
+            .filter(|replica| drain::is_needed_for_quorum(replica));
+        let shards_needing_vote: Vec<_> = shards_needing_vote.map(|replica| replica.id).collect();
+        if !departure::must_evacuate(&overview, &shards_needing_vote) {
             return;
         }
-        let begin = |table: &mut Table| departure::evacuate(table, &overview, &voting);
+        let begin = |table: &mut Table| departure::evacuate(table, &overview, &shards_needing_vote);
         let mut progress = Progress::new(deadline);
         let step_timeout = progress.step_timeout();
         // This fails on a timeout, if the table cannot be changed, or (`false`) if no other node can take replicas.
@@ -227,7 +231,8 @@ impl Partitioned {
         loop {
             let latest = self.partition.overview();
             let table = latest.table();
-            let pending = latest.shards_where(|_, it| departure::is_evacuating(&overview, it));
+            let pending =
+                latest.shards_where(|_, placement| departure::is_evacuating(&overview, placement));
             if table.version >= version && pending.is_empty() {
                 if latest.shards_of(overview.me).is_empty() {
                     // The node is fully drained, so `leave_when_drained` makes it leave. Give that a moment, but
@@ -253,12 +258,14 @@ impl Partitioned {
     ///
     /// A *resting* node has stopped cleanly, and normally keeps its place in the table. This removes its replicas from
     /// such shards, so that the planner replaces them.
-    async fn await_copies(&self, deadline: Instant) {
-        let (mut progress, mut has_waited) = (Progress::new(deadline), false);
+    async fn await_replacements(&self, deadline: Instant) {
+        let (mut progress, mut has_logged) = (Progress::new(deadline), false);
         loop {
             let overview = self.partition.overview();
-            let pending = overview.shards_where(|shard, it| {
-                departure::is_temporarily_needed(&overview, it, || self.is_needed_as_voter(shard))
+            let pending = overview.shards_where(|shard, placement| {
+                departure::is_temporarily_needed(&overview, placement, || {
+                    self.is_needed_as_voter(shard)
+                })
             });
             if pending.is_empty() {
                 return;
@@ -267,18 +274,18 @@ impl Partitioned {
                     "stopping although {} cannot serve without it",
                     format_shards(&pending)
                 );
-            } else if !std::mem::replace(&mut has_waited, true) {
+            } else if !std::mem::replace(&mut has_logged, true) {
                 log::info!("waiting until {} can serve without this node", format_shards(&pending));
             }
             let Overview { layout, resting, up, me, .. } = &overview;
-            let relieve =
+            let remove_resting =
                 |table: &mut Table| planner::remove_resting(table, *layout, resting, up, Some(*me));
             // Try the edit on a copy first, and write to the control shard only if it changes something.
-            let mut relieved = overview.table().clone();
-            relieve(&mut relieved);
-            if relieved != *overview.table() {
+            let mut edited = overview.table().clone();
+            remove_resting(&mut edited);
+            if edited != *overview.table() {
                 // The next iteration shows whether the edit succeeded.
-                let _ = timeout(progress.step_timeout(), self.partition.edit(relieve)).await;
+                let _ = timeout(progress.step_timeout(), self.partition.edit(remove_resting)).await;
             }
             Timer::after(POLL_INTERVAL / 4).await;
         }
@@ -287,8 +294,8 @@ impl Partitioned {
     /// Whether the shard's log needs this node's replica until a change of its voters is complete.
     fn is_needed_as_voter(&self, shard: ShardId) -> bool {
         let replica = self.replicas.get(shard);
-        replica.is_some_and(|it| {
-            departure::is_needed_for_voter_change(it.lock().shard(), it.host.now())
+        replica.is_some_and(|replica| {
+            departure::is_needed_for_voter_change(replica.lock().shard(), replica.host.now())
         })
     }
 

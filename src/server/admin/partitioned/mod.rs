@@ -75,14 +75,14 @@ impl Procedures for Partitioned {
     }
 
     fn waits_to_begin(&self) -> Option<String> {
-        notices::awaited_to_form(&self.partition.overview())
+        notices::describe_missing_nodes(&self.partition.overview())
     }
 
     fn shard_counts(&self) -> ShardCounts {
         ShardCounts::of(&self.partition)
     }
 
-    fn startup<'a>(&'a self, _: &'a Admin) -> ProcedureFuture<'a, Readiness> {
+    fn check_startup<'a>(&'a self, _: &'a Admin) -> ProcedureFuture<'a, Readiness> {
         Box::pin(self.readiness())
     }
 

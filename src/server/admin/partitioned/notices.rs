@@ -67,7 +67,7 @@ impl ShardNotice {
 
 /// Returns all notices, the most serious first.
 pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice> {
-    let mut all: Vec<_> = forming(overview).into_iter().collect();
+    let mut all: Vec<_> = forming_notice(overview).into_iter().collect();
     if !overview.has_quorum && !overview.table().shards.is_empty() {
         all.push(ShardNotice::new(
             NoticeKind::PlacementFrozen,
@@ -80,7 +80,11 @@ pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice
     for node in overview.members().difference(&overview.up) {
         troubles.entry(Trouble::Down(*node)).or_default();
     }
-    all.extend(troubles.into_iter().map(|(it, shards)| explain(overview, reports, it, &shards)));
+    all.extend(
+        troubles
+            .into_iter()
+            .map(|(trouble, shards)| trouble_notice(overview, reports, trouble, &shards)),
+    );
     if overview.layout.replicas() == 2 && overview.table().mode == Mode::Strong {
         all.push(ShardNotice::new(
             NoticeKind::NoFaultTolerance,
@@ -89,13 +93,13 @@ pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice
         ));
     }
     let draining = overview.members().into_iter().filter(|node| overview.is_draining(*node));
-    all.extend(draining.map(|node| leaving(overview, node)));
-    all.extend(orphans(overview, reports));
+    all.extend(draining.map(|node| leaving_notice(overview, node)));
+    all.extend(orphan_notices(overview, reports));
     all
 }
 
 /// Describes the nodes that a new cluster still needs to form, as the text that follows "waiting for".
-pub(super) fn awaited_to_form(overview: &Overview) -> Option<String> {
+pub(super) fn describe_missing_nodes(overview: &Overview) -> Option<String> {
     (overview.missing > 0).then(|| {
         let (missing, layout) = (counted(overview.missing, "more node"), overview.layout);
         format!("{missing} to form the cluster; start each with --join CODE, or with the secret and {layout}")
@@ -122,8 +126,8 @@ fn label(overview: &Overview, node: NodeId) -> String {
     }
 }
 
-fn forming(overview: &Overview) -> Option<ShardNotice> {
-    let text = match awaited_to_form(overview) {
+fn forming_notice(overview: &Overview) -> Option<ShardNotice> {
+    let text = match describe_missing_nodes(overview) {
         Some(awaited) => format!("waiting for {awaited}"),
         None if overview.is_formed() => return None,
         None => "the cluster is forming: its shards open in a moment".to_owned(),
@@ -132,7 +136,7 @@ fn forming(overview: &Overview) -> Option<ShardNotice> {
 }
 
 /// Phrases one problem, which affects `shards`.
-fn explain(
+fn trouble_notice(
     overview: &Overview,
     reports: &Reports,
     trouble: Trouble,
@@ -140,7 +144,7 @@ fn explain(
 ) -> ShardNotice {
     let wanted = overview.layout.replicas();
     let (kind, text) = match trouble {
-        Trouble::Down(node) => return down(overview, node),
+        Trouble::Down(node) => return down_notice(overview, node),
         Trouble::Lost => (
             NoticeKind::Lost,
             "no member has a copy. Start the node that had the last one on its data directory, \
@@ -213,14 +217,14 @@ fn explain(
 }
 
 /// Phrases the notice for a member that is down, and says whether that blocks a move or a switch.
-fn down(overview: &Overview, node: NodeId) -> ShardNotice {
+fn down_notice(overview: &Overview, node: NodeId) -> ShardNotice {
     // The table as the planner would change it next if the absent members with replicas were up. A move in it that
     // involves this member is therefore waiting for the member.
     let planned = overview.planned(&overview.awaited());
-    let own = || planned.shards.iter().filter(|placement| placement.role(node).is_some());
-    let blocks = if own().any(Placement::is_moving) {
+    let its_shards = || planned.shards.iter().filter(|placement| placement.role(node).is_some());
+    let blocks = if its_shards().any(Placement::is_moving) {
         " and blocks a move"
-    } else if planned.mode == Mode::Strong && own().any(|placement| !placement.is_settled) {
+    } else if planned.mode == Mode::Strong && its_shards().any(|placement| !placement.is_settled) {
         " and blocks the switch to strong mode"
     } else {
         ""
@@ -234,7 +238,7 @@ fn down(overview: &Overview, node: NodeId) -> ShardNotice {
     ShardNotice::new(NoticeKind::NodeDown, text)
 }
 
-fn leaving(overview: &Overview, node: NodeId) -> ShardNotice {
+fn leaving_notice(overview: &Overview, node: NodeId) -> ShardNotice {
     let eligible_nodes = overview.eligible_nodes(overview.table()).count();
     let waits = match overview.layout.replicas().saturating_sub(eligible_nodes) {
         0 => String::new(),
@@ -249,7 +253,7 @@ fn leaving(overview: &Overview, node: NodeId) -> ShardNotice {
 }
 
 /// Returns a notice for each node that keeps a replica only for its orphans, after the table has moved that shard away.
-fn orphans(overview: &Overview, reports: &Reports) -> impl Iterator<Item = ShardNotice> {
+fn orphan_notices(overview: &Overview, reports: &Reports) -> impl Iterator<Item = ShardNotice> {
     reports.0.keys().filter_map(move |&node| {
         let shards = overview.shards_where(|shard, placement| {
             placement.role(node).is_none()

@@ -60,9 +60,9 @@ impl ClusterRecovery<'_> {
     /// Runs all steps, or for a dry run only the first.
     pub(super) async fn run(&self) -> Result<RecoveryReport, RecoverError> {
         let began = Instant::now();
-        let (control, plans) = loop {
-            let error = match self.assess().await {
-                Ok(assessed) => break assessed,
+        let (control_plan, plans) = loop {
+            let error = match self.plan_all().await {
+                Ok(planned) => break planned,
                 Err(error) => error,
             };
             let is_refusal = matches!(error, RecoverError::Refused(_));
@@ -72,26 +72,26 @@ impl ClusterRecovery<'_> {
             sleep(POLL_INTERVAL).await;
         };
         if self.options.dry_run {
-            return Ok(self.report(control, &plans));
+            return Ok(self.report(control_plan, &plans));
         }
         self.check_loss(&plans).map_err(RecoverError::Blocked)?;
         // Step 2.
-        let control = recover::force(self.control(), Mode::Strong).await?;
+        let control_plan = recover::force_recovery(self.control(), Mode::Strong).await?;
         let plans = self.recover_shards(&plans).await.map_err(RecoverError::Interrupted)?;
-        Ok(self.report(control, &plans))
+        Ok(self.report(control_plan, &plans))
     }
 
     /// Step 1: plans the recovery of the control shard and of the data shards.
-    async fn assess(&self) -> Result<(RecoveryPlan, Plans), RecoverError> {
+    async fn plan_all(&self) -> Result<(RecoveryPlan, Plans), RecoverError> {
         let survey = self.survey().await.map_err(RecoverError::Blocked)?;
-        let control = self.control().lock().shard().plan_forced_recovery(Mode::Strong)?;
+        let control_plan = self.control().lock().shard().plan_forced_recovery(Mode::Strong)?;
         let plans = survey.plan(&self.table(), &BTreeSet::new());
         let plans = plans.map_err(|undecided| RecoverError::Blocked(undecided.to_string()))?;
         // An unforced plan is refused while the control shard has its majority. Then nothing needs recovery.
         if plans.is_empty() && self.control().lock().shard().plan_recovery(None).is_err() {
             return Err(RecoveryRefused::HasQuorum.into());
         }
-        Ok((control, plans))
+        Ok((control_plan, plans))
     }
 
     /// Collects the replicas of all reachable nodes. Fails unless they agree on which nodes are up.
@@ -101,11 +101,11 @@ impl ClusterRecovery<'_> {
         let requests = up.iter().map(|node| (*node, rpc::Request::Recovery(Request::Survey)));
         let responses = self.control().host.call_all(requests.collect()).await;
         for (node, response) in up.iter().zip(responses.each) {
-            let Some((rpc::Response::Recovery(Response::Survey(theirs, replicas)), _)) = response
+            let Some((rpc::Response::Recovery(Response::Survey(up_there, replicas)), _)) = response
             else {
                 return Err(format!("{} has a link but does not answer", self.name(*node)));
             };
-            if let Some(other) = theirs.symmetric_difference(&up).next() {
+            if let Some(other) = up_there.symmetric_difference(&up).next() {
                 return Err(format!(
                     "only one of this node and {} reaches {}: all survivors must reach each other",
                     self.name(*node),
@@ -122,9 +122,9 @@ impl ClusterRecovery<'_> {
     async fn recover_shards(&self, expected: &Plans) -> Result<Plans, String> {
         // Step 2 has retired the lost nodes, so a shard in eventual mode may seem to have a majority again. It may
         // still lack the epoch in the table, so recover every shard that step 1 found without a majority.
-        let known = expected.iter().filter(|(_, plan)| plan.action == Action::Recover);
-        let known = known.map(|(shard, _)| *shard).collect();
-        let (plans, mode, version) = retry(|| self.place(&known)).await?;
+        let known_lost = expected.iter().filter(|(_, plan)| plan.action == Action::Recover);
+        let known_lost = known_lost.map(|(shard, _)| *shard).collect();
+        let (plans, mode, version) = retry(|| self.update_placement(&known_lost)).await?;
         // A shard's first replica coordinates its recovery. A shard that starts empty has none, and needs no step 4.
         let work: Vec<_> = plans
             .iter()
@@ -157,10 +157,14 @@ impl ClusterRecovery<'_> {
 
     /// Step 3: updates the placement table. The shards in `known_lost` count as having lost their majority. Returns the
     /// plans, the table's mode and its version.
-    async fn place(&self, known: &BTreeSet<ShardId>) -> Result<(Plans, Mode, u64), String> {
+    async fn update_placement(
+        &self,
+        known_lost: &BTreeSet<ShardId>,
+    ) -> Result<(Plans, Mode, u64), String> {
         let survey = self.survey().await?;
         let edit = |table: &mut Table| {
-            let plans = survey.plan(table, known).map_err(|undecided| undecided.to_string())?;
+            let plans =
+                survey.plan(table, known_lost).map_err(|undecided| undecided.to_string())?;
             self.check_loss(&plans)?;
             survey.apply(&plans, table);
             table.switch_to(self.options.to.unwrap_or(table.mode));
@@ -249,37 +253,44 @@ impl ClusterRecovery<'_> {
         display_name(self.control().lock().shard(), node)
     }
 
-    fn report(&self, mut control: RecoveryPlan, plans: &Plans) -> RecoveryReport {
-        control.mode = self.options.to.unwrap_or(self.table().mode);
+    fn report(&self, mut control_plan: RecoveryPlan, plans: &Plans) -> RecoveryReport {
+        control_plan.mode = self.options.to.unwrap_or(self.table().mode);
         let report = |(shard, plan): (&ShardId, &ShardPlan)| {
             let replicas = plan.nodes.iter().map(|node| self.name(*node)).collect();
             ShardReport { shard: *shard, action: plan.action, replicas, keys: plan.keys }
         };
         let shards = plans.iter().map(report).collect();
-        recover::report(&self.partition.replicas, &control, Some(shards), self.options.dry_run)
+        recover::build_report(
+            &self.partition.replicas,
+            &control_plan,
+            Some(shards),
+            self.options.dry_run,
+        )
     }
 }
 
 impl ShardReport {
     /// Formats this shard's line of the report.
     pub(crate) fn line(&self, dry_run: bool) -> String {
-        let (at, keys) = (self.replicas.join(", "), self.keys);
+        let (nodes, keys) = (self.replicas.join(", "), self.keys);
         let what = match self.action {
-            Action::Recover => format!("lost its majority; continues at {at} with {keys} keys"),
+            Action::Recover => format!("lost its majority; continues at {nodes} with {keys} keys"),
             Action::Promote => format!(
-                "no serving replica is left; continues with an earlier copy of {keys} keys at {at}"
+                "no serving replica is left; continues with an earlier copy of {keys} keys at {nodes}"
             ),
             Action::KeepPartial => {
-                format!("KEYS ARE LOST; continues with an incomplete copy of {keys} keys at {at}")
+                format!(
+                    "KEYS ARE LOST; continues with an incomplete copy of {keys} keys at {nodes}"
+                )
             }
             Action::Reset => "ALL KEYS ARE LOST; starts empty".to_owned(),
         };
-        let next = match (self.action.loses_keys(), dry_run) {
+        let next_step = match (self.action.loses_keys(), dry_run) {
             (false, _) => "",
             (true, true) => " (needs --accept-loss)",
             (true, false) => ": `quorumor restore` a backup",
         };
-        format!("{:<13}{what}{next}\n", format!("shard {}", self.shard))
+        format!("{:<13}{what}{next_step}\n", format!("shard {}", self.shard))
     }
 }
 

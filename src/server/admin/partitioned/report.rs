@@ -20,8 +20,9 @@ const REPORT_TIME: Duration = Duration::from_secs(2);
 /// Returns this node's report on its own replicas.
 pub(crate) fn own(router: &dyn Router) -> NodeReport {
     let (version, home) = (router.table().table.version, &router.replicas().home);
-    let report =
-        |it: &Arc<Replica>| (it.id, ReplicaReport::of(it.lock().shard(), it.host.now(), wall()));
+    let report = |replica: &Arc<Replica>| {
+        (replica.id, ReplicaReport::of(replica.lock().shard(), replica.host.now(), wall()))
+    };
     let replicas = router.replicas().data().iter().map(report).collect();
     // A node that is leaving the roster refuses writes on purpose, so that is not reported as a problem.
     let unwritable = home.refuses_writes().filter(|_| !home.host.stopping.is_leaving());

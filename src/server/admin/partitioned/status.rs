@@ -126,7 +126,7 @@ impl Partitioned {
         let shards = table.placements().map(|(id, it)| shard(&overview, &reports, id, it));
         let shards: Vec<_> = shards.collect();
         let members = overview.members();
-        let nodes = members.iter().map(|node| share(&overview, &reports, &shards, *node));
+        let nodes = members.iter().map(|node| node_share(&overview, &reports, &shards, *node));
         let mut nodes: Vec<_> = nodes.collect();
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
         ShardsStatus {
@@ -141,7 +141,7 @@ impl Partitioned {
     }
 }
 
-fn shard(
+fn shard_status(
     overview: &Overview,
     reports: &Reports,
     id: ShardId,
@@ -152,15 +152,15 @@ fn shard(
     // (`is_settled`).
     let mode = match serving.first() {
         Some((_, first)) => {
-            serving.iter().all(|(_, it)| it.mode == first.mode).then_some(first.mode)
+            serving.iter().all(|(_, report)| report.mode == first.mode).then_some(first.mode)
         }
         None => placement.is_settled.then_some(overview.table().mode),
     };
-    let preferred = placement.serving().find(|node| overview.up.contains(node));
+    let first_live = placement.serving().find(|node| overview.up.contains(node));
     let available =
-        placement.is_open && preferred.is_some() && !reports.lacks_quorum(id, placement);
-    let elected = serving.iter().find(|(_, it)| it.is_primary).map(|(node, _)| *node);
-    let cells = serving.iter().map(|(_, it)| it.cells).max().unwrap_or(0);
+        placement.is_open && first_live.is_some() && !reports.lacks_quorum(id, placement);
+    let log_primary = serving.iter().find(|(_, report)| report.is_primary).map(|(node, _)| *node);
+    let cells_max = serving.iter().map(|(_, report)| report.cells).max().unwrap_or(0);
     let replicas = placement.members.iter().map(|&(node, role)| {
         let report = reports.replica(node, id);
         let by_cells = || (report.map_or(0, |it| it.cells) * 100 / cells.max(1)).min(99) as u8;
@@ -176,7 +176,7 @@ fn shard(
             role,
             up: overview.up.contains(&node),
             keys: report.map(|it| it.keys),
-            percent: percent.or_else(|| (role == ReplicaRole::Joining).then(by_cells)),
+            percent: percent.or_else(|| (role == ReplicaRole::Joining).then(percent_by_cells)),
         }
     });
     ShardStatus {
@@ -185,19 +185,19 @@ fn shard(
         keys: serving.iter().map(|(_, it)| it.keys).max(),
         mode: mode_name(mode),
         available,
-        primary: elected.or(preferred).filter(|_| available).map(|node| node.to_string()),
+        primary: log_primary.or(first_live).filter(|_| available).map(|node| node.to_string()),
         replicas: replicas.collect(),
     }
 }
 
-fn share(
+fn node_share(
     overview: &Overview,
     reports: &Reports,
     shards: &[ShardStatus],
     node: NodeId,
 ) -> NodeShare {
-    let sum = |figure: fn(&ReplicaReport) -> u64| {
-        let sum = reports.0.get(&node)?.replicas.values().map(figure).sum::<u64>();
+    let sum = |field: fn(&ReplicaReport) -> u64| {
+        let sum = reports.0.get(&node)?.replicas.values().map(field).sum::<u64>();
         Some(usize::try_from(sum).unwrap_or(usize::MAX))
     };
     let id = node.to_string();

@@ -3,7 +3,7 @@
 use crate::protocol::cluster::switching::last_epoch;
 use std::collections::BTreeMap;
 
-use super::notices::{NoticeKind, awaited_to_form, notices};
+use super::notices::{NoticeKind, describe_missing_nodes, notices};
 use super::{mode_name, report};
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::report::Reports;
@@ -26,9 +26,9 @@ pub(super) fn mode(partition: &Partition) -> StrongStatus {
 /// Returns the warnings about lost redundancy or service that this node can give without querying peers.
 pub(super) fn warning(partition: &Partition) -> Option<String> {
     let overview = partition.overview();
-    let own = Reports(BTreeMap::from([(overview.me, report::own(partition))]));
+    let own_report = Reports(BTreeMap::from([(overview.me, report::own(partition))]));
     // Keep only the notices about redundancy or service. `quorumor shards` lists the others too.
-    let warnings = notices(&overview, &own).into_iter().filter(|notice| {
+    let warnings = notices(&overview, &own_report).into_iter().filter(|notice| {
         use NoticeKind::{Forming, Leaving, NodeDown, Unwritable};
         !matches!(notice.kind, Forming | NodeDown | Leaving | Unwritable)
     });
@@ -44,12 +44,12 @@ fn cluster_mode(overview: &Overview) -> StrongStatus {
     // A switch waits for the members that are down and have a replica in a shard that has not switched yet.
     let mut blockers = overview.members();
     blockers.retain(|node| {
-        let mut unsettled = table.shards.iter().filter(|placement| !placement.is_settled);
-        !overview.up.contains(node) && unsettled.any(|placement| placement.role(*node).is_some())
+        let mut unswitched = table.shards.iter().filter(|placement| !placement.is_settled);
+        !overview.up.contains(node) && unswitched.any(|placement| placement.role(*node).is_some())
     });
     let waiting_for: Vec<_> =
         blockers.into_iter().map(|node| overview.display_name(node)).collect();
-    let blocked = (!waiting_for.is_empty())
+    let waits_for_members = (!waiting_for.is_empty())
         .then(|| format!("{}; `quorumor retire` removes a lost member", waiting_for.join(", ")));
     StrongStatus {
         mode: mode_name(mode),
@@ -62,7 +62,7 @@ fn cluster_mode(overview: &Overview) -> StrongStatus {
         switching: mode.is_none(),
         waiting_for,
         missing_to_start: overview.missing,
-        waits: awaited_to_form(overview).or(blocked),
+        waits: describe_missing_nodes(overview).or(waits_for_members),
         warning: None,
         primary: None,
         voters: Vec::new(),

@@ -19,7 +19,9 @@ pub(crate) async fn serve(router: &dyn Router, request: Request) -> Response {
     match request {
         Request::Survey => {
             let (replicas, wall) = (router.replicas(), wall());
-            let state = |it: &Arc<Replica>| (it.id, ReplicaState::of(it.lock().shard(), wall));
+            let state = |replica: &Arc<Replica>| {
+                (replica.id, ReplicaState::of(replica.lock().shard(), wall))
+            };
             Response::Survey(replicas.home.reached(), replicas.data().iter().map(state).collect())
         }
         Request::Recover { shard, mode, with: survivors, version } => {
@@ -47,7 +49,7 @@ async fn recover_shard(
         let why = replica.lock().shard().plan_forced_recovery(mode).err();
         return Err(why.map_or("its replicas have not met".to_owned(), |why| why.to_string()));
     }
-    recover::force(&replica, mode).await.map_err(|error| match error {
+    recover::force_recovery(&replica, mode).await.map_err(|error| match error {
         RecoverError::Refused(why) => why.to_string(),
         other => other.to_string(),
     })?;

@@ -29,27 +29,27 @@ impl Partitioned {
         let (overview, to) = (self.partition.overview(), order.to);
         let report = |outcome| SwitchReport::of(&self.members, to, outcome);
         // A report with its own outcome and text. `Switched::Unknown` only supplies the other fields.
-        let report_text =
+        let custom_report =
             |outcome, text| SwitchReport { outcome, text, ..report(Switched::Unknown) };
         if order.voters.is_some() {
             let text = "the number of voters cannot be changed in a partitioned cluster, where it \
                         follows --replicas; nothing was changed. Run the command without --voters";
-            return report_text("unsupported", text.to_owned());
+            return custom_report("unsupported", text.to_owned());
         }
         if !overview.is_formed() {
             let text = "the cluster has not formed yet; nothing was changed. `quorumor shards` \
                         shows what it waits for";
-            return report_text("no-quorum", text.to_owned());
+            return custom_report("no-quorum", text.to_owned());
         }
         if !overview.has_quorum {
-            return report_text("no-quorum", TableError::NoQuorum.to_string());
+            return custom_report("no-quorum", TableError::NoQuorum.to_string());
         }
-        let voters = match to {
+        let voters_note = match to {
             Mode::Strong => format!(". In each shard, {}", self.partition.describe_voters()),
             Mode::Eventual => String::new(),
         };
         if overview.mode() != Some(to) {
-            if let Some(refusal) = self.refuse_switch(&overview, order).await {
+            if let Some(refusal) = self.find_refusal(&overview, order).await {
                 return refusal;
             }
             if order.dry_run {
@@ -58,10 +58,10 @@ impl Partitioned {
                 let nodes: Vec<_> =
                     members.iter().map(|node| overview.display_name(*node)).collect();
                 let text = format!(
-                    "the switch is possible in every shard, with {}. Nothing was changed{voters}",
+                    "the switch is possible in every shard, with {}. Nothing was changed{voters_note}",
                     nodes.join(", ")
                 );
-                return SwitchReport { nodes, ..report_text("possible", text) };
+                return SwitchReport { nodes, ..custom_report("possible", text) };
             }
         } else if order.dry_run {
             return report(Switched::Already { epoch: last_epoch(overview.table()) });
@@ -72,9 +72,9 @@ impl Partitioned {
             // There is nothing to begin: the mode is active already, or another switch must finish first.
             Ok((Some(outcome), _)) => return report(outcome),
             Err(error @ TableError::NoQuorum) => {
-                return report_text("no-quorum", error.to_string());
+                return custom_report("no-quorum", error.to_string());
             }
-            Err(error @ TableError::Unknown) => return report_text("unknown", error.to_string()),
+            Err(error @ TableError::Unknown) => return custom_report("unknown", error.to_string()),
         };
         // The table no longer has the left-out nodes. Retire them from the roster too.
         for node in order.without.iter().copied().collect::<BTreeSet<_>>() {
@@ -83,12 +83,12 @@ impl Partitioned {
         match self.await_switch(to, version).await {
             Switched::Done { epoch } => SwitchReport {
                 epoch: Some(epoch.0),
-                ..report_text("done", format!("{to} mode is active in every shard{voters}"))
+                ..custom_report("done", format!("{to} mode is active in every shard{voters_note}"))
             },
             Switched::Underway => {
-                report_text("aborted", "another request has switched the mode back".to_owned())
+                custom_report("aborted", "another request has switched the mode back".to_owned())
             }
-            _ => report_text(
+            _ => custom_report(
                 "unknown",
                 "some shards have not switched yet and keep trying: `quorumor shards` shows what \
                  they wait for"
@@ -98,11 +98,7 @@ impl Partitioned {
     }
 
     /// Queries all replicas, and returns a refusal if some shard could not complete the switch now.
-    async fn refuse_switch(
-        &self,
-        overview: &Overview,
-        order: &SwitchOrder,
-    ) -> Option<SwitchReport> {
+    async fn find_refusal(&self, overview: &Overview, order: &SwitchOrder) -> Option<SwitchReport> {
         let report = |outcome| SwitchReport::of(&self.members, order.to, outcome);
         if let Some(outcome) = switching::refusal(overview, order) {
             return Some(report(outcome));
