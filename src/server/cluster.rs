@@ -122,16 +122,21 @@ impl Cluster {
     /// If no member matches, or more than one.
     pub fn find(&self, wanted: &str) -> Result<Peer, PeerError> {
         let (mut found, prefix) = (self.peers(), wanted.to_ascii_lowercase());
+        // `peers` appends the start of the id to a name that several members have. The plain name matches those too.
         let is_named = |peer: &Peer| {
-            peer.name == wanted || peer.name == crate::text::with_id(wanted, peer.id)
-                // 0.5.0 showed 4 digits of the id.
-                || peer.name.strip_prefix(wanted).is_some_and(|rest| rest.len() == 4)
+            // So does a name with only the first 4 of the 8 digits, as release 0.5.0 showed it.
+            let matches_4_digits = || {
+                peer.name.strip_prefix(wanted).is_some_and(|rest| rest.len() == 4)
                     && peer.name.ends_with(&crate::text::with_id("", peer.id))
+            };
+            peer.name == wanted
+                || peer.name == crate::text::with_id(wanted, peer.id)
+                || matches_4_digits()
         };
         if found.iter().any(is_named) {
             found.retain(is_named)
         } else {
-            found.retain(|it| !prefix.is_empty() && it.id.to_string().starts_with(&prefix))
+            found.retain(|peer| !prefix.is_empty() && peer.id.to_string().starts_with(&prefix))
         }
         match (found.pop(), found.is_empty()) {
             (Some(peer), true) => Ok(peer),

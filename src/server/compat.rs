@@ -185,7 +185,10 @@ impl Node {
     /// Asks every live peer once whether it holds `dot` and all earlier dots of its origin. Returns an entry for each
     /// active member, with the answers received by `deadline`.
     pub async fn holders(&self, dot: Dot, deadline: Option<Instant>) -> Vec<Holder> {
-        self.home().survey(dot, usize::MAX, time_left(deadline.or(Some(Instant::now())))).await
+        // Without a deadline, `time_left` would mean forever. Here it means not to wait.
+        let within = time_left(deadline.or(Some(Instant::now())));
+        let all_replicas = usize::MAX;
+        self.home().survey(dot, all_replicas, within).await
     }
 
     /// Waits until the journal is durable up to a position from [`ShardGuard::finish`].
@@ -294,7 +297,8 @@ impl ShardGuard<'_> {
             Request::Operate { operation, .. } => operation.may_grow(),
             request => !matches!(request, Request::Delete(_)),
         };
-        if !is_read && !self.takes_writes() || grows && self.is_short_of_space() {
+        let is_refused_write = !is_read && !self.takes_writes();
+        if is_refused_write || (may_grow && self.is_short_of_space()) {
             return Reply::Unwritable;
         } else if !self.is_direct() {
             return Reply::Refused(Refusal::Later);

@@ -139,8 +139,11 @@ impl Node {
                     (Arc::new(Unpartitioned(Arc::clone(&replicas))), Arc::new(single), None)
                 }
                 Some(layout) => {
-                    let flag =
-                        options.consistency.or(Some(consistency).filter(|it| *it == Mode::Strong));
+                    // The mode that this node asks of the data shards. `NodeConfig` defaults to eventual mode, so only
+                    // strong mode counts there as a request.
+                    let flag = options
+                        .consistency
+                        .or(Some(consistency).filter(|mode| *mode == Mode::Strong));
                     let template = Template::new(layout, launch, options.clock, levels);
                     let partition = Partition::new(&replicas, template, flag);
                     partition.install_recovered(data_shards)?;
@@ -302,7 +305,7 @@ async fn load_shards(mut config: NodeConfig, wanted: Option<Layout>) -> Result<L
     let Some(storage) = config.storage.clone() else {
         let part = wanted.map(|layout| (layout, CONTROL));
         let home = Shard::new(shard_config(&config, config.identity.node_id(), part)?);
-        return Ok(Loaded { config, layout: wanted, home, others: Vec::new(), storage: None });
+        return Ok(Loaded { config, layout: wanted, home, data_shards: Vec::new(), storage: None });
     };
     task::spawn_blocking(move || {
         // This makes the new incarnation unique, even among copies of one data directory.
@@ -311,7 +314,8 @@ async fn load_shards(mut config: NodeConfig, wanted: Option<Layout>) -> Result<L
         let RecoveredNode { durable, directory, identity, layout, home, others } =
             durable::recover_node(&storage, &config.identity, wanted, shard_config, random)?;
         config.identity = identity;
-        Ok(Loaded { config, layout, home, others, storage: Some((Arc::new(durable), directory)) })
+        let storage = Some((Arc::new(durable), directory));
+        Ok(Loaded { config, layout, home, data_shards: others, storage })
     })
     .await
 }

@@ -13,7 +13,6 @@ use serde::Serialize;
 use crate::net::tick;
 use crate::protocol::id::NodeId;
 use crate::protocol::roster::State;
-use crate::protocol::shard::Shard;
 use crate::server::replica::advice::name_in;
 use crate::server::replica::list::Replicas;
 
@@ -49,14 +48,15 @@ pub(crate) struct MemberOrphans {
 
 /// Sums the backlog of this node's replicas, and lists the retired members.
 pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
-    let (mut status, mut retired) = (BacklogStatus::default(), BTreeMap::<NodeId, Absent>::new());
+    let mut status = BacklogStatus::default();
+    let mut retired = BTreeMap::<NodeId, Absent>::new();
     // The home replica's roster covers the whole cluster. It comes last, so that it can take a member off the list that
     // only a data shard has retired.
     for replica in replicas.all() {
         let guard = replica.lock();
         let shard = guard.shard();
-        let (bytes, size) = (backlog_bytes(shard), shard.backlog_size());
-        (status.bytes, status.size_bytes) = (status.bytes + bytes, size);
+        status.bytes += shard.backlog_bytes();
+        status.size_bytes = shard.backlog_size();
         for (node, member) in shard.members() {
             if member.state == State::Retired {
                 let (id, name) = (node.to_string(), member.name.clone());
@@ -72,7 +72,7 @@ pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
 
 /// Returns the members that have unapplied orphans, this node first. The others' counts come from the roster.
 pub(crate) fn orphan_counts(replicas: &Replicas) -> Vec<MemberOrphans> {
-    let (host, own) = (&replicas.home.host, count_own_orphans(replicas));
+    let (host, own_count) = (&replicas.home.host, count_own_orphans(replicas));
     let guard = replicas.home.lock();
     let others = guard.shard().orphans_by_member().filter(|(node, _)| *node != host.id);
     let others = others.map(|(node, count)| MemberOrphans {
@@ -103,7 +103,7 @@ pub(crate) async fn share_totals_periodically(replicas: Weak<Replicas>) {
 
 fn share_totals(replicas: &Replicas) {
     let all = replicas.all();
-    let bytes: Vec<_> = all.iter().map(|it| backlog_bytes(it.lock().shard())).collect();
+    let bytes: Vec<_> = all.iter().map(|it| it.lock().shard().backlog_bytes()).collect();
     let total: usize = bytes.iter().sum();
     for (replica, own_bytes) in all.iter().zip(bytes) {
         replica.lock().data.shard.share_backlog(total - own_bytes);
@@ -112,8 +112,4 @@ fn share_totals(replicas: &Replicas) {
     if home.takes_writes() {
         home.lock().change(|shard, now, output| shard.declare_orphans(now, count, output));
     }
-}
-
-fn backlog_bytes(shard: &Shard) -> usize {
-    shard.backlog_bytes()
 }

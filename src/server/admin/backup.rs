@@ -309,8 +309,11 @@ impl Backup {
     ) -> Result<Self, BeginBackupError> {
         let (layout, config) = (admin.host.layout, &admin.host.config);
         let collector = layout.map(|_| Collector::new(Arc::clone(admin), is_local));
-        let warning = fitness::check(admin, collector.is_none(), is_local)?;
-        warning.iter().for_each(|warning| log::warn!("{warning}"));
+        let is_unpartitioned = collector.is_none();
+        let warning = fitness::check(admin, is_unpartitioned, is_local)?;
+        if let Some(warning) = &warning {
+            log::warn!("{warning}");
+        }
         let source = match collector {
             Some(_) => BackupSource::default(),
             None => admin.replicas.home.lock().shard().backup_source(),
@@ -324,11 +327,11 @@ impl Backup {
             taken_unix: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs()),
         };
         let shards = collector.as_ref().map(Collector::shards);
-        let about = Description { about: &about, source, layout, shards, warning };
-        let about = serde_json::to_vec(&about).expect("strings and numbers have a JSON");
-        let mut id = [0; 16];
-        getrandom::fill(&mut id).map_err(|error| BeginBackupError::Random(error.into()))?;
-        let (writer, beginning) = BackupWriter::begin(id, &about);
+        let description = Description { about: &about, source, layout, shards, warning };
+        let json = serde_json::to_vec(&description).expect("strings and numbers can be encoded");
+        let mut backup_id = [0; 16];
+        getrandom::fill(&mut backup_id).map_err(|error| BeginBackupError::Random(error.into()))?;
+        let (writer, beginning) = BackupWriter::begin(backup_id, &json);
         let next = Next::Beginning(beginning);
         Ok(Self {
             admin: Arc::clone(admin),
@@ -370,7 +373,8 @@ impl Backup {
             (Next::End, None) => Ok(None),
         };
         let Some(slice) = slice.inspect_err(|error| log::warn!("backup aborted: {error}"))? else {
-            return Ok(Some(writer.end().0));
+            let (trailer, _) = writer.end();
+            return Ok(Some(trailer));
         };
         let bytes = writer.piece(&slice.records, slice.cells);
         (self.writer, self.next) = (Some(writer), slice.next.map_or(Next::End, Next::Cells));
@@ -600,8 +604,12 @@ fn read_pieces<E: From<MakeError>>(
         bytes += count as u64;
         decoder.push(buffer.get(..count).unwrap_or_default());
         while let Some((records, cells)) = decoder.next_piece().map_err(MakeError::from)? {
-            for cell in cells.iter().filter(|it| !it.0.cell.key.is_internal()) {
-                *(if cell.is_deletion() { &mut deleted } else { &mut live }) += 1;
+            for cell in cells.iter().filter(|BackedUp(kept)| !kept.cell.key.is_internal()) {
+                if cell.is_deletion() {
+                    deleted += 1;
+                } else {
+                    live += 1;
+                }
             }
             on_piece(&decoder.provenance, &records, &cells)?;
         }

@@ -51,9 +51,11 @@ impl ClusterRecord {
         self.had_secret || self.membership.home.is_some_and(|home| !home.is_public)
     }
 
+    /// Returns each stored address with its member.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
-        let all = self.addresses.iter().flat_map(|(id, all)| all.iter().map(move |at| (*id, at)));
-        all.filter_map(|(id, address)| Some((id, address.parse().ok()?)))
+        let pairs =
+            self.addresses.iter().flat_map(|(id, texts)| texts.iter().map(move |text| (*id, text)));
+        pairs.filter_map(|(id, text)| Some((id, text.parse().ok()?)))
     }
 }
 
@@ -94,18 +96,22 @@ impl ClusterFile {
         let (host, guard) = (&self.home.host, self.home.lock());
         let shard = guard.shard();
         let (members, has_data) = (other_members(shard), has_data(shard));
-        let active = shard.members().filter(|(id, it)| *id != host.id && it.state == State::Active);
-        let active: Vec<_> = active.map(|(id, _)| id).collect();
+        let active_peers =
+            shard.members().filter(|(id, member)| *id != host.id && member.state == State::Active);
+        let active_peers: Vec<_> = active_peers.map(|(id, _)| id).collect();
         drop(guard);
         let membership = host.net().update_membership(members, has_data);
         let write = host.config.storage.as_ref().and_then(|_| {
             let mut known = host.addresses.of_peers(host.net());
-            let active = active.into_iter().map(|id| (id, known.remove(&id).unwrap_or_default()));
-            let (file, active) = (Arc::clone(self), active.collect());
+            let with_addresses = |id: NodeId| (id, known.remove(&id).unwrap_or_default());
+            let active: BTreeMap<NodeId, Vec<SocketAddr>> =
+                active_peers.into_iter().map(with_addresses).collect();
+            let file = Arc::clone(self);
+            let is_unchanged =
+                |open: &OpenFile| self.new_contents(open, membership.clone(), &active).is_none();
+            // Do not block on a write in progress. If the lock is taken, `update` compares the contents later.
             let is_current =
-                |open: &OpenFile| self.changed(open, membership.clone(), &active).is_none();
-            let is_current =
-                self.open.try_lock().is_some_and(|it| it.as_ref().is_none_or(is_current));
+                self.open.try_lock().is_some_and(|open| open.as_ref().is_none_or(is_unchanged));
             (!is_current).then(|| task::spawn_blocking(move || file.update(membership, &active)))
         });
         async {

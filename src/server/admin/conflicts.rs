@@ -162,14 +162,16 @@ fn read_file(directory: &Directory) -> Result<Option<Saved>, String> {
 /// Copies each writer's name into its records, because they may outlive both its roster entry and this node's replica.
 fn fill_in_writer_names(replicas: &Replicas) {
     let conflicts = &replicas.home.host.conflicts;
-    let unnamed = BTreeMap::from_iter(
+    // One key for each unnamed writer. The key leads to the replica whose roster knows that writer.
+    let key_by_origin = BTreeMap::from_iter(
         conflicts.lock().records.unnamed().map(|(key, stamp, _)| (stamp.origin, key.clone())),
     );
-    let name = |(origin, key): (_, Key)| {
+    // The records are unlocked meanwhile, because a shard's lock must be taken before theirs.
+    let look_up = |(origin, key): (_, Key)| {
         let name = Version::name(replicas.of_key(&key)?.lock().shard(), origin)?;
         Some((origin, name))
     };
-    let names = BTreeMap::from_iter(unnamed.into_iter().filter_map(name));
+    let names = BTreeMap::from_iter(key_by_origin.into_iter().filter_map(look_up));
     let conflicts = &mut *conflicts.lock();
     // These names were looked up when the conflicts occurred, in case the replica is deleted soon after.
     let cached_names = conflicts.take_writers();
@@ -233,17 +235,19 @@ pub(crate) async fn save_periodically(file: Weak<ConflictFile>) {
         let now = Instant::now();
         confirm_pending(&file.replicas, INTERVAL);
         remove_expired_values(&file.replicas);
-        let (is_changed, lost) = {
+        let (is_changed, unreported) = {
             let conflicts = &mut *file.host().conflicts.lock();
             (conflicts.is_changed, (now >= next_report_at).then(|| conflicts.unreported.take()))
         };
-        match lost {
+        match unreported {
             Some(Some((count, key, writer))) => {
-                log::warn!("{}", report(writer.as_deref().unwrap_or("a member"), count, &key));
-                (next_report_at, report_pause) =
-                    (now + report_pause, REPORT_PAUSE_MAX.min(2 * report_pause));
+                log::warn!("{}", log_line(writer.as_deref().unwrap_or("a member"), count, &key));
+                next_report_at = now + report_pause;
+                report_pause = REPORT_PAUSE_MAX.min(2 * report_pause);
             }
+            // A line was due, but no write has lost since the last one. So the back-off starts over.
             Some(None) => report_pause = INTERVAL,
+            // No line is due yet.
             None => {}
         }
         if is_changed && now >= *file.next_save_at.lock() {
@@ -254,7 +258,9 @@ pub(crate) async fn save_periodically(file: Weak<ConflictFile>) {
 
 /// Formats the log line for writes that have lost. It omits the values, since reading those needs a password.
 fn log_line(node: &str, count: u64, key: &Key) -> String {
-    let (node, key) = (printable(node), quoted_start(Database::split(key).1, 60));
+    const KEY_BYTES_MAX: usize = 60;
+    let (_, name) = Database::split(key);
+    let (node, key) = (printable(node), quoted_start(name, KEY_BYTES_MAX));
     let what = match count {
         1 => format!("{node}'s write to {key} lost to a concurrent write"),
         _ => format!("{count} writes lost to concurrent writes, most recently {node}'s to {key}"),

@@ -47,9 +47,11 @@ pub(crate) fn of(admin: &Admin) -> Diagnosis {
     for replica in admin.requests.router.serving().iter().filter(|it| it.is_placed) {
         diagnoser.add_replica(replica.lock().shard());
     }
-    let limit = home.refuses_writes().map(|why| format!("reads: {why}"));
-    let limit = limit.or_else(|| Some(format!("reads and deletes: {}", home.shortage()?)));
-    let diagnosis = diagnoser.conclude(limit.as_deref());
+    // What the node is limited to, and why. The text follows "Serving only".
+    let restriction = home.refuses_writes().map(|why| format!("reads: {why}"));
+    let restriction =
+        restriction.or_else(|| Some(format!("reads and deletes: {}", home.shortage()?)));
+    let diagnosis = diagnoser.conclude(restriction.as_deref());
     *admin.outage.lock() = (diagnosis.service == Service::Blocked).then(|| diagnosis.to_string());
     diagnosis
 }

@@ -23,6 +23,9 @@ const TRANSFER_BYTES_MIN: u64 = 32 << 10;
 /// How long a stopping voter waits for a change of the voters, such as the removal of those that stopped before it.
 const VOTER_CHANGE_TIME: Duration = Duration::from_secs(10);
 
+/// How often a stopping voter checks whether that change has ended.
+const VOTER_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
 /// How long peers get to confirm, on top of two round trips, before a stopping node checks its links again.
 const CONFIRM_TIME: Duration = Duration::from_millis(250);
 
@@ -52,7 +55,7 @@ pub(super) async fn drain_home(members: &Members, deadline: Instant) -> Handover
     // Let a running change of the voters finish. Until then the others may need this node for their quorum.
     let limit = deadline.min(Instant::now() + VOTER_CHANGE_TIME);
     while home.lock().shard().is_changing_voters(home.host.now()) && Instant::now() < limit {
-        task::sleep(CONFIRM_TIME / 10).await;
+        task::sleep(VOTER_POLL_INTERVAL).await;
     }
     announce_stop(home).await;
     handover
@@ -72,9 +75,8 @@ pub(super) fn log_unconfirmed(home: &Replica, outcomes: &[(Arc<Replica>, Handove
         }
     }
     if home.durable.is_none() {
-        for (count, noun) in
-            [(unconfirmed_keys, "key"), (orphans, "orphan")].into_iter().filter(|it| it.0 > 0)
-        {
+        let at_risk = [(unconfirmed_keys, "key"), (orphans, "orphan")];
+        for (count, noun) in at_risk.into_iter().filter(|(count, _)| *count > 0) {
             log::warn!(
                 "stopping with what may be the last copy of {}: no peer has confirmed another, and this node \
                  has no data directory",
@@ -137,7 +139,11 @@ pub(super) async fn await_copy(replica: &Replica, deadline: Instant) -> Handover
         let is_transferring = sent_now.iter().any(|(peer, bytes)| {
             bytes.saturating_sub(sent_before.get(peer).copied().unwrap_or(0)) >= TRANSFER_BYTES_MIN
         });
-        if is_transferring || replica.lock().shard().exchanges().0 > 0 {
+        let is_sending_delta = || {
+            let (sending, _receiving) = replica.lock().shard().exchanges();
+            sending > 0
+        };
+        if is_transferring || is_sending_delta() {
             (give_up_at, sent_before) = (Instant::now() + IDLE_TIME, sent_now);
         }
         if Instant::now() >= give_up_at.min(deadline) {

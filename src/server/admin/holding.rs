@@ -19,9 +19,11 @@ pub(crate) struct Holding {
 pub(crate) fn of(admin: &Admin) -> Vec<Holding> {
     let serving = admin.requests.router.serving();
     let entry_for = |reason| {
-        let mut held = serving.iter().filter(|it| it.state().wait() == Some(reason)).peekable();
-        held.peek()?;
-        let shards: Vec<_> = held.filter(|it| it.is_placed).map(|it| u64::from(it.id.0)).collect();
+        let mut waiting = serving.iter().filter(|it| it.state().wait() == Some(reason)).peekable();
+        // No entry unless some replica waits for this reason.
+        waiting.peek()?;
+        let partitioned = waiting.filter(|replica| replica.is_placed);
+        let shards: Vec<_> = partitioned.map(|replica| u64::from(replica.id.0)).collect();
         let prefix = match shards[..] {
             [] => String::new(),
             [shard] => format!("in shard {shard}, "),

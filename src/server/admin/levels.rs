@@ -57,10 +57,8 @@ impl WireStatus {
         let (Levels { min, max }, guard) = (replicas.home.host.levels, replicas.home.lock());
         let shard = guard.shard();
         let members = shard.member_levels().map(|(node, max)| {
-            let (name, link) = (
-                name_in(shard, node).unwrap_or_default().to_owned(),
-                replicas.home.host.net().level(node),
-            );
+            let name = name_in(shard, node).unwrap_or_default().to_owned();
+            let link = replicas.home.host.net().level(node);
             MemberLevel { node: node.to_string(), name, max, link }
         });
         Self { level: shard.wire_level(), min, max, members: members.collect(), shards }

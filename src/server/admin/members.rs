@@ -305,7 +305,7 @@ impl Members {
         }
         let absent_voters = self.home.lock().shard().voters_missed();
         if !absent_voters.is_empty() {
-            return Err(LeaveError::Needed { missed });
+            return Err(LeaveError::Needed { missed: absent_voters });
         }
         // Wait twice for a copy: of this node's writes before it leaves the roster, and then of the roster entry.
         for announces_leave in [false, true] {

@@ -171,9 +171,13 @@ impl AbsentMember {
         let needs_no_quoting = name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
         let prefix = &crate::text::short_id(&node);
-        let argument = if needs_no_quoting && others().all(|other| other.name != name) {
+        let has_unique_name = || others().all(|other| other.name != name);
+        // `--without` looks names up first, so the prefix must not be another member's name either.
+        let has_unique_prefix =
+            || others().all(|other| other.name != *prefix && !other.node.starts_with(prefix));
+        let argument = if needs_no_quoting && has_unique_name() {
             &name
-        } else if others().all(|other| other.name != *prefix && !other.node.starts_with(prefix)) {
+        } else if has_unique_prefix() {
             prefix
         } else {
             &node
@@ -247,7 +251,9 @@ pub(crate) fn absent_members(
             && member.node.parse().is_ok_and(|id| report.nodes.contains(&named(&member.name, id)))
     };
     let mut absent: Vec<_> = all.iter().filter(is_blocking).cloned().collect();
-    if report.outcome != "unreachable" || absent.len() < report.nodes.len() {
+    // Only a member that is down can be left out. If an unreachable one is up from here, no list would help.
+    let are_all_down = absent.len() >= report.nodes.len();
+    if report.outcome != "unreachable" || !are_all_down {
         return Vec::new();
     }
     absent.extend(options.without.iter().filter_map(|wanted| members.find(wanted).ok()));

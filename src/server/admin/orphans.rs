@@ -101,8 +101,9 @@ fn list_replica(replica: Arc<Replica>) -> impl Iterator<Item = (OrphanStatus, Ve
         let from = next.take()?;
         let guard = replica.lock();
         let mut orphans = guard.shard().orphans_from(from);
-        let named = |it: &Orphan| (it.clone(), Version::of(guard.shard(), it.stamp));
-        let slice: Vec<_> = orphans.by_ref().take(SLICE_ORPHANS).map(named).collect();
+        let with_writer =
+            |orphan: &Orphan| (orphan.clone(), Version::of(guard.shard(), orphan.stamp));
+        let slice: Vec<_> = orphans.by_ref().take(SLICE_ORPHANS).map(with_writer).collect();
         next = orphans.next().map(|orphan| orphan.dot);
         Some(slice)
     });

@@ -46,13 +46,15 @@ pub(crate) fn lacks_quorum(admin: &Admin) -> bool {
     use crate::protocol::diagnosis::Service;
     use crate::protocol::lifecycle::startup::Unready;
     let home = &admin.replicas.home;
-    let stage = home.lock().shard().unready(home.host.now());
-    let is_copying = |it: &Arc<Replica>| it.lock().shard().startup_view().is_catching_up;
-    let is_frozen = admin.procedures.overview().is_some_and(|it| !it.has_quorum);
-    !matches!(stage, Some(Unready::Alone | Unready::Linking))
-        && (is_frozen || super::diagnosis::of(admin).service == Service::Blocked)
-        && blocked(home).is_none()
-        && !admin.replicas.all().iter().any(is_copying)
+    let startup_stage = home.lock().shard().unready(home.host.now());
+    let is_seeking_peers = matches!(startup_stage, Some(Unready::Alone | Unready::Linking));
+    let is_catching_up =
+        |replica: &Arc<Replica>| replica.lock().shard().startup_view().is_catching_up;
+    let control_lacks_quorum = admin.procedures.overview().is_some_and(|it| !it.has_quorum);
+    !is_seeking_peers
+        && (control_lacks_quorum || super::diagnosis::of(admin).service == Service::Blocked)
+        && operator_problem(home).is_none()
+        && !admin.replicas.all().iter().any(is_catching_up)
 }
 
 /// Returns why the node is not ready. It is ready when nothing waits for an operator, its start-up has ended, and each
@@ -122,8 +124,9 @@ impl Partitioned {
         if let Some(why) = self.replicas.home.refuses_growth() {
             return Readiness::Unready(format!("refuses writes: {why}"));
         }
-        let node = readiness::node(&overview, self.replicas.home.lock().shard(), self.host.now());
-        if node == Readiness::Undecided && !self.has_been_ready.load(Ordering::Relaxed) {
+        let readiness =
+            readiness::node(&overview, self.replicas.home.lock().shard(), self.host.now());
+        if readiness == Readiness::Undecided && !self.has_been_ready.load(Ordering::Relaxed) {
             if let Some(why) = self.pending_startup_step(&overview).await {
                 return Readiness::Unready(format!("starting: {why}"));
             }
@@ -144,13 +147,11 @@ impl Partitioned {
             return why;
         }
         let why = readiness::cluster_starting(overview, self.replicas.home.lock().shard());
-        match why {
-            None => readiness::voters_starting(
-                overview,
-                &report::collect(&self.partition, overview).await,
-            ),
-            why => why,
+        if why.is_some() {
+            return why;
         }
+        let reports = report::collect(&self.partition, overview).await;
+        readiness::voters_starting(overview, &reports)
     }
 }
 

@@ -49,13 +49,13 @@ pub struct SyncStatus {
 
 impl SyncStatus {
     pub(crate) fn of(shard: &Shard, progress: &Progress, now: Time) -> Self {
-        let Progress { from, brought, expected, since } = progress;
+        let Progress { from, brought: received, expected, since } = progress;
         Self {
             from: display_name(shard, *from),
             percent: progress.percent(),
-            cells: brought.cells,
+            cells: received.cells,
             cells_expected: expected.cells,
-            bytes: brought.bytes,
+            bytes: received.bytes,
             bytes_expected: expected.bytes,
             seconds: now.since(*since).as_secs_f64(),
         }
@@ -299,8 +299,8 @@ pub(crate) fn of(admin: &Admin) -> Status {
     let mut status = status_without_data(admin);
     let (mut digest, mut fingerprint) = (DigestHash::default(), Fingerprint::default());
     let counters = admin.replicas.count(|shard| {
-        let summary = shard.summary();
-        (digest, fingerprint) = (digest.plus(summary.0), fingerprint.plus(summary.1));
+        let (shard_digest, shard_fingerprint) = shard.summary();
+        (digest, fingerprint) = (digest.plus(shard_digest), fingerprint.plus(shard_fingerprint));
         add_data(&mut status, shard, admin.host.now(), wall());
     });
     Status { digest: digest.to_string(), fingerprint: fingerprint.to_string(), counters, ..status }
@@ -325,6 +325,7 @@ fn status_without_data(admin: &Admin) -> Status {
     let shard = guard.shard();
     let expects_peers = !config.peers.is_empty()
         || shard.members().any(|(node, member)| node != host.id && member.state == State::Active);
+    let completed_rounds = shard.counters().rounds_equal + shard.counters().deltas_filled;
     Status {
         version: env!("CARGO_PKG_VERSION"),
         node: host.id.to_string(),
@@ -369,7 +370,7 @@ fn status_without_data(admin: &Admin) -> Status {
         liveness,
         gone,
         roster_full: shard.is_roster_full(),
-        unmet: has_others && shard.counters().rounds_equal + shard.counters().deltas_filled == 0,
+        unmet: expects_peers && completed_rounds == 0,
         detector,
     }
 }

@@ -67,8 +67,9 @@ impl Procedures for SingleShard {
 
     fn drain(&self, deadline: Instant) -> ProcedureFuture<'_, ()> {
         Box::pin(async move {
-            let (home, handover) = (&self.members.home, drain::home(&self.members, deadline).await);
-            drain::report(home, &[(Arc::clone(home), handover)]);
+            let handover = drain::drain_home(&self.members, deadline).await;
+            let home = &self.members.home;
+            drain::log_unconfirmed(home, &[(Arc::clone(home), handover)]);
         })
     }
 

@@ -104,10 +104,8 @@ impl Cluster {
             found.into_iter().take(query.records_max)
         {
             let is_same_cell = winner.field == loser.field;
-            let ((database, key), [winner, loser]) = (
-                Database::split(&key),
-                [winner, loser].map(|it| ConflictWrite::of(it, is_same_cell)),
-            );
+            let (database, key) = Database::split(&key);
+            let [winner, loser] = [winner, loser].map(|side| ConflictWrite::of(side, is_same_cell));
             let (database, key) = (database.index(), key.to_vec());
             conflicts.list.push(Conflict { database, key, winner, loser, seen_at, age });
         }

@@ -78,18 +78,20 @@ impl Cluster {
     }
 }
 
+/// Compares each copy with the newest one, and groups the copies that do not differ. A group's id is the index of its
+/// first copy.
 fn compare_all(results: Vec<(Peer, Result<Inspection, PeerError>)>) -> Vec<KeyCopy> {
     let found: Vec<_> = results.iter().map(|(_, result)| result.as_ref().ok()).collect();
-    let answers = || found.iter().enumerate().filter_map(|(at, it)| Some((at, (*it)?)));
-    // The first of several with the highest stamp.
-    let newest = answers().rev().max_by_key(|(_, it)| stamp(it));
-    let classify = |(at, copy): (usize, &Option<&Inspection>)| {
-        let Some((copy, (newest_at, newest))) = copy.zip(newest) else {
+    let answers = || found.iter().enumerate().filter_map(|(index, copy)| Some((index, (*copy)?)));
+    // `max_by_key` returns the last of equals, so reverse the list to get the first.
+    let newest = answers().rev().max_by_key(|(_, copy)| highest_stamp(copy));
+    let classify = |(index, copy): (usize, &Option<&Inspection>)| {
+        let Some((copy, (newest_index, newest))) = copy.zip(newest) else {
             return (None, Likeness::Silent);
         };
-        let group = answers().find(|(_, it)| compare(copy, it) != Likeness::Differs);
-        let likeness = if at == newest_at { Likeness::Same } else { compare(copy, newest) };
-        (group.map(|(at, _)| at), likeness)
+        let first_alike = answers().find(|(_, other)| compare(copy, other) != Likeness::Differs);
+        let likeness = if index == newest_index { Likeness::Same } else { compare(copy, newest) };
+        (first_alike.map(|(index, _)| index), likeness)
     };
     let classes: Vec<_> = found.iter().enumerate().map(classify).collect();
     let copy = |((peer, result), (group, likeness))| KeyCopy { peer, result, group, likeness };

@@ -42,10 +42,11 @@ impl Link {
     /// Combines the faults that each end enforces, given as (end, other end, fault).
     pub(crate) fn combine(ends: impl Iterator<Item = (NodeId, NodeId, LinkFault)>) -> Vec<Self> {
         let mut links = BTreeMap::<_, LinkFault>::new();
-        for (at, to, fault) in ends {
-            let sum = links.entry((at.min(to), at.max(to))).or_default();
+        for (end, other_end, fault) in ends {
+            let sum = links.entry((end.min(other_end), end.max(other_end))).or_default();
             sum.cut |= fault.cut;
             sum.latency += fault.latency;
+            // The two ends drop packets independently: p + q - pq.
             sum.loss += fault.loss - sum.loss * fault.loss;
         }
         links.into_iter().map(|((a, b), fault)| Self { a, b, fault }).collect()

@@ -11,7 +11,7 @@ use crate::protocol::boundary::Input;
 use crate::protocol::codec;
 use crate::protocol::id::NodeId;
 use crate::protocol::message::{Envelope, Message};
-use crate::protocol::transfer::{Actions, Kind, is_frame};
+use crate::protocol::transfer::{Actions, Kind, is_frame as is_transfer_frame};
 use crate::server::admin::Admin;
 use crate::server::admin::backup::transfer;
 use crate::server::admin::partitioned::survey;
@@ -31,15 +31,15 @@ impl Parts {
         membership: Membership,
         options: StartOptions,
     ) -> Result<(), NetError> {
-        let (host, config, weak) =
-            (&self.admin.host, &self.admin.host.config, Arc::downgrade(self));
+        let (host, config) = (&self.admin.host, &self.admin.host.config);
+        let weak = Arc::downgrade(self);
         let handler = move |net: &Net, event: NetEvent| {
             if let Some(parts) = weak.upgrade() {
                 parts.on_link_event(net, event);
             }
         };
-        let (links, second_secret) =
-            (net_config(config, host.levels.max), options.second_secret.as_ref());
+        let links = net_config(config, host.levels.max);
+        let second_secret = options.second_secret.as_ref();
         let policy = PeerPolicy {
             level_min: level,
             layout: host.layout,
@@ -107,7 +107,7 @@ impl Parts {
             NetEvent::Frame { peer, lane: Lane::Exchange { id: reads::EXCHANGE, .. }, bytes } => {
                 self.evictor.receive(peer, &bytes);
             }
-            NetEvent::Frame { peer, bytes, .. } if is_frame(&bytes) => {
+            NetEvent::Frame { peer, bytes, .. } if is_transfer_frame(&bytes) => {
                 match host.transfers.receive(host.now(), peer, &bytes) {
                     Ok(actions) => self.apply_transfer_actions(net, actions),
                     Err(error) => host.drop_frame(peer, error),

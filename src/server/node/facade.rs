@@ -275,7 +275,8 @@ impl Node {
     /// # Errors
     /// When this node knows that its copy is partial, or the system gives no random numbers.
     pub fn backup(&self) -> Result<Backup, BackupRefused> {
-        Ok(self.begin_backup(false)?)
+        let is_local = false;
+        Ok(self.begin_backup(is_local)?)
     }
 
     /// Like [`Node::backup`]; with `is_local`, of this node's replicas, even if they are damaged or stale.

@@ -111,7 +111,8 @@ fn polling_does_not_starve_the_timers() {
     for key in [b"l", b"m"] {
         let mut guard = first.enter();
         guard.set(key, b"v");
-        guard.finish_batch(true, false);
+        let (batches_pushes, has_unflushed) = (true, false);
+        guard.finish_batch(batches_pushes, has_unflushed);
     }
     while first.home().flush_pushes_if_due().is_some() {}
     let before = rounds(&first);
@@ -126,7 +127,9 @@ fn polling_does_not_starve_the_timers() {
 fn a_receipt_is_recorded_together_with_its_effect() {
     let (first, second) = start_pair();
     let notes = |node: &Node| node.home().timeline(None, usize::MAX);
-    let (_, start) = (notes(&first), notes(&second).cursor);
+    // A replica records only after its timeline was requested, so request both.
+    notes(&first);
+    let start = notes(&second).cursor;
     first.enter().set(b"k", b"v");
     let deadline = Instant::now() + Duration::from_secs(30);
     while second.get("k").is_none() {
@@ -170,7 +173,10 @@ fn loading_and_resyncing_are_read_without_the_lock() {
     let (answers, answered) = mpsc::channel();
     let (guard, caller) = (node.enter(), node.clone());
     std::thread::spawn(move || answers.send((caller.is_loading(), caller.is_filling())));
-    assert!(answered.recv_timeout(Duration::from_secs(10)).is_ok(), "they wait for the shard");
+    assert!(
+        answered.recv_timeout(Duration::from_secs(10)).is_ok(),
+        "the calls wait for the shard's lock"
+    );
     drop(guard);
 }
 

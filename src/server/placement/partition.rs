@@ -149,9 +149,10 @@ impl Outbox for Partition {
         if to == self.host.id {
             return self.receive(to, shard, message);
         }
-        let frame = Bytes::from(message.encode(shard));
-        let frame =
-            message.cut(shard, &frame).and_then(|it| self.host.offer(to, it)).unwrap_or(frame);
+        let whole = Bytes::from(message.encode(shard));
+        // A message with a large value is split for a transfer, and only the offer of that transfer is sent here.
+        let offer = message.cut(shard, &whole).and_then(|splitter| self.host.offer(to, splitter));
+        let frame = offer.unwrap_or(whole);
         match (self.host.send_routed(to, frame.clone()), message) {
             (Sent::Queued, _) => {}
             // The batch was never sent, so treat it as declined. Another replica may take it.

@@ -106,8 +106,8 @@ impl Partition {
     /// Creates an empty replica of a shard, and starts it.
     pub(super) fn create_replica(&self, id: ShardId) -> Result<(), StartError> {
         let config = shard_config(&self.host.config, self.host.id, Some((self.layout, id)))?;
-        let (shard, output) =
-            empty_shard(config, self.replicas.home.durable.is_some(), random()? as u32);
+        let has_journal = self.replicas.home.durable.is_some();
+        let (shard, output) = empty_shard(config, has_journal, random()? as u32);
         self.install(shard, output)?.start();
         Ok(())
     }
@@ -142,10 +142,8 @@ impl Partition {
 
     fn log_change(&self, before: &Table, table: &Table) {
         let (me, wanted) = (self.host.id, self.layout.replicas());
-        if table.shards.is_empty()
-            && table.nodes.len() < wanted
-            && table.nodes.len() != before.nodes.len()
-        {
+        let is_forming = table.shards.is_empty() && table.nodes.len() < wanted;
+        if is_forming && table.nodes.len() != before.nodes.len() {
             log::info!("forming the cluster: {} of {wanted} nodes are here", table.nodes.len());
         }
         for (shard, placement) in table.placements() {
@@ -182,7 +180,9 @@ impl Partition {
     /// Says how many replicas of a data shard vote, and how many of those may fail.
     pub(crate) fn describe_voters(&self) -> String {
         let replicas = self.layout.replicas();
-        let voters = (self.host.config.voters.clamp(1, replicas) - 1) | 1;
+        let voters_max = self.host.config.voters.clamp(1, replicas);
+        // The largest odd number up to `voters_max`: an even number adds no fault tolerance.
+        let voters = (voters_max - 1) | 1;
         format!(
             "the voters are {voters} of {replicas} replicas (see `quorumor shards`), and {}",
             fault_tolerance(voters)
@@ -192,9 +192,11 @@ impl Partition {
     /// Logs the members that a switch to strong mode has stopped waiting for: they have no link, and the new table
     /// drops their replicas from shards that had not switched yet.
     fn log_left_out(&self, before: &Table, table: &Table) {
-        let pairs = before.shards.iter().zip(&table.shards).filter(|(old, _)| !old.is_settled);
-        let dropped = pairs.flat_map(|(old, new)| old.nodes().filter(|it| new.role(*it).is_none()));
-        let mut nodes: BTreeSet<_> = dropped.filter(|it| table.nodes.contains_key(it)).collect();
+        let unswitched = before.shards.iter().zip(&table.shards).filter(|(old, _)| !old.is_settled);
+        let dropped =
+            unswitched.flat_map(|(old, new)| old.nodes().filter(|node| new.role(*node).is_none()));
+        let mut nodes: BTreeSet<_> =
+            dropped.filter(|node| table.nodes.contains_key(node)).collect();
         nodes.retain(|node| *node != self.host.id && !self.links.lock().contains_key(node));
         for node in nodes.into_iter().filter(|_| table.mode == Mode::Strong) {
             log::warn!(

@@ -96,8 +96,10 @@ impl StoreId {
 impl Slice {
     /// Encodes cells. Fails if they do not fit a frame.
     pub(crate) fn of(cells: Vec<BackedUp>, next: Option<Cursor>) -> Result<Self, String> {
-        // Only the last key can be too large, since a slice ends with the key that fills it.
-        let (count, last) = (cells.len() as u64, cells.last().map(|it| it.0.cell.key.clone()));
+        // A slice ends with the key that fills it, so only the last key can make it too large. Keep that key for the
+        // error.
+        let last_key = cells.last().map(|BackedUp(kept)| kept.cell.key.clone());
+        let count = cells.len() as u64;
         let mut append = Append::default();
         restore::record(cells, &mut append);
         match last_key.filter(|_| append.records.len() > SLICE_BYTES_MAX) {

@@ -114,7 +114,8 @@ impl Collector {
         let deadline = Instant::now() + SEARCH_TIME;
         let mut is_first_attempt = true;
         loop {
-            let why = match self.find_source(shard, std::mem::take(&mut is_first)).await {
+            let includes_leaving = std::mem::take(&mut is_first_attempt);
+            let why = match self.find_source(shard, includes_leaving).await {
                 Some(source) => match self.read_slice(shard, &source, Cursor::default()).await {
                     Ok(slice) => return Ok((source, slice)),
                     Err(why) => why,
@@ -136,14 +137,18 @@ impl Collector {
     /// them.
     async fn find_source(&self, shard: ShardId, includes_leaving: bool) -> Option<Source> {
         let deadline = Instant::now() + CATCH_UP_TIME;
-        let mut replicas = self.describe_replicas(shard, true).await;
+        let mut reads_first = true;
+        let mut replicas = self.describe_replicas(shard, reads_first).await;
+        // One quorum read is enough. The polls below only wait for a replica to catch up.
+        reads_first = false;
         let mut wanted = VersionVector::default();
         for (_, replica) in replicas.iter().filter(|(_, it)| includes_leaving || it.is_serving) {
             wanted.join(&replica.held);
         }
         loop {
-            let is_up_to_date =
-                |it: &Described| it.is_serving && it.held.covers_across_folds(&wanted);
+            let is_up_to_date = |replica: &Described| {
+                replica.is_serving && replica.held.covers_across_folds(&wanted)
+            };
             match replicas.iter().find(|(_, replica)| is_up_to_date(replica)) {
                 Some((peer, replica)) if *peer == self.admin.host.id => {
                     return Some(Source::Local(self.admin.replicas.get(shard)?, replica.store));
@@ -152,7 +157,7 @@ impl Collector {
                 None if replicas.is_empty() || Instant::now() >= deadline => return None,
                 None => task::sleep(POLL_INTERVAL).await,
             }
-            replicas = self.describe_replicas(shard, false).await;
+            replicas = self.describe_replicas(shard, reads_first).await;
         }
     }
 

@@ -34,11 +34,13 @@ pub(crate) async fn distribute(
 ) -> Result<(), RestoreError> {
     let layout = admin.host.shards();
     let mut batches: BTreeMap<ShardId, VecDeque<BackedUp>> = BTreeMap::new();
-    for cell in cells.into_iter().filter(|it| !it.0.cell.key.is_internal()) {
+    for cell in cells.into_iter().filter(|BackedUp(kept)| !kept.cell.key.is_internal()) {
         if cell.is_deletion() {
             counts.deleted += 1;
         } else {
-            batches.entry(layout.shard_of(&cell.0.cell.key)).or_default().push_back(cell)
+            let BackedUp(kept) = &cell;
+            let shard = layout.shard_of(&kept.cell.key);
+            batches.entry(shard).or_default().push_back(cell);
         }
     }
     let mut batches = batches.into_iter().peekable();

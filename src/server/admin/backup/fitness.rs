@@ -50,9 +50,11 @@ pub(super) fn check(
         return Err(Partial(*gap));
     }
     let diagnosis = diagnosis::of(admin);
-    // In strong mode, a member that is away has no writes of its own.
+    // A degraded node may lack the writes of a member that is away, but only in eventual mode (`is_local`). In strong
+    // mode such a member has no writes of its own.
+    let has_eventual_replica = || replicas.iter().any(|it| it.is_local());
     let may_be_stale = !diagnosis.is_serving()
-        || diagnosis.service == Service::Degraded && replicas.iter().any(|it| it.is_local());
+        || (diagnosis.service == Service::Degraded && has_eventual_replica());
     Ok(match gaps.first() {
         Some(gap) => Some(format!("the node had only part of the data, because {gap}")),
         None if is_damaged => {
@@ -73,7 +75,8 @@ pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
     if replica.is_placed {
         replica.lock().shard().gap()
     } else {
-        check(admin, true, false).err().map(|Partial(gap)| gap)
+        let (is_unpartitioned, is_local) = (true, false);
+        check(admin, is_unpartitioned, is_local).err().map(|Partial(gap)| gap)
     }
 }
 
@@ -81,6 +84,7 @@ pub(crate) fn gap(admin: &Admin, replica: &Replica) -> Option<Gap> {
 fn has_never_synced(admin: &Admin) -> bool {
     let (config, guard) = (&admin.host.config, admin.replicas.home.lock());
     let counters = guard.shard().counters();
-    (config.expects_peers || !config.peers.is_empty())
-        && counters.rounds_equal + counters.deltas_filled == 0
+    let expects_peers = config.expects_peers || !config.peers.is_empty();
+    // A completed round either found no difference, or received a whole delta.
+    expects_peers && counters.rounds_equal + counters.deltas_filled == 0
 }

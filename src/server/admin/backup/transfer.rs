@@ -75,14 +75,15 @@ pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Resul
     let (mut cells, next) = guard.shard().back_up(cursor, SLICE_BYTES);
     drop(guard);
     // Drop the internal keys. Every shard has its own roster under the same keys, so they would collide in the backup.
-    cells.retain(|it| !it.0.cell.key.is_internal());
+    cells.retain(|BackedUp(kept)| !kept.cell.key.is_internal());
     Slice::of(cells, next)
 }
 
 /// Returns the replica's version vector, and whether it can be a backup's source: it serves, and does not know of
 /// missing data (a `gap`).
 async fn describe(replica: &Replica, reads_first: bool) -> Described {
-    if reads_first && !replica.is_local() && replica.lock().shard().has_quorum() {
+    let is_eventual = || replica.is_local();
+    if reads_first && !is_eventual() && replica.lock().shard().has_quorum() {
         // A quorum read brings the replica up to date. If it fails, the backup has only the slots applied so far.
         let _ = timeout(READ_TIME, replica.execute(Operation::Keys(Keys::Size))).await;
     }
@@ -119,13 +120,12 @@ async fn restore(replica: &Replica, records: &[u8]) -> Progress {
 pub(super) fn timeout_message(cells: &VecDeque<BackedUp>) -> String {
     let mut text = "the replica did not answer in time".to_owned();
     let cells: Vec<_> = cells.iter().collect();
-    let keys = cells.chunk_by(|one, other| one.0.cell.key == other.0.cell.key);
-    let mut large = keys.filter(|key| key.iter().map(|it| it.bytes()).sum::<usize>() > SLICE_BYTES);
-    if let Some([first, _, ..]) = large.next() {
-        text += &format!(
-            "; {} may be incomplete: delete it before you restore again",
-            first.0.cell.key
-        );
+    let by_key = cells.chunk_by(|BackedUp(one), BackedUp(other)| one.cell.key == other.cell.key);
+    let mut large_keys =
+        by_key.filter(|of_key| of_key.iter().map(|it| it.bytes()).sum::<usize>() > SLICE_BYTES);
+    if let Some([BackedUp(first), _, ..]) = large_keys.next() {
+        text +=
+            &format!("; {} may be incomplete: delete it before you restore again", first.cell.key);
     }
     text
 }

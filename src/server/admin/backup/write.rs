@@ -69,18 +69,15 @@ async fn restore_through_log(
             } else if guard.shard().is_full() {
                 return Some(Outcome::failed(Failure::OutOfMemory));
             }
-            guard.change(|shard, now, out| {
-                shard.feed(
-                    now,
-                    StrongInput::Call(Requester::Client(token, now), part.call(moment)),
-                    out,
-                )
+            guard.change(|shard, now, output| {
+                let call = StrongInput::Call(Requester::Client(token, now), part.call(moment));
+                shard.feed(now, call, output)
             });
             // No immediate outcome: it arrives from the log, under `token`.
             None
         };
         let outcome = replica.submit_with(propose).await;
-        let may_be_partial = part.continues || is_split && outcome.may_have_written();
+        let may_be_partial = part.continues || (is_split && outcome.may_have_written());
         let mut reason = match outcome.answer {
             Ok(answer) => match Batch::outcome(&answer) {
                 Some(part_counts) => {

@@ -89,7 +89,9 @@ impl Apply {
         if !batch.is_empty() {
             match self.apply(&replica, &batch).await {
                 Ok(skipped) => return Some(skipped),
-                Err(error) => drop(self.error.get_or_insert(error)),
+                Err(error) => {
+                    self.error.get_or_insert(error);
+                }
             }
         } else if dismiss_if_applied(&replica) {
             // Wait until the dismissal is durable, but ignore errors. A replica that was kept only for its orphans may
@@ -126,8 +128,10 @@ impl Apply {
             if batch_bytes > BATCH_BYTES && !batch.is_empty() {
                 break;
             }
-            let orphans = orphans.take_while(|_| bytes <= WRITE_BYTES_MAX);
-            batch.push((key.clone(), orphans.cloned().collect()));
+            let fits_one_write = bytes <= WRITE_BYTES_MAX;
+            let orphans: Vec<Orphan> =
+                if fits_one_write { orphans.cloned().collect() } else { Vec::new() };
+            batch.push((key.clone(), orphans));
             self.last_key = Some(key.clone());
         }
         batch

@@ -51,7 +51,11 @@ fn sum_hashes(overview: &Overview, reports: &Reports, node: NodeId) -> (DigestHa
         let mut members = candidates.filter(|node| placement.role(*node).is_some());
         members.find_map(|member| reports.replica(member, shard))
     });
-    shards.fold(Default::default(), |(digest, fingerprint): (DigestHash, Fingerprint), it| {
-        (digest.plus(it.summary.0), fingerprint.plus(it.summary.1))
-    })
+    shard_reports.fold(
+        Default::default(),
+        |(digest, fingerprint): (DigestHash, Fingerprint), report| {
+            let (shard_digest, shard_fingerprint) = report.summary;
+            (digest.plus(shard_digest), fingerprint.plus(shard_fingerprint))
+        },
+    )
 }

@@ -34,6 +34,9 @@ use crate::task;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The poll interval of a stopping node, which is shorter because every poll delays the stop.
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
 /// How long one attempt to leave the control shard may take, and the pause before the next.
 const ATTEMPT_TIME: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -88,7 +91,10 @@ impl Progress {
         let replicas = replicas.data();
         let slots = replicas.iter().filter_map(|it| it.lock().shard().strong_status().applied);
         let steps = overview.table().version + slots.sum::<u64>();
-        let is_sending = replicas.iter().any(|it| it.lock().shard().exchanges().0 > 0);
+        let is_sending = replicas.iter().any(|replica| {
+            let (deltas_sending, _receiving) = replica.lock().shard().exchanges();
+            deltas_sending > 0
+        });
         if std::mem::replace(&mut self.steps, steps) != steps || is_sending {
             self.stalls_at = Instant::now() + STALL_TIME;
         }
@@ -127,7 +133,9 @@ impl Partitioned {
         let began = Instant::now();
         while timeout(POLL_INTERVAL, self.host.stopping.left()).await.is_err() {
             let overview = self.partition.overview();
-            let is_leaving = overview.table().version < version
+            // This node's copy of the table may not have the draining mark yet.
+            let is_table_behind = overview.table().version < version;
+            let is_leaving = is_table_behind
                 || overview.is_draining(overview.me)
                 || self.host.stopping.is_leaving();
             if !is_leaving {
@@ -146,10 +154,9 @@ impl Partitioned {
         } else if !self.leaves_by_moves() {
             return Err(DrainError::NotLeaving);
         }
-        match self.partition.edit(|table| departure::cancel(table, self.host.id)).await? {
-            (true, _) => Ok(()),
-            (false, _) => Err(DrainError::NotLeaving),
-        }
+        let (was_draining, _) =
+            self.partition.edit(|table| departure::cancel(table, self.host.id)).await?;
+        if was_draining { Ok(()) } else { Err(DrainError::NotLeaving) }
     }
 
     /// Drains this node and waits until it has left. Cancels the drain if it takes longer than `within`.
@@ -190,9 +197,14 @@ impl Partitioned {
         // Correct the outcomes by the placement table, so that the log warns of the right keys.
         for (replica, handover) in &mut outcomes {
             match overview.table().placement(replica.id) {
-                Some(it) if it.role(overview.me).is_none() => *handover = Handover::Confirmed,
-                // A replica that is still joining does not keep the shard alive.
-                Some(it) if departure::is_last_copy(&overview, it) => *handover = Handover::Alone,
+                // The replica was moved away, so the shard no longer depends on this copy.
+                Some(placement) if placement.role(overview.me).is_none() => {
+                    *handover = Handover::Confirmed
+                }
+                // A peer that has confirmed may be a replica that is still joining, and cannot serve the shard.
+                Some(placement) if departure::is_last_copy(&overview, placement) => {
+                    *handover = Handover::Alone
+                }
                 _ => {}
             }
         }
@@ -241,15 +253,14 @@ impl Partitioned {
                 }
                 return;
             }
-            if !progress.is_advancing(&self.replicas, &latest)
-                || latest.eligible_nodes(table).next().is_none()
-            {
+            let has_no_taker = || latest.eligible_nodes(table).next().is_none();
+            if !progress.is_advancing(&self.replicas, &latest) || has_no_taker() {
                 return log::warn!(
                     "stopping without having handed over {}",
                     format_shards(&pending)
                 );
             }
-            Timer::after(POLL_INTERVAL / 4).await;
+            Timer::after(STOP_POLL_INTERVAL).await;
         }
     }
 
@@ -287,7 +298,7 @@ impl Partitioned {
                 // The next iteration shows whether the edit succeeded.
                 let _ = timeout(progress.step_timeout(), self.partition.edit(remove_resting)).await;
             }
-            Timer::after(POLL_INTERVAL / 4).await;
+            Timer::after(STOP_POLL_INTERVAL).await;
         }
     }
 

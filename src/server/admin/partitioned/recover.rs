@@ -65,8 +65,11 @@ impl ClusterRecovery<'_> {
                 Ok(planned) => break planned,
                 Err(error) => error,
             };
+            // A refusal may only mean that the failure detector has not noticed a crash yet. Other errors get more
+            // time.
             let is_refusal = matches!(error, RecoverError::Refused(_));
-            if began.elapsed() >= if is_refusal { DETECTION_TIME } else { AGREEMENT_TIME } {
+            let retry_time = if is_refusal { DETECTION_TIME } else { AGREEMENT_TIME };
+            if began.elapsed() >= retry_time {
                 return Err(error);
             }
             sleep(POLL_INTERVAL).await;
@@ -147,6 +150,7 @@ impl ClusterRecovery<'_> {
         let version = self.table().version;
         let is_open =
             |table: &Table| table.version >= version && table.shards.iter().all(|it| it.is_open);
+        // Wait until this node's router follows the new table, and every shard in it takes requests.
         let is_done = || is_open(&self.partition.table().table);
         if wait_until(MERGE_TIME, is_done).await {
             Ok(plans)

@@ -121,9 +121,11 @@ impl Partitioned {
     /// Returns the placement of the shards, and the cluster's problems.
     pub(crate) async fn status(&self) -> ShardsStatus {
         let overview = self.partition.overview();
-        let (reports, table) =
-            (report::collect(&self.partition, &overview).await, overview.table());
-        let shards = table.placements().map(|(id, it)| shard(&overview, &reports, id, it));
+        let reports = report::collect(&self.partition, &overview).await;
+        let table = overview.table();
+        let shards = table
+            .placements()
+            .map(|(id, placement)| shard_status(&overview, &reports, id, placement));
         let shards: Vec<_> = shards.collect();
         let members = overview.members();
         let nodes = members.iter().map(|node| node_share(&overview, &reports, &shards, *node));
@@ -163,7 +165,9 @@ fn shard_status(
     let cells_max = serving.iter().map(|(_, report)| report.cells).max().unwrap_or(0);
     let replicas = placement.members.iter().map(|&(node, role)| {
         let report = reports.replica(node, id);
-        let by_cells = || (report.map_or(0, |it| it.cells) * 100 / cells.max(1)).min(99) as u8;
+        // A joining replica that reports no progress is compared with the fullest serving one.
+        let percent_by_cells =
+            || (report.map_or(0, |it| it.cells) * 100 / cells_max.max(1)).min(99) as u8;
         let role = match role {
             Role::Serving => ReplicaRole::Serving,
             Role::Joining { .. } => ReplicaRole::Joining,

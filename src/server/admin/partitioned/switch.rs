@@ -134,11 +134,8 @@ impl Partitioned {
             }
             if table.version >= version && table.settled_mode().is_some() {
                 let settled_in = *settled_in.get_or_insert(table.version);
-                if switching::is_complete(
-                    &overview,
-                    &report::collect(&self.partition, &overview).await,
-                    settled_in,
-                ) {
+                let reports = report::collect(&self.partition, &overview).await;
+                if switching::is_complete(&overview, &reports, settled_in) {
                     return Switched::Done { epoch: last_epoch(table) };
                 }
             }
