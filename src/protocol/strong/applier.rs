@@ -1,7 +1,12 @@
 //! Turns the log entries that change data into writes under the log's origin.
 //!
 //! An entry holds *calls*, which are encoded client requests. A call's *author* is its client's node, with that node's
-//! term. A forwarded call also has a *ticket*, by which the log applies it at most once.
+//! term. An entry or a call whose term has ended is *void*: no voter applies it. A forwarded call also has a *ticket*,
+//! by which the log applies it at most once.
+//!
+//! Every voter runs this code on the same entries. The voter that has proposed an entry also delivers each outcome to
+//! the call's *requester*, the client or peer that waits for it. The other voters cache the outcomes, in case the
+//! proposer skips the slot and asks for them (`recall`).
 
 use super::Batch;
 use crate::protocol::command::flush;
@@ -36,8 +41,9 @@ pub(crate) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Applies an entry's header, and returns the time from which its relative TTLs count. Returns `None` if the entry
-    /// is void: its epoch or its proposer's term has ended, or it was timed before the log's clock was rewound.
+    /// Raises the cutoffs that an entry's header lists, and returns the time from which the entry's relative TTLs
+    /// count. Returns `None` if the entry is void: its epoch or its proposer's term has ended, or it was timed before
+    /// the log's clock was rewound.
     pub(crate) fn admit_entry(
         &mut self,
         epoch: Epoch,
@@ -49,6 +55,7 @@ impl Applier<'_> {
             return None;
         }
         let Some(Header { proposer, cutoffs, ttl_start }) = header else {
+            // Entries below wire level 28 have no header. With a start of 0, their TTLs count from the log's time.
             return Some(WallTime(0));
         };
         if rewinds != ledger.rewinds || self.observe_term(proposer).is_some() {
@@ -58,8 +65,8 @@ impl Applier<'_> {
         Some(ttl_start)
     }
 
-    /// Raises the cutoff of the author's node to the author's term. If that term has already ended, returns the author
-    /// with the node's current term.
+    /// Raises the cutoff of the author's node to the author's term, and returns `None`. If the cutoff is already
+    /// higher, whatever the author sent is void, and the result is the same node with its current term.
     fn observe_term(&mut self, author: Author) -> Option<Author> {
         let cutoffs = &mut self.hard_state.ledger.opened.as_mut()?.extension.cutoffs;
         if cutoffs.raise(author) {
@@ -73,7 +80,8 @@ impl Applier<'_> {
         (author.term < term).then_some(Author { term, ..author })
     }
 
-    /// Whether a copy of this call was applied earlier, or its sender has given it up.
+    /// Whether the call's ticket can no longer be used: a copy of the call was applied earlier, its sender has given it
+    /// up, or the ticket belongs to another epoch.
     fn is_settled(&self, call: &CallRef<'_>) -> bool {
         let opened = self.hard_state.ledger.opened.as_ref();
         call.ticket.zip(opened).is_some_and(|(ticket, it)| {
@@ -81,8 +89,11 @@ impl Applier<'_> {
         })
     }
 
-    /// Applies the calls of entry `number` of the proposer `proposer`. `ttl_start` is the result of [`Self::admit_entry`].
-    /// Returns this node's calls that were not applied.
+    /// Applies the calls of entry `number` of the voter whose incarnation is `proposer`. `ttl_start` is the result of
+    /// [`Self::admit_entry`], and `actions` are the decoded `calls`.
+    ///
+    /// If this voter has proposed the entry, returns the calls that it must submit again: all of them if the entry is
+    /// void, and otherwise those for which the slot had no room.
     pub(crate) fn apply_calls(
         &mut self,
         proposer: u64,
@@ -159,7 +170,8 @@ impl Applier<'_> {
         self.writer.state.store().prefetch_keys(keys);
     }
 
-    /// Applies a call that has passed the check of its author's term. Its relative TTLs count from `ttl_start`.
+    /// Applies a call that has passed the check of its author's term. Its relative TTLs count from `ttl_start`. Returns
+    /// the outcome, and the start of any relative TTL that this call or an earlier copy of it has set.
     fn apply_admitted(
         &mut self,
         call: &CallRef<'_>,
@@ -176,7 +188,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Applies a forwarded call unless it is a duplicate. Every voter keeps the reply, as any may get a retry.
+    /// Applies a forwarded call, or returns the cached reply if it is a duplicate. Every voter caches the reply,
+    /// because the sender may repeat the call at any of them.
     fn apply_once(
         &mut self,
         ticket: Ticket,
@@ -223,6 +236,7 @@ impl Applier<'_> {
                 let start = sets_ttl.then(|| proposed.unwrap_or(moment.wall));
                 (outcome.with(self.write_log(cells)), start)
             }
+            // A read that nobody waits for at this voter.
             Action::Operate(_) => (Outcome::failed(Refusal::Unknown), None),
         }
     }
@@ -233,8 +247,8 @@ impl Applier<'_> {
             return refusal;
         }
         std::mem::take(batch).merge(&mut self.writer, self.output);
-        // This dot is not pushed. Other members get it only with a complete delta, so one that holds all of the log's
-        // dots also holds the late writes.
+        // Use up one dot of the log for a cell without effect, and do not push it. Non-voters then get that dot only
+        // with a complete delta, so a member that holds all of the log's dots also holds the late writes.
         let filler = CellWrite {
             field: role::filler_field(),
             ..CellWrite::whole_key("", Content::Tombstone)
@@ -268,6 +282,7 @@ impl Applier<'_> {
         Outcome::answered(Batch::answer(&counts)).with(written)
     }
 
+    /// Sets the log's time back, and writes the deletes and adjusted deadlines that this requires.
     pub(crate) fn apply_rewind(&mut self, rewind: Rewind) {
         let Some((cells, notice)) =
             self.log.rewind(self.writer.state, self.hard_state, self.now, rewind)
@@ -280,7 +295,8 @@ impl Applier<'_> {
         self.writer.state.notify(notice);
     }
 
-    /// Ends strong mode, unless the entry is stale. Returns whether it did.
+    /// Applies `Entry::Relax`, which ends strong mode and begins the eventual epoch `epoch`. Returns false if the entry
+    /// is stale.
     pub(crate) fn apply_relax(&mut self, epoch: Epoch) -> bool {
         if !Log::relaxes(self.hard_state, epoch) {
             return false;
@@ -293,13 +309,15 @@ impl Applier<'_> {
         true
     }
 
-    /// Writes cells under the log's origin, split into several writes if they exceed the size limit.
+    /// Writes cells under the log's origin, split into several writes if they exceed the size limit. Returns the id of
+    /// the last write.
     pub(crate) fn write_log(
         &mut self,
         cells: impl IntoIterator<Item = CellWrite>,
     ) -> Option<Written> {
         let mut written = None;
         let mut cells = cells.into_iter().peekable();
+        // The guard keeps lock-free readers from seeing only some of the cells.
         let _multi_cell_write = (cells.size_hint().0 > 1)
             .then(|| self.writer.state.store().reader().begin_multi_cell_write());
         while let Some(write) = self.log.next_write(self.writer.state, self.hard_state, &mut cells)
@@ -327,6 +345,7 @@ impl Applier<'_> {
     }
 }
 
+/// Whether a cell sets its key's expiry time.
 fn is_deadline(cell: &CellWrite) -> bool {
     Role::of(cell.field.as_bytes()) == Role::Deadline && !matches!(cell.content, Content::Tombstone)
 }

@@ -8,8 +8,9 @@
 //!
 //! Invariants:
 //! - Messages are only delayed or dropped, as by a network, so safety is unaffected.
-//! - No delay exceeds [`HELD_MAX`]. A failure in the quorum costs that delay once, because the primary asks all backups
-//!   after such a slow slot. With slow links or disks it therefore always asks all.
+//! - No delay exceeds [`HELD_MAX`]. If a backup in the quorum fails, one slot takes that much longer, and the primary
+//!   asks all backups for the slot after such a slow one. Where links or disks make every slot that slow, it therefore
+//!   always asks all.
 //! - No decision is dropped. If the primary dies with unsent decisions, the voters recover them from the quorum.
 //!
 //! Source: Moraru, Andersen and Kaminsky 2013, "There Is More Consensus in Egalitarian Parliaments", on thriftiness.
@@ -31,13 +32,13 @@ const HELD_BYTES_MAX: usize = 16 << 10;
 /// The longest gap between back-to-back slots: time for a LAN client to get its reply and write again.
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 
-/// The back-to-back slots that make a primary busy. Random arrivals rarely reach this below thousands per second.
+/// How many back-to-back slots make a primary busy. Random arrivals rarely reach this below thousands per second.
 pub(super) const BUSY_SLOTS: u32 = 16;
 
 /// The interval, in slots, at which all backups are asked, because another one may have become faster.
 pub(super) const PROBE_SLOTS: u64 = 128;
 
-/// How long a backup counts as having waiting clients after its last request for them.
+/// How long a backup counts as having waiting clients, after it last forwarded a write or asked for a read.
 const AWAITED_TIME: Duration = Duration::from_millis(100);
 
 /// The primary's delayed messages, and the timing of recent slots.
@@ -55,6 +56,7 @@ pub(super) struct Batching {
     backups: BTreeMap<NodeId, Backup>,
 }
 
+/// What the primary knows about one backup, and the messages that it has delayed for it.
 #[derive(Debug, Default)]
 struct Backup {
     /// The last slot for which this backup's reply arrived before the decision.
@@ -68,11 +70,12 @@ struct Backup {
 }
 
 impl Backup {
+    /// When the first delayed message for this backup is due.
     fn deadline(&self) -> Option<Time> {
         self.decisions.first().into_iter().chain(&self.request).map(|(due, _)| *due).min()
     }
 
-    /// Whether this backup is in the quorum for `slot`.
+    /// Whether this backup's reply helped to decide the slot before `slot`.
     fn is_needed(&self, slot: u64) -> bool {
         self.replied == slot.checked_sub(1)
     }
@@ -134,10 +137,12 @@ impl Batching {
         self.backups.values().filter_map(Backup::deadline).min()
     }
 
-    /// Delays a request, or returns the messages to send now. `Log::send_message` sends older decisions first.
+    /// Delays the request to record `slot`, or returns the messages to send now: the request, and then the latest
+    /// delayed decision. `Log::send_message` sends any older decisions before both.
     ///
-    /// The request overtakes the latest decision, which the backup then applies while its disk syncs. If it overtook
-    /// more, the library would consider the backup behind, and fetch decisions that are already in transit.
+    /// The request overtakes the latest decision so that the backup applies that decision while its disk syncs the
+    /// request. If the request overtook more decisions, the library would consider the backup behind, and fetch
+    /// decisions that are already in transit.
     pub(super) fn request(
         &mut self,
         now: Time,
@@ -174,6 +179,7 @@ impl Batching {
         None
     }
 
+    /// Records the start of a slot, and forgets the backups whose state no longer matters.
     fn begin(&mut self, now: Time, slot: u64) {
         let follows = self.decided.take().is_some_and(|at| now.since(at) <= PAUSE_MAX);
         self.streak = if follows { self.streak.saturating_add(1) } else { 0 };
@@ -200,7 +206,8 @@ impl Batching {
         self.slot.is_some_and(|(in_flight, _)| in_flight == slot)
     }
 
-    /// Whether messages about this slot may be delayed.
+    /// Whether messages about this slot may be delayed: the primary is busy, and neither this slot nor the last is
+    /// slow.
     fn is_thrifty(&self, now: Time, slot: u64) -> bool {
         let is_quick = |(in_flight, began)| in_flight == slot && now.since(began) < HELD_MAX;
         self.streak >= BUSY_SLOTS && !self.was_slow && self.slot.is_some_and(is_quick)

@@ -1,8 +1,8 @@
 //! The interface through which the voter set, the mode switch and the late writes access the replica.
 //!
-//! Queries take a [`View`] and changes take a [`Context`]. A step cannot call into another part of strong mode, so it
-//! queues that work as [`FollowUp`]. Work for the shard is an [`Effect`]. `FollowUp` runs after the step, and effects after the
-//! input.
+//! Queries take a [`View`] and changes take a [`Context`]. A *step* is one call into one of those parts with a
+//! `Context`. A step cannot call into another part of strong mode, so it queues that work as a [`FollowUp`], which runs
+//! right after the step. Work for the shard is an [`Effect`], which runs after the whole input is handled.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +29,7 @@ pub(crate) struct View<'a> {
     pub(crate) state: &'a Replicated,
     pub(crate) gossip: &'a Gossip,
     pub(crate) roster: &'a Roster,
+    /// The node's start-up flags and progress. `None` until the shard is launched.
     pub(crate) startup: Option<&'a Startup>,
     pub(super) hard_state: &'a HardState,
     pub(super) log: &'a Log,
@@ -45,6 +46,7 @@ pub(crate) struct Context<'a> {
     pub(crate) log: &'a mut Log,
     pub(crate) requests: &'a mut Requests,
     pub(crate) output: &'a mut Output,
+    /// The work to run after this step.
     pub(super) next: Vec<FollowUp>,
     pub(super) effects: &'a mut Vec<Effect>,
 }
@@ -56,21 +58,23 @@ pub(super) enum FollowUp {
     Send(NodeId, StrongMessage),
     /// Like `Send`, once all records so far are durable.
     SendDurably(NodeId, StrongMessage),
-    /// Open rounds with these members.
+    /// Open anti-entropy rounds with these members, to fetch their writes.
     Fetch(Vec<NodeId>),
     /// Begin the epoch that the ledger names.
     EnterEpoch,
+    /// Write the hard state to the journal.
     RecordHardState,
     /// Advance the pending switch requests.
     AdvanceSwitch,
-    /// Refuse the switch requests that wait, as these members are unreachable.
+    /// Refuse the pending switch requests, because these members are unreachable.
     FailSwitch(Vec<NodeId>),
 }
 
 /// The version vector and Lamport counter that each fenced member has reported.
 pub(crate) type VectorReports = BTreeMap<NodeId, (VersionVector, Lamport)>;
 
-/// Adds a member's report. Drops reports from before the latest fold, so that they are requested again.
+/// Adds a member's report. Vectors of different folds cannot be merged, so this drops the reports from before the
+/// latest fold, and the caller requests them again.
 pub(crate) fn record_report(
     reports: &mut VectorReports,
     peer: NodeId,
@@ -92,7 +96,7 @@ pub(crate) fn merge_reports(reports: &VectorReports) -> (VersionVector, Lamport)
     (base, lamport)
 }
 
-/// The most members from which an initiator fetches at once.
+/// The most members with which `Context::fetch_from` opens rounds at once.
 const FETCHED_FROM_MAX: usize = 16;
 
 impl<'a> View<'a> {
@@ -113,7 +117,8 @@ impl<'a> View<'a> {
         members.into_iter().collect()
     }
 
-    /// Counts the members, this one included, for which `is_in` holds.
+    /// Counts the active members, this one included, for which `is_in` holds. The tally also notes which members
+    /// *rest*: they have shut down gracefully.
     pub(crate) fn tally(self, is_in: impl Fn(NodeId) -> bool) -> Tally {
         Tally::of(self.members_without(&[]), |node| self.roster.rests(node), is_in)
     }
@@ -133,6 +138,7 @@ impl<'a> View<'a> {
         self.gossip.peers().live(peer).is_some_and(|link| link.awaits_full_copy)
     }
 
+    /// Whether `node` is in the ledger's voter set.
     pub(crate) fn votes(self, node: NodeId) -> bool {
         self.hard_state.ledger.voter_of(node).is_some()
     }
@@ -142,7 +148,7 @@ impl<'a> View<'a> {
         self.log.has_quorum(self.state, self.gossip.peers(), self.hard_state)
     }
 
-    /// The voters of the next slot, and each later set that this voter knows of.
+    /// The nodes that vote on the next slot, followed by each later voter set that this voter knows of.
     #[cfg(feature = "cli")]
     pub(crate) fn deciding_voters(self) -> Vec<Vec<NodeId>> {
         let Self { log, hard_state, .. } = self;
@@ -158,7 +164,7 @@ impl<'a> View<'a> {
         self.hard_state.has_lost_only_vote(self.state.config().node)
     }
 
-    /// This node's voter id, if it has lost that voter's records.
+    /// The voter id under which the voter set lists this node, if the node has lost that voter's records.
     pub(crate) fn lost_vote(self) -> Option<Voter> {
         let voter_id = self.hard_state.ledger.voter_of(self.state.config().node);
         voter_id.filter(|voter_id| Some(*voter_id) != self.hard_state.voter)
@@ -191,10 +197,12 @@ impl Context<'_> {
         View { state, gossip, roster, startup: *startup, hard_state, log }
     }
 
+    /// Queues work to run after this step.
     pub(super) fn defer(&mut self, next: FollowUp) {
         self.next.push(next);
     }
 
+    /// Queues work for the shard.
     pub(super) fn emit(&mut self, effect: Effect) {
         self.effects.push(effect);
     }
@@ -214,14 +222,14 @@ impl Context<'_> {
         self.log.forget_voter(self.state, self.hard_state, why, self.output);
     }
 
-    /// Stops this member's own writes until `epoch` has begun.
+    /// Stops this member's own writes until `epoch` has begun. `members` are those that take part in the switch.
     pub(crate) fn fence(&mut self, epoch: Epoch, members: &[NodeId]) {
         if self.hard_state.fenced != epoch || self.hard_state.fenced_with != members {
             self.hard_state.fence(epoch, members);
             // The next base includes everything that the fenced members hold, so no write here is late any more.
             self.hard_state.withhold(false);
             self.state.store_mut().set_late(None);
-            // A repair would change cells after this member has reported them.
+            // Stop any repair, because it would change cells after this member has reported them.
             self.gossip.give_up_repair();
             self.record_hard_state();
             self.output.emit_strong(StrongEvent::Fenced { epoch });
@@ -239,7 +247,7 @@ impl Context<'_> {
     }
 }
 
-/// The lower parts of one node, for tests of a single component.
+/// A node without a shard, for tests of a single component.
 #[cfg(test)]
 pub(crate) mod fixture {
     use std::time::Duration;
@@ -250,6 +258,7 @@ pub(crate) mod fixture {
 
     pub(crate) const OWN: NodeId = NodeId(1);
 
+    /// Owns everything that a `Context` borrows.
     pub(crate) struct Parts {
         pub(crate) now: Time,
         pub(crate) hard_state: HardState,
@@ -283,6 +292,7 @@ pub(crate) mod fixture {
             self.gossip.link_up(&self.state, self.now, peer, Duration::from_millis(1));
         }
 
+        /// Borrows the parts for one step, and forgets the effects of earlier steps.
         pub(crate) fn context(&mut self) -> Context<'_> {
             let Self { now, hard_state, output, state, gossip, roster, log, requests, effects } =
                 self;

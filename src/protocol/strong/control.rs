@@ -1,4 +1,5 @@
-//! The components that change the voter set, the mode and the generation.
+//! Owns the components that change the voter set, the mode and the generation, and passes messages and log entries to
+//! them.
 
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
@@ -36,6 +37,9 @@ impl Control {
     /// Handles a message about the voter set or a switch.
     pub(crate) fn receive(&mut self, cx: &mut Context<'_>, peer: NodeId, message: StrongMessage) {
         let Self { voters, switch, .. } = self;
+        // The variants keep their released names. `Found`, `Founded` and `Unfound` propose, accept and cancel the first
+        // voter set. `Seat` asks to become a voter. `Succeed` and `Consent` replace a sole voter that has lost its
+        // records.
         match message {
             StrongMessage::Found { charter: initial_config } => {
                 voters.receive_bootstrap(cx, peer, initial_config)
@@ -66,7 +70,8 @@ impl Control {
             StrongMessage::Switched { id, outcome } => {
                 switch.receive_switched(cx, peer, id, outcome)
             }
-            // `Offer` and `Decided` come from earlier releases, which keep their orphans for an operator.
+            // Only earlier releases send `Offer` and `Decided`, which are about orphans. They are ignored, so the
+            // sender keeps its orphans for an operator.
             _ => {}
         }
     }
@@ -75,6 +80,7 @@ impl Control {
     pub(crate) fn apply(&mut self, cx: &mut Context<'_>, entry: Entry<'_>) {
         let Self { voters, switch, .. } = self;
         match entry {
+            // `Seats` adds or removes voters, and `Voters` sets their target number.
             Entry::Seats { changes, after } => voters.apply_voter_changes(cx, &changes, after),
             Entry::Voters { wanted, before } => {
                 switch.voters_decided(wanted);
@@ -90,6 +96,7 @@ impl Control {
             }
             Entry::Abort { epoch } => {
                 let Some(next) = Log::epoch_after_abort(cx.hard_state, epoch) else { return };
+                // Remember which members the aborted switch was waiting for.
                 switch.record_blockers(switch.waits_for(cx.view(), voters));
                 (cx.hard_state.ledger.epoch, cx.hard_state.ledger.phase) = (next, Phase::Settled);
                 cx.output.emit_strong(StrongEvent::Aborted { epoch: next });
@@ -104,7 +111,8 @@ impl Control {
         if cx.hard_state.voter.is_some() {
             cx.forget_voter(StrongEvent::Unseated);
         }
-        // A flag that was changed earlier must not undo the mode chosen now.
+        // Cancel the switch requests, because one from an earlier change of `--consistency` would undo the mode that
+        // the recovery has chosen.
         mode::cancel_requests(cx);
         self.voters.reset();
         cx.log.reset();
@@ -114,7 +122,7 @@ impl Control {
     /// Ends a recovery once the new log exists. The caller records the hard state.
     pub(crate) fn end_merging(&mut self, cx: &mut Context<'_>) {
         if cx.hard_state.end_merging() {
-            // The operator has chosen the mode; `--consistency` does not bootstrap another.
+            // The operator has chosen the mode, so `--consistency` must not start another switch.
             self.switch.forget_start();
             let number = cx.view().generation();
             cx.state

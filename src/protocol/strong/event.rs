@@ -42,17 +42,18 @@ pub(crate) struct Remote {
 pub(crate) enum StrongInput<'a> {
     /// A task that the shard does not answer locally.
     Task(Submission<'a>),
-    /// An encoded operation.
+    /// A request that is already encoded for the log, with the recipient of its outcome.
     Call(Requester, Call),
     /// An operator asks for a mode.
     Switch(Token, &'a SwitchOrder),
 
+    /// A peer's strong-mode message.
     Message(Remote, StrongMessage),
     /// The first step of a handshake: compare the generations.
     PeerGeneration(Remote, &'a Handshake),
     /// The second step, within one generation: compare the voter sets and ledgers.
     PeerLedger(Remote, &'a Handshake),
-    /// The last step: the link is open.
+    /// The last step of a handshake, within one epoch: compare the version vectors, to track late writes.
     PeerData(Remote, &'a Handshake),
     /// A delta has shown that a peer is further in the log.
     PeerAhead,
@@ -62,7 +63,7 @@ pub(crate) enum StrongInput<'a> {
     LinkUp(NodeId),
     LinkDown(NodeId),
 
-    /// Follows each input of the shard, or each batch of requests: runs the log and releases held requests.
+    /// Runs the log and releases held requests. The shard sends this after each of its inputs or batches of requests.
     Settle,
     /// The poll timer is due.
     Poll,
@@ -74,6 +75,7 @@ pub(crate) enum StrongInput<'a> {
     SendDecisions,
     /// The records up to this token are durable.
     Durable(u64),
+    /// The state of this node's disk has changed.
     Disk(Disk),
     /// This node's wall clock was set, or its machine has slept.
     ClockSet,
@@ -83,19 +85,22 @@ pub(crate) enum StrongInput<'a> {
 
     /// The node's start-up flags are now known.
     Launched,
-    /// A new node has the roster, and knows which member it replaces.
+    /// A new node has received the roster. This is the member that it replaces, if any, whose `--consistency` flag it
+    /// compares with its own.
     Replaces(Option<NodeId>),
     /// The cells are about to be replaced, so this voter can no longer apply the log to them.
     StopFollowing,
     /// A join has ended, and has set these cells aside as orphans.
     Joined(Vec<Stamped>),
+    /// An operator has applied the orphans with these dots.
     OrphansApplied(&'a [Dot]),
+    /// An operator discards all orphans.
     DismissOrphans,
     /// The members of the backed-up cluster have been retired.
     RosterRenewed,
-    /// A data shard needs this many voters for its copies.
+    /// This data shard needs at least this many voters, to store the number of copies that it promises.
     RequireVoters(usize),
-    /// A data shard's replicas, the preferred primary first. Empty while they move.
+    /// The replicas of this data shard, the preferred primary first. Empty while they move.
     Prefer(&'a [NodeId]),
 
     /// An operator begins a quorum-loss recovery.
@@ -107,7 +112,9 @@ pub(crate) enum StrongInput<'a> {
 /// The part of a recovery step that runs after the shard has carried out its effects.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum RecoveryStep {
+    /// Fence this node, and enter the first epoch of the new generation.
     EnterGeneration,
+    /// Begin the new generation's log, in this mode.
     BeginLog(Mode),
 }
 
@@ -120,27 +127,28 @@ pub(crate) enum Effect {
     RequestHandshake(NodeId),
     /// Exchange handshakes with all peers, which tells them the ledger.
     HandshakeAll,
-    /// Begin a resync, from this peer if possible.
+    /// Begin a resync for this reason, from this peer if possible.
     Resync(Distrust, Option<NodeId>),
     /// End a resync without a peer, keeping the local data.
     JoinAlone,
     /// The named voter holds different cells under the same dots.
     DiffersFrom(NodeId),
-    Retire {
-        node: NodeId,
-        may_return: bool,
-    },
-    /// Bring the flag in this node's roster entry up to date.
+    /// Retire a member from the roster.
+    Retire { node: NodeId, may_return: bool },
+    /// Rewrite this node's roster entry if it is out of date. The entry publishes the node's `--consistency` flag.
     DeclareFlag,
-    /// Pass [`StrongInput::Resume`].
+    /// Pass [`StrongInput::Resume`] back to strong mode, now that the earlier effects are done.
     Resume(RecoveryStep),
 }
 
-/// A client's task.
+/// A client's task. In a partitioned cluster it may come from a *router*, the part of the client's node that picks a
+/// replica for it.
 #[derive(Clone, Copy)]
 pub(crate) struct Submission<'a> {
+    /// Identifies the task's outcome.
     pub(crate) token: Token,
     pub(crate) task: &'a Task<'a>,
+    /// The wall time and random seed with which the task runs.
     pub(crate) moment: Moment,
     /// Whether a read in strong mode may be served from the replica's possibly stale data.
     pub(crate) accepts_stale: bool,
@@ -148,7 +156,8 @@ pub(crate) struct Submission<'a> {
     pub(crate) in_order: bool,
     /// Set by the router of another node, which may send the task to a second replica.
     pub(crate) ticket: Option<Ticket>,
-    /// Set by a router, which then resubmits the task in its new term if the log voids it.
+    /// The client's node and its term. Set by a router, which resubmits the task in a new term if the log ignores it
+    /// because this term has ended.
     pub(crate) author: Option<Author>,
     /// Set by a router: how long ago the task reached its client's node.
     pub(crate) age: Duration,

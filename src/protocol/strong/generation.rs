@@ -2,11 +2,11 @@
 //!
 //! `quorumor recover` and `quorumor restore --data` fork a cluster's history. Each fork is a [`Generation`] with a
 //! random id; a cluster that was never forked is generation 0. Every handshake carries the sender's generation, and
-//! both sides compare them (`history`). A link between two generations stays up but carries only handshakes, so neither
-//! side overwrites, retires or resyncs the other. The same holds for a link between two clusters of one generation that
-//! have each been in strong mode. While such a link is up, the diagnosis at both ends reports the split.
+//! both sides compare them (`history`). A node changes generation only if that loses no data.
 //!
-//! A node changes generation only if that loses no data.
+//! A peer of another generation is *foreign*. Its link stays up but carries only handshakes, so neither side
+//! overwrites, retires or resyncs the other. The same holds for a link between two clusters of one generation that have
+//! each been in strong mode. While such a link is up, the diagnosis at both ends reports the split.
 //!
 //! A node that learns that its generation was replaced is *superseded*. It keeps its data, but stops serving clients
 //! and accepts no new members, because the writes that it acknowledged would be lost when it rejoins.
@@ -39,7 +39,9 @@ pub(crate) use recover::{RecoveryPlan, RecoveryRefused};
 pub(crate) struct BackupSource {
     generation: Generation,
     epoch: Epoch,
+    /// Whether the node was fenced for a switch, or had voters and did not serve requests locally.
     is_switching: bool,
+    /// Whether the node needed a majority of the voters, and had none.
     has_lost_quorum: bool,
 }
 
@@ -53,12 +55,14 @@ pub(crate) struct Generations {
     warned: Option<String>,
 }
 
+/// What a peer's last handshake said about its history.
 #[derive(Debug)]
 struct PeerGeneration {
     relation: Relation,
     /// The peer's name, which the roster may lack.
     name: Option<String>,
     is_superseded: bool,
+    /// The number of the peer's generation.
     number: u32,
     epoch: Epoch,
     /// The peer's voter id, if it has lost that voter's records.
@@ -68,10 +72,13 @@ struct PeerGeneration {
 }
 
 impl BackupSource {
-    /// Records the generation of a directory restored from the backup. `id` is random. `epoch` is the latest epoch of
-    /// any cell, the only sign of the mode in a 0.1.0 backup.
+    /// Appends the first journal records of a directory that is restored from the backup. They begin a new generation
+    /// with the random id `id`. `epoch` is the latest epoch of any cell, the only sign of the mode in a 0.1.0 backup.
+    /// `held` is the backup's version vector.
     pub(crate) fn fork(&self, id: u64, epoch: Epoch, held: &VersionVector, append: &mut Append) {
         let epoch = epoch.max(self.epoch);
+        // A backup from eventual mode may *seed* a member of the cluster that it came from. Any other begins a separate
+        // cluster, in a later epoch.
         let (kind, epoch) = if !epoch.is_strong() && !self.is_switching {
             (Kind::Seeded, epoch)
         } else {
@@ -79,7 +86,8 @@ impl BackupSource {
         };
         let mut generation = Generation { kind, ..self.generation.recovered(id, epoch, held) };
         if !self.has_lost_quorum {
-            // Starting a copy of a healthy cluster must not stop the original.
+            // Starting a copy of a healthy cluster must not stop the original, so do not list its generation as
+            // replaced.
             generation.replaced.pop();
         }
         let has_old_roster = kind == Kind::Restored;
@@ -103,7 +111,7 @@ impl Generations {
         matches!(relation, Some(Relation::Foreign | Relation::Split))
     }
 
-    /// The linked peers that serve as another cluster, with their names.
+    /// The linked foreign peers that are not superseded, and so serve as another cluster. Each comes with its name.
     pub(crate) fn separate_peers(&self, view: View<'_>) -> Vec<(NodeId, Option<String>)> {
         let foreign = view.gossip.peers().ids().filter(|peer| self.is_foreign(*peer));
         let peer_state = foreign.filter_map(|peer| Some((peer, self.peers.get(&peer)?)));
@@ -153,7 +161,8 @@ impl Generations {
         }
     }
 
-    /// Whether a consensus message that a peer sent in `epoch` belongs to this generation.
+    /// Whether a consensus message that a peer sent in `epoch` belongs to this generation. A peer that has sent no
+    /// handshake yet is trusted only in generation 0.
     pub(crate) fn shares_generation(&self, view: View<'_>, peer: NodeId, epoch: Epoch) -> bool {
         let generation = &view.hard_state.lineage.generation;
         match self.peers.get(&peer) {
@@ -162,6 +171,8 @@ impl Generations {
         }
     }
 
+    /// Stores a peer's generation. If that reveals a split, warns the operator, but not twice in a row with the same
+    /// text.
     fn remember(&mut self, cx: &mut Context<'_>, peer: NodeId, peer_state: PeerGeneration) {
         let may_warn = peer_state.relation == Relation::Foreign || cx.hard_state.is_superseded();
         let peers = &mut self.peers;
@@ -183,7 +194,7 @@ impl Generations {
         view.gossip.peers().ids().filter(move |peer| !self.is_foreign(*peer))
     }
 
-    /// Records the generation that a peer has announced in its handshake.
+    /// Records the generation that a peer has announced in its handshake. `relation` compares it with this node's.
     pub(crate) fn on_handshake(
         &mut self,
         cx: &mut Context<'_>,
@@ -192,6 +203,7 @@ impl Generations {
         handshake: &Handshake,
         relation: Relation,
     ) {
+        // `knows` is the peer's view of the voters and of its generation.
         let strong_state = handshake.knows.as_deref();
         let is_same = relation == Relation::Same;
         let peer_state = PeerGeneration {

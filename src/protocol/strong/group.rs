@@ -1,7 +1,15 @@
 //! Wraps the consensus library `quepaxa`.
 //!
 //! Like the shard, the library does no I/O. It outputs records to persist, messages to send, and decided entries in log
-//! order. It calls the primary its *leader*. Other code calls a [`Group`] and carries out the resulting [`GroupOutput`] values.
+//! order. Other code calls a [`Group`] and carries out the resulting [`GroupOutput`] values.
+//!
+//! Terms:
+//! - The library calls the primary its *leader*.
+//! - A *record* is a piece of the library's durable state. A voter has *recorded* a slot once it has stored a proposal
+//!   for it. Records are journalled in numbered *parts* of about 1 MiB.
+//! - A *checkpoint* replaces all earlier records. The library writes one when the log is truncated.
+//! - A *configuration* is the voter set of a range of slots. A change takes effect some slots after it is decided.
+//! - The *window* is the number of slots that may be undecided at once. A *pipelined* log has a window above 1.
 //!
 //! Invariants:
 //! - The library's records and messages pass through unchanged, and only the library counts votes.
@@ -36,7 +44,7 @@ mod waves;
 /// An upper bound on an entry's overhead in a slot.
 const ENTRY_BYTES_EXTRA: usize = 1024;
 
-/// The most early requests that are kept: the deepest pipeline.
+/// The most requests in `Group::early_requests`: one for each slot of the deepest pipeline.
 const EARLY_MAX: usize = 64;
 
 /// An action that the caller must carry out for the library.
@@ -53,7 +61,8 @@ pub(crate) enum GroupOutput {
         /// The entries, as they were proposed.
         entries: Vec<Bytes>,
     },
-    /// A proposal of this voter is decided, in this slot or in one that a state transfer has skipped before it.
+    /// The proposal of this voter with the number `proposal` is decided. It is in `slot`, or in an earlier slot that a
+    /// state transfer has skipped.
     Committed { proposal: u64, slot: u64 },
     /// The others have truncated slots that this voter lacks, so it needs a state transfer.
     NeedsStateTransfer,
@@ -75,8 +84,8 @@ pub(crate) struct RecordBatch {
     pub(crate) number: u64,
     /// Whether they replace all earlier ones.
     pub(crate) replace: bool,
-    /// Whether the sync is urgent. Other records also need one soon, because the library may hold its next message
-    /// for them without notice.
+    /// Whether to sync at once. Other batches also need a sync soon, because the library may hold back its next message
+    /// until they are durable, and does not say so.
     pub(crate) awaited: bool,
     /// The encoded consensus records.
     pub(crate) records: Vec<Bytes>,
@@ -95,6 +104,7 @@ pub(crate) enum Refused {
 
 /// Records that are not known to be durable.
 struct Unsynced {
+    /// The number of their last part.
     number: u64,
     bytes: usize,
     /// The library's id for these records.
@@ -106,30 +116,33 @@ struct Unsynced {
 /// One voter's part of the log.
 pub(crate) struct Group {
     replica: Replica,
-    /// The link timing when this voter started, which fixes the depth of the pipeline.
+    /// The link timing when this voter started, which fixes the library's window.
     pub(crate) timing: Timing,
     /// The current link timing.
     current: Timing,
-    /// The time of the last call. `clock_lead` is how far [`Group::pad_slots`] has advanced the library's clock beyond it.
+    /// The time of the last call.
     now: Time,
+    /// How far [`Group::pad_slots`] has advanced the library's clock beyond `now`.
     clock_lead: Duration,
-    /// Until when the voters may be storing a large proposal.
+    /// Until when the voters may be storing a large proposal. Timers wait for that.
     busy_until: Time,
     /// No timer fires before this.
     paused_until: Time,
     /// Like `paused_until`, while the primary advances the log to a new voter set. It is cleared when the change takes
     /// effect.
     changing_until: Option<Time>,
-    /// When the timers first fired after the last decision, and their present backoff.
+    /// While timers fire without any slot being decided: when they first fired, and the extra delay for the next one.
     retrying: Option<(Time, Duration)>,
     congestion: timing::Congestion,
     waves: waves::Waves,
     voter: Voter,
+    /// The library's actions that `take_actions` has yet to convert.
     actions: Vec<Action>,
     /// The latest requests that arrived too far ahead of this voter's log, by slot.
     early: BTreeMap<u64, Bytes>,
-    /// The end of the next truncation, with the library's state at that slot.
+    /// The slot below which the next truncation drops the log, with the library's state at that slot.
     next_truncation: Option<(u64, Bytes)>,
+    /// The batches of records that wait for a sync, oldest first.
     waiting: VecDeque<Unsynced>,
     /// The number of the last record.
     number: u64,
@@ -139,7 +152,7 @@ pub(crate) struct Group {
     records: Vec<Bytes>,
     records_bytes: usize,
     largest_record_bytes: usize,
-    /// Slots since the last checkpoint.
+    /// The number of decided slots that have not been truncated.
     slots: u64,
     /// One past the highest slot that this voter has recorded.
     recorded_end: u64,
@@ -158,7 +171,7 @@ fn refused(error: Error) -> Refused {
 }
 
 impl Group {
-    /// Starts `voter` from its stored records, of which the last has `number`. `seed` must be fresh.
+    /// Starts `voter` from its stored records, of which the last has `number`. `seed` must be new for each start.
     ///
     /// # Errors
     /// When the records do not belong to this voter and group.
@@ -174,6 +187,7 @@ impl Group {
         let mut config = Config::new(initial_config.id, NodeId(voter.0), members, seed);
         let bytes_max = ENTRY_BYTES_MAX + ENTRY_BYTES_EXTRA;
         config.max_batch_bytes = u32::try_from(bytes_max).expect("a few megabytes");
+        // A reply can hold two batches, and the rest leaves room for headers.
         config.max_message_bytes = 2 * config.max_batch_bytes + 64 * 1024;
         timing.configure(&mut config);
         let records: Vec<_> =
@@ -252,12 +266,12 @@ impl Group {
         self.largest_record_bytes
     }
 
-    /// The number of decided slots that the library has delivered.
+    /// The number of decided slots that the library has delivered as `GroupOutput::Commit`.
     pub(crate) fn decided(&self) -> u64 {
         self.replica.emitted_index()
     }
 
-    /// The number of slots known to be decided.
+    /// The number of slots known to be decided, whether or not they are delivered.
     pub(crate) fn committed(&self) -> u64 {
         self.replica.commit_index()
     }
@@ -298,8 +312,9 @@ impl Group {
 
     /// Handles a message from another voter.
     ///
-    /// The library drops a request that is too far ahead, and catches up. The request is replayed afterwards, so that a
-    /// voter taking over from a dead primary need not wait to retransmit.
+    /// The library drops a request for a slot that is too far ahead of this voter's log, and fetches the missing slots
+    /// instead. This method keeps such a request and passes it in again once the log has caught up, so that a voter
+    /// taking over from a dead primary need not wait to retransmit.
     pub(crate) fn receive(&mut self, now: Time, bytes: Bytes) {
         let purpose = Purpose::of(&bytes);
         if purpose == Purpose::Forward && self.awaits_wave(now) {
@@ -315,6 +330,7 @@ impl Group {
         if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = purpose
             && slot >= self.committed() + self.timing.slots_recorded()
         {
+            // Keep at most one large request, to bound the memory.
             self.early.retain(|_, it| it.len() <= LARGE_BYTES);
             self.early.insert(slot, bytes.clone());
             if self.early.len() > EARLY_MAX {
@@ -350,7 +366,8 @@ impl Group {
         self.waves.is_open(now, self.committed())
     }
 
-    /// Starts the entries of backups that have waited for the last wave. Returns whether there were any.
+    /// If the last wave has ended, passes on the backups' entries that have waited for it. Returns whether there were
+    /// any.
     pub(crate) fn start_wave(&mut self, now: Time) -> bool {
         let waiting = if self.awaits_wave(now) { Vec::new() } else { self.waves.take_waiting() };
         let has_entries = !waiting.is_empty();
@@ -382,16 +399,17 @@ impl Group {
         outputs
     }
 
-    /// When the library's next timer is due.
+    /// When to call `wake`: the time of the library's next timer, plus delays that the library does not know about.
     ///
-    /// A joining voter waits longer than the configured voters. They do not accept its decisions, so they would make no
-    /// progress if it always retried a stalled slot first.
+    /// A voter that is still joining waits longer than the configured voters. They do not accept its decisions, so they
+    /// would make no progress if it always retried a stalled slot first.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let due = Time::START
             + Duration::from_nanos(self.replica.next_deadline()?.0).saturating_sub(self.clock_lead);
         let pause = if self.is_needed {
             Duration::ZERO
         } else {
+            // Five hedge delays, each with the lag of slow links.
             timing::JOINING_VOTER_DELAY + 5 * self.current.lag()
         };
         let open = u32::try_from(self.recorded_end() - self.committed())
@@ -409,7 +427,8 @@ impl Group {
         self.delayed(requested_at + timing::PRIMARY_TIMEOUT)
     }
 
-    /// Delays a deadline that suits a LAN, according to the links, their queues and the size of the proposals.
+    /// Delays a deadline that suits a LAN, according to the links, their queues, the size of the proposals and any
+    /// pause.
     fn delayed(&self, due: Time) -> Time {
         let lag = self.current.lag().max(self.congestion.lag(due));
         (self.busy_until.clamp(due, due + timing::BUSY_MAX) + lag)
@@ -422,16 +441,17 @@ impl Group {
         self.current = current;
     }
 
+    /// Lets no timer fire before `until`.
     pub(crate) fn pause_until(&mut self, until: Time) {
         self.paused_until = self.paused_until.max(until);
     }
 
-    /// Proposes copies of `entry` without the primary, up to the slot at which the next primary takes over. Returns
-    /// whether it started any slots.
+    /// Proposes copies of `entry` without the primary, one per slot. It fills the window, or stops at the slot at which
+    /// the next primary takes over. Returns whether it started any slots.
     ///
-    /// The library's hedge timer is how long a backup waits for the primary before it proposes an entry itself. Each
-    /// entry gets its own slot if these timers fire one by one. This method fires them at once by advancing the
-    /// library's clock, which is safe because safety never depends on timing.
+    /// A backup waits for the primary for a *hedge* delay before it proposes an entry itself. Each entry gets its own
+    /// slot if these timers fire one by one. This method fires them without waiting, by advancing the library's clock.
+    /// That is safe, because the library's safety never depends on timing.
     pub(crate) fn pad_slots(&mut self, now: Time, entry: &Bytes) -> bool {
         let (next, window) = (self.committed(), u64::from(self.timing.slots_in_flight()));
         let change = parse_configurations(&self.core())
@@ -486,17 +506,19 @@ impl Group {
         result.map(drop).map_err(refused)
     }
 
-    /// Whether the log has grown enough for another checkpoint.
+    /// Whether the log since the last checkpoint has reached either limit, and has a decided slot to truncate.
     pub(crate) fn is_long(&self, slots_max: u64, bytes_max: usize) -> bool {
         self.slots >= slots_max || self.slots > 0 && self.records_bytes >= bytes_max
     }
 
-    /// The library's state as of the last delivered slot.
+    /// The library's encoded *core state* as of the last delivered slot. It lists the configurations, and a state
+    /// transfer carries it.
     pub(crate) fn core(&self) -> Bytes {
         self.replica.core_state()
     }
 
-    /// The slot below which [`Self::truncate`] truncates: the first undelivered one, unless an earlier call has fixed it.
+    /// Fixes and returns the slot below which [`Self::truncate`] will truncate. That is the first undelivered slot,
+    /// unless an earlier call has fixed one already.
     pub(crate) fn plan_truncation(&mut self) -> u64 {
         let replica = &self.replica;
         self.next_truncation
@@ -504,7 +526,8 @@ impl Group {
             .0
     }
 
-    /// Truncates the planned slots, or `all` that are delivered. Their effects precede the checkpoint in the journal.
+    /// Truncates the planned slots, or with `all_delivered` every delivered slot. The caller must have applied them, so
+    /// that their effects precede the checkpoint in the journal.
     pub(crate) fn truncate(&mut self, now: Time, all: bool) {
         let planned = self.next_truncation.take().filter(|_| !all);
         let (end, core) = planned.unwrap_or_else(|| (self.decided(), self.core()));
@@ -517,8 +540,8 @@ impl Group {
         }
     }
 
-    /// Installs another voter's state from just before `slot`. Returns whether it was needed, or an error if it belongs
-    /// to another log.
+    /// Installs another voter's core state from just before `slot`. Returns whether this voter needed it, or an error
+    /// if it belongs to another log.
     pub(crate) fn install(&mut self, now: Time, slot: u64, core: Bytes) -> Result<bool, Refused> {
         let Some(through) = slot.checked_sub(1) else { return Ok(false) };
         let at = self.library_time(now);
@@ -576,6 +599,7 @@ impl Group {
         Timestamp((self.now + self.clock_lead).as_nanos())
     }
 
+    /// Postpones the timers while the voters may be storing a large proposal of this size.
     fn extend_busy_time(&mut self, bytes: usize) {
         if bytes > LARGE_BYTES {
             self.busy_until = self.busy_until.max(self.now + self.current.busy_time(bytes));
@@ -590,6 +614,7 @@ impl Group {
         }
     }
 
+    /// Passes one input to the library.
     fn feed(&mut self, now: Time, input: Input) {
         let at = self.library_time(now);
         let result = self.replica.handle(at, input);
@@ -602,7 +627,7 @@ impl Group {
         self.replica.poll_actions(&mut self.actions);
     }
 
-    /// Moves the pending actions to `outputs`.
+    /// Converts the library's pending actions, and appends them to `outputs`.
     pub(crate) fn take(&mut self, outputs: &mut Vec<GroupOutput>) {
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
@@ -610,6 +635,7 @@ impl Group {
                 Action::Send(out) => outputs
                     .push(GroupOutput::Send(Packet { to: Voter(out.to.0), bytes: out.bytes })),
                 Action::Persist { id, records, then: gated_messages, replace } => {
+                    // Decisions alone need no sync at once, because a voter that loses one learns it again.
                     let awaited = replace || !gated_messages.is_empty() || !are_decisions(&records);
                     let gated_messages = gated_messages
                         .into_iter()
@@ -741,6 +767,7 @@ mod tests {
         settle(&mut backup, &mut disks[1]);
         for (voter, mut disk) in (1..).zip(disks) {
             let decision = disk.1.iter_mut().find(|it| are_decisions(std::slice::from_ref(it)));
+            // Replace the decision by an abridged one for slot 0.
             *decision.unwrap() = Bytes::from(b"QR\x01\xff\0\0\0\0\0\0\0\0".as_slice());
             let mut outputs = Vec::new();
             load_voter(voter, &disk).unwrap().take(&mut outputs);

@@ -1,4 +1,7 @@
-//! Handles one input, by passing it between the parts of strong mode.
+//! Handles one `StrongInput`, by passing it between the parts of strong mode. The parts do not call each other.
+//!
+//! This file dispatches the input. The longer cases are in `clients` (requests), `messages` (peers' messages and
+//! handshakes), `slots` (running and applying the log), `timers` (background work) and `recovery` (generations).
 
 mod clients;
 mod messages;
@@ -78,7 +81,8 @@ impl Strong {
         };
         handler.handle(input);
         if handler.effects.contains(&Effect::HandshakeAll) {
-            // Voters learn of a new ledger only from the log, and refuse writes of an epoch that they do not know.
+            // These handshakes announce a new ledger. Voters learn of it only from the log, and refuse writes of an
+            // epoch that they do not know. So send them the decisions that batching has delayed.
             handler.log.send_decisions(handler.state, now, handler.output);
             handler.effects.dedup();
         }
@@ -97,6 +101,7 @@ impl InputHandler<'_> {
                     return self.requests.answer(requester, Outcome::failed(Refusal::OutOfMemory));
                 }
                 let operation = task.encode_at(self.state.level().get(), is_full);
+                // Only reads need the flag, because writes always keep their order.
                 let in_order = in_order && !task.step.is_write();
                 self.dispatch(
                     requester,
@@ -106,6 +111,7 @@ impl InputHandler<'_> {
             In::Call(requester, call) => self.dispatch(requester, call),
             In::Switch(token, order) => {
                 if order.voters.is_some() && !order.dry_run {
+                    // Record that the operator has set the number of voters.
                     self.roster.fix_voters();
                     self.log.poll_now(self.now);
                 }
@@ -119,6 +125,7 @@ impl InputHandler<'_> {
                 self.step(|it, cx| it.late.on_handshake(cx, from.peer, handshake))
             }
             In::PeerAhead => {
+                // The peer's position is unknown, but it has applied at least one more slot.
                 self.log.record_peer_slots(self.hard_state, self.hard_state.ledger.slot + 1)
             }
             In::PeerBehind(peer) => {
@@ -183,11 +190,12 @@ impl InputHandler<'_> {
         View { state, gossip, roster, startup: *startup, hard_state, log }
     }
 
+    /// How requests are handled now.
     fn service(&self) -> ServiceState {
         service::state(self.view(), &self.control.switch)
     }
 
-    /// Runs one step of a part of [`Control`], and then the work that it has queued.
+    /// Runs one *step*, which is a call into a part of [`Control`], and then the follow-up work that it has queued.
     fn step<T>(&mut self, step: impl FnOnce(&mut Control, &mut Context<'_>) -> T) -> T {
         let (now, startup, next) = (self.now, self.startup, Vec::new());
         let Self {
@@ -213,6 +221,7 @@ impl InputHandler<'_> {
         result
     }
 
+    /// Does one piece of the work that a step has queued.
     fn follow_up(&mut self, next: FollowUp) {
         match next {
             FollowUp::SendDurably(to, message) if self.state.keeps_records() => {
@@ -231,6 +240,7 @@ impl InputHandler<'_> {
         }
     }
 
+    /// Calls `run` with the pending requests and the components that they need.
     fn with_requests<T>(
         &mut self,
         run: impl FnOnce(&mut Requests, &mut RequestContext<'_>) -> T,
@@ -268,7 +278,7 @@ impl InputHandler<'_> {
         }
     }
 
-    /// Writes to the store, outside the log.
+    /// Calls `run` with the write path, to write to the store outside the log.
     fn write<T>(&mut self, write: impl FnOnce(&mut WritePath<'_>, &mut Output) -> T) -> T {
         let Applier { mut writer, output, .. } = self.applier();
         write(&mut writer, output)

@@ -1,8 +1,14 @@
 //! Which history a replica belongs to, and how it relates to a peer's.
 //!
-//! A history forks in three ways, each with its own stored form: an operator recovers or restores the cluster
-//! (`Generation::replaced`), the only voter loses its records (`InitialConfig::succeeds`), or voters without a majority
-//! are replaced (`Ledger::replaced`). Only [`History`] compares them, and both ends of a link reach matching results.
+//! A history forks in three ways, each with its own stored form:
+//! - An operator recovers or restores the cluster (`Generation::replaced`).
+//! - The only voter loses its records, and begins a successor group (`InitialConfig::succeeds`).
+//! - Voters without a majority are replaced in eventual mode (`Ledger::replaced`).
+//!
+//! A *group* is one log with its voters. It has been *used* if it has opened a strong epoch. A node is *superseded* if
+//! its cluster was recovered without it.
+//!
+//! Only [`History`] compares these forms, and both ends of a link reach matching results.
 
 use std::cmp::Reverse;
 use std::sync::LazyLock;
@@ -19,11 +25,14 @@ use crate::protocol::wire::lineage::{Generation, Kind, Lineage};
 /// The history of one side of a handshake.
 pub(crate) struct History<'a> {
     node: NodeId,
+    /// The node's generation, and any recovery that is running in it.
     lineage: &'a Lineage,
+    /// The group that the node has consented to. `ledger` is present once that group's log has begun.
     group: Option<&'a InitialConfig>,
     ledger: Option<&'a Ledger>,
     held: &'a VersionVector,
-    /// Whether its fold has dropped origins that the other end holds.
+    /// Whether this side has a later fold of the history that the other side holds. The fold may have dropped the
+    /// origins that would show them to be related.
     has_folded_other: bool,
 }
 
@@ -33,6 +42,7 @@ type Side<'a> = ([u8; 16], &'a Ledger);
 /// How a peer's history relates to this node's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Relation {
+    /// The same generation, so the two nodes may exchange data.
     Same,
     /// This node moves to the peer's generation.
     Join,
@@ -47,9 +57,11 @@ pub(crate) enum Relation {
 /// How a member reacts to a peer with a different voter group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum GroupAction {
+    /// Keep this member's group; the peer adopts it.
     Keep,
+    /// Adopt the peer's group.
     Adopt,
-    /// Adopt the group that this member's sole voter has begun.
+    /// Adopt the group that this member's sole voter has begun after it lost its records.
     AdoptSuccessor,
     /// Stay separate, because each group has a history that the other lacks.
     StaySeparate,
@@ -59,6 +71,7 @@ impl<'a> History<'a> {
     /// This replica's history, and that of the peer that sent a handshake.
     pub(crate) fn pair(view: View<'a>, peer: NodeId, handshake: &'a Handshake) -> (Self, Self) {
         static ORIGINAL: LazyLock<Lineage> = LazyLock::new(Lineage::default);
+        // `knows` is the peer's view of the voters and of its generation.
         let (strong_state, held) = (handshake.knows.as_deref(), &handshake.digest.0);
         let ours = Self {
             node: view.state.config().node,
@@ -74,12 +87,12 @@ impl<'a> History<'a> {
             group: strong_state.and_then(|it| it.initial_config.as_ref()),
             ledger: strong_state.and_then(|it| it.ledger.as_ref()),
             held,
+            // This rank says that the receiver has missed a fold.
             has_folded_other: handshake.rank.members == Rank::SUCCESSOR,
         };
         (ours, theirs)
     }
 
-    /// Compares the generations.
     pub(crate) fn relate(&self, theirs: &Self) -> Relation {
         if self.generation().id == theirs.generation().id {
             let agree =
@@ -98,14 +111,16 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Compares the voter groups within one generation; `None` unless there are two. `epoch` is this replica's.
+    /// Compares the voter groups within one generation. Returns `None` unless the two sides have different groups.
+    /// `epoch` is this replica's.
     pub(crate) fn relate_groups(&self, other: &Self, epoch: Epoch) -> Option<GroupAction> {
         let (ours, theirs, their_ledger) = (self.group?, other.group?, other.ledger?);
         if ours.succeeds.contains(&theirs.id) {
             return Some(GroupAction::Keep);
         }
         let ledger = self.ledger.filter(|_| ours.id != theirs.id)?;
-        // If the new group's initiator was the only known voter, the old group cannot have continued without it.
+        // A successor group has one first voter, its initiator. If that node was also the only voter that we know of,
+        // the old group cannot have continued without it.
         let initiator = theirs.voters.values().next();
         let was_alone = ledger.voter_set.values().all(|node| Some(node) == initiator);
         Some(if theirs.succeeds.contains(&ours.id) && was_alone && their_ledger.epoch > epoch {
@@ -128,11 +143,13 @@ impl<'a> History<'a> {
         Some(self.ledger?.opened.as_ref()?.epoch)
     }
 
-    /// Whether this node holds writes from before `fork`.
+    /// Whether this node holds writes from before the generation `fork` began.
     fn predates(&self, fork: &Generation) -> bool {
         fork.origins.iter().any(|origin| self.held.origin(*origin).is_some())
     }
 
+    /// Whether this node is new to the other's cluster, and may join it: it has never forked, been in strong mode or
+    /// folded, and has no writes from before the other's generation. The other must not be superseded.
     fn is_new_to(&self, other: &Self) -> bool {
         *self.lineage == Lineage::default()
             && self.last_strong_epoch().is_none()
@@ -144,8 +161,9 @@ impl<'a> History<'a> {
     /// Whether this node moves to the other's generation. It does if it is
     /// - a survivor that a running recovery names,
     /// - a new node,
-    /// - seeded from the other's cluster, which has been in eventual mode ever since the backup, or
-    /// - restored from the same cluster as the other, and neither has voters yet.
+    /// - *seeded* (restored from a backup taken in eventual mode) from the other's cluster, which has been in eventual
+    ///   mode ever since the backup, or
+    /// - restored from the same cluster as the other, and neither has voters yet. The lower kind and id wins then.
     fn moves_to(&self, other: &Self) -> bool {
         let (ours, theirs) = (self.generation(), other.generation());
         if let Some(merging) = &other.lineage.merging {
@@ -171,6 +189,7 @@ impl<'a> History<'a> {
             && (theirs.kind, theirs.id) < (ours.kind, ours.id)
     }
 
+    /// Whether the two version vectors have an origin in common.
     fn shares_writes_with(&self, other: &Self) -> bool {
         self.held.iter().any(|(origin, _)| other.held.origin(origin).is_some())
     }
@@ -181,7 +200,8 @@ impl<'a> History<'a> {
         if ours.id == theirs.id {
             return other.lineage.superseded_by.filter(|_| self.shares_writes_with(other));
         }
-        // Unrelated clusters are all generation 0.
+        // Unrelated clusters are all generation 0, so there the id proves nothing, and this node must have writes from
+        // before the fork.
         let is_related = ours.kind != Kind::Original || self.predates(theirs);
         (is_related && theirs.replaced.contains(&ours.id)).then_some(theirs.number)
     }
@@ -206,7 +226,8 @@ fn compare_groups(ours: Side<'_>, theirs: Side<'_>) -> GroupAction {
     if was_used(loser) || is_ahead { GroupAction::StaySeparate } else { action }
 }
 
-/// Returns the epoch in which two related groups forked.
+/// Returns the epoch in which two groups forked: when one replaced the other, or when the first of them replaced their
+/// latest common ancestor. Returns `None` if they are unrelated.
 fn forked_in(ours: Side<'_>, theirs: Side<'_>) -> Option<Epoch> {
     let replaced_in = |(_, ledger): Side<'_>, id| {
         ledger.replaced.iter().find(|(group, _)| *group == id).map(|(_, epoch)| *epoch)

@@ -1,17 +1,21 @@
 //! Late writes: the writes of a member that was left out of a switch to strong mode.
 //!
 //! They lie outside the switch's *base*, the writes with which the strong epoch began. A late write keeps its dot and
-//! stamp, and merges like any other. The mode decides only when:
+//! stamp, and merges like any other. But in strong mode all voters must merge it at the same slot, so it may not spread
+//! by gossip first:
 //!
-//! 1. The member finds its late writes as it enters the epoch ([`find`]). It then holds client requests, sends no data
-//!    to its peers and does not follow the log.
-//! 2. It deletes the keys that have `expired` offline, and catches up by gossip. Conflicting late writes lose here, by
-//!    their stamps.
+//! 1. The member finds its late writes as it enters the epoch ([`detect_late_writes`]). It then holds client requests,
+//!    sends no data to its peers and does not follow the log.
+//! 2. It deletes the keys that have expired while it was away (`expired`), and catches up by gossip. Late writes that
+//!    conflict with newer ones lose here, by their stamps.
 //! 3. In strong mode it sends the rest through the log, one [`LateBatch`] at a time.
-//! 4. It gossips and serves again. In eventual mode, gossip now spreads the late writes.
+//! 4. It gossips and serves again. If the cluster is back in eventual mode, gossip now spreads the late writes.
 //!
 //! Every step can be repeated, also by another member with the same writes, because a replica merges each dot once.
-//! Data that cannot merge is first set aside by a resync (`lifecycle::join::disposition`).
+//!
+//! Two flags of the hard state make this durable. `has_late_writes` is set from step 1 to step 4, through
+//! `HardState::withhold`. `left_out` is set, through `HardState::leave_out`, if some of the data cannot merge as it is.
+//! The member then resyncs before step 2, which sets that data aside (`lifecycle::join::disposition`).
 
 mod batch;
 mod expired;
@@ -39,29 +43,37 @@ pub(crate) use expired::delete_expired;
 /// The pause after a batch has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Below wire level 25, every vote and retry copies a batch. So batches begin at this size, and double only while each
-/// merges within `QUICK_MERGE`, before the log's timers add copies.
+/// The size of the first batch below wire level 25, where every vote and every retry of the log sends a whole batch
+/// again. A batch that is too large for the link would outlast the log's timers, and their retries would slow it
+/// further.
 const FIRST_BATCH_BYTES: usize = 2 << 10;
+
+/// Below wire level 25, the next batch is twice as large if the last one merged within this time, and else half as
+/// large.
 const QUICK_MERGE: Duration = Duration::from_millis(25);
 
-/// The progress of merging this member's late writes. The store has their dots, and the hard state has a durable flag.
+/// The progress of steps 2 to 4. The late dots themselves are in the store.
 #[derive(Debug, Default)]
 pub(crate) struct LateWrites {
-    /// A peer, and its vector after it readmitted this member. The vector covers every tombstone that a voter may
-    /// collect without waiting for this member.
+    /// The vector that this member must reach before it sends a batch, and the peer that reported it after readmitting
+    /// this member. It includes every tombstone that a voter may have collected without waiting for this member. A late
+    /// write that loses to such a tombstone must be dropped here, or it would revive the key at that voter.
     target: Option<(NodeId, VersionVector)>,
+    /// Whether the late writes were checked for one that would delete only part of a stream.
     has_checked_streams: bool,
     /// The dots of the batch in flight.
     sent: Option<VersionVector>,
     sent_at: Time,
+    /// The size limit of the last batch.
     bytes_max: usize,
+    /// No batch is sent before this time.
     retry_at: Time,
-    /// The last dot of each origin whose writes were left to gossip.
+    /// The last dot of each origin that had late writes left in step 4. See `take_released`.
     released: Vec<Dot>,
 }
 
-/// Checks this replica's data against the base of a strong epoch that is new to it. Records in the hard state whether
-/// the replica has late writes or needs a resync.
+/// Step 1: checks this replica's data against the base of a strong epoch that is new to it. Records in the hard state
+/// whether the replica has late writes or needs a resync.
 pub(crate) fn find(state: &Replicated, hard_state: &mut HardState) {
     let ledger = &hard_state.ledger;
     let Some(opened) = ledger.opened.as_ref().filter(|it| it.epoch > state.epoch()) else { return };
@@ -99,14 +111,15 @@ pub(super) fn resync_if_needed(cx: &mut Context<'_>) {
     }
 }
 
-/// Whether the store has a late cell that cannot merge.
+/// Whether the store has a late cell that cannot merge. A resync sets such cells aside as orphans.
 pub(crate) fn holds_orphans(state: &Replicated, ledger: &Ledger) -> bool {
     let dots = beyond_base(state, ledger);
     let mut cells = state.store().cells_among(&dots);
     cells.any(|(stamp, cell)| is_late(ledger, stamp, &cell) && !ledger.can_merge(stamp, &cell))
 }
 
-/// The dots that are neither in the last strong epoch's base nor of its log.
+/// This replica's dots that are in neither the last strong epoch's base, nor its log, nor this replica's fold. They
+/// include all late writes, but also roster entries and writes of later epochs.
 pub(super) fn beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector {
     let Some(opened) = &ledger.opened else { return VersionVector::default() };
     let (mut dots, mut folded) = (state.vector().without(&opened.base.0), VersionVector::default());
@@ -118,20 +131,23 @@ pub(super) fn beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector 
 }
 
 impl LateWrites {
-    /// Starts catching up (step 2 above), if the hard state says that there are late writes.
+    /// Begins step 2 if the hard state says that there are late writes, and tells the store their dots. A batch that is
+    /// in flight is still awaited.
     pub(crate) fn track(&mut self, state: &mut Replicated, hard_state: &HardState) {
         let late = hard_state.has_late_writes.then(|| beyond_base(state, &hard_state.ledger));
         state.store_mut().set_late(late);
         *self = Self { sent: self.sent.take(), ..Self::default() };
     }
 
-    /// Like `track`, after a join, which has already set aside the writes that would delete only part of a stream.
+    /// Like `begin_catch_up`, after a join. The join has already set aside the writes that would delete only part of a
+    /// stream, so that check is skipped.
     pub(crate) fn track_joined(&mut self, state: &mut Replicated, hard_state: &HardState) {
         self.track(state, hard_state);
         self.has_checked_streams = true;
     }
 
-    /// Handles the handshake of a peer with the same epoch and fold.
+    /// Handles the handshake of a peer with the same epoch and fold. The peer's vector may reveal new late writes, show
+    /// that others have merged some already, or become the target of step 2.
     pub(crate) fn on_handshake(
         &mut self,
         cx: &mut Context<'_>,
@@ -154,6 +170,7 @@ impl LateWrites {
         if !cx.hard_state.has_late_writes || !handshake.shares_writes() {
             return;
         }
+        // The writes that this peer has are no longer late.
         cx.state.store_mut().remove_late(theirs);
         let knows_us = handshake.clearance_of(cx.state.config().origin) == Some(Clearance::Active);
         if self.target.is_none()
@@ -166,7 +183,8 @@ impl LateWrites {
         }
     }
 
-    /// Takes the next step. Returns a batch to forward to a voter.
+    /// Handles the outcome of the last batch, and continues with step 3 or 4 once step 2 is done. Returns the next
+    /// batch to forward to a voter, if one is due.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_>) -> Option<Call> {
         if let Some(outcome) = cx.requests.take_late() {
             match (self.sent.take(), outcome.answer) {
@@ -180,6 +198,7 @@ impl LateWrites {
         }
         let (store, ledger) = (cx.state.store(), &cx.hard_state.ledger);
         if !std::mem::replace(&mut self.has_checked_streams, true) {
+            // A wall time of 0 makes no key count as expired.
             let tears = |(stamp, cell)| {
                 is_late(ledger, stamp, &cell) && tears_stream(store, WallTime(0), stamp, &cell)
             };
@@ -204,7 +223,8 @@ impl LateWrites {
         None
     }
 
-    /// The writes that another replica must hold before it serves this node's clients.
+    /// Takes the last dot of each origin that had late writes left in step 4. Another replica must hold these dots
+    /// before it serves this node's clients, or they would miss their own writes.
     pub(crate) fn take_released(&mut self) -> Vec<Dot> {
         std::mem::take(&mut self.released)
     }
@@ -220,6 +240,7 @@ impl LateWrites {
             && (!cx.hard_state.is_strong_mode() || has_target())
     }
 
+    /// Step 4: stops withholding data, and tells all peers by a handshake.
     fn release(&mut self, cx: &mut Context<'_>) {
         let origins = cx.state.store().late().into_iter().flat_map(VersionVector::iter);
         let last =
@@ -253,8 +274,9 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
         && cx.state.store().cells_among(&dots).any(|(stamp, cell)| is_late(ledger, stamp, &cell))
 }
 
-/// Whether the voter `peer` lacks deletes that this member has collected. It would wait for a full copy, which a member
-/// with late writes does not give. A resync of this member turns those deletes into late writes instead.
+/// Whether the voter `peer` lacks deletes whose tombstones this member has collected. The voter would wait for a full
+/// copy, which a member with late writes does not give. So this member must resync, which writes those deletes again as
+/// late writes.
 fn needs_our_copy(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
     cx.hard_state.is_strong_mode()
         && !cx.hard_state.left_out
@@ -264,7 +286,7 @@ fn needs_our_copy(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> boo
         && !theirs.covers(cx.state.horizon())
 }
 
-/// Whether a peer holds all that the last strong epoch began with.
+/// Whether a peer's vector has all the writes with which the last strong epoch began.
 fn has_base(cx: &Context<'_>, theirs: &VersionVector) -> bool {
     cx.hard_state.ledger.opened.as_ref().is_some_and(|it| theirs.covers_across_folds(&it.base.0))
 }
@@ -273,6 +295,7 @@ fn accepts_writes_from(cx: &Context<'_>, peer: NodeId) -> bool {
     cx.gossip.peers().live(peer).is_some_and(|link| link.accepts_writes)
 }
 
+/// Durably marks this replica as needing a resync. `resync_if_needed` starts it.
 fn resync(cx: &mut Context<'_>) {
     cx.hard_state.leave_out();
     cx.record_hard_state();

@@ -2,7 +2,7 @@
 //!
 //! Some members are *voters*. They agree on a log of client operations, each with its time and random seed fixed, and
 //! apply it with the same code as eventual mode. The results are ordinary writes under the log's own origin. Non-voters
-//! get them by gossip, and forward their clients' requests to a voter. Reads are linearizable at every member.
+//! get those writes by gossip, and forward their clients' requests to a voter. Reads are linearizable at every member.
 //!
 //! A voter that *follows* the log takes these writes only from the log, because an operation must see the same data at
 //! every voter. If the entries that it lacks were truncated, it stops following until a state transfer.
@@ -127,7 +127,7 @@ impl Strong {
         self.requests.answered()
     }
 
-    /// Records whether a long catch-up is unfinished.
+    /// Durably records whether this member has begun a long catch-up and is still far behind.
     pub(crate) fn set_unsynced(
         &mut self,
         state: &Replicated,
@@ -139,12 +139,13 @@ impl Strong {
         }
     }
 
-    /// Ends one client's run of requests.
+    /// Ends a *run*, the requests that one client has submitted together and that must keep their order.
     pub(crate) fn end_run(&mut self) {
         self.requests.end_run();
     }
 
-    /// Takes the last dots of the late writes that were just released to gossip. The router needs them.
+    /// Takes the last dots of the late writes that this member has just stopped withholding. The router sends this
+    /// node's clients only to replicas that hold them.
     pub(crate) fn take_released(&mut self) -> Vec<Dot> {
         self.control.late.take_released()
     }

@@ -1,8 +1,9 @@
-//! Orphans: writes that a `join` could not merge by their stamps.
+//! Stores *orphans*: a returning member's writes that its join with a full copy could not merge by their stamps.
 //!
-//! They are hidden from reads until an operator applies them (`command::adopt`) or dismisses them.
+//! They are hidden from reads until an operator applies them (`command::adopt`) or dismisses them. An applied orphan is
+//! marked as `adopted`, and is kept until it is dismissed.
 //!
-//! They use as much memory as they did in the store, and count towards the limit.
+//! They use as much memory as they did in the store, and count towards the memory limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
@@ -26,7 +27,8 @@ use crate::protocol::wire::record::Append;
 /// The approximate memory overhead of an orphan, including its index entry.
 const ORPHAN_MEMORY_EXTRA: usize = 340;
 
-/// The size of a batch, unless one key is larger. Clients' writes wait behind it in the log.
+/// The size limit of a batch of orphans that is applied at once, unless one key is larger. Clients' writes wait behind
+/// the batch in the log.
 pub(crate) const BATCH_BYTES: usize = 1 << 20;
 
 const DOT_MIN: Dot = Dot { origin: Origin(0), seq: 0 };
@@ -42,7 +44,8 @@ pub(crate) struct Orphans {
     unapplied_by_key: BTreeSet<(Key, Dot)>,
 }
 
-/// Converts one key's orphans into the argument of the step that applies them, for wire level `level`.
+/// Converts one key's orphans into the argument of the step that applies them. From wire level 23, it also has their
+/// history: their dots, and the dots that their writers had seen.
 pub(crate) fn orphaned_key<'a>(key: &'a Key, orphans: &[Orphan], level: u8) -> OrphanedKey<'a> {
     let cells = orphans.iter().map(|it| (it.stamp, it.cell.field.clone(), it.cell.content.clone()));
     let history = (level >= LEVEL_23).then(|| {
@@ -53,7 +56,7 @@ pub(crate) fn orphaned_key<'a>(key: &'a Key, orphans: &[Orphan], level: u8) -> O
     OrphanedKey { key: Argument(key), cells: cells.collect(), history }
 }
 
-/// Whether a batch was refused for its size.
+/// Whether a batch of orphans was refused for its size.
 pub(crate) fn is_too_large(failure: &Failure) -> bool {
     matches!(
         failure,
@@ -64,7 +67,7 @@ pub(crate) fn is_too_large(failure: &Failure) -> bool {
 }
 
 impl Orphans {
-    /// Inserts an orphan, replacing any with the same dot.
+    /// Inserts an orphan in memory, replacing any with the same dot.
     pub(crate) fn keep(&mut self, orphan: Orphan) {
         self.remove(orphan.dot);
         self.unapplied_by_key
@@ -121,7 +124,7 @@ impl Orphans {
         self.bytes + ORPHAN_MEMORY_EXTRA * self.by_dot.len()
     }
 
-    /// Sets new orphans aside.
+    /// Stores and journals the orphans of a join, and reports their number.
     pub(crate) fn keep_all(
         &mut self,
         state: &mut Replicated,
@@ -138,7 +141,7 @@ impl Orphans {
         }
     }
 
-    /// Keeps and records an orphan. A join may produce very many, so they are not recorded atomically.
+    /// Stores and journals an orphan. A join may produce very many, so the journal may split them into several pieces.
     fn record(&mut self, state: &mut Replicated, orphan: Orphan, output: &mut Output) {
         if state.keeps_records() {
             output.append.continue_unit();
@@ -156,6 +159,7 @@ impl Orphans {
         }
     }
 
+    /// Discards all orphans, applied or not.
     pub(super) fn dismiss_all(&mut self, state: &mut Replicated, output: &mut Output) {
         if std::mem::take(self).count() > 0 && state.keeps_records() {
             output.append.dismissed();
@@ -179,7 +183,7 @@ impl Orphans {
     }
 }
 
-/// The range of one key in a list of orphans.
+/// The range of one key in `Orphans::unapplied_by_key`.
 fn key_range(key: &Key) -> RangeInclusive<(Key, Dot)> {
     (key.clone(), DOT_MIN)..=(key.clone(), DOT_MAX)
 }

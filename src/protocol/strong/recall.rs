@@ -1,8 +1,9 @@
 //! Lets a voter fetch the replies to its own entries when it will not apply them itself. Wire level 26.
 //!
-//! A slow voter stops following once the others have truncated the slots that it lacks, and its open entries may be
-//! among them. Every voter computes the same outcomes, so each caches the outcomes of the others' latest entries, and
-//! the slow voter requests them. An outcome that is no longer cached, or whose message is lost, stays unknown.
+//! A slow voter stops applying the log (it no longer *follows*) once the others have truncated the slots that it lacks.
+//! Its own undecided entries may be in those slots, and its clients wait for their outcomes. Every voter computes the
+//! same outcomes, so each caches the outcomes of the others' latest entries, and the slow voter requests them. An
+//! outcome that is no longer cached, or whose message is lost, stays unknown.
 
 use std::collections::VecDeque;
 
@@ -20,7 +21,7 @@ use crate::protocol::wire::strong_message::StrongMessage;
 /// Begins a [`Recall`] in the bytes of [`StrongMessage::Core`]. The consensus library's messages begin with `QP`.
 const PREFIX: &[u8] = b"QA\x01";
 
-/// The most entries that are kept per proposer: more than it can have open.
+/// The most entries that are cached per proposer: more than it can have undecided.
 const ENTRIES_MAX: usize = 72;
 
 /// The most bytes of outcomes per proposer: about 2,000 short replies.
@@ -29,7 +30,7 @@ const BYTES_MAX: usize = 256 << 10;
 /// The most proposers: all other voters of the largest set.
 const PROPOSERS_MAX: usize = 8;
 
-/// A message about the entries of the proposer `by`, each named by its number.
+/// A message about the entries of one proposer. `by` is that proposer's incarnation, and each entry has a number.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Recall {
     /// Sent to all voters at each poll of a voter that does not follow.
@@ -38,7 +39,7 @@ pub(super) enum Recall {
     Answer { by: u64, entries: Vec<(u64, Vec<Relayed>)> },
 }
 
-/// Whether a message is for the consensus library, which sends it again if it is lost.
+/// Whether a message between voters is sent again if it is lost. That holds for all of them except a `Recall`.
 pub(crate) fn is_consensus(message: &Message) -> bool {
     matches!(message, Message::Strong(it) if matches!(&**it, StrongMessage::Core { bytes, .. } if !bytes.starts_with(PREFIX)))
 }
@@ -47,15 +48,18 @@ pub(crate) fn is_consensus(message: &Message) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Outcomes(Vec<Proposer>);
 
+/// The outcomes of one proposer's latest entries, oldest first, each with the entry's number.
 #[derive(Debug, Default)]
 struct Proposer {
+    /// The proposer's incarnation.
     by: u64,
     entries: VecDeque<(u64, Vec<Outcome>)>,
     bytes: usize,
 }
 
 impl Outcomes {
-    /// Keeps the outcomes of all calls of an entry.
+    /// Caches the outcomes of all calls of entry `number` of the proposer `by`, and evicts the oldest beyond the
+    /// limits.
     pub(super) fn keep(&mut self, by: u64, number: u64, outcomes: Vec<Outcome>) {
         let bytes = size(&outcomes);
         if bytes > BYTES_MAX {
@@ -76,6 +80,7 @@ impl Outcomes {
         self.0.push(proposer);
     }
 
+    /// Removes and returns the cached outcomes of these entries.
     fn take(&mut self, by: u64, numbers: &[u64]) -> Vec<(u64, Vec<Relayed>)> {
         let Some(proposer) = self.0.iter_mut().find(|it| it.by == by) else { return Vec::new() };
         let (wanted, rest): (VecDeque<_>, _) =
@@ -93,7 +98,7 @@ impl Recall {
         msgpack::decode(bytes.strip_prefix(PREFIX)?).ok()
     }
 
-    /// Asks for the outcomes of this voter's open entries, if it does not follow.
+    /// Asks all voters for the outcomes of this voter's undecided entries, if it does not follow.
     pub(super) fn request(requests: &Requests, cx: &mut RequestContext<'_>) {
         let is_due = !cx.hard_state.following && !requests.has_no_proposals();
         let Some(by) = cx.log.incarnation().filter(|_| is_due) else { return };
@@ -104,6 +109,7 @@ impl Recall {
         }
     }
 
+    /// Answers a request from the cache, or delivers the outcomes in an answer to their requesters.
     pub(super) fn receive(
         self,
         requests: &mut Requests,
@@ -122,18 +128,21 @@ impl Recall {
                     let (requesters, lease) = requests.decided(number);
                     for (requester, outcome) in requesters.into_iter().zip(outcomes) {
                         let outcome = outcome.into_outcome(cx.state.config().shard);
-                        // The client's next write may run locally, and needs a later stamp.
+                        // The client's next write may run locally, and needs a later stamp. So raise the Lamport
+                        // counter, unless the stamp is implausibly far ahead.
                         if let Some((stamp, _)) = outcome.last_write()
                             && !cx.state.is_runaway(stamp.lamport)
                         {
                             cx.state.raise_lamport(stamp.lamport);
                         }
-                        // An outcome does not tell whether its write has set a TTL.
+                        // An outcome does not tell whether its write has set a TTL, so every write waits for the clocks
+                        // to confirm the entry's TTL start.
                         let lease = lease.filter(|_| outcome.may_have_written());
                         requests.answer_applied(cx.state.now(), requester, outcome, lease);
                     }
                 }
             }
+            // An answer for an earlier run of this voter.
             Self::Answer { .. } => {}
         }
     }
@@ -172,6 +181,7 @@ mod tests {
             kept.keep(3, number, reply(BYTES_MAX / 3));
         }
         kept.keep(1, 1, reply(BYTES_MAX));
+        // Proposer 1 keeps its small entry, 2 is limited by count and 3 by bytes. A second request finds nothing.
         assert_eq!([1, 2, 3, 3].map(|by| kept.take(by, &all).len()), [1, ENTRIES_MAX, 2, 0]);
         (0..100).for_each(|by| kept.keep(by, 0, reply(1)));
         assert_eq!(kept.0.len(), PROPOSERS_MAX);

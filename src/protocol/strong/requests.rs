@@ -1,22 +1,24 @@
 //! Client requests that wait for the log, for a voter, or for the replica to serve again.
 //!
-//! A write reaches the primary in up to two hops. A non-voter forwards it to any voter ([`Requests::forward_or_return`]).
-//! The voter proposes it (`proposing`), and unless it is the primary itself, the consensus library forwards it there.
+//! Here a request is a *call*, an encoded task, together with its [`Requester`]. [`Requests::enqueue`] picks its way:
 //!
-//! Requests that share an output are batched. One log entry carries the writes, and one query to a majority serves the
-//! reads (`reads` has the exceptions). A non-voter forwards requests to a voter (`to_forward`,
-//! `in_flight`, `replies`). The queues are bounded in count, bytes and time.
+//! - **A voter proposes a write** (`proposing`). Unless the voter is the primary, the consensus library forwards the
+//!   entry there. The writes of one `Output` share a log entry, and the reads share one query to a majority (`reads`).
+//! - **A non-voter forwards a request** to any voter (`forwarding`, `in_flight`, `replies`). A receiver that cannot
+//!   take it *returns* it unexecuted, and then returns that sender's later requests too, so that none overtakes it.
+//! - **A request is held** while the replica does not serve, as during a switch or while links come up (`linking`). It
+//!   then runs in the mode that follows. So does a request that the log decides after its epoch has ended.
 //!
-//! Small requests pass other clients' large ones (`queue`), and a large entry travels before it is proposed
-//! (`proposing`, `staging`). If a batch times out, the requests that overflowed it are refused without effect.
+//! A *run* is the requests that one client has submitted together, which must keep their order. Small runs pass other
+//! clients' large ones (`queue`), and a large entry travels before it is proposed (`staging`). If a batch times out,
+//! the requests that did not fit into it are refused without effect.
 //!
-//! A write that was given up cannot take effect after a later request of its node (`terms`). The reply to one
-//! that sets a TTL waits for the voters' clocks (`leases`).
+//! A write is *in doubt* once it is proposed or forwarded. If it is *given up*, its client gets `UNKNOWN`, and it
+//! cannot take effect after a later request of its node (`terms`). The reply to a write that sets a TTL waits for the
+//! voters' clocks (`leases`).
 //!
-//! Only work that a request waits for extends its deadline: its own bytes, earlier slots (`log_wait`) or a long command.
-//!
-//! A request that arrives during a switch is held, and runs in the mode that follows. So does a request that the log
-//! decides after its epoch has ended. Requests are also held while links come up (`linking`).
+//! The queues are bounded in count, bytes and time. Only work that a request waits for extends its deadline: its own
+//! bytes, earlier slots (`log_wait`) or a long command.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -91,9 +93,9 @@ const GAPS_MAX: usize = 1_024;
 pub(crate) enum Requester {
     /// A client of this node or of a router, and when the request reached that node.
     Client(Token, Time),
-    /// This member's late writes: see [`Requests::take_late`].
+    /// This member's own batch of late writes, which missed a switch. See [`Requests::take_late_outcome`].
     Late,
-    /// The member that forwarded the request, its request number, and when the request reached it.
+    /// The member that forwarded the request, its request number, and when the request reached the client's node.
     Peer(NodeId, u64, Time),
     /// An internal request, such as a clock tick or an eviction.
     Internal,
@@ -109,9 +111,12 @@ impl Requester {
         }
     }
 
-    /// Returns when to reply `UNKNOWN` to a client whose write has been in doubt since `sent`. `None` leaves it the
-    /// ordinary timeout. That applies if it spent over half of that timeout held behind a transfer that was making
-    /// progress, last at `held_progress_at`: too little time would remain for its own attempt.
+    /// Returns when to reply `UNKNOWN` to a client whose write has been in doubt since `sent`. This is sooner than the
+    /// ordinary timeout, so that the reply comes before the client repeats the write by itself.
+    ///
+    /// Returns `None` if the ordinary timeout applies. It does if the write spent over half of that timeout held behind
+    /// a transfer that was making progress, last at `held_progress_at`. Too little time would remain for its own
+    /// attempt.
     fn doubt_deadline(self, sent: Time, held_progress_at: Option<Time>) -> Option<Time> {
         let Self::Client(_, arrived_at) = self else { return None };
         let halfway = arrived_at + REQUEST_TIMEOUT / 2;
@@ -136,50 +141,63 @@ pub(crate) type Waiting = Vec<(Requester, Call)>;
 /// The pending requests at one member.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
+    /// The outcome of this member's last batch of late writes.
     late: Option<Outcome>,
+    /// The calls that wait to be proposed, including reads that go through the log.
     writes: Queue,
+    /// The reads that wait for the next query.
     reads: Waiting,
-    /// The number of the run that is being submitted, and whether its reads go through the log.
+    /// The number of the run that is being submitted.
     run: u64,
+    /// Whether the reads of that run go through the log.
     logs_run: bool,
     /// Requests that wait to be forwarded to a voter.
     to_forward: Queue,
+    /// The requests that wait for the replica to serve again, each with the time at which it was held.
     held: VecDeque<(Time, Requester, Call)>,
     /// When the transfer that the held requests wait for last made progress, which extends their deadline.
     held_progress_at: Option<Time>,
-    /// Entries of this voter that are not decided.
+    /// This voter's undecided entries, by their number.
     proposed: BTreeMap<u64, Proposed>,
     /// The large entries among `proposed` that are still being transferred to the voters.
     staged: BTreeMap<u64, (Staging, EntryDraft)>,
+    /// The voters that large entries no longer wait for.
     stragglers: Stragglers,
     /// The read query that is in flight to a majority.
     read_query: Option<ReadQuery>,
     pub(super) terms: terms::Terms,
-    /// Whether a queued write may use a relative TTL, and since when the queue has waited for the voters' clocks.
+    /// Whether a queued write may use a relative TTL.
     has_ttls: bool,
+    /// Since when the queued writes have waited for readings of the voters' clocks.
     awaits_clocks: Option<Time>,
+    /// The replies that wait for the voters' clocks to confirm a TTL.
     unconfirmed: leases::Unconfirmed,
     /// Forwarded requests that await a reply.
     forwarded: in_flight::InFlight,
+    /// At a voter, the replies to forwarded writes, in case they are repeated.
     pub(super) replies: replies::Replies,
-    /// Requests that voters returned unexecuted, and when each was sent.
+    /// Requests that voters have returned unexecuted, by request number, and when each was sent.
     returned: BTreeMap<u64, (Time, (Requester, Call))>,
-    /// The voters that return all requests unexecuted until they get a message with the `anew` flag.
+    /// The voters that return all of this member's requests, until it acknowledges that with `anew` in a `Forward`.
     returned_by: BTreeSet<NodeId>,
     /// Since when voters have returned every request.
     returned_since: Option<Time>,
     avoided: avoided::AvoidedVoters,
+    /// The outcomes to send to the members that forwarded the requests, each with its request number.
     outcomes: BTreeMap<NodeId, Vec<(u64, Relayed)>>,
     /// When members were last told which of their requests wait here.
     reported: Time,
+    /// The outcomes for this node's own clients.
     answered: Answered,
-    /// Each member's recently forwarded requests, to drop duplicates.
+    /// The numbers of the requests that each member has forwarded under its present origin, to drop duplicates.
     received: BTreeMap<NodeId, (Origin, ReceivedNumbers)>,
     disk: Disk,
+    /// The number of this voter's next entry.
     next_entry: u64,
     /// The slot after the last one that was applied whole.
     next_slot: Option<u64>,
 
+    /// Upper bounds on the number and the bytes of all waiting requests; see `count_waiting`.
     waiting: usize,
     waiting_bytes: usize,
     /// When `waiting` and `waiting_bytes` were last recounted.
@@ -261,7 +279,7 @@ impl Requests {
         self.received.get(&peer).is_some_and(|(_, received)| received.returns)
     }
 
-    /// Requeues the waiting reads, because replies to a former voter id no longer count.
+    /// Moves the reads of the query in flight back to the queue, because replies to a former voter id no longer count.
     pub(crate) fn requeue_reads(&mut self) {
         self.reads.extend(self.read_query.take().into_iter().flat_map(|it| it.reads));
     }
@@ -272,7 +290,8 @@ impl Requests {
         self.disk = disk;
     }
 
-    /// Counts a call as waiting. Returns `None` if it is refused or sent back.
+    /// Checks the limits, and counts a call as waiting. Returns the call, marked with the current run, or `None` if it
+    /// is refused or returned to its sender.
     pub(crate) fn admit(&mut self, now: Time, requester: Requester, call: Call) -> Option<Call> {
         if let Requester::Peer(peer, ..) = requester
             && (self.returns(peer)
@@ -288,7 +307,8 @@ impl Requests {
             return None;
         }
         if self.waiting >= count_max || self.waiting_bytes >= bytes_max {
-            // Recounting for every refusal would be too slow with full queues.
+            // The counters are only upper bounds, so recount. Doing that for every refusal would be too slow with full
+            // queues.
             if self.counted.is_none_or(|at| now.since(at) >= POLL_INTERVAL) {
                 self.count_waiting(now);
             }
@@ -311,7 +331,8 @@ impl Requests {
         call: Call,
     ) -> Option<Call> {
         match service {
-            // Only the log of the ticket's epoch knows whether another copy of the call was applied.
+            // Only the log of the ticket's epoch knows whether another copy of the call was applied. So the call must
+            // not run in this epoch, and goes back to its sender.
             ServiceState::Local | ServiceState::Propose
                 if call.ticket.is_some_and(|it| it.epoch != cx.state.epoch()) =>
             {
@@ -322,20 +343,23 @@ impl Requests {
                 self.answer(requester, Outcome::failed(Failure::Waited(Refusal::NoQuorum, wait)));
             }
             ServiceState::Halted => self.answer(requester, Outcome::failed(Refusal::NoQuorum)),
-            // Only this member's own clients wait for its late writes.
+            // Only this member's own clients wait for its late writes. Their batches must reach a voter, and a peer's
+            // requests go back to that peer.
             ServiceState::Wait(Wait::LateWrites)
                 if cx.hard_state.is_strong_mode()
                     && matches!(requester, Requester::Peer(..) | Requester::Late) =>
             {
                 self.forward_or_return(requester, call)
             }
-            // The sender may be the missing voter, and can vote only after its late writes have merged.
+            // Propose late writes even with too few voters. Their sender may be the missing voter, and can vote only
+            // after they have merged.
             ServiceState::Wait(Wait::MoreVoters)
                 if cx.log.follows(cx.hard_state)
                     && LateBatch::decode(&call.operation).is_some() =>
             {
                 self.writes.push((requester, call))
             }
+            // A batch of late writes is never held, because its sender retries by itself.
             ServiceState::Wait(_) if matches!(requester, Requester::Late) => {
                 self.answer(requester, Outcome::failed(Refusal::Switching))
             }
@@ -392,6 +416,7 @@ impl Requests {
         }
     }
 
+    /// Takes the outcome of this member's last batch of late writes, if it has arrived.
     pub(crate) fn take_late(&mut self) -> Option<Outcome> {
         self.late.take()
     }
@@ -428,7 +453,8 @@ impl Requests {
         }
     }
 
-    /// Fails the requests that have timed out. `is_awaited`: strong mode is pending, and no switch has begun.
+    /// Fails the requests that have timed out, wherever they wait. `awaits_strong_start` says that strong mode is
+    /// requested and its switch has not begun.
     pub(crate) fn fail_overdue(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -436,6 +462,7 @@ impl Requests {
         is_awaited: bool,
     ) {
         let has_quorum = cx.log.has_quorum(cx.state, cx.peers, cx.hard_state);
+        // The extra time for slow links.
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let mut refused: Vec<(Requester, Refusal)> = Vec::new();
         let lacks_clocks =
@@ -479,8 +506,9 @@ impl Requests {
         };
         let transfers = cx.state.transfers();
         self.held_progress_at = self.held_progress_at.max(match service {
-            // No node takes writes meanwhile, so all of the shard's bytes are needed.
+            // No node takes writes meanwhile, so every transfer of the shard is work that the requests wait for.
             ServiceState::Wait(Wait::Switch | Wait::MoreVoters) => transfers.progressed_at(),
+            // Otherwise only what this node is fetching counts, and its own late writes.
             ServiceState::Wait(_) => transfers.fetched_at().max(self.forwarded.late_pending_at(cx)),
             _ => None,
         });
@@ -496,11 +524,13 @@ impl Requests {
         }
     }
 
-    /// Makes the writes that are queued from now on come before all others. Pass the result to [`Self::end_requeue`].
+    /// Makes the writes that are queued from now on come before all others, until [`Self::end_requeue`]. Returns the
+    /// run that was being submitted, which the caller passes to that method.
     pub(crate) fn begin_requeue(&mut self) -> Waiting {
         self.writes.swap_run(Vec::new())
     }
 
+    /// Moves the writes that were queued since `begin_requeue` to the front, and restores the interrupted run.
     pub(crate) fn end_requeue(&mut self, later: Waiting) {
         let requeued = self.writes.swap_run(later);
         self.writes.put_back(requeued);
@@ -514,13 +544,13 @@ impl Requests {
     /// Takes the held requests, in their order.
     pub(crate) fn release_held(&mut self, now: Time) -> VecDeque<(Time, Requester, Call)> {
         let held = std::mem::take(&mut self.held);
-        // Dispatching will count them again.
+        // Recount without them, because dispatching will count them again.
         self.count_waiting(now);
         held
     }
 }
 
-/// Whether a call may change anything.
+/// Whether a call may change anything. One that is not a task, such as a batch of late writes, counts as a write.
 fn writes(call: &Call) -> bool {
     Task::decode(&call.operation).map_or(true, |task| task.step.is_write())
 }

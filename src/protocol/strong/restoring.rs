@@ -1,10 +1,11 @@
 //! Restoring a backup in strong mode: batches of keys go through the log like client writes.
 //!
-//! All voters must decide alike, so the rule uses only replicated state. A cell that this cluster's
-//! history contains is skipped, since it is either present or was replaced or deleted. A key that
-//! exists is left alone. Everything else is written.
+//! All voters must decide alike what to write, so the rule uses only replicated state:
+//! - A cell that this cluster's history contains is skipped, since it is either present or was replaced or deleted.
+//! - A key that exists is left alone.
+//! - Everything else is written.
 //!
-//! A key is restored atomically up to [`PART_BYTES`], and otherwise in consecutive parts.
+//! A key is restored atomically up to [`PART_BYTES`], and otherwise in consecutive batches, its *parts*.
 
 use std::collections::VecDeque;
 
@@ -35,13 +36,13 @@ const CELL_BYTES_EXTRA: usize = 32;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Batch {
     cells: Vec<(Dot, CellWrite)>,
-    /// Whether the cells belong to the key that the previous batch created.
+    /// Whether this is a later part of the key that the previous batch created.
     pub(crate) continues: bool,
 }
 
 impl Batch {
-    /// Splits off the next keys. Returns one batch, or the parts of one large key, and how many of
-    /// `cells` they cover. Deletions are counted in `counts`.
+    /// Builds the next batch from the front of a backup's `cells`, or the parts of one large key. Also returns how many
+    /// of `cells` it has covered, which the caller removes. Tombstones are not restored, but counted in `counts`.
     pub(crate) fn take(
         cells: &VecDeque<BackedUp>,
         value_bytes_max: usize,
@@ -70,10 +71,12 @@ impl Batch {
             }
         }
         live.sort_by(|(_, a), (_, b)| (&a.key, &a.field).cmp(&(&b.key, &b.field)));
+        // A field may have several concurrent versions. Keep the first.
         live.dedup_by(|(_, a), (_, b)| (&a.key, &a.field) == (&b.key, &b.field));
         let (mut parts, mut part, mut bytes) = (Vec::new(), Self::default(), 0);
         for cell in live {
-            // A part has more than a TTL, so the key exists after the first one.
+            // A part ends only beyond `BATCH_BYTES`, so it has more than just a TTL, and the key exists after the first
+            // part.
             if bytes > BATCH_BYTES && bytes + size(&cell) > PART_BYTES {
                 parts.push(std::mem::take(&mut part));
                 bytes = 0;
@@ -116,18 +119,20 @@ impl Batch {
         let missing: Vec<_> = missing.map(|(_, cell)| cell.clone()).collect();
         counts.known += (cells.len() - missing.len()) as u64;
         let first = missing.first()?;
+        // A key's first part needs the key to be absent, and a later part needs it to be there.
         if store.reader().contains(&first.key, ledger.wall) != self.continues {
             counts.older += missing.len() as u64;
             return None;
         }
         counts.restored += missing.len() as u64;
-        // This tombstone supersedes the remains of an expired key, which only some voters may still store.
+        // Begin a collection with a tombstone for the whole key. It supersedes the remains of an expired key, which
+        // only some voters may still store.
         let reset = (!self.continues && !first.field.is_whole_key())
             .then(|| CellWrite::whole_key(first.key.clone(), Content::Tombstone));
         Some(reset.into_iter().chain(missing).collect())
     }
 
-    /// The answer that [`Self::outcome`] reads.
+    /// Encodes a batch's counts as its answer. [`Self::outcome`] decodes it.
     pub(crate) fn answer(counts: &Restored) -> Answer {
         Answer::Bulk(msgpack::encode(counts))
     }
@@ -138,6 +143,7 @@ impl Batch {
         msgpack::decode(bytes).ok()
     }
 
+    /// Returns `None` if the bytes are another kind of call, or a malformed batch.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let batch: Self = msgpack::decode(bytes.strip_prefix(&[TAG])?).ok()?;
         let cells = batch.cells.iter().map(|(_, cell)| cell);

@@ -1,11 +1,12 @@
-//! Derives a replica's [`ServiceState`]. The first condition that holds decides.
+//! Derives a replica's [`ServiceState`], which says whether requests run locally, are proposed, are forwarded or wait.
+//! In each function, the first condition that holds decides.
 
 use super::mode::Switch;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::strong::context::View;
 use crate::protocol::wire::ledger::Phase;
 
-/// How requests are answered now, without the reason for a wait.
+/// How requests are answered now: the service state, without the reason for a wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Posture {
@@ -56,9 +57,13 @@ pub(super) fn state(view: View<'_>, switch: &Switch) -> ServiceState {
     ServiceState::Wait(wait)
 }
 
+/// A voter proposes while it *follows* the log, which means that it applies each decided slot. Otherwise a member
+/// forwards, unless it is about to vote again or has nobody to forward to.
 fn in_strong_mode(View { hard_state, log, .. }: View<'_>) -> ServiceState {
     let is_voter = hard_state.is_voter_in(&hard_state.ledger);
     let is_only_voter = is_voter && hard_state.ledger.voter_set.len() == 1;
+    // A restarted voter runs no consensus replica until it has the handshakes of a majority. `is_confirmed` means that
+    // it has been in the voter set.
     let has_restarted = log.group().is_none() && hard_state.is_confirmed && hard_state.following;
     if is_voter && log.lacks_voters(hard_state) {
         ServiceState::Wait(Wait::MoreVoters)
@@ -71,16 +76,17 @@ fn in_strong_mode(View { hard_state, log, .. }: View<'_>) -> ServiceState {
     }
 }
 
+/// A member serves locally, unless it lacks writes of the last strong epoch or strong mode may have begun again.
 fn in_eventual_mode(view: View<'_>, switch: &Switch) -> ServiceState {
     let View { state, hard_state, log, .. } = view;
-    // The deletes that finish a flush are among the log's last writes, and could undo a new write.
+    // Wait for all of the log's writes. They include the deletes that finish a flush, which could undo a new write.
     if !hard_state.ledger.is_ready(state.vector()) || state.store().is_flushing() {
         ServiceState::Wait(Wait::StrongWrites)
     } else if state.integrity().is_damaged()
         && hard_state.initial_config.is_some()
         && !log.follows(hard_state)
     {
-        // The lost part of the journal may have recorded a switch.
+        // The lost part of the journal may have recorded a switch, so the mode is uncertain until the repair.
         ServiceState::Wait(Wait::Repair)
     } else if log.is_in_past_epoch(view.gossip.peers(), hard_state) {
         // This voter is replaying a past eventual epoch, and the cluster may be in strong mode again.

@@ -60,6 +60,7 @@ impl Strong {
         if self.switch().awaits_strong(view) { Mode::Strong } else { self.hard_state.ledger.mode() }
     }
 
+    /// Whether the links suffice to serve requests.
     pub(crate) fn reaches_voters(&self, view: View<'_>) -> bool {
         reaches_voters(view, self.service(view), &self.requests)
     }
@@ -82,6 +83,7 @@ impl Strong {
     pub(crate) fn status(&self, view: View<'_>) -> StrongStatus {
         let (hard_state, switch, voters) = (&self.hard_state, self.switch(), self.voters());
         let ledger = &hard_state.ledger;
+        // How many cells the log has written, and how many of them this member holds.
         let (written, held) = Log::cell_counts(view.state, hard_state);
         StrongStatus {
             mode: self.mode(view),

@@ -61,11 +61,13 @@ pub(crate) enum RecoveryRefused {
 /// Returns an eventual epoch that is later than `epoch`, and than any epoch that a switch begun in `epoch` could have
 /// reached.
 pub(super) fn epoch_after(epoch: Epoch) -> Epoch {
+    // An aborted switch advances the epoch by 2. Clearing the lowest bit makes the result even, and so eventual.
     Epoch(epoch.0.saturating_add(4) & !1)
 }
 
 impl Generations {
-    /// Plans a recovery into mode `to`, by default `current`. Requires a lost majority unless `is_forced`.
+    /// Plans a recovery that ends in the mode `to`. The default is the mode of an interrupted recovery, or else
+    /// `current`. Requires a lost majority, unless `is_forced` or an interrupted recovery is being taken over.
     pub(crate) fn plan_recovery(
         &self,
         view: View<'_>,
@@ -103,7 +105,8 @@ impl Generations {
         Ok(RecoveryPlan { generation: view.generation().saturating_add(1), mode, survivors, lost })
     }
 
-    /// Whether a majority of the voters is reachable and able to vote. Without a voter group, it counts the members.
+    /// Whether a majority of the voters is reachable and able to vote. If the cluster has no voters yet, it counts the
+    /// members instead.
     pub(crate) fn has_working_majority(&self, view: View<'_>) -> bool {
         let is_up = |node: NodeId| {
             node == view.state.config().node || self.peers(view).any(|it| it == node)
@@ -126,7 +129,7 @@ impl Generations {
         lost.any(|voter| view.hard_state.ledger.voter_set.contains_key(&voter))
     }
 
-    /// The new generation that carries out a plan.
+    /// Creates the generation that carries out a plan, with this node as the coordinator.
     pub(crate) fn fork(&self, cx: &mut Context<'_>, plan: &RecoveryPlan) -> Lineage {
         let peer_state = plan.survivors.iter().filter_map(|it| self.peers.get(it));
         let latest =
@@ -151,11 +154,13 @@ impl Generations {
         cx.state.begin_epoch(epoch);
     }
 
-    /// Step 2, at the coordinator. Returns the mode to continue in, once this node has all of the survivors' writes.
+    /// Step 2, at the coordinator: fetches the survivors' writes. Returns the mode to continue in, once this node has
+    /// all of them. A survivor that has sent no version vector is skipped after `SURVIVOR_TIMEOUT`.
     pub(crate) fn merge_survivors(&mut self, cx: &mut Context<'_>) -> Option<Mode> {
         let merging = cx.hard_state.lineage.merging.clone();
         let merging = merging.filter(|it| it.coordinator == cx.state.config().node)?;
         let since = *self.merging_since.get_or_insert(cx.now);
+        // `silent` survivors have not reported their vector, and those `ahead` have writes that this node lacks.
         let (mut silent, mut ahead) = (Vec::new(), Vec::new());
         for node in merging.survivors.iter().copied().filter(|node| *node != cx.state.config().node)
         {
@@ -176,7 +181,7 @@ impl Generations {
         is_done.then_some(merging.mode)
     }
 
-    /// The members that step 3 retires.
+    /// The members that step 3 retires: those that have no link, or are not in this generation.
     pub(crate) fn left_behind(&self, view: View<'_>) -> Vec<NodeId> {
         let mut members = view.members_without(&[view.state.config().node]);
         members.retain(|node| {

@@ -3,6 +3,9 @@
 //!
 //! The pinned version fixes these formats, and the tests of `group` check them against real output. Numbers are
 //! little-endian. Malformed input is left for the library to reject.
+//!
+//! A *proposal* is a candidate value for a slot: a priority, the proposer's key and a *batch*, which is a list of
+//! entries. Consensus on a slot proceeds in numbered *steps*.
 
 use bytes::Bytes;
 
@@ -23,7 +26,8 @@ const PROPOSAL_AT: usize = RECORDED.len() + 8 + 4 + 1;
 /// A proposal's priority and its proposer's key, which precede its batch.
 const PROPOSAL_HEAD_BYTES: usize = 8 + 20;
 
-/// How many records before an abridged decision its proposal may be, as slots interleave. Part of the format.
+/// How many records may lie between an abridged decision and its proposal, because the records of slots interleave.
+/// This limit is part of the format.
 const LOOK_BACK_RECORDS: usize = 8;
 
 /// The offset of the slot in a message: after magic, format, kind, cluster, epoch, sender, receiver and progress.
@@ -32,7 +36,7 @@ const HEAD_BYTES: usize = 4 + 24 + 16;
 /// The step that every slot begins with.
 const FIRST_STEP: &[u8] = &4u32.to_le_bytes();
 
-/// The prefix of the primary's proposals.
+/// The highest priority, which only the primary's proposals have. A proposal begins with its priority.
 const PRIMARY_PRIORITY: &[u8] = &u64::MAX.to_le_bytes();
 
 /// The kind of a consensus message, with its slot if it has one.
@@ -119,7 +123,8 @@ fn with_checksum(parts: &[&[u8]]) -> Bytes {
     [parts, &[&checksum.to_le_bytes()]].concat().concat().into()
 }
 
-/// Expands an [`AS_RECORDED`] record into a full decision. On failure the library gets it unchanged, and rejects it.
+/// Expands an [`AS_RECORDED`] record into a full decision, using the records `before` it. Any other record is returned
+/// unchanged. So is one whose proposal is missing, and the library then rejects it.
 pub(super) fn unabridge(record: &Bytes, before: &[Bytes]) -> Bytes {
     let whole = |slot: u64| {
         Some(with_checksum(&[DECIDED, &slot.to_le_bytes(), proposal_recorded(slot, before)?]))

@@ -1,8 +1,11 @@
 //! The log's timers and pipeline depth, scaled to the links between voters.
 //!
-//! None of these affects safety (quepaxa's tuning guide). The library fixes them when a voter starts, and
-//! fires a timer only when it is woken. So it always gets the timers of a LAN, and on slower links it is woken
-//! with a [lag](Timing::lag) that follows the round trip up and down.
+//! None of these affects safety (quepaxa's tuning guide). The library fixes its timers when a voter starts, and cannot
+//! follow a round trip that changes. But it fires a timer only when it is woken. So it always gets the timers of a LAN,
+//! and on slower links it is woken late, by a [lag](Timing::lag) that follows the round trip up and down.
+//!
+//! The library's *window* is the number of slots that may be undecided at once. The log is *pipelined* if that is above
+//! 1. A *takeover* replaces a dead primary, by filling a number of slots without it.
 
 use std::time::Duration;
 
@@ -18,20 +21,22 @@ const HEDGE_MIN: Duration = Duration::from_millis(25);
 /// The maximum hedge delay on a LAN.
 pub(super) const HEDGE_MAX: Duration = Duration::from_millis(200);
 
-/// The extra delay of a joining voter on a LAN. At most 4 of 9 voters are down, and each waits one hedge longer than
-/// the previous one, so by then a voter has retried a stalled slot.
+/// The extra timer delay of a voter that is still joining, on a LAN. It lets a configured voter retry a stalled slot
+/// first. Each backup waits one hedge delay longer than the previous one, and at most 4 of 9 voters are down, so 5
+/// hedge delays suffice.
 pub(super) const JOINING_VOTER_DELAY: Duration = HEDGE_MAX.saturating_mul(5);
 
-/// From this round trip on, slots are pipelined. On a wired LAN that is no faster and takes a third more CPU.
+/// From this round trip on, slots are pipelined. On a wired LAN, pipelining is no faster and takes a third more CPU.
 const PIPELINE_FROM: Duration = Duration::from_millis(2);
 
-/// Below this round trip, a pipelined log starts its slots in waves. Above it, waiting for one would cost too much.
+/// Below this round trip, a pipelined log starts its slots in groups (`waves`). Above it, waiting for the previous
+/// group would cost too much.
 const WAVES_BELOW: Duration = Duration::from_millis(50);
 
 /// The round-trip time per pipelined slot. A deeper pipeline would only make batches smaller.
 const SLOT_INTERVAL: Duration = Duration::from_millis(3);
 
-/// The shallowest pipeline. It takes three waves for the 72 slots that replace a primary.
+/// The smallest window of a pipelined log. The 72 slots of a takeover then take three windows.
 const PIPELINE_SLOTS_MIN: u32 = 32;
 
 /// The deepest pipeline that the library allows.
@@ -40,23 +45,25 @@ const PIPELINE_SLOTS: u32 = 64;
 /// How long a primary may leave a request unanswered before it is replaced, on a LAN.
 pub(super) const PRIMARY_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// How long the timers pause after each slot while the primary advances a pipelined log to a new voter set. Otherwise
-/// the library would have every voter contest a whole window of those slots, which floods a slow link.
+/// How long the timers pause after each slot while the primary advances a pipelined log to a new voter set. Without the
+/// pause, every voter would propose for a whole window of those slots, which floods a slow link.
 pub(super) const CHANGE_PAUSE: Duration = Duration::from_millis(300);
 
 /// The minimum timer delay for each further open slot: the time that its messages take on a slow, shared medium.
 /// Retrying all slots of a full pipeline at once would keep them from ever finishing.
 pub(super) const SLOT_TIME: Duration = Duration::from_millis(20);
 
-/// The time allowed to check and store a byte of a proposal. Without transfers, sending it counts too.
+/// The time allowed to check and store a byte of a proposal, if large-value transfers have delivered it beforehand.
 const STORE_TIME_PER_BYTE: Duration = Duration::from_nanos(100);
+
+/// The time allowed for a byte without such transfers, which includes sending it.
 const SEND_TIME_PER_BYTE: Duration = Duration::from_nanos(400);
 
 /// The most that large proposals delay a timer, as the primary may have died. It is below the clients' timeout.
 pub(super) const BUSY_MAX: Duration = Duration::from_secs(3);
 
-/// Returns the timer delay after retries have decided nothing for the duration `retrying`. The retries of all voters
-/// and shards can saturate a slow medium by themselves.
+/// Returns the extra timer delay after retries have decided nothing for the duration `retrying`. Without it, the
+/// retries of all voters and shards could saturate a slow medium by themselves.
 pub(super) fn backoff(retrying: Duration) -> Duration {
     retrying.saturating_sub(RETRANSMIT).min(2 * RETRANSMIT)
 }
@@ -68,15 +75,18 @@ const CONGESTION_LAG_MAX: Duration = Duration::from_secs(1);
 /// queue.
 const CONGESTION_TIME: Duration = Duration::from_secs(2);
 
-/// Measures queueing delay by how long the first request of a contested slot waits for a reply.
+/// Measures queueing delay by how long the first request for a *contested* slot waits for a reply. A slot is contested
+/// if it takes the slow path, as when a backup proposes for it.
 ///
 /// A link's round trip excludes queues. Once they are longer than the hedge delay, every voter would contest every
-/// slot, and those messages would keep the queues full.
+/// slot, and those messages would keep the queues full. So the timers also lag by this measurement.
 #[derive(Debug, Default)]
 pub(super) struct Congestion {
     /// The slot after the last one that was requested.
     next_slot: u64,
+    /// The slot that is being measured, and when it was first requested.
     pending: Option<(u64, Time)>,
+    /// The result of the last measurement, which is valid until `valid_until`.
     lag: Duration,
     until: Time,
 }
@@ -112,7 +122,7 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    /// Uses the median round trip to the other voters, the upper one of two.
+    /// Uses the median round trip to the other voters. Of an even number, it takes the upper median.
     pub(crate) fn from_round_trips(mut round_trips: Vec<Duration>) -> Self {
         round_trips.sort_unstable();
         Self {
@@ -145,12 +155,12 @@ impl Timing {
         (config.hedge_min, config.hedge_max) = (nanoseconds(HEDGE_MIN), nanoseconds(HEDGE_MAX));
     }
 
-    /// Returns for how many slots beyond the decided ones the library accepts requests.
+    /// Returns for how many slots beyond the decided ones the library accepts requests: four windows.
     pub(super) fn slots_recorded(self) -> u64 {
         4 * u64::from(self.slots_in_flight())
     }
 
-    /// The library's window, which only a takeover fills.
+    /// The library's window. Only a takeover fills it, because `entries_in_flight` limits clients' writes.
     pub(crate) fn slots_in_flight(self) -> u32 {
         if self.round_trip < PIPELINE_FROM {
             1
@@ -163,7 +173,7 @@ impl Timing {
         self.round_trip < WAVES_BELOW
     }
 
-    /// The most small entries of one voter in a pipelined log, where each takes a slot.
+    /// The most small entries that one voter may have undecided. In a pipelined log, each takes a slot of its own.
     pub(crate) fn entries_in_flight(self) -> u32 {
         let slots = self.round_trip.div_duration_f32(SLOT_INTERVAL) as u32;
         if self.round_trip < PIPELINE_FROM { 1 } else { slots.clamp(2, PIPELINE_SLOTS) }

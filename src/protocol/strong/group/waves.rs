@@ -1,7 +1,8 @@
 //! Batches the writes of a pipelined log on links of a few milliseconds.
 //!
-//! Such a log has a wide window, so that a takeover is quick. But the library batches only when its window is full, and
-//! would give each write a slot with messages and syncs of its own. So the primary starts slots in *waves*: new entries
+//! Such a log lets many slots be undecided at once (a wide *window*), so that a dead primary is replaced quickly. But
+//! the library batches only when its window is full, and would give each write a slot with messages and syncs of its
+//! own. So the primary starts slots in *waves*: new entries
 //! wait until the slots of the last wave are decided, and then start together. The messages of a wave to one voter
 //! travel as one [`Bundle`].
 //!
@@ -17,7 +18,8 @@ use crate::protocol::transfer::MessageSplitter;
 /// The most messages that wait for the next wave: the entries that 9 voters may have in flight, with room to spare.
 const WAITING_MAX: usize = 256;
 
-/// The longest wait for a wave. A queued write has no deadline until it is proposed, so a stalled log must not keep it.
+/// The longest wait for a wave. A queued write has no deadline until it is proposed, so without this limit it would
+/// wait as long as the log is stalled.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The prefix of a bundle. The library's messages begin with `QP`.
@@ -35,24 +37,25 @@ pub(super) struct Waves {
     waiting: Vec<Bytes>,
 }
 
-/// Several short messages of the library in one, each after its length in 2 bytes. Wire level 26.
+/// Several short messages of the library in one, each after its length in 2 bytes. Used from wire level 26.
 pub(crate) struct Bundle;
 
 impl Waves {
-    /// Whether new entries must wait for the current wave. Entries that arrive at the instant at which it begins join
-    /// it.
+    /// Whether new entries must wait, because the current wave has undecided slots. `committed` is the number of
+    /// decided slots. Entries that arrive at the instant at which the wave begins still join it.
     pub(super) fn is_open(&self, now: Time, committed: u64) -> bool {
         self.began < now && now < self.began + WAIT_MAX && committed < self.end
     }
 
-    /// Records that the primary has started a slot, or has repeated its request.
+    /// Records that the primary has sent a request for `slot`. A new slot extends a wave that begins at this instant,
+    /// or begins the next wave if the last has ended. A repeated request changes nothing.
     pub(super) fn record_slot(&mut self, now: Time, committed: u64, slot: u64) {
         if slot >= self.end && !self.is_open(now, committed) {
             (self.began, self.end) = (now, slot + 1);
         }
     }
 
-    /// Keeps a backup's entries for the next wave. Returns them if too many wait.
+    /// Keeps a backup's message with entries for the next wave. Gives it back if too many are waiting.
     pub(super) fn hold(&mut self, message: Bytes) -> Option<Bytes> {
         if self.waiting.len() >= WAITING_MAX {
             return Some(message);
@@ -68,7 +71,7 @@ impl Waves {
 
 impl Bundle {
     /// Bundles `next` with `earlier`, which is a message or a bundle. Returns `None` if the bundle is full, or if a
-    /// message is large enough that transfers could shorten it.
+    /// message is so large that transfers could send its entries separately.
     pub(crate) fn join(earlier: &[u8], next: &[u8]) -> Option<Bytes> {
         let (mut bundle, added) = if earlier.starts_with(BUNDLE_PREFIX) {
             (earlier.to_vec(), &[next][..])

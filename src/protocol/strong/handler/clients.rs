@@ -11,6 +11,8 @@ use crate::protocol::wire::outcome::Outcome;
 impl InputHandler<'_> {
     /// Executes, queues or refuses a request, according to the service state.
     pub(super) fn dispatch(&mut self, requester: Requester, call: Call) {
+        // Each of the next three steps either deals with the call, or gives it back. A call that passes all of them
+        // runs locally.
         let Some(call) = self.with_requests(|it, cx| it.settle_expired(cx, requester, call)) else {
             return;
         };
@@ -32,7 +34,8 @@ impl InputHandler<'_> {
         self.log.poll_later(self.now);
     }
 
-    /// Proposes or forwards queued requests until the queue of writes stops shrinking.
+    /// Proposes or forwards queued requests until the queue of writes stops shrinking. Then sends peers the outcomes of
+    /// the requests that they have forwarded.
     pub(super) fn propose_all(&mut self) {
         // If an entry is decided at once, the writes that did not fit into it can be proposed in the same flush.
         let mut queued = usize::MAX;
@@ -60,7 +63,7 @@ impl InputHandler<'_> {
         self.propose_queued();
     }
 
-    /// Proposes or forwards the queued requests.
+    /// Proposes or forwards the queued requests. Those that were queued for another service state are dispatched again.
     pub(super) fn propose_queued(&mut self) {
         self.with_requests(|requests, cx| requests.propose(cx));
         let service = self.service();
@@ -73,6 +76,7 @@ impl InputHandler<'_> {
 
     /// Fails the requests that have timed out.
     pub(super) fn time_out_requests(&mut self) {
+        // Whether strong mode is requested, but its switch has not begun.
         let awaits_strong = self.control.switch.awaits_strong(self.view())
             && !mode::is_switching(self.view(), &self.control.voters);
         let service = self.service();

@@ -17,7 +17,7 @@ use crate::protocol::wire::member::Handshake;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 impl InputHandler<'_> {
-    /// Handles a member's message.
+    /// Handles a member's message. Messages from another generation are ignored.
     pub(super) fn receive(
         &mut self,
         remote @ Remote { peer, origin, epoch }: Remote,
@@ -28,6 +28,8 @@ impl InputHandler<'_> {
         }
         self.log.record_peer_epoch(peer, epoch);
         match message {
+            // A message between voters, usually of the consensus library. `from` is the sender's voter id with the
+            // number of its last record.
             StrongMessage::Core { to, from, applied, bytes } => {
                 for bytes in Bundle::split(bytes) {
                     if !self.log.check_sender(
@@ -54,9 +56,11 @@ impl InputHandler<'_> {
                 self.log.record_progress(self.hard_state, from.0, from.1, slot);
                 self.log.record_primary(primary);
             }
+            // A report under another node's voter id, or a message that no release sends.
             StrongMessage::Applied { .. } | StrongMessage::Voted { .. } => {
                 self.state.counters_mut().messages_refused += 1
             }
+            // The query of a quorum read. `Mark` answers it with the end of the voter's log.
             StrongMessage::Ask { to, number } => {
                 self.log.send_mark(self.state, self.now, peer, to, number, self.output)
             }
@@ -65,6 +69,7 @@ impl InputHandler<'_> {
                     requests.receive_mark(cx, peer, from, number, mark)
                 });
             }
+            // A request for a state transfer. `Install` answers it.
             StrongMessage::Catch { held: Digest(held) } => self.log.receive_state_request(
                 self.state,
                 self.gossip.peers(),
@@ -74,6 +79,8 @@ impl InputHandler<'_> {
                 self.output,
             ),
             StrongMessage::Install(install) => self.receive_install(peer, epoch, *install),
+            // Clients' requests from a member that does not propose them itself. `anew` acknowledges the calls that
+            // this member has sent back unexecuted.
             StrongMessage::Forward { calls, anew } if self.roster.is_incarnation(peer, origin) => {
                 if anew {
                     self.requests.stop_returning(peer);
@@ -89,7 +96,7 @@ impl InputHandler<'_> {
             StrongMessage::Forwarded { outcomes } => {
                 for (number, outcome) in outcomes {
                     if self.with_requests(|it, cx| it.receive_outcome(cx, peer, number, outcome)) {
-                        // The peer may know a newer voter set.
+                        // The peer sends requests back, so it may know a newer voter set.
                         self.effects.push(Effect::RequestHandshake(peer));
                     }
                 }
@@ -98,7 +105,8 @@ impl InputHandler<'_> {
         }
     }
 
-    /// Handles one payload of a `Core` message: a side message between voters, or else a consensus message.
+    /// Handles one payload of a `Core` message. It is either a *side message*, one of this crate's own messages between
+    /// voters, or else a message of the consensus library.
     fn receive_payload(&mut self, peer: NodeId, to: Voter, bytes: Bytes) {
         if let Some(probe) = ClockProbe::decode(&bytes) {
             self.log.receive_probe(self.state, self.hard_state, peer, probe, self.output);
@@ -125,7 +133,7 @@ impl InputHandler<'_> {
         }
     }
 
-    /// Compares the peer's voter set and ledger with this member's.
+    /// Compares the peer's voter set and ledger with this member's, and adopts what is newer.
     pub(super) fn on_peer_ledger(
         &mut self,
         Remote { peer, epoch, .. }: Remote,
@@ -133,6 +141,7 @@ impl InputHandler<'_> {
     ) {
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         let action = ours.relate_groups(&theirs, self.state.epoch());
+        // `knows` is the peer's view of the voters and the ledger.
         match handshake.knows.clone() {
             Some(group_info) => {
                 self.log.time.on_clock_report(self.state, self.hard_state, peer, group_info.wall);
@@ -143,6 +152,7 @@ impl InputHandler<'_> {
             }
             None => self.step(|_, cx| voters::adopt_epoch(cx, epoch)),
         }
+        // `direct` means that the peer serves requests locally, so the cluster is in eventual mode.
         if handshake.direct {
             self.control.switch.confirm_mode();
         }

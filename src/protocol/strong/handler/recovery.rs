@@ -1,7 +1,11 @@
 //! Enters a new generation, either by a quorum-loss recovery on this node or on a handshake from a peer that has run
 //! one. A *generation* is the cluster's history between two such recoveries, like a Postgres timeline.
 //!
-//! A step that waits for an effect is split into two functions. The records of both are written atomically.
+//! The node that runs the recovery is its *coordinator*, and the nodes that continue are the *survivors*. In step 1
+//! each survivor leaves the old log. In step 2 the coordinator merges their data, and in step 3 it begins a new log.
+//!
+//! A step that needs the shard to carry out an effect is split into two functions, and `Effect::Resume` leads from the
+//! first to the second. The first begins a journal *unit* and the second ends it, so their records are atomic.
 
 use super::InputHandler;
 use crate::protocol::command::flush;
@@ -17,12 +21,14 @@ use crate::protocol::wire::member::Handshake;
 use crate::protocol::wire::strong_message::StrongEvent;
 
 impl InputHandler<'_> {
-    /// Compares the histories in a handshake: the generations, and whether the voter groups can merge.
+    /// Compares the histories in a handshake: the generations, and whether the voter groups can merge. As a result,
+    /// this node may join the peer's generation, learn that it is superseded, or report a split.
     pub(super) fn on_peer_generation(
         &mut self,
         Remote { peer, epoch, .. }: Remote,
         handshake: &Handshake,
     ) {
+        // `knows` is the peer's view of the voters and of its generation.
         let group_info = handshake.knows.as_deref();
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         let (mut relation, superseded_by) = (ours.relate(&theirs), ours.superseded_by(&theirs));
@@ -35,6 +41,7 @@ impl InputHandler<'_> {
             self.hard_state.supersede(by);
             self.announce_hard_state();
         }
+        // Compare again, because this node's history may have just changed.
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         if relation == Relation::Same
             && ours.relate_groups(&theirs, self.state.epoch()) == Some(GroupAction::StaySeparate)
@@ -44,19 +51,21 @@ impl InputHandler<'_> {
                 let (ours, theirs) = (ours.voters(), theirs.voters());
                 self.output.emit_strong(StrongEvent::Strangers { peer, ours, theirs });
                 self.state.counters_mut().quarantined += 1;
-                // The peer may have seen only an earlier handshake, and both sides must know of the split.
+                // The peer may have seen only an earlier handshake. Send another, so that both sides know of the split.
                 self.effects.push(Effect::Handshake(peer));
             }
         }
         if relation == Relation::Same
             && group_info.is_some_and(|group_info| group_info.ledger.is_some())
         {
+            // The peer has a log in this generation, so any recovery has finished.
             self.step(Control::end_merging);
         }
         self.step(|it, cx| it.generations.on_handshake(cx, peer, epoch, handshake, relation));
     }
 
-    /// Step 1 of a recovery: leaves the old log.
+    /// Moves this node to the generation in `lineage`. If its recovery is still running, this is step 1: the node
+    /// leaves the old log.
     pub(super) fn join_generation(&mut self, lineage: Lineage) {
         self.step(|it, cx| it.generations.join(cx, lineage));
         let Some(merging) = self.hard_state.lineage.merging.clone() else {
@@ -67,7 +76,8 @@ impl InputHandler<'_> {
         if merging.coordinator != self.state.config().node {
             return self.enter_generation();
         }
-        // A damaged or resyncing coordinator has no source left, so its own data is all there is.
+        // A damaged or resyncing coordinator has no peer left to copy from. So it ends the resync with its own data,
+        // and a damaged one first begins a resync for that purpose.
         if self.state.integrity().is_damaged() {
             self.effects.push(Effect::Resync(Distrust::Asked, None));
         }
@@ -89,7 +99,7 @@ impl InputHandler<'_> {
     pub(super) fn poll_recovery(&mut self) {
         let Some(mode) = self.step(|it, cx| it.generations.merge_survivors(cx)) else { return };
         self.output.append.begin_unit();
-        // Only a log can delete the keys of an unfinished flush while clients write.
+        // Delete the keys of an unfinished flush now. Once clients write again, only a log could do that safely.
         let now = self.now;
         for cells in flush::remainder(self.state.store(), self.hard_state.ledger.wall) {
             for slice in cells.chunks(flush::AT_ONCE_MAX) {

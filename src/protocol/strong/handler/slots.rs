@@ -1,4 +1,7 @@
 //! Runs the log, and applies the slots that it decides.
+//!
+//! A voter *follows* the log while it applies each decided slot. One that has missed slots stops following, buffers
+//! later ones, and resumes after a *state transfer* from another voter.
 
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -58,6 +61,7 @@ impl InputHandler<'_> {
 
     /// Carries out one action of the consensus library, and queues any follow-up actions in `todo`.
     pub(super) fn carry_out(&mut self, action: GroupOutput, todo: &mut VecDeque<GroupOutput>) {
+        // A halted voter applies nothing more, but still stores and sends what the library has already produced.
         if self.log.halted().is_some()
             && !matches!(action, GroupOutput::Persist(..) | GroupOutput::Send(..))
         {
@@ -83,6 +87,7 @@ impl InputHandler<'_> {
             }
             GroupOutput::Reconfigured(voters) => {
                 let nodes = voters.iter().filter_map(|voter| self.hard_state.node_of(*voter));
+                // Announce the new voter set, and ask its new members for any read that is waiting.
                 self.output.emit_strong(StrongEvent::Seated { nodes: nodes.collect() });
                 self.with_requests(|requests, cx| requests.send_read_query(cx));
             }
@@ -109,6 +114,7 @@ impl InputHandler<'_> {
         self.log.end_slot(self.state, self.hard_state, slot, self.output);
     }
 
+    /// Applies one entry. `actions` are its decoded calls, if it has any.
     pub(super) fn apply_entry(&mut self, entry: Entry<'_>, operations: &mut [Action<'_>]) {
         match entry {
             Entry::Rewind(rewind) => self.applier().apply_rewind(rewind),
@@ -128,11 +134,13 @@ impl InputHandler<'_> {
                 }
             }
             Entry::Open { .. } => self.apply_open(entry),
+            // The switch back to eventual mode.
             Entry::Relax { epoch } => {
                 if self.applier().apply_relax(epoch) {
                     self.enter_epoch();
-                    // No voter will apply the undecided entries now, and this voter may be removed before it sees them
-                    // decided.
+                    // No voter will apply this voter's undecided entries now, and it may be removed before it sees them
+                    // decided. So treat them as decided: their epoch has ended, which voids them, and their calls are
+                    // dispatched again.
                     for bytes in self.requests.undecided() {
                         if let Ok((entry, mut operations)) = decode_entry(&bytes) {
                             self.apply_entry(entry, &mut operations);
@@ -140,6 +148,7 @@ impl InputHandler<'_> {
                     }
                 }
             }
+            // An orphaned write. Only releases before 0.4.0 propose this entry.
             Entry::Adopt { stamp, dot, cell } => {
                 if Log::adopts(self.state, self.hard_state, stamp, dot, &cell) {
                     self.applier().write_log([CellWrite { seen: Seen::default(), ..cell }]);
@@ -150,6 +159,8 @@ impl InputHandler<'_> {
     }
 
     /// Applies the entry that opens a strong epoch, and retires the members that the switch left out.
+    ///
+    /// This voter keeps following the log only if it holds exactly the *base*, the writes with which the epoch begins.
     pub(super) fn apply_open(&mut self, entry: Entry<'_>) {
         let Some((base, left_out)) = self.log.open(self.state, self.roster, self.hard_state, entry)
         else {
@@ -159,6 +170,8 @@ impl InputHandler<'_> {
             self.log.stop_following(self.state, self.hard_state, self.output);
         }
         self.enter_epoch();
+        // `enter_epoch` has compared the data with the base. `hard_state.left_out` means that some of it cannot merge,
+        // and a resync is already requested.
         let has_extra_writes = self.hard_state.has_late_writes || self.hard_state.left_out;
         if has_extra_writes {
             self.log.stop_following(self.state, self.hard_state, self.output);
@@ -166,7 +179,8 @@ impl InputHandler<'_> {
         if base == BaseStatus::Differs && !has_extra_writes {
             self.effects.push(Effect::Resync(Distrust::Differs, None));
         }
-        // Every voter retires the left-out members, since any voter may fail. Later incarnations stay.
+        // Every voter retires the left-out members, since any voter may fail. A member that has restarted since the
+        // switch began is not retired.
         if !self.state.may(Duty::Membership) {
             return;
         }
@@ -188,6 +202,7 @@ impl InputHandler<'_> {
 
     /// Validates and merges a state transfer, which lets this voter skip the slots that it has missed.
     pub(super) fn receive_install(&mut self, peer: NodeId, epoch: Epoch, mut install: Install) {
+        // `captured` has the sender's version vector. It is present only if the chunk has all the missing cells.
         let Some(captured) = install.chunk.captured.take() else { return };
         let (writes, ledger) = (std::mem::take(&mut install.chunk.writes), &install.ledger);
         if !self.log.accepts_install(self.state, self.hard_state, epoch, ledger, &captured.vector)
@@ -204,6 +219,7 @@ impl InputHandler<'_> {
             self.state.raise_lamport(write.stamp.lamport);
             self.write(|writer, output| writer.merge(write, output));
         }
+        // Count all of the sender's dots as held, including those whose cells were overwritten.
         self.state.hold(&captured.vector, self.output);
         let installed =
             self.log.install(self.state, self.hard_state, self.now, install, self.output);
@@ -219,7 +235,8 @@ impl InputHandler<'_> {
 
     /// Applies the slots that were buffered during a state transfer.
     pub(super) fn resume_following(&mut self) {
-        // The skipped slots may have held the outcome of a switch request.
+        // The skipped slots may have held the outcome of a switch request, so pending requests must check the mode
+        // again.
         self.control.switch.reset_mode_checks();
 
         while let Some((slot, entries)) =
@@ -241,7 +258,8 @@ impl InputHandler<'_> {
         }
     }
 
-    /// Enters the epoch that the ledger names.
+    /// Enters the epoch that the ledger names: checks for late writes, ends any switch, drops the gossip exchanges of
+    /// the old epoch, tells all peers and releases held requests.
     pub(super) fn enter_epoch(&mut self) {
         late::find(self.state, self.hard_state);
         self.control.late.track(self.state, self.hard_state);

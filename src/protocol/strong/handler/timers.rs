@@ -14,7 +14,7 @@ impl InputHandler<'_> {
     /// Advances the log and releases held requests. Runs after every input or batch of requests.
     pub(super) fn settle(&mut self) {
         if self.log.halted().is_some() {
-            // Requests in flight time out as usual.
+            // A halted replica only times out its requests in flight.
             self.time_out_requests();
             self.log.cancel_poll();
             if self.requests.needs_poll() {
@@ -25,15 +25,18 @@ impl InputHandler<'_> {
         self.step(|_, cx| late::resync_if_needed(cx));
         let entropy = self.view().launched().map(|launch| launch.entropy).unwrap_or_default();
         self.log.begin_voting(self.state, self.gossip.peers(), self.hard_state, self.now, entropy);
+        // A voter that has restarted has missed the ends of links, so it must find out which members are down.
         if self.requests.terms.has_restarted() && self.log.group().is_some() {
             let members = Vec::from_iter(self.roster.actives().map(|(node, _)| node));
             self.with_requests(|requests, cx| requests.terms.find_down(cx, members));
         }
         self.with_requests(|requests, cx| requests.propose_staged(cx));
+        // Check whether another voter would be a better primary.
         if self.control.voters.primary.is_due(self.now) {
             self.step(|it, cx| it.voters.primary.review(cx));
         }
         self.advance_log();
+        // Deltas are paused while this voter fetches many missed slots.
         if !self.log.is_replaying(self.hard_state, self.now) {
             self.gossip.resume_deltas(self.state, self.now, self.output);
         }
@@ -75,6 +78,7 @@ impl InputHandler<'_> {
         self.log.retime(self.state, self.gossip.peers(), self.hard_state, self.now);
         self.log.request_sync(self.state, self.output);
         self.time_out_requests();
+        // Act on a change of this node's `--consistency` flag.
         if self.step(|it, cx| it.switch.update_request(cx)) {
             self.effects.push(Effect::DeclareFlag);
             self.step(|it, cx| it.switch.request_switch(cx));
@@ -85,7 +89,8 @@ impl InputHandler<'_> {
         self.poll_switch();
         self.step(|it, cx| it.switch.poll_drain(cx));
 
-        // Request missed replies before a state transfer, so that they arrive before their slots are skipped.
+        // Ask for the replies to this voter's own entries before a state transfer, so that they arrive before their
+        // slots are skipped.
         self.with_requests(|requests, cx| Recall::request(requests, cx));
         if self.log.poll_state(self.state, self.gossip, self.hard_state, self.now, self.output) {
             self.resume_following();
@@ -108,6 +113,7 @@ impl InputHandler<'_> {
         if let Some(rewound) =
             self.log.poll_time(self.state, self.roster, self.hard_state, self.now, service)
         {
+            // The log's time is ahead of the clocks. An empty call makes the voters report their clocks again.
             self.dispatch(Requester::Internal, Call::tick(rewound));
         }
 
@@ -129,7 +135,8 @@ impl InputHandler<'_> {
             still_pending.extend(self.step(|_, cx| mode::conclude(cx, request, outcome)));
         }
         self.control.switch.put_back(still_pending);
-        // Each step must see this node's own answer to the one before.
+        // These are separate steps, because each must see this node's own reply to the one before. A message to this
+        // node itself is delivered only after the step.
         if let Some(members) = self.step(|it, cx| it.switch.drive(cx)) {
             self.step(|it, cx| it.switch.drain(cx, &members));
             self.step(|it, cx| it.switch.open(cx));

@@ -1,8 +1,11 @@
 //! The log call that merges late writes, from wire level 24.
 //!
-//! All voters must reach the same data, although they collect tombstones at different times. A tombstone that the
-//! sender lacks is still at every voter, as collection waits for the sender. If the sender has collected a tombstone,
-//! every voter collects it before the merge.
+//! A write is *late* if it precedes the last strong epoch and is not in that epoch's *base*, the writes that it began
+//! with. Its member, the *sender*, submits such writes in batches, and every voter merges a batch at the same slot.
+//!
+//! All voters must reach the same data, although they collect tombstones at different times. There are two cases. A
+//! tombstone that the sender lacks is still at every voter, because collection waits for the sender. A tombstone that
+//! the sender has collected may remain at some voters, so they collect it before the merge.
 
 use std::collections::BTreeSet;
 
@@ -31,10 +34,10 @@ const TAG: u8 = 0xc3;
 /// transaction from a later write that has replaced one of its cells.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 
-/// A larger write is split between its cells, so that it fits into entries.
+/// A batch ends within a single write only beyond this size, so that each batch fits into a log entry.
 const WRITE_BYTES_MAX: usize = 4 << 20;
 
-/// The answer to a batch that would delete the older part of a stream.
+/// The answer to a batch that would delete a stream's older entries and leave its newer ones.
 pub(super) const TEARS_STREAM: Answer = Answer::NilArray;
 
 /// The answer to a batch that the log cannot take now.
@@ -44,19 +47,20 @@ const NOT_NOW: Answer = Answer::Nil;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LateBatch {
     writes: Vec<Write>,
-    /// The sender's version vector.
+    /// The sender's version vector, which shows the tombstones that it has seen.
     seen: VersionVector,
-    /// In the last batch: the late dots whose cells were replaced or deleted. Another member may still hold those cells.
+    /// Only in the last batch: the late dots whose cells were replaced or deleted. Another member may still hold those
+    /// cells, and must not bring them back.
     superseded: Option<Captured>,
-    /// With `superseded`, from level 25: the sender's newer reserved cells, such as roster entries. They may have replaced
-    /// some of those dots, and replicas with the same dots must have the same cells.
+    /// Only in the last batch, from level 25: the sender's reserved cells beyond the base, such as roster entries. They
+    /// may have replaced the cells of some `superseded` dots, and replicas with the same dots must have the same cells.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     reserved: Vec<Write>,
 }
 
 impl LateBatch {
     /// Builds a batch of the oldest late writes by stamp, so that causes merge before their effects. Also returns the
-    /// dots that stop being late once it has merged.
+    /// dots that stop being late once the batch has merged. Returns `None` if no late cell is left.
     pub(super) fn oldest(
         state: &Replicated,
         ledger: &Ledger,
@@ -80,6 +84,7 @@ impl LateBatch {
                 batch.finish(state, ledger);
                 break;
             };
+            // A cell with the stamp of the last one belongs to the same write.
             let size_limit =
                 |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { bytes_max };
             bytes += cell.bytes();
@@ -101,6 +106,7 @@ impl LateBatch {
         (!batch.writes.is_empty()).then_some((batch, settled))
     }
 
+    /// Appends a cell, as part of the last write if it continues that write.
     fn push(&mut self, (stamp, dot, cell): Stamped) {
         match self.writes.last_mut() {
             Some(last) if last.stamp == stamp && last.next_seq() == Some(dot.seq) => {
@@ -123,6 +129,7 @@ impl LateBatch {
         }
         let superseded = dots.without(&stored);
         let mut vector = superseded.clone();
+        // Name the sender's fold, as any vector does, and add the dots that the fold holds of these origins.
         if let Some(fold) = state.fold() {
             vector.insert(fold.parameters.marker);
             superseded.iter().for_each(|(origin, _)| vector.merge(&fold.held(origin)));
@@ -130,12 +137,14 @@ impl LateBatch {
         self.superseded = Some(Captured { vector: vector.to_send(), ..state.capture(false) });
     }
 
+    /// Encodes the batch as a call for the log. It needs no random seed (`dice`).
     pub(super) fn call(&self, wall: WallTime) -> Call {
         let mut operation = vec![TAG];
         msgpack::append(&mut operation, self);
         Call { in_order: true, ..Call::new(operation, Moment { wall, dice: 0 }) }
     }
 
+    /// Returns `None` if the bytes are another kind of call, or a malformed batch.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let batch: Self = msgpack::decode(bytes.strip_prefix(&[TAG])?).ok()?;
         let mut reserved = batch.reserved.iter().flat_map(|it| &it.cells);
@@ -161,6 +170,7 @@ impl LateBatch {
 
     /// Merges the writes as gossip would.
     pub(crate) fn merge(self, writer: &mut WritePath<'_>, output: &mut Output) {
+        // First collect the tombstones that the sender has collected; see the header.
         writer.state.forget_deletes(&self.writes, &self.seen, output);
         writer.state.store_mut().set_merging_late(true);
         for write in self.writes {
@@ -175,12 +185,13 @@ impl LateBatch {
                     writer.merge(write, output);
                 }
             }
+            // Count the superseded dots as held, so that nobody sends their cells again.
             writer.state.hold(&vector, output);
         }
     }
 }
 
-/// Whether a cell that is not in the base is a client's, from before the last strong epoch.
+/// Whether a cell is late, given that it is not in the base: it is a client's, and precedes the last strong epoch.
 pub(super) fn is_late(ledger: &Ledger, stamp: Stamp, cell: &CellWrite) -> bool {
     !cell.key.is_reserved()
         && ledger.opened.as_ref().is_some_and(|opened| stamp.epoch < opened.epoch)

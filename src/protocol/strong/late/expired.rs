@@ -1,8 +1,9 @@
 //! Deletes the keys that expired while their member was away and missed a switch to strong mode.
 //!
-//! A key that holds only late writes, and has expired when its member returns, counts as deleted right after its last
-//! write. Otherwise its content and its TTL would merge with a key that others have created under the same name. The
-//! deletion is an *end marker*, the cell that records an expiry.
+//! The member's *late writes* are those that missed the switch. A key that holds only late writes, and has expired when
+//! its member returns, counts as deleted right after its last write. Otherwise its content and its TTL would merge with
+//! a key that others have created under the same name. The deletion is an *end marker*, the cell that records an
+//! expiry.
 
 use crate::protocol::lifecycle::backdate::backdate;
 use crate::protocol::model::cell::{CellWrite, Content, Key, Write};
@@ -19,8 +20,8 @@ use crate::protocol::write::WritePath;
 
 /// Writes an end marker for each such key, as one more late write. It must run before any cell of a peer is merged.
 ///
-/// Dots that the peer has `seen` do not count as late: another member may have delivered the key, and the cluster may
-/// have extended its TTL.
+/// `seen` has the dots that a peer has seen. They do not count as late: another member may have delivered the key, and
+/// the cluster may have extended its TTL.
 pub(crate) fn delete_expired(
     writer: &mut WritePath<'_>,
     ledger: &Ledger,
@@ -29,6 +30,7 @@ pub(crate) fn delete_expired(
 ) {
     let (state, store) = (&*writer.state, writer.state.store());
     let Some(mut late) = store.late().cloned() else { return };
+    // A `Slot` is a key's index in the store. This starts at the earliest deadline.
     let expired = store.expiring_from((0, Slot(0)), state.wall());
     let mut keys: Vec<_> = expired.filter_map(|(_, slot)| store.key_at(slot)).collect();
     keys.sort_unstable();
@@ -36,6 +38,7 @@ pub(crate) fn delete_expired(
         .into_iter()
         .filter_map(|key| end_marker_for(state, ledger, &late, seen, key))
         .collect();
+    // Stamp each marker just above the key's last write, so that it loses to anything that others wrote later.
     for (stamp, dot, cell) in backdate(state, end_markers) {
         writer.state.raise_lamport(stamp.lamport);
         writer.merge(Write::new(stamp, dot.seq, [cell]), output);
@@ -61,6 +64,7 @@ fn end_marker_for(
         store.reader().read_key(&key, now, |visible| visible.end_marker_time()),
     );
     let content = Content::Tombstone;
+    // The writer's origin does not matter for a tombstone.
     let (key, seen) = store.reader().prepare_for(&key, &field, &content, Origin(0), now);
     let marker = CellWrite { key, field, content, seen };
     (super::is_late(ledger, last, &marker) && ledger.can_merge(last, &marker))

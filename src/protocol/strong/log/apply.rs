@@ -1,8 +1,10 @@
 //! Applies the log deterministically at every voter.
 //!
 //! An entry's effect depends only on the entry, the earlier entries of its slot, the ledger and the cells. A voter that
-//! cannot decode all of a slot applies none of it and halts. A slot's cells and its applied marker are recorded
-//! atomically.
+//! cannot decode all of a slot applies none of it and halts. A slot's cells are journalled atomically with its *applied
+//! marker*, the record of the log's new position.
+//!
+//! A voter *follows* the log while it applies each decided slot. Otherwise it buffers the slots until a state transfer.
 
 use std::iter::Peekable;
 
@@ -36,7 +38,9 @@ const SLOT_WRITES_BYTES_MAX: usize = 64 << 20;
 /// Whether a voter holds the *base*, the fenced members' writes, when a strong epoch opens.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BaseStatus {
+    /// This voter has the base's dots, and the cells that the other voters agreed on.
     Held,
+    /// This voter lacks some of the base's dots, or its data is damaged or resyncing.
     Missing,
     /// The same dots as the other voters, but other cells.
     Differs,
@@ -44,13 +48,17 @@ pub(crate) enum BaseStatus {
 
 /// A decoded call.
 pub(crate) enum Action<'a> {
+    /// A client's task.
     Operate(Task<'a>),
+    /// Keys from a backup.
     Restore(Batch),
+    /// Writes that missed the switch to strong mode.
     Merge(LateBatch),
 }
 
 impl Action<'_> {
-    /// The call with its script code restored, so that it is valid outside its entry.
+    /// Returns a copy of the call that is valid outside its entry. An entry stores a script's code only once, so this
+    /// puts the code back in.
     pub(crate) fn standalone_call(&self, call: CallRef<'_>) -> Call {
         match self {
             Self::Operate(task) if task.step.has_script() => {
@@ -71,7 +79,8 @@ pub(super) struct CurrentSlot {
 }
 
 impl Log {
-    /// Takes a decided slot. Returns its entries if it is to be applied now.
+    /// Handles a decided slot. Returns its entries if it is to be applied now. Otherwise the slot is buffered, or
+    /// dropped if it was applied before.
     pub(crate) fn commit(
         &mut self,
         hard_state: &HardState,
@@ -82,7 +91,7 @@ impl Log {
         self.batching.on_decided(now, slot);
         let next = hard_state.ledger.slot;
         if slot < next && self.pending.is_empty() {
-            // After a restart, the library delivers applied slots again.
+            // After a restart, the library delivers applied slots again. They must not apply twice.
             return None;
         }
         if !self.follows(hard_state) || slot != next {
@@ -114,7 +123,7 @@ impl Log {
         None
     }
 
-    /// Runs a task. Returns its outcome so far, and the cells to write.
+    /// Runs a task without changing the store. Returns its outcome, and the cells that the caller must write.
     pub(crate) fn execute(
         &mut self,
         state: &Replicated,
@@ -124,8 +133,8 @@ impl Log {
     ) -> (Outcome, Cells) {
         let TaskResult { cells, answer, effects, work } =
             task.execute(state.store(), moment, Mode::Strong, origin, false);
-        // Long scripts fill a slot as large writes do, so other voters' entries get their turn. A read runs at one
-        // voter only and must not count.
+        // A long script's work fills the slot as a large write does, so that other voters' entries get their turn. A
+        // read runs at only one voter, so counting it would make the voters end the slot at different calls.
         if task.step.is_write() {
             self.current_slot.written_bytes +=
                 usize::try_from(work).unwrap_or(SLOT_WRITES_BYTES_MAX);
@@ -140,7 +149,8 @@ impl Log {
         (Outcome { effects, ..Outcome::answered(answer) }, cells)
     }
 
-    /// Stamps as many of the cells as fit into one write.
+    /// Takes as many of the cells as fit into one write, and gives them the log's next dots and a stamp. Returns `None`
+    /// if no cell is left.
     pub(crate) fn next_write(
         &mut self,
         state: &mut Replicated,
@@ -169,7 +179,8 @@ impl Log {
         Some(write)
     }
 
-    /// Applies [`Entry::Prepare`]. Returns whether a switch has begun.
+    /// Applies [`Entry::Prepare`], which begins a switch to the strong epoch `epoch`. Returns false if the entry is
+    /// stale.
     pub(crate) fn prepare(
         &mut self,
         hard_state: &mut HardState,
@@ -186,7 +197,8 @@ impl Log {
         true
     }
 
-    /// Applies [`Entry::Open`]. If the epoch opens, returns the state of this voter's base and the members left out.
+    /// Applies [`Entry::Open`]. Unless the entry is stale, returns the state of this voter's base, and the members that
+    /// the switch left out, each with its incarnation.
     pub(crate) fn open(
         &mut self,
         state: &mut Replicated,
@@ -217,8 +229,8 @@ impl Log {
         let ledger = &mut hard_state.ledger;
         (ledger.epoch, ledger.phase) = (epoch, Phase::Settled);
         ledger.opened = Some(opened);
-        // Keys that may have been purged must count as expired in the log too. The time of the last strong epoch does
-        // not carry over, because the clocks may have been set back.
+        // Some voters may have purged expired keys. So start the log's time where all of those count as expired. The
+        // time of the last strong epoch does not carry over, because the clocks may have been set back.
         hard_state.ledger.wall = roster.purgeable_until(state);
         self.time.reset_log_time();
         Some((held, without))
@@ -235,13 +247,14 @@ impl Log {
         epoch.0.checked_add(1).map(Epoch)
     }
 
-    /// Whether [`Entry::Relax`] begins this eventual epoch.
+    /// Whether an [`Entry::Relax`], which ends strong mode, is valid now for the eventual epoch `epoch`.
     pub(crate) fn relaxes(hard_state: &HardState, epoch: Epoch) -> bool {
         let ledger = &hard_state.ledger;
         ledger.mode() == Mode::Strong && ledger.epoch.0.checked_add(1) == Some(epoch.0)
     }
 
-    /// Whether the orphan of an [`Entry::Adopt`] is to be written. Outside a strong epoch it never is.
+    /// Whether the orphan of an [`Entry::Adopt`] is to be written. It must replace a whole key that still exists, and
+    /// its writer must have seen all of the key's present cells. Outside a strong epoch it is never written.
     pub(crate) fn adopts(
         state: &Replicated,
         hard_state: &HardState,
@@ -257,12 +270,13 @@ impl Log {
         let was_seen = |live_dot: &Dot| {
             live_dot.origin == dot.origin && live_dot.seq < dot.seq || cell.seen.contains(*live_dot)
         };
-        // Voters purge expired keys at different times.
+        // Voters purge expired keys at different times, so decide by the log's time whether the key exists.
         let exists = state.store().reader().contains(&cell.key, ledger.wall);
         is_orphan && exists && live.iter().all(was_seen)
     }
 
-    /// Decodes a slot and begins to apply it. Halts if any of it is unreadable.
+    /// Decodes a slot, begins its atomic unit in the journal and counts it as applied. Halts and returns `None` if any
+    /// of it is unreadable.
     pub(crate) fn begin_slot<'a>(
         &mut self,
         state: &mut Replicated,
@@ -285,7 +299,7 @@ impl Log {
         Some(entries)
     }
 
-    /// Records the end of a slot.
+    /// Journals the log's new position, and ends the slot's atomic unit.
     pub(crate) fn end_slot(
         &mut self,
         state: &Replicated,
@@ -294,7 +308,7 @@ impl Log {
         output: &mut Output,
     ) {
         if !self.follows(hard_state) {
-            // The slot could not be applied, so this voter needs a state transfer.
+            // The slot could not be applied, so do not count it. This voter needs a state transfer.
             hard_state.ledger.slot = slot;
         }
         if std::mem::take(&mut self.current_slot.hard_state_changed) {
@@ -315,12 +329,14 @@ impl Log {
         self.current_slot.written_bytes <= SLOT_WRITES_BYTES_MAX
     }
 
-    /// The number that marks this voter's entries.
+    /// The random number that marks the entries that this voter has proposed since its start. `None` if it does not
+    /// vote.
     pub(crate) fn incarnation(&self) -> Option<u64> {
         self.role.voting().map(|it| it.incarnation)
     }
 
-    /// Gives calls the log's time if they were timed before a rewind.
+    /// Gives calls the log's time if that time was set back after they were proposed. `rewinds` is how many such
+    /// *rewinds* their proposer had applied. Their own time would undo the rewind.
     pub(crate) fn follow_rewinds(hard_state: &HardState, rewinds: u32, calls: &mut [CallRef<'_>]) {
         let ledger = &hard_state.ledger;
         if rewinds != ledger.rewinds {
@@ -345,6 +361,7 @@ impl Log {
 pub(crate) fn decode_entry(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>), String> {
     let entry = Entry::decode(bytes).ok_or("an entry that this version cannot decode")?;
     let calls = if let Entry::Calls { calls, .. } = &entry { &calls[..] } else { &[] };
+    // Only the first call of a script in an entry carries its code.
     let mut code = SharedCode::default();
     let actions = calls.iter().map(|call| {
         if let Some(batch) = Batch::decode(call.operation) {

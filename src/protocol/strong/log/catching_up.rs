@@ -1,15 +1,17 @@
 //! State transfer to a voter that lacks part of the log, like Raft's InstallSnapshot.
 //!
 //! Such a voter stops *following* the log, and gets the log's writes by gossip like a non-voter. Once it lacks little,
-//! another voter sends the remaining cells, the ledger and the consensus state of one instant in one message. The
-//! receiver then holds exactly the sender's state, and follows again.
+//! it sends `Catch` to another voter. That voter replies with `Install`: the remaining cells, the ledger and the
+//! consensus state of one instant, in one message. The receiver then holds exactly the sender's state, and follows
+//! again.
 //!
 //! If no voter follows, as after all have resynced at once, there is no sender. After a timeout, a voter whose cells
 //! exactly match its ledger's slot resumes from its own state, and then helps the others.
 //!
 //! Invariants:
 //! - A voter that does not follow applies no entry and executes no request.
-//! - The sender holds at least the receiver's log writes. Otherwise the receiver would be ahead of its slot.
+//! - The sender holds at least the receiver's log writes. Otherwise the receiver's cells would be ahead of the slot at
+//!   which it resumes.
 //! - A following voter ignores the log's writes and dots in gossip.
 
 use std::time::Duration;
@@ -46,9 +48,11 @@ const STATE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The result of a state transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Installed {
+    /// This voter follows the log again.
     Follows,
     /// The two voters hold different cells under the same dots.
     Differs,
+    /// Some of the log's cells are still missing, or the library has rejected the state.
     Refused,
 }
 
@@ -82,9 +86,9 @@ impl Log {
         output.emit_strong(StrongEvent::Lagging);
     }
 
-    /// Removes the writes that this replica must not accept by gossip, and returns their dots. A voter accepts the
-    /// log's writes and late writes only from the log. Below wire level 24, no member accepts late writes in strong
-    /// mode.
+    /// Removes the writes that this replica must not accept by gossip, and returns their dots. A following voter
+    /// accepts the log's writes and late writes only from the log. Below wire level 24, no member accepts late writes
+    /// in strong mode.
     pub(crate) fn filter_gossiped_writes(
         hard_state: &HardState,
         writes: &mut Vec<Write>,
@@ -107,7 +111,8 @@ impl Log {
         refused
     }
 
-    /// The log's dots in a peer's vector, if this voter has yet to apply some of them.
+    /// The log's dots in a peer's vector, if this voter follows the log and has yet to apply some of them. The caller
+    /// must not count these dots as held.
     pub(crate) fn missing_writes(
         state: &Replicated,
         hard_state: &HardState,
@@ -125,7 +130,7 @@ impl Log {
         missing
     }
 
-    /// Requests a state transfer if needed. Returns true if this voter resumes from its own state instead.
+    /// Requests a state transfer if this voter needs one. Returns true if it resumes from its own state instead.
     pub(crate) fn poll_state(
         &mut self,
         state: &mut Replicated,
@@ -135,7 +140,7 @@ impl Log {
         output: &mut Output,
     ) -> bool {
         let needs_resync = hard_state.left_out || !state.may(Duty::Consensus);
-        // A removed voter gets no more slots, and would wrongly consider itself current.
+        // A removed voter must not resume. It gets no more slots, and would wrongly consider itself current.
         let is_voter_in = hard_state.is_voter_in(&hard_state.ledger);
         let matches_ledger_slot =
             !hard_state.following && self.matches_ledger_slot(state, hard_state);
@@ -203,7 +208,8 @@ impl Log {
         is_exact && has_log && self.can_resume_at(*slot)
     }
 
-    /// Whether `slot` is buffered, or has yet to be delivered.
+    /// Whether this voter can still get the entries of `slot`: they are buffered, or the library has yet to deliver
+    /// them.
     fn can_resume_at(&self, slot: u64) -> bool {
         let decided = self.group().map(|group| group.decided());
         let next = self.pending.first_from(slot);
@@ -225,6 +231,7 @@ impl Log {
     }
 
     /// Answers a request for a state transfer, if this voter is up to date and the missing cells fit into one message.
+    /// `held` is the requester's version vector.
     pub(crate) fn receive_state_request(
         &mut self,
         state: &mut Replicated,
@@ -268,7 +275,8 @@ impl Log {
                 captured: Some(captured),
             }),
         };
-        // If the gap needs several chunks, gossip rounds narrow it first.
+        // Only a delta's last chunk has `captured`. If the gap needs several chunks, send nothing: gossip rounds narrow
+        // it first.
         let Some(chunk) = chunk.filter(|chunk| chunk.captured.is_some()) else { return };
         let fingerprint =
             self.applied_state(state, hard_state).map(|(_, _, fingerprint)| fingerprint);
@@ -276,7 +284,8 @@ impl Log {
         self.send_message(state, peer, StrongMessage::Install(Box::new(install)), output);
     }
 
-    /// Whether this voter can resume from the state that `ledger` describes.
+    /// Whether this voter needs a state transfer, and can resume from the one whose sender has this `epoch`, `ledger`
+    /// and version vector (`theirs`).
     pub(crate) fn accepts_install(
         &self,
         state: &Replicated,
@@ -335,7 +344,7 @@ impl Log {
         Installed::Follows
     }
 
-    /// Enters the epoch that the ledger names.
+    /// Begins the epoch that the ledger names in the replica's state, and emits the event for it.
     pub(crate) fn enter(
         &mut self,
         state: &mut Replicated,

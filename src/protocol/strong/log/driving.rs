@@ -1,5 +1,8 @@
 //! Runs the consensus library's timers and persists its records.
 //!
+//! Syncs are asynchronous. The log asks for a *sync token*, a rising number, when it appends records, and later gets
+//! that token back once the journal is durable up to there.
+//!
 //! Source: the guide of the crate `quepaxa` on driving a replica.
 
 use std::collections::VecDeque;
@@ -21,11 +24,11 @@ use crate::protocol::wire::strong_message::StrongMessage;
 /// The records and messages that wait for a sync.
 #[derive(Debug, Default)]
 pub(super) struct Syncs {
-    /// Tokens of records that are being made durable, with the record's number.
+    /// For each batch of records that waits for a sync: its sync token, and the number of its last record.
     pub(super) persisting: VecDeque<(u64, u64)>,
     /// Whether the latest records still need a sync to be requested.
     pub(super) needs_sync: bool,
-    /// Messages to send after the sync with their token.
+    /// The messages that wait for a sync, each with its sync token and receiver.
     pub(super) gated: VecDeque<(u64, NodeId, StrongMessage)>,
 }
 
@@ -51,25 +54,28 @@ impl Log {
         } else {
             timing
         });
-        // This voter can do nothing about a slot until its entries have arrived.
+        // This voter can do nothing about a slot until its entries have arrived, so its timers pause meanwhile.
         if transfers.is_receiving(&[Kind::Log], now) {
             group.pause_until(now + POLL_INTERVAL);
         }
     }
 
-    /// The most small entries in flight, if the log is pipelined. It is 1 if the links only seemed slow at the
-    /// handshake, so that writes are still batched.
+    /// The most small entries that this voter may have undecided, if its log is pipelined. That was fixed when the
+    /// voter started. The depth follows the present links, so it is 1 if they only seemed slow then, and writes are
+    /// still batched.
     pub(crate) fn pipeline_depth(&self, peers: &Peers, hard_state: &HardState) -> Option<usize> {
         let is_pipelined = self.group()?.is_pipelined();
         is_pipelined.then(|| Self::link_timing(peers, hard_state).entries_in_flight() as usize)
     }
 
-    /// Proposes the backups' entries that have waited for the primary's last slots. Returns whether there were any.
+    /// Proposes the backups' entries that have waited until the primary's last slots were decided. Returns whether
+    /// there were any.
     pub(crate) fn start_wave(&mut self, now: Time) -> bool {
         self.role.group_mut().is_some_and(|group| group.start_wave(now))
     }
 
-    /// Makes the next poll sync the log's writes that arrived by gossip, just as it syncs a voter's decisions.
+    /// At a member that does not follow the log, makes the next poll sync the log's writes that arrived by gossip. They
+    /// are then durable as soon as a following voter's decisions.
     pub(crate) fn on_gossiped_writes(&mut self, hard_state: &HardState, output: &Output) {
         let is_unsynced = !output.append.records.is_empty() && !output.append.urgent;
         self.syncs.needs_sync |=
@@ -80,7 +86,7 @@ impl Log {
     pub(crate) fn request_sync(&mut self, state: &mut Replicated, output: &mut Output) {
         if std::mem::take(&mut self.syncs.needs_sync) {
             output.append.urgent = true;
-            // The caller skips an output without records unless it asks for a durability notification.
+            // The shard's caller skips an output without records, unless the output has a sync token.
             state.request_sync_token(output);
         }
     }
@@ -101,7 +107,7 @@ impl Log {
         self.retime(state, peers, hard_state, now);
         if let Some(group) = self.role.group_mut().filter(|it| is_due(it)) {
             group.wake(now);
-            // This voter may be about to take over, and its messages would wait for unsynced records.
+            // This voter may be about to propose by itself, and its messages would wait for any unsynced records.
             self.request_sync(state, output);
         }
     }
@@ -115,7 +121,8 @@ impl Log {
         outputs
     }
 
-    /// Appends consensus records. Without a journal they count as durable at once; returns the actions that this frees.
+    /// Appends consensus records to the journal. Without a journal they count as durable at once, and the result has
+    /// the actions that waited for them.
     pub(crate) fn persist(
         &mut self,
         state: &mut Replicated,
@@ -131,8 +138,8 @@ impl Log {
         if state.has_injected_bug(InjectedBug::SyncsLate) {
             return self.persisted(now, number);
         }
-        // A decision does not force a sync. The next poll requests one at the latest, because `recover` keeps only
-        // synced decisions.
+        // A decision does not force a sync. But `quorumor recover` keeps only synced decisions, so the next poll
+        // requests one at the latest.
         output.append.urgent |= awaited;
         self.syncs.needs_sync = !output.append.urgent;
         let token = state.request_sync_token(output);
@@ -140,11 +147,12 @@ impl Log {
         Vec::new()
     }
 
+    /// Tells the library that the records up to `number` are durable, and returns the actions that waited for them.
     fn persisted(&mut self, now: Time, number: u64) -> Vec<GroupOutput> {
         self.role.group_mut().map(|group| group.persisted(now, number)).unwrap_or_default()
     }
 
-    /// Takes the next message that waited for the sync with this token.
+    /// Takes the next message whose sync is complete, given that the journal is durable up to `token`.
     pub(crate) fn take_gated(&mut self, token: u64) -> Option<(NodeId, StrongMessage)> {
         let (awaited_token, ..) = self.syncs.gated.front()?;
         if *awaited_token > token {
@@ -167,7 +175,7 @@ impl Log {
         last.map(|number| self.persisted(now, number)).unwrap_or_default()
     }
 
-    /// Whether this voter is the primary, and a change of the voters waits for slots to pass.
+    /// Whether this voter is the primary, and a decided change of the voters waits for enough slots to pass.
     pub(crate) fn awaits_reconfiguration(&self, hard_state: &HardState) -> bool {
         let is_changing =
             |group: &Group| group.configurations(hard_state.ledger.slot).nth(1).is_some();

@@ -18,9 +18,9 @@ impl Log {
         }
     }
 
-    /// Stops until the next start.
+    /// Stops this shard until the next start, and tells the operator the `cause`.
     pub(super) fn halt(&mut self, state: &mut Replicated, cause: &str) {
-        // Later snapshots must still contain the consensus records.
+        // Keep the consensus records, because later snapshots must still contain them.
         let (number, records) = self.role.records();
         let records = (number, records.to_vec());
         let reason = format!(

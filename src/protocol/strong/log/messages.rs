@@ -1,4 +1,8 @@
 //! Messages of the log: sending them, now or after a sync, and checking those that arrive.
+//!
+//! Voters exchange `StrongMessage::Core` envelopes. Each names the receiving voter (`to`), the sending voter with the
+//! number of its last durable record (`from`), and how many slots the sender has `applied`. Its payload is a message of
+//! the consensus library, a *side message* of this crate, such as a clock probe, or a *bundle* of several.
 
 use bytes::Bytes;
 
@@ -36,6 +40,7 @@ impl Log {
                 continue;
             }
             let message = Message::Strong(Box::new(strong_message));
+            // A long message gets a stream of its own, so that votes do not queue behind it.
             let lane = if message.bytes() > PUSH_BYTES_MAX {
                 Lane::Exchange { round: RoundId(state.rng().u64(..)), last: true }
             } else {
@@ -45,7 +50,8 @@ impl Log {
         }
     }
 
-    /// Takes the clock probes that have waited for a consensus message like `next`.
+    /// If `next` is a `Core` message, takes the clock probes that have waited to travel with one, each in the same
+    /// envelope.
     fn take_probes(
         &mut self,
         state: &Replicated,
@@ -63,8 +69,7 @@ impl Log {
         })
     }
 
-    /// Sends a voter one of this crate's own messages inside a consensus envelope. `prefix` distinguishes it from the
-    /// library's messages.
+    /// Sends the voter at `node` a side message. `prefix` distinguishes it from the library's messages.
     pub(crate) fn send_side_message(
         &mut self,
         state: &mut Replicated,
@@ -100,8 +105,8 @@ impl Log {
         self.syncs.gated.push_back((token, to, strong_message));
     }
 
-    /// Records the progress of a consensus message's sender. Returns false if the sender's voter id does not match the
-    /// message or the link.
+    /// Checks the sender of a `Core` message and records its progress. Returns false if the voter id `from` is not the
+    /// one in the payload, or belongs to another node than `peer`.
     pub(crate) fn check_sender(
         &mut self,
         state: &mut Replicated,
@@ -118,14 +123,14 @@ impl Log {
             state.counters_mut().messages_refused += 1;
             return false;
         }
-        // An unknown sender may be a new voter, which a later slot will announce.
+        // Accept an unknown sender without recording it. It may be a new voter, which a later slot will announce.
         if node.is_some() {
             self.record_progress(hard_state, from, records, applied);
         }
         true
     }
 
-    /// Passes a consensus message to the replica.
+    /// Passes a consensus message for the voter id `to` to the library.
     pub(crate) fn receive(
         &mut self,
         state: &Replicated,
@@ -171,7 +176,7 @@ impl Log {
         self.send_due_messages(state, now, output);
     }
 
-    /// Sends a message of the log to a voter: now, or later if that can wait.
+    /// Sends a message of the library to a voter. Batching may delay it, and a redundant request for slots is dropped.
     pub(crate) fn send(
         &mut self,
         state: &mut Replicated,
@@ -190,6 +195,7 @@ impl Log {
         {
             return;
         }
+        // This voter proposes by itself. Note how long the primary takes to answer, to detect that it is silent.
         if let Purpose::SlowRequest(slot) = purpose
             && let Some(voting) = self.role.voting_mut()
         {

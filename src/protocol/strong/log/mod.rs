@@ -1,6 +1,13 @@
 //! The replicated log at one member.
 //!
-//! [`Log`] owns the consensus replica and decides what each entry does. `strong::applier` merges the resulting writes.
+//! [`Log`] owns the consensus library's replica, a `Group`, and decides what each entry does. `strong::applier` merges
+//! the resulting writes. A voter *follows* the log while it applies each decided slot.
+//!
+//! There are two voter sets. The ledger's changes when an entry adds or removes a voter. The library's, called a
+//! *configuration*, catches up with it some slots later. The library's *records* are its durable state, and are
+//! numbered.
+//!
+//! `Log` also keeps the *poll* timer, which drives all retries and timeouts of strong mode.
 //!
 //! - `role`, `restart`, `halt`: whether this member votes.
 //! - `driving`, `recording`, `tail`: timers, syncs and truncation.
@@ -73,29 +80,31 @@ pub(crate) struct Log {
     /// When the next poll is due.
     next_poll_at: Option<Time>,
     progress: Progress,
+    /// A running fetch of many missed slots.
     replay: Option<Replay>,
     syncs: Syncs,
     pending: PendingSlots,
     current_slot: CurrentSlot,
     /// When the log's tail becomes due for truncation because of its age.
     ages_at: Option<Time>,
+    /// The outcomes of other voters' entries, in case their proposers ask for them.
     pub(super) outcomes: Outcomes,
     pub(super) time: Timekeeper,
     batching: Batching,
 
-    /// With fewer voters, a write would have fewer copies than a data shard promises. 0 for any other shard.
+    /// The number of voters that gives each write as many copies as a data shard promises. 0 for any other shard.
     voters_min: usize,
-    /// Clients wait while there are fewer voters. Tracks `voters_min`, but a joining node never stops a shard.
+    /// Clients wait while there are fewer voters than this. It is at most `voters_min`; see `require_voters`.
     voters_to_serve: usize,
 }
 
 impl Log {
-    /// Starts with the consensus records from the journal.
+    /// Starts with the consensus records from the journal, and the number of the last one.
     pub(crate) fn of(recovered: (u64, Vec<Bytes>)) -> Self {
         Self { role: Role::Idle(recovered), ..Self::default() }
     }
 
-    /// The consensus replica, if this member votes now.
+    /// The consensus library's replica, if this member votes now.
     pub(crate) fn group(&self) -> Option<&Group> {
         self.role.voting().map(|it| &it.group)
     }
@@ -105,7 +114,7 @@ impl Log {
     }
 
     /// Returns the number of the last record that `peer` can know of, unless this voter has lost records. Call it for
-    /// each handshake.
+    /// each handshake. A peer that knows of a later record proves such a loss.
     pub(crate) fn last_record_known_to(&mut self, peer: NodeId) -> u64 {
         self.restart_check.take_unchecked_record(peer).unwrap_or_else(|| self.last_record())
     }
@@ -136,7 +145,8 @@ impl Log {
         self.group().is_some_and(votes) && hard_state.is_voter_in(&hard_state.ledger)
     }
 
-    /// The ledger's voters, and the library's, which can differ during a reconfiguration.
+    /// The nodes of the ledger's voter set, and then of each of the library's configurations whose nodes are all known.
+    /// They can differ during a reconfiguration.
     pub(crate) fn voter_sets(&self, hard_state: &HardState) -> impl Iterator<Item = Vec<NodeId>> {
         let configurations =
             self.group().into_iter().flat_map(|group| group.configurations(hard_state.ledger.slot));
@@ -155,7 +165,8 @@ impl Log {
         let ledger = &hard_state.ledger;
         let is_up = |node: NodeId| node == state.config().node || peers.live(node).is_some();
         let up = ledger.voter_set.values().filter(|node| is_up(**node)).count();
-        // During a reconfiguration, the ledger's voter set and the library's can differ.
+        // During a reconfiguration the library's configurations differ from the ledger's voter set, so each needs a
+        // majority too. A voter whose node is unknown counts as up.
         let may_vote = |voter: &&Voter| hard_state.node_of(**voter).is_none_or(is_up);
         let decides =
             |voters: &[Voter]| voters.iter().filter(may_vote).count() >= majority_of(voters.len());
@@ -177,8 +188,9 @@ impl Log {
         self.voters_min = voters_min;
     }
 
-    /// The number of voters for a cluster of `members`, at most `wanted`. An even number tolerates no more failures
-    /// than the odd number below it, but makes one more copy of each write.
+    /// The number of voters for a cluster of `members`, at most `wanted`. It is rounded down to an odd number, because
+    /// an even one tolerates no more failures. But an even number makes one more copy of each write, so it stays if it
+    /// is the number of copies that a data shard promises.
     pub(crate) fn voters_among(&self, wanted: usize, members: usize) -> usize {
         let count = wanted.min(members).clamp(1, VOTERS_MAX);
         if count == self.voters_min { count } else { (count - 1) | 1 }
@@ -189,6 +201,7 @@ impl Log {
         self.group()?.configurations(hard_state.ledger.slot).map(<[_]>::len).min()
     }
 
+    /// Whether a data shard must hold requests, because a write would get too few copies.
     pub(crate) fn lacks_voters(&self, hard_state: &HardState) -> bool {
         self.voters_to_serve > 1
             && self.fewest_voters(hard_state).is_some_and(|it| it < self.voters_to_serve)
@@ -250,7 +263,8 @@ impl Log {
         self.batching = Default::default();
     }
 
-    /// Whether this voter refuses the log's writes from gossip, as it does even while it waits to vote again.
+    /// Whether this voter refuses the log's writes from gossip. Unlike `follows`, this also holds while a restarted
+    /// voter waits to vote again.
     fn takes_writes_from_log_only(hard_state: &HardState) -> bool {
         hard_state.voter.is_some() && hard_state.following
     }
@@ -289,7 +303,8 @@ impl Log {
         self.role = Role::vote(group.expect("it has no records"), self.incarnation().unwrap_or(0));
     }
 
-    /// Starts the consensus replica from its records, if this member is an idle voter.
+    /// Starts the library's replica from its records, if this member is a voter that is not running one. After a
+    /// restart this waits for the handshakes of a majority. `entropy` is a secret random value.
     pub(crate) fn begin_voting(
         &mut self,
         state: &mut Replicated,
@@ -308,7 +323,7 @@ impl Log {
         }
         let mut seed = [0; 32];
         state.rng().fill(&mut seed);
-        // The library's priorities must be unpredictable, and the shard's generator is not.
+        // The library's priorities must be unpredictable, and the shard's generator is not. So mix in the secret.
         seed.iter_mut().zip(entropy).for_each(|(byte, secret)| *byte ^= secret);
         match Group::new(
             initial_config,

@@ -14,7 +14,7 @@ const PENDING_BYTES_MAX: usize = 64 << 20;
 #[derive(Debug, Default)]
 pub(super) struct PendingSlots {
     slots: VecDeque<(u64, Vec<Bytes>)>,
-    /// The bytes that were pushed since a push last found the buffer empty or full.
+    /// The bytes pushed since the buffer was last empty. Popping does not lower this, so it is an upper bound.
     bytes: usize,
 }
 
@@ -28,7 +28,7 @@ impl PendingSlots {
         self.slots.iter().map(|(slot, _)| *slot).find(|it| *it >= slot)
     }
 
-    /// Appends a slot. A full buffer is emptied first, so this voter will need a state transfer from a later slot.
+    /// Appends a slot. A full buffer is emptied first, and this voter then needs a state transfer that reaches `slot`.
     pub(super) fn push(&mut self, slot: u64, entries: Vec<Bytes>) {
         if self.slots.len() >= PENDING_SLOTS_MAX || self.bytes > PENDING_BYTES_MAX {
             self.clear();

@@ -1,8 +1,11 @@
 //! Tracks how many slots each voter has applied.
 //!
 //! Voters report their progress periodically and with every consensus message. Non-voters get the periodic reports for
-//! their status. A voter that missed the last slots would not learn them until the next write, so it proposes an empty
-//! entry.
+//! their status. A voter that does not *follow* the log, which means that it applies no slots, reports 0.
+//!
+//! The reports have two more uses. A voter that missed the last slots would not learn them until the next write, so it
+//! proposes an empty entry when it sees that others are ahead. And a gossip round sends no delta to a following voter
+//! that lacks only the log's writes, because that voter would discard it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +27,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a lagging voter waits without progress before it proposes an empty entry.
 const STUCK_MAX: Duration = Duration::from_millis(100);
 
-/// How long rounds skip a lagging voter that has stopped reporting. It may have left the log unnoticed.
+/// How long rounds withhold deltas from a lagging voter that has stopped reporting. After that they send them, because
+/// the voter may have stopped following unnoticed.
 const SKIP_MAX: Duration = REPORT_INTERVAL.saturating_mul(2);
 
 /// The most voters whose reports are kept: far more than any voter set has.
@@ -33,17 +37,17 @@ pub(super) const TRACKED_VOTERS_MAX: usize = 256;
 /// The voters' known progress.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// The latest epoch that a peer is known to be in.
+    /// The latest epoch that a peer is known to be in, and that peer.
     latest: Option<(Epoch, NodeId)>,
     /// Each voter's last record number and count of applied slots.
     pub(super) reported: BTreeMap<Voter, (u64, u64)>,
     /// The voters that followed the log at their last report. Each maps to the time at which a gossip round first
-    /// skipped it after that report.
+    /// withheld a delta from it after that report.
     followers: BTreeMap<Voter, Option<Time>>,
     /// The count of applied slots that this voter last reported, and when.
     pub(super) last_sent: (u64, Option<Time>),
     pub(super) primary: Option<Voter>,
-    /// How many slots others are known to have applied.
+    /// The most slots that another voter is known to have applied.
     pub(super) ahead: u64,
     /// The slot at which this voter lags behind the others, and since when.
     stuck: Option<(u64, Time)>,
@@ -128,6 +132,7 @@ impl Log {
             *reported = (records.max(reported.0), applied.max(reported.1));
         }
         let followers = &mut self.progress.followers;
+        // A voter that does not follow reports 0. When a follower is added, former voters are dropped.
         if applied == 0 {
             followers.remove(&voter);
         } else if followers.insert(voter, None).is_none() {
@@ -136,8 +141,8 @@ impl Log {
         self.record_peer_slots(hard_state, applied);
     }
 
-    /// Whether `peer` will get all its missing writes from the log, so that it would discard a delta (see
-    /// [`Self::filter_gossiped_writes`]).
+    /// Whether the log supplies all the writes that `peer`, whose vector is `theirs`, is missing. The peer would then
+    /// discard a delta (see [`Self::filter_gossiped_writes`]).
     pub(crate) fn supplies(
         &self,
         state: &Replicated,
@@ -187,8 +192,8 @@ impl Log {
         self.send_message(state, node, report, output);
     }
 
-    /// Returns true, once, if this voter lags and has made no progress for a while. `has_no_proposals` must be true if it
-    /// has no proposal in flight.
+    /// Whether this voter lags and has made no progress for a while, so that it should propose an empty entry. A true
+    /// result resets the state. `has_no_proposals` says whether this voter has no proposal in flight.
     pub(crate) fn is_stuck(
         &mut self,
         peers: &Peers,
@@ -203,7 +208,7 @@ impl Log {
         let slot = hard_state.ledger.slot;
         match self.progress.stuck {
             Some((at, since)) if at == slot => {
-                // A proposal in flight would already bring the missing slots.
+                // A proposal in flight would already bring the missing slots, so no other is needed then.
                 let stuck_max = STUCK_MAX + peers.slack.times(1, now);
                 if now.since(since) >= stuck_max && has_no_proposals {
                     (self.progress.ahead, self.progress.stuck) = (0, None);
@@ -220,7 +225,7 @@ impl Log {
         if self.follows(hard_state) { hard_state.ledger.slot } else { 0 }
     }
 
-    /// Reports this voter's progress, if it has changed.
+    /// Reports this voter's progress to all members if it has changed, at most once per `REPORT_INTERVAL`.
     pub(crate) fn report_progress(
         &mut self,
         state: &mut Replicated,

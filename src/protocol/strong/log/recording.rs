@@ -1,7 +1,11 @@
 //! Writes the log's and the mode's state to the journal.
 //!
-//! The whole hard state is recorded when it changes, which is rare. Other slots record only an applied marker. A slot's
-//! cells and its marker are durable atomically, or a restart would apply an operation twice.
+//! The whole hard state is recorded when it changes, which is rare. Other slots record only an *applied marker*, the
+//! log's new position. A slot's cells and its marker are durable atomically, or a restart would apply an operation
+//! twice.
+//!
+//! The consensus library's own records are journalled in consecutively numbered *parts*, each written by
+//! `Append::group`. A part either adds to the earlier records, or replaces all of them.
 
 use bytes::Bytes;
 
@@ -11,12 +15,13 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::record::Append;
 
-/// The target size of a journal record of consensus records. A single consensus record may be much larger.
+/// The target size of a part. A single consensus record may be much larger.
 const PART_BYTES: usize = 1 << 20;
 
 /// The consensus records for a snapshot. They can be large, so their bytes are shared with the shard.
 #[derive(Debug)]
 pub struct LogRecords {
+    /// The number of the last part, or 0 if there has been none.
     number: u64,
     records: Vec<Bytes>,
 }
@@ -28,8 +33,8 @@ impl LogRecords {
         if *number == 0 {
             return;
         }
-        // The last part gets the latest record number. A snapshot is atomic, so replay can skip journal records up to
-        // that number.
+        // Number the parts so that the last gets `number`. A snapshot is atomic, so replay can skip the journal's parts
+        // up to that number.
         let parts = parts(records);
         let count = parts.len() as u64;
         if count > *number {
@@ -66,8 +71,9 @@ impl Log {
         }
     }
 
-    /// Records consensus records atomically. A checkpoint includes all open slots and may span journal frames, and a
-    /// partial one must not replace the earlier records.
+    /// Journals consensus records atomically, as parts that end with `number`. With `replace` they are a checkpoint,
+    /// which replaces all earlier records. A checkpoint includes all open slots and may span journal frames, so without
+    /// atomicity a crash could leave only a piece of it.
     pub(super) fn record_group(number: u64, replace: bool, records: &[Bytes], output: &mut Output) {
         let parts = parts(records);
         let before = number - parts.len() as u64;

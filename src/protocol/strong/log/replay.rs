@@ -1,8 +1,9 @@
 //! Lets a voter that is far behind fetch the missing slots only once.
 //!
 //! The consensus library asks every voter for them, and may repeat a request as its answer arrives. Anti-entropy would
-//! fetch the same writes from each peer, although a voter takes them only from the log. So for a short time, only one
-//! voter is asked and no deltas are requested. The library treats the dropped requests as lost, and retries.
+//! fetch the same writes from each peer, although a voter takes them only from the log. So during a *replay*, which
+//! lasts a short time, only one voter is asked and no deltas are requested. The library treats the dropped requests as
+//! lost, and retries.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::protocol::wire::ledger::Ledger;
 /// How many slots or written cells count as far behind: twice the deepest pipeline. Under load, few slots hold many cells.
 const BEHIND_MIN: u64 = 128;
 
-/// How long a replay relies on one voter, on a LAN. That voter may have failed.
+/// How long a replay relies on one voter, on a LAN. After that all are asked, because that voter may have failed.
 const SOURCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A fetch of many missed slots.
@@ -45,7 +46,8 @@ impl Log {
         theirs: &Ledger,
     ) {
         let ours = &hard_state.ledger;
-        // An unfinished replay stays, so that further handshakes do not extend its deadline.
+        // Forget the last replay only once it is complete and has expired, so that further handshakes do not extend its
+        // deadline.
         self.replay.take_if(|it| it.target <= ours.slot && it.deadline <= now);
         let cells = |ledger: &Ledger| ledger.opened.as_ref().map_or(0, |it| it.count);
         let is_far = theirs.slot.saturating_sub(ours.slot) >= BEHIND_MIN
@@ -55,6 +57,7 @@ impl Log {
             && hard_state.is_strong_mode()
             && theirs.epoch == ours.epoch
         {
+            // On slow links, allow for six round trips.
             let deadline = now + SOURCE_TIMEOUT + peers.slack.times(6, now);
             let replay = Replay {
                 target: theirs.slot,
@@ -75,7 +78,8 @@ impl Log {
         })
     }
 
-    /// Whether to send the library's request for missing slots.
+    /// Whether to send the library's request for missing slots to the node `to`. If so during a replay, that node
+    /// becomes the only one that is asked.
     pub(super) fn admits_catch_up(
         &mut self,
         hard_state: &HardState,

@@ -1,8 +1,9 @@
 //! Keeps a restarted voter from hiding that it has lost consensus records.
 //!
-//! A peer's handshake has the number of this voter's last record that the peer knows of, and so reveals a loss. A
-//! restarted voter resumes once it has the handshakes of a majority. The remaining handshakes are compared with the
-//! number at the restart, because new records would hide the loss.
+//! A voter may restart from an old copy of its data directory, and could then contradict its earlier votes. A peer's
+//! handshake has the number of this voter's last record that the peer knows of, and so reveals such a loss. A restarted
+//! voter resumes once it has the handshakes of a majority. The remaining handshakes are compared with the number at the
+//! restart, because new records would hide the loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -22,10 +22,12 @@ pub(super) enum Role {
 #[derive(Debug)]
 pub(super) struct Voting {
     pub(super) group: Group,
-    /// A random number that marks the entries proposed since this start, so that the voter recognises those that its
-    /// clients wait for.
+    /// A random number that marks the entries proposed since this start, so that the voter recognises the entries that
+    /// its clients wait for.
     pub(super) incarnation: u64,
+    /// The timers of a wait for a state transfer.
     pub(super) catch_up: CatchUp,
+    /// This voter's attempt to replace the primary, if one is running.
     pub(super) takeover: Option<Takeover>,
     /// The primary, with the time and slot of this voter's first request since which the primary has sent nothing.
     pub(super) unanswered: Option<(Voter, Time, u64)>,
@@ -60,6 +62,7 @@ impl Role {
         self.voting_mut().map(|it| &mut it.group)
     }
 
+    /// The number of the last consensus record, and the records since the last truncation.
     pub(super) fn records(&self) -> (u64, &[Bytes]) {
         match self {
             Self::Voting(it) => it.group.records(),

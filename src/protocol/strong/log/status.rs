@@ -35,7 +35,7 @@ pub struct StrongStatus {
     pub mode: Mode,
     /// The epoch.
     pub epoch: u32,
-    /// How this member handles requests.
+    /// Whether this member runs, proposes, forwards or holds requests.
     pub posture: Posture,
     /// Whether a mode switch is in progress.
     pub switching: bool,
@@ -84,9 +84,10 @@ impl Log {
         (hard_state.is_strong_mode() && self.follows(hard_state)).then_some(hard_state.ledger.wall)
     }
 
-    /// Whether `count` voters with different cells prove that this member is the damaged one. A majority always
-    /// suffices. If this voter awaits a state transfer, all other voters suffice too, or all reachable ones once its
-    /// log is full.
+    /// Whether `count` voters whose cells differ from this member's prove that this member is the damaged one.
+    ///
+    /// A majority always suffices. A voter that awaits a state transfer cannot get one while its cells differ, so for
+    /// it all other voters suffice too. Once it can store no more consensus records, all reachable ones do.
     pub(crate) fn is_outvoted(
         &self,
         state: &Replicated,
@@ -140,7 +141,7 @@ impl Log {
             .node_of(self.group().and_then(Group::primary).or(self.progress.primary).or_else(only)?)
     }
 
-    /// How many slots this member knows to be decided.
+    /// How many slots this member knows to be decided. A non-voter takes that from the voters' reports.
     pub(crate) fn committed(&self, hard_state: &HardState) -> u64 {
         let reported =
             self.progress.reported.values().map(|(_, applied)| *applied).max().unwrap_or(0);
@@ -152,7 +153,7 @@ impl Log {
         let Some(opened) = &hard_state.ledger.opened else { return (0, 0) };
         let cells = state.vector().origin(opened.origin);
         let (last, held) = cells.map_or((0, 0), |cells| (cells.last(), cells.dense()));
-        // A non-voter receives the writes before it learns their count.
+        // A non-voter receives the writes before the ledger with their count, so its last dot may be higher.
         (opened.count.max(last), held)
     }
 }

@@ -1,7 +1,12 @@
 //! Bounds the log's *tail*: the consensus records since the last truncation, which a voter keeps in memory.
 //!
-//! A *long* tail is worth truncating, but the truncation waits for live voters that still lack its slots. A *full* tail
-//! is truncated anyway, and those voters then need a state transfer. Under a memory limit, all tails of a node count
+//! There are three thresholds:
+//! - A *long* tail is worth truncating, but the truncation waits for live voters that still lack its slots.
+//! - A *full* tail is truncated anyway, and those voters then need a state transfer.
+//! - A voter that does not *follow* the log, which means that it applies no slots, cannot truncate. Once its tail is
+//!   *overfull*, it accepts no more consensus messages.
+//!
+//! Under a memory limit the thresholds are also *shares* of that limit, and the tails of all shards of a node count
 //! together.
 
 use std::time::Duration;
@@ -16,7 +21,7 @@ use crate::protocol::strong::group::Group;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Voter;
 
-/// The slots of a long tail, and so the most that a voter can miss without a state transfer.
+/// The slots of a long tail, and so the most that a voter can miss while it is down without needing a state transfer.
 const LONG_TAIL_SLOTS: u64 = 4_096;
 
 /// The bytes of records of a long tail.
@@ -26,8 +31,7 @@ pub(crate) const LONG_TAIL_BYTES: usize = 16 << 20;
 const FULL_TAIL_SLOTS: u64 = 2 * LONG_TAIL_SLOTS;
 const FULL_TAIL_BYTES: usize = 4 * LONG_TAIL_BYTES;
 
-/// The most bytes of records at a voter that does not follow, and so cannot truncate. Beyond this, it stops
-/// participating until it follows again. Twice the limit of a following voter.
+/// The bytes of an overfull tail: twice those of a full one.
 pub(crate) const RECORDS_BYTES_MAX: usize = 2 * FULL_TAIL_BYTES;
 
 /// Under a memory limit, the bytes of all tails when they are long, and when they are full. The consensus library holds
@@ -35,13 +39,14 @@ pub(crate) const RECORDS_BYTES_MAX: usize = 2 * FULL_TAIL_BYTES;
 const LONG_TAIL_SHARE: Share = Share { divisor: 32, bytes_min: 1 << 20 };
 const FULL_TAIL_SHARE: Share = Share { divisor: 8, bytes_min: 4 << 20 };
 
-/// One of many shards is not truncated below this size: each truncation costs a sync.
+/// The shards of a node divide the long share, but each gets at least this much, because each truncation costs a sync.
 const LONG_TAIL_BYTES_MIN: usize = 16 << 10;
 
-/// The share makes room for this many records of the largest present size. A slot has two.
+/// The full share grows to make room for this many records of the largest present size. A slot has two records.
 const KEPT_RECORDS_MIN: usize = 8;
 
-/// A tail is also long once it has had [`AGED_BYTES_MIN`] for this time, so that the values of a burst do not stay.
+/// A tail is also long once it has had [`AGED_BYTES_MIN`] for this time, so that a burst's values do not stay in
+/// memory.
 const AGE_MAX: Duration = Duration::from_secs(10);
 const AGED_BYTES_MIN: usize = 256 << 10;
 
@@ -82,7 +87,8 @@ impl Log {
                 && self.progress.reported.get(voter).is_some_and(|(_, applied)| *applied < end)
         };
         let is_full = group.is_long(FULL_TAIL_SLOTS, FULL_TAIL_BYTES) || shares(state, group) >= 1;
-        // A truncation writes the remaining slots to the journal again, which would add to a slow disk's queue.
+        // A truncation writes the remaining slots to the journal again, so it also waits while the disk has a long
+        // queue.
         let disk_lags =
             || group.unsynced_bytes() >= LONG_TAIL_SHARE.of(state.config().memory_bytes_max);
         if !is_full && (voter_set.iter().any(lacks) || disk_lags()) {
@@ -93,12 +99,12 @@ impl Log {
         true
     }
 
-    /// Whether the tail will become long by its age.
+    /// Whether the tail is large enough to become long by its age, and is not yet that old.
     pub(super) fn is_aging(&self, now: Time) -> bool {
         self.ages_at.is_some_and(|at| now < at)
     }
 
-    /// Whether this voter, if it does not follow, must take no more records.
+    /// Whether the tail is twice as large as a full one, in bytes or by its share of the memory limit.
     pub(super) fn is_overfull(&self, state: &Replicated) -> bool {
         let is_beyond_share =
             |group: &Group| group.records_bytes() >= long_bytes(state) && shares(state, group) >= 2;
@@ -113,7 +119,7 @@ fn long_bytes(state: &Replicated) -> usize {
         .clamp(LONG_TAIL_BYTES_MIN, LONG_TAIL_BYTES)
 }
 
-/// How many times the node's tails fill their share of the memory limit.
+/// How many whole times the node's tails fill `FULL_TAIL_SHARE`.
 fn shares(state: &Replicated, group: &Group) -> usize {
     let share = FULL_TAIL_SHARE.of(state.config().memory_bytes_max);
     (group.records_bytes() + state.other_logs().bytes)

@@ -1,8 +1,8 @@
 //! Replacing a primary that is down or silent, whatever the write rate.
 //!
 //! The library demotes a primary after 8 slots without it, with effect 64 slots later. Until then every write waits for
-//! it in vain, and so does a change of the voters, in either mode. One backup therefore fills those slots with empty
-//! entries, a whole pipeline at a time.
+//! that primary in vain, and so does a change of the voters, in either mode. One backup therefore fills those slots
+//! with empty entries, a whole pipeline at a time. That is a *takeover*.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Entry;
 
-/// The slots of one attempt: enough to pass over four voters that are down.
+/// The slots of one attempt. Demoting one primary takes under 80, so this passes over four voters that are down.
 const SLOTS_MAX: u64 = 4 * 80;
 
 /// The pause after an attempt that found no primary, as when each voter misses a different link.
@@ -23,9 +23,11 @@ const PAUSE: Duration = Duration::from_secs(30);
 /// An attempt to replace the primary.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Takeover {
+    /// The first undecided slot when the attempt began.
     first_slot: u64,
     /// The first undecided slot when this voter last tried to start slots.
     filled_at: Option<u64>,
+    /// The attempt fills no slot before this time.
     begins: Time,
 }
 
@@ -58,7 +60,8 @@ impl Log {
         self.role.voting().is_some_and(|it| it.takeover.is_some())
     }
 
-    /// Fills slots if the primary is silent, or is down and this is the first voter that is up. Returns whether it did.
+    /// Fills slots if the primary is silent, or if it is down and this is the first voter that is up. Returns whether
+    /// it started any.
     pub(crate) fn take_over(
         &mut self,
         state: &Replicated,
@@ -99,10 +102,11 @@ impl Log {
         if ledger.slot >= takeover.first_slot + SLOTS_MAX {
             *takeover = Takeover { begins: now + PAUSE, ..fresh };
         }
+        // Try at most once per position of the log.
         if now < takeover.begins || takeover.filled_at.replace(ledger.slot) == Some(ledger.slot) {
             return false;
         }
-        // The inverted incarnation keeps this entry from matching a waiting request.
+        // `by` names the proposer. The inverted incarnation keeps this entry from matching a waiting request.
         let (by, epoch, rewinds) = (!voting.incarnation, ledger.epoch, ledger.rewinds);
         let entry = Entry::Calls { by, number: 0, epoch, calls: Vec::new(), rewinds, header: None };
         voting.group.pad_slots(now, &entry.encode().into())

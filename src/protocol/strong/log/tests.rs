@@ -8,6 +8,7 @@ use crate::protocol::wire::ledger::InitialConfig;
 
 const NOW: Time = Time::START;
 
+/// Starts the sole voter of a group from its consensus records and the number of the last one.
 fn only_voter(records: (u64, Vec<Bytes>)) -> (Log, Replicated, HardState) {
     let mut state = Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
     let mut hard_state =

@@ -3,8 +3,10 @@
 //! [`Timekeeper`] holds this state and computes the times. The steps that also need the consensus replica, such as
 //! sending a probe or proposing an entry, are methods of `Log` in the same files.
 //!
-//! - `clock`: the log's time, by which keys expire. `rewind`: setting it back.
-//! - `lease`: the time from which a TTL counts. `readings`: the bounds on the voters' clocks that this needs.
+//! - `clock`: the log's time, by which keys expire.
+//! - `rewind`: setting the log's time back, after the clocks were set back.
+//! - `lease`: the time from which a relative TTL counts.
+//! - `readings`: measuring the voters' clocks for `lease`, by requests and replies called *probes*.
 
 mod clock;
 mod lease;
@@ -24,7 +26,9 @@ use rewind::LogTime;
 /// What one member knows about the other members' clocks and about the log's time.
 #[derive(Debug, Default)]
 pub(crate) struct Timekeeper {
+    /// The times that other members have reported, which are lower bounds of their clocks.
     clocks: Clocks,
+    /// The replies to this voter's probes, which also give upper bounds.
     readings: Readings,
     /// Whether the operator was warned that the clocks are far apart. Cleared when they no longer are.
     has_warned_of_clocks: bool,
@@ -42,7 +46,7 @@ impl Timekeeper {
         self.log_time = LogTime::default();
     }
 
-    /// Takes the probes that wait for a consensus message to `node`.
+    /// Takes the request and the reply that wait to travel with a consensus message to `node`.
     pub(super) fn take_waiting_probes(
         &mut self,
         state: &Replicated,

@@ -1,4 +1,13 @@
 //! Forwards requests from a non-voter to a voter, and carries the replies back.
+//!
+//! A member that cannot take a forwarded request, as when it no longer votes, *returns* it unexecuted. It then returns
+//! all later requests of that sender, so that none overtakes the first. The sender waits until it has nothing in
+//! flight, and sends the returned requests again. Its next message to that member has the flag `anew`, which
+//! acknowledges the returns.
+//!
+//! In a partitioned cluster a request may come from a *router*, the part of the client's node that picks a replica. The
+//! router then owns the request's ticket and its *author*, the client's node with its term, and does the retries
+//! itself.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,12 +43,12 @@ const NO_SPACE: &str = "no reachable voter has space for more data; as an except
     space that `quorumor status` names at the voters";
 
 impl Requests {
-    /// Forwards a client's request to a voter, or returns a forwarded request to its sender. The sender's later
-    /// requests are returned too, until it acknowledges the return.
+    /// Handles a request that this member cannot propose. It forwards its own client's request to a voter, and returns
+    /// a forwarded request to its sender.
     pub(super) fn forward_or_return(&mut self, requester: Requester, call: Call) {
         match requester {
-            // The ticket is a router's. The router retries without one, unless a lost replica may have applied the
-            // write.
+            // The ticket is a router's, so tell the router that it is unused. The router retries without one, unless a
+            // lost replica may have applied the write.
             Requester::Client(token, _) if call.ticket.is_some() => {
                 self.answered.push((token, Outcome::failed(Failure::TicketUnused)))
             }
@@ -62,7 +71,8 @@ impl Requests {
         }
     }
 
-    /// Tells a call's author that the log has voided it, and which term is `current`.
+    /// Reports that the log has ignored a call because its term had ended. `current` has the node's present term. A
+    /// forwarded call goes back to its sender, without its ticket and with that term.
     pub(crate) fn return_void(&mut self, requester: Requester, call: Call, current: Author) {
         let Requester::Peer(peer, number, _) = requester else {
             return self.answer(requester, Outcome::failed(Failure::Void(current.term)));
@@ -71,8 +81,8 @@ impl Requests {
         self.outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
     }
 
-    /// Answers a write whose ticket belongs to the strong epoch that has just ended. The ledger has the final record of
-    /// whether it was applied, even if its first voter is lost. Returns any other call unchanged.
+    /// Answers a write whose ticket belongs to the strong epoch that has just ended, and returns `None`. The ledger has
+    /// the final record of whether the write was applied, even if its first voter is lost. Gives any other call back.
     pub(crate) fn settle_expired(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -97,7 +107,7 @@ impl Requests {
         None
     }
 
-    /// The linked voters, the best one for new requests first.
+    /// The linked voters that take requests, the best one for new requests first.
     pub(crate) fn ranked_voters(
         &self,
         state: &Replicated,
@@ -166,7 +176,8 @@ impl Requests {
         true
     }
 
-    /// Forwards the queued requests. Returns the requests to dispatch again.
+    /// Forwards the queued requests to the best voter. If this member no longer forwards, returns them instead, and the
+    /// caller dispatches them again.
     pub(crate) fn forward_queued(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -200,12 +211,13 @@ impl Requests {
         Vec::new()
     }
 
+    /// Sends one message of numbered calls, and acknowledges any returns of that voter.
     fn forward(&mut self, cx: &mut RequestContext<'_>, to: NodeId, calls: Vec<(u64, Call)>) {
         let anew = self.returned_by.remove(&to);
         cx.log.send_message(cx.state, to, StrongMessage::Forward { calls, anew }, cx.output);
     }
 
-    /// Handles the outcome of a forwarded request. Returns true for the first request that `peer` sends back.
+    /// Handles the outcome of the forwarded request `number`. Returns true if `peer` has just begun to return requests.
     pub(crate) fn receive_outcome(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -214,19 +226,23 @@ impl Requests {
         number: u64,
         outcome: Relayed,
     ) -> bool {
+        // This voter has no quorum, but another may. The next poll resends the request.
         if outcome == Relayed::Refused(Refusal::NoQuorum) {
             let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
             if self.forwarded.redirect(cx, peer, number, &voters) {
                 cx.log.poll_now(cx.now);
             }
         }
+        // `settled` is the request, if it now waits for no other voter.
         let settled = self.forwarded.receive(cx.now, peer, number, &outcome);
         if let Relayed::Executed { written: Some((stamp, _)), .. } = &outcome
             && !cx.state.is_runaway(stamp.lamport)
         {
-            // The client's next write may run locally, and needs a later stamp.
+            // The client's next write may run locally, and needs a later stamp. An implausibly high stamp is ignored.
             cx.state.raise_lamport(stamp.lamport);
         }
+        // A call that comes back with another term was void. It is sent again in that term, by its router if it has
+        // one.
         if let (Some(request), Relayed::Returned(call)) = (&settled, &outcome)
             && let Some(current) = call.author.filter(|it| Some(*it) != request.author())
         {
@@ -239,6 +255,7 @@ impl Requests {
             return false;
         }
         let is_returned = matches!(outcome, Relayed::Returned(_));
+        // `slack` is the extra time per round trip on slow links.
         let until = cx.now + AVOID_TIME + cx.peers.slack.times(1, cx.now);
         if is_returned || matches!(outcome, Relayed::Refused(Refusal::Busy | Refusal::NoQuorum)) {
             self.avoided.record_refusal(peer, until);
@@ -248,6 +265,7 @@ impl Requests {
         }
         let is_first = is_returned && self.returned_by.insert(peer);
         let Some(request) = settled else { return is_first };
+        // The voter has no disk space for this write.
         if matches!(&outcome, Relayed::Returned(call) if call.lacks_space) {
             let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
             // The record must last until the write has tried the other voters, however long it takes to send.
@@ -264,6 +282,7 @@ impl Requests {
             }
         }
         let timeout = REQUEST_TIMEOUT + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
+        // A returned request is sent again, unless voters have returned everything for a whole timeout.
         match outcome {
             Relayed::Returned(call)
                 if cx.now.since(*self.returned_since.get_or_insert(cx.now)) < timeout =>
@@ -277,7 +296,8 @@ impl Requests {
         is_first
     }
 
-    /// Keeps a call that has had no effect, to be sent as a new one.
+    /// Keeps a returned call, which has had no effect, to be sent as a new request. Only a router's author stays,
+    /// because this member's own calls get its current term when they are sent.
     fn keep_returned(&mut self, number: u64, request: &Forwarded, call: Call) {
         let author = request.author().filter(|_| request.is_routed);
         let call = Call { ticket: None, author, lacks_space: false, ..call };
@@ -286,7 +306,8 @@ impl Requests {
 
     /// Sends the outcomes of forwarded requests to their senders.
     pub(crate) fn send_forwarded(&mut self, cx: &mut RequestContext<'_>) {
-        // A logged write is already durable at a majority. A local write still needs this node's sync.
+        // A write from the log is already durable at a majority. But a write that ran locally, in eventual mode, still
+        // needs this node's sync before its reply.
         let awaits_sync =
             cx.output.append.awaited && cx.state.config().durability == Durability::Always;
         if self.disk == Disk::LowSpace && cx.state.level().get() >= LEVEL_29 {
@@ -352,7 +373,8 @@ impl Requests {
         let mut is_due = is_silent || self.forwarded.has_left_behind(cx);
         while std::mem::take(&mut is_due) || self.forwarded.has_stranded() {
             let mut voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
-            // Each voter is asked once, so one that would drop the request is the last resort.
+            // Each voter gets a request only once. So one that would drop it, for lack of a handshake, is asked only as
+            // a last resort.
             let is_urgent = self.forwarded.has_stranded();
             voters.retain(|voter| is_urgent || cx.peers.knows(*voter, cx.state.config().origin));
             voters.sort_by_key(|voter| Some(*voter) == silent);
@@ -366,7 +388,8 @@ impl Requests {
             cx.log.poll_by(cx.now, at);
         }
         let failed = self.forwarded.take_failed(cx, self.held_progress_at);
-        // A write in doubt may still be applied, and the rest of its pipeline must not overtake it.
+        // A write in doubt may still be applied, and the rest of its pipeline must not overtake it. So refuse the
+        // requests that were returned from the same message, or did not fit into it.
         let in_doubt = failed.iter().filter(|it| it.may_have_written());
         for (message, sent) in BTreeSet::from_iter(in_doubt.map(|it| (it.message, it.sent))) {
             let returned = self.returned.extract_if(.., |_, (at, _)| *at == sent);
@@ -375,6 +398,7 @@ impl Requests {
             self.refuse_all(behind, Refusal::Busy);
         }
         for request in failed {
+            // End this node's term, so that the write cannot apply later. A router does that for its own requests.
             self.terms.give_up(
                 request.author().filter(|_| request.may_have_written() && !request.is_routed),
             );

@@ -1,11 +1,13 @@
 //! The requests that a member has forwarded, until they are answered or given up.
 //!
-//! If a voter stays silent, its requests go to the next one as well. Reads can be repeated, and a write carries a
-//! [`Ticket`], so the log applies it once. The first result counts. A write is refused only if every voter that was
-//! asked has refused it, because any other may still commit it.
+//! If a voter stays silent, its requests go to the next one as well. Each such copy is an *attempt*. Reads can be
+//! repeated, and a write carries a [`Ticket`], so the log applies it once. The first result counts. A write is refused
+//! only if every voter that was asked has refused it, because any other may still commit it.
 //!
-//! Long replies travel in several messages, so two voters could each answer a part of one run of reads. The rest of a run
-//! that has a reply therefore counts only from the same voter, or from one that is asked after that reply.
+//! A *run* is the requests that one client has submitted together, and its reads must not see the data go back in time.
+//! But long replies travel in several messages, so two voters could each answer a part of one run, from different
+//! states. So once one read of a run has a reply, the replies to the others count only from the same voter. Later reads
+//! may also go to a voter that is asked after that reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +27,7 @@ use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::ticket::{Issuer, Ticket};
 
+/// This member's forwarded requests that have no outcome yet.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
     /// The requests, by the number under which they were sent.
@@ -32,22 +35,27 @@ pub(super) struct InFlight {
     bytes: usize,
     last_number: u64,
     tickets: Issuer,
-    /// The voter that was asked last, and since when it has been silent.
+    /// The *target*, which is the voter that was asked last, and since when it has been silent.
     target: Option<(NodeId, Time)>,
+    /// How long replies have recently taken, which sets when the target counts as silent.
     silence: HedgeDelay,
 }
 
+/// One forwarded request.
 #[derive(Debug)]
 pub(super) struct Forwarded {
     pub(super) requester: Requester,
     call: Call,
-    /// Whether the request's author is a router rather than this replica.
+    /// Whether the request came from the router of a partitioned cluster, which then retries it in a new term.
     pub(super) is_routed: bool,
     writes: bool,
-    /// The number of the first request in its message. Requests keep their order only within one message.
+    /// The number of the first request in its message, which identifies that message. Requests keep their order only
+    /// within one message.
     pub(super) message: u64,
+    /// Whether its message is large.
     is_large: bool,
-    /// Whether a later read of its run has been answered, so that a repeat would see a newer state than that one.
+    /// Whether a later read of its run has been answered. This read is then not repeated, because it could see a newer
+    /// state than that later one.
     is_overtaken: bool,
     pub(super) sent: Time,
     /// The voters that got this request, and the state of each attempt.
@@ -56,8 +64,9 @@ pub(super) struct Forwarded {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Attempt {
+    /// The voter's reply is awaited.
     Open,
-    /// The voter has not applied it, and never will.
+    /// The voter has not applied the request and never will, or its reply no longer counts.
     Refused,
     /// The link has ended, or the voter does not know the outcome.
     Lost,
@@ -68,6 +77,7 @@ impl Forwarded {
         self.call.author
     }
 
+    /// Whether the request is a write that some voter may have applied, or may still apply.
     pub(super) fn may_have_written(&self) -> bool {
         self.writes && (self.has(Attempt::Open) || self.has(Attempt::Lost))
     }
@@ -78,6 +88,7 @@ impl Forwarded {
         times.max().flatten()
     }
 
+    /// Whether `deadline` has passed, including any extension because a voter is still working on the request.
     fn is_overdue(&self, cx: &RequestContext<'_>, number: u64, deadline: Time) -> bool {
         deadline <= cx.now
             && cx.state.transfers().is_overdue(deadline, self.pending_at(cx, number), cx.now)
@@ -87,7 +98,8 @@ impl Forwarded {
         self.attempts.iter().any(|(_, it)| *it == attempt)
     }
 
-    /// Whether it is a read that follows no write.
+    /// Whether this is a read that follows no write. A voter answers such a read by a quorum query, not through the
+    /// log.
     fn is_query(&self) -> bool {
         !self.writes && !self.call.in_order
     }
@@ -99,7 +111,8 @@ impl Forwarded {
         others.filter(|_| is_query).map(|it| it.1 = Attempt::Refused).count() > 0
     }
 
-    /// Whether the request is safe to repeat and `voter` has not had it. Late writes have retries of their own.
+    /// Whether the request is safe to repeat and `voter` has not had it. Late writes have no ticket, and are retried by
+    /// their own code.
     fn is_new_to(&self, voter: NodeId) -> bool {
         (self.call.ticket.is_some() || self.is_query() && !self.is_overtaken)
             && self.attempts.iter().all(|(it, _)| *it != voter)
@@ -141,7 +154,7 @@ impl InFlight {
     /// The number of the next message, which is that of its first request.
     pub(super) fn next_number(&mut self, state: &mut Replicated) -> u64 {
         if self.last_number == 0 {
-            // A late reply to an earlier run of this node must match no request.
+            // Start at a random number, so that a late reply from before a restart matches no request.
             self.last_number = state.rng().u64(1..1 << 62);
         }
         self.last_number + 1
@@ -157,7 +170,8 @@ impl InFlight {
         self.target.iter_mut().for_each(|(_, since)| *since = now);
     }
 
-    /// Numbers requests for one message to `voter`.
+    /// Registers requests as sent to `voter`, and returns the numbered calls for one message. It gives them tickets as
+    /// needed, and `author`, this node with its current term, unless they have a router's.
     pub(super) fn send(
         &mut self,
         state: &mut Replicated,
@@ -178,10 +192,11 @@ impl InFlight {
             is_large,
             &mut self.requests.values().filter_map(|it| it.call.ticket),
         );
+        // Tickets exist from wire level 24.
         let has_tickets = state.level().get() >= LEVEL_24 && state.epoch().is_strong();
         let numbered = (message..).zip(requests).map(|(number, (requester, mut call))| {
             let writes = writes(&call);
-            // A read between two writes must not run again after the second.
+            // A read between two writes needs a ticket too, because it must not run again after the second write.
             let needs_ticket =
                 has_tickets && (writes || call.in_order) && !matches!(requester, Requester::Late);
             call.ticket = needs_ticket.then(&mut ticket);
@@ -217,12 +232,13 @@ impl InFlight {
         Some(since + self.silence.limit(round_trip + cx.state.transfers().queue_delay(cx.now)))
     }
 
-    /// Whether any request has no voter left that could reply.
+    /// Whether any request is *stranded*: it has no voter left that could reply.
     pub(super) fn has_stranded(&self) -> bool {
         self.requests.values().any(|it| !it.has(Attempt::Open))
     }
 
-    /// Picks the first of `voters` that some request has not been sent to. Returns it, with the messages for it.
+    /// Picks the first of `voters` at which some request can be repeated, and makes it the target. Returns that voter,
+    /// and the calls for it, grouped into messages.
     pub(super) fn resend(
         &mut self,
         cx: &RequestContext<'_>,
@@ -246,8 +262,8 @@ impl InFlight {
             .filter(|(_, it)| due.contains(&it.message) && it.is_new_to(voter))
         {
             request.attempts.push((voter, Attempt::Open));
-            // The voter may answer from its reply cache, and must know how old a TTL in that reply may be when this
-            // request arrives.
+            // The voter may answer from its reply cache, and must then check that a TTL which the first copy has set
+            // did not start too early. So from wire level 29 it learns how old the request is when this copy arrives.
             let arrived_at = request.requester.arrived_at().filter(|_| has_ages && request.writes);
             let age = arrived_at.map(|at| cx.now.since(at) + round_trip);
             let call = Call { age, ..request.call.clone() };
@@ -256,7 +272,8 @@ impl InFlight {
         Some((voter, messages.into_values()))
     }
 
-    /// Ends the attempt at a voter without a quorum, if the request can go to another of `voters`, which may have one.
+    /// Handles the reply that `voter` has no quorum. If the request can go to another of `voters`, which may have one,
+    /// and less than half of its timeout has passed, this ends the attempt and returns true.
     pub(super) fn redirect(
         &mut self,
         cx: &RequestContext<'_>,
@@ -271,7 +288,7 @@ impl InFlight {
         })
     }
 
-    /// Handles a voter's reply. If that settles the request, returns it.
+    /// Handles a voter's reply. If the request now waits for no other voter, removes and returns it.
     pub(super) fn receive(
         &mut self,
         now: Time,
@@ -312,8 +329,8 @@ impl InFlight {
         Some(request)
     }
 
-    /// Pins the rest of a run to the voter that has answered its read `number`. Both loops stop at requests that an
-    /// earlier reply has already pinned.
+    /// Pins the rest of a run to the voter that has answered its read `number`: only that voter's replies still count.
+    /// Both loops stop at requests that an earlier reply has already pinned.
     fn keep_order(&mut self, voter: NodeId, number: u64, read: &Forwarded) {
         let is_of_run = |it: &Forwarded| (it.message, it.call.run) == (read.message, read.call.run);
         let earlier = self.requests.range_mut(..number).rev().map(|(_, it)| it);
@@ -348,7 +365,8 @@ impl InFlight {
         }
     }
 
-    /// Whether the oldest request has waited [`HEDGE_DELAY_MIN`] at an earlier voter. `silent_at` watches only the target.
+    /// Whether the oldest request has waited [`HEDGE_DELAY_MIN`] at an earlier voter, and could go to the target.
+    /// `silent_at` would miss that, because it watches only the target.
     pub(super) fn has_left_behind(&self, cx: &RequestContext<'_>) -> bool {
         let oldest = self.requests.values().next().filter(|it| it.sent + HEDGE_DELAY_MIN <= cx.now);
         oldest.zip(self.target()).is_some_and(|(it, target)| it.may_go_to(cx, target))
@@ -361,15 +379,17 @@ impl InFlight {
         late.pending_at(cx, *number)
     }
 
-    /// Removes the stranded and overdue requests.
+    /// Removes the stranded and overdue requests. `held_progress_at` is for `Requester::doubt_deadline`.
     pub(super) fn take_failed(
         &mut self,
         cx: &RequestContext<'_>,
         held_progress_at: Option<Time>,
     ) -> Vec<Forwarded> {
+        // The extra time for slow links.
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let failed = self.requests.extract_if(.., |number, it| {
-            // A read behind a write is in the same pipeline, whose client waits for all replies.
+            // A read behind a write gets the write's earlier deadline too, because their client waits for all replies
+            // of its pipeline.
             let doubt_deadline =
                 it.requester.doubt_deadline(it.sent, held_progress_at).filter(|_| !it.is_query());
             let deadline = doubt_deadline.unwrap_or(it.sent + REQUEST_TIMEOUT) + slack;

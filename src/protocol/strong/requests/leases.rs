@@ -1,12 +1,15 @@
-//! Holds the reply to a write that has set a relative TTL, until the voters' clocks confirm the TTL's start. Wire
-//! level 29.
+//! Holds the reply to a write that has set a relative TTL, until the voters' clocks confirm the TTL's *start*, the time
+//! from which it counts. Wire level 29.
 //!
-//! The clock readings are requested together with the entry, so they have normally arrived when it is applied. If they
-//! are past the start, the proposer's clocks had been paused. The write has then taken effect with too short a TTL, and
-//! its client gets `UNKNOWN`.
+//! The proposer chooses the start from earlier readings of the voters' clocks. If its machine was paused since, that
+//! start is too early, and a lock could expire while its holder relies on it.
 //!
-//! The cached reply to a repeated call has the start that its first proposer chose. It is checked against the time at
-//! which the client's node received the request.
+//! So new readings are requested together with the entry, and have normally arrived when it is applied. If they are
+//! further past the start than the elapsed time explains, the proposer had been paused. The write has then taken effect
+//! with too short a TTL, and its client gets `UNKNOWN`.
+//!
+//! The cached reply to a repeated call has the start that its first proposer chose. That start is checked against the
+//! time at which the client's node received the request.
 
 use std::collections::VecDeque;
 
@@ -27,6 +30,7 @@ pub(crate) struct Lease {
 /// The replies that wait, in the order of the log.
 pub(super) type Unconfirmed = VecDeque<Reply>;
 
+/// An outcome that waits for its own lease, or behind one.
 #[derive(Debug)]
 pub(super) struct Reply {
     requester: Requester,
@@ -44,7 +48,8 @@ impl Requests {
         outcome: Outcome,
         lease: Option<Lease>,
     ) {
-        // Published messages keep the order of the log.
+        // A reply that publishes messages waits behind earlier unconfirmed ones, so that they keep the order of the
+        // log.
         if lease.is_some() || outcome.effects.is_some() && !self.unconfirmed.is_empty() {
             self.unconfirmed.push_back(Reply { requester, outcome, lease, applied: now });
         } else {
@@ -52,7 +57,8 @@ impl Requests {
         }
     }
 
-    /// Delivers the replies that the clocks have confirmed or refuted, and asks for the readings that are missing.
+    /// Delivers the replies that the clocks have confirmed or refuted, in order. At the first reply that lacks
+    /// readings, it asks for them and stops.
     pub(crate) fn confirm_leases(&mut self, cx: &mut RequestContext<'_>) {
         let now = cx.state.now();
         let mut cached: Option<((Time, Time), _)> = None;

@@ -13,13 +13,14 @@ use crate::protocol::model::replica_state::ServiceState;
 const LINKING_TIME: Duration = Duration::from_secs(1);
 
 impl RequestContext<'_> {
-    /// Whether a link has just come up.
+    /// Whether a link has come up so recently that more are expected.
     pub(super) fn is_linking(&self) -> bool {
         let time = || LINKING_TIME + self.peers.slack.times(2, self.now);
         self.peers.last_up.is_some_and(|at| self.now.since(at) < time())
     }
 
-    /// Whether clients must wait for a handshake: with a majority to propose, and with one voter to forward.
+    /// Whether clients must wait for more handshakes. To propose, this node needs them with a majority of the voters,
+    /// counting itself. To forward, it needs one with any voter.
     pub(crate) fn awaits_handshakes(&self, service: ServiceState) -> bool {
         if !self.is_linking() {
             return false;

@@ -1,17 +1,19 @@
 //! The deadline of an entry or a read that waits for the log.
 //!
-//! A request must wait for the slots that were started before its usual timeout, so the transfer of their bytes extends
-//! its deadline. The bytes of later slots do not, and neither do transfers between other nodes while those are ahead of
-//! this one.
+//! A slot with a large value can take longer than the usual timeout, and later requests wait behind it. So the transfer
+//! of a slot's bytes extends a request's deadline, if that slot was started before the request's usual timeout. The
+//! bytes of later slots do not, or a steady stream of them would hide a lost request. Neither do transfers between
+//! other nodes while those are ahead of this one.
 
 use super::proposing::LARGE_ENTRIES_MAX;
 use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext};
 use crate::protocol::model::time::Time;
 
+/// The deadline state of one entry or read query.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogWait {
     pub(super) began: Time,
-    /// The slot by which the log must have served the request, unless the request was lost.
+    /// The slot by which the log must have served the request, unless the request was lost. 0 until the first check.
     last_slot: u64,
     /// When work that the request waits for last made progress.
     progress_at: Option<Time>,
@@ -21,7 +23,7 @@ pub(super) struct LogWait {
 pub(super) struct LogDelay {
     /// One past the last slot that a new request could have to follow.
     end: u64,
-    /// When bytes or a long command last held up the next slot.
+    /// When moving bytes or a long command last held up the next slot.
     held_up: Option<Time>,
 }
 
@@ -52,7 +54,7 @@ impl LogWait {
         self.progress_at = Some(now);
     }
 
-    /// Whether the request has timed out. Call it at every poll.
+    /// Updates the deadline's extension, and returns whether the request has timed out. Call it at every poll.
     pub(super) fn has_timed_out(&mut self, cx: &RequestContext<'_>, delay: &LogDelay) -> bool {
         let timeout = self.began + REQUEST_TIMEOUT;
         if cx.now < timeout || self.last_slot == 0 {

@@ -2,6 +2,10 @@
 //!
 //! This is where writes are routed through the primary: [`Requests::send_to_primary`]. Every voter calls it for its own
 //! clients, and replies to them when it applies the decided entry.
+//!
+//! Small and large entries have separate limits, so that small writes do not wait behind large ones. A large entry is
+//! first *staged*: its bytes travel to the voters before the log sees it. The writes that did not fit into a large
+//! entry are its *overflow*. They wait for its outcome, and fail with it, so that they cannot overtake it.
 
 use bytes::Bytes;
 
@@ -20,8 +24,8 @@ use crate::protocol::wire::cutoff::Author;
 use crate::protocol::wire::ledger::{Call, CallRef, Entry, Header};
 use crate::protocol::wire::outcome::{Outcome, Refusal};
 
-/// The most entries in flight per voter; further requests are batched. With fewer, a write could miss the next slot.
-/// More would only add messages.
+/// The most small entries in flight per voter, unless the log is pipelined; further requests are batched. With fewer, a
+/// write could miss the next slot. More would only add messages.
 const ENTRIES_MAX: usize = 16;
 
 /// The limit for large entries: one can travel while the other is decided.
@@ -30,28 +34,34 @@ pub(super) const LARGE_ENTRIES_MAX: usize = 2;
 /// An undecided entry of this voter.
 #[derive(Debug)]
 pub(super) struct Proposed {
+    /// The entry's deadline.
     wait: LogWait,
+    /// This node with its term when it made the entry. `None` below wire level 28.
     proposer: Option<Author>,
-    /// The library's number for it, and its slot once that is known.
+    /// The library's number for the entry, once the library has it.
     proposal: Option<u64>,
+    /// The slot that decided the entry, if this voter has learned that without applying it.
     slot: Option<u64>,
     bytes: usize,
     is_large: bool,
     pub(super) requesters: Vec<Requester>,
-    /// The start of its TTLs, if that is to be confirmed.
+    /// The start of its relative TTLs, if the voters' clocks must confirm that before the replies (`leases`).
     lease: Option<Lease>,
     /// The encoded entry, kept while it is certainly undecided: it was proposed, and this voter has applied every slot
     /// since.
     undecided_entry: Option<Bytes>,
-    /// The entry's parts, if it was staged (see `staging`). The majority that has them need not include the primary.
+    /// The entry's parts, if it was staged. The majority that has them need not include the primary, so sending them
+    /// there extends the deadline too.
     outline: Option<Outline>,
 }
 
 /// An entry that the log has not seen yet.
 #[derive(Debug)]
 pub(super) struct EntryDraft {
+    /// This voter's incarnation when it made the entry, or `None` if it did not vote.
     incarnation: Option<u64>,
     entry: Bytes,
+    /// The entry's calls, to be forwarded instead if this voter has stopped.
     calls: Vec<Call>,
 }
 
@@ -148,7 +158,7 @@ impl Requests {
         }
     }
 
-    /// Whether the log has no undecided entry of this voter.
+    /// Whether the log has no undecided entry of this voter. Staged entries are not in the log yet.
     pub(crate) fn has_no_proposals(&self) -> bool {
         self.proposed.len() == self.staged.len()
     }
@@ -166,13 +176,15 @@ impl Requests {
             .unwrap_or_default()
     }
 
-    /// Records the slot of an entry that was decided and not applied.
+    /// Records the slot of an entry that was decided and not applied, so that it fails once this voter has skipped that
+    /// slot.
     pub(crate) fn record_committed(&mut self, proposal: u64, slot: u64) {
         let entries = self.proposed.values_mut().filter(|it| it.proposal == Some(proposal));
         entries.for_each(|it| it.slot = Some(slot));
     }
 
-    /// Records the start of a slot. If an earlier slot was skipped, that slot may have decided any open entry.
+    /// Records that a slot is about to be applied. If an earlier slot was skipped, that slot may have decided any open
+    /// entry, so none is certainly undecided any more.
     pub(crate) fn begin_slot(&mut self, slot: u64) {
         if self.next_slot.take() != Some(slot) {
             self.proposed.values_mut().for_each(|it| it.undecided_entry = None);
@@ -189,8 +201,9 @@ impl Requests {
         self.proposed.values().filter_map(|it| it.undecided_entry.clone()).collect()
     }
 
-    /// Fails the entries that have timed out or whose slot was skipped, and the clients whose writes have been in doubt for
-    /// too long. Refuses the writes that must not overtake them.
+    /// Gives up the entries that have timed out or whose slot was skipped. In the other entries, it gives up only the
+    /// clients whose writes have been in doubt for too long. In both cases the entry's overflow is refused too. Adds
+    /// all these requesters to `refused`.
     pub(super) fn give_up_entries(
         &mut self,
         cx: &RequestContext<'_>,
@@ -237,6 +250,8 @@ impl Requests {
         self.propose_entry(cx, batch, is_large, Vec::new());
     }
 
+    /// Encodes a batch of calls and any `cutoffs` as this voter's next entry. Stages the entry if it is large, and
+    /// otherwise gives it to the library.
     fn propose_entry(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -254,6 +269,7 @@ impl Requests {
         let number = self.next_entry;
         self.next_entry += 1;
         let proposer = self.terms.author(cx);
+        // Only entries from wire level 28 on have a header. A `ttl_start` of 0 leaves TTLs to the log's time.
         let header = proposer.map(|proposer| {
             let start =
                 self.has_ttls.then(|| cx.log.time.ttl_start(cx.state, cx.peers, cx.hard_state));
@@ -297,6 +313,7 @@ impl Requests {
         number: u64,
         EntryDraft { incarnation, entry, calls }: EntryDraft,
     ) {
+        // A staged entry may be from before this voter restarted its replica or stopped voting.
         let result = if incarnation == cx.log.incarnation() {
             cx.log.propose(cx.now, entry.clone())
         } else {
@@ -311,6 +328,7 @@ impl Requests {
         };
         let (requesters, _) = self.decided(number);
         if why == Refused::Stopped {
+            // This member no longer votes, so another voter must propose the calls and their overflow.
             let requests =
                 requesters.into_iter().zip(calls).chain(self.writes.take_overflow(number));
             return requests.for_each(|(requester, call)| self.forward_or_return(requester, call));
@@ -319,7 +337,8 @@ impl Requests {
         requesters
             .into_iter()
             .for_each(|requester| self.answer(requester, Outcome::failed(refusal)));
-        // Another voter may still propose the refused calls, and their overflow must not overtake them.
+        // A refused call with a ticket may still be proposed by another voter. Its overflow must not overtake it, so
+        // refuse that too.
         if calls.iter().any(|call| call.ticket.is_some()) {
             let overflow = self.writes.take_overflow(number);
             self.refuse_all(overflow, Refusal::Busy);
@@ -328,8 +347,8 @@ impl Requests {
 }
 
 impl Proposed {
-    /// Takes the clients whose writes have been in doubt for too long. A staged entry is not in doubt, because the log
-    /// has not seen it.
+    /// Takes the clients whose writes have been in doubt for too long, and leaves `Requester::GivenUp` in their places.
+    /// A staged entry is not in doubt, because the log has not seen it.
     fn take_overdue(
         &mut self,
         cx: &RequestContext<'_>,
@@ -353,10 +372,12 @@ impl EntryDraft {
         header: Option<Header>,
     ) -> Self {
         let (incarnation, ledger) = (cx.log.incarnation(), &cx.hard_state.ledger);
-        // Below level 28, too few clocks may be known. Each call then keeps the time of its client's node.
+        // All calls get the time that a majority of the clocks has reached. Below wire level 28, too few clocks may be
+        // known. Each call then keeps the time of its client's node.
         if let Some(wall) = cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now) {
             calls.iter_mut().for_each(|call| call.moment.wall = wall);
         }
+        // Only the first call of a script in the entry carries its code.
         let mut code = SharedCode::default();
         let shortened: Vec<_> = calls.iter().map(|call| code.omit(&call.operation)).collect();
         let refs = calls.iter().zip(&shortened).map(|(call, shortened)| CallRef {

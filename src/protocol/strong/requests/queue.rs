@@ -1,8 +1,9 @@
 //! Batches requests for log entries or forwarded messages, so that small requests can overtake large ones.
 //!
 //! A *run* is the requests that one client has submitted together. Only a run must keep its order, and batches may be
-//! decided in any order. So a small run is never split. Large runs have their own queue. The requests that do not fit
-//! into a batch, its *overflow*, wait there for that batch's outcome.
+//! decided in any order. So a small run is never split. Large runs have their own queue, and may be split. The requests
+//! that remain in that queue when a batch is taken are that batch's *overflow*. They wait for its outcome, so that they
+//! cannot overtake it.
 
 use std::collections::VecDeque;
 
@@ -13,12 +14,14 @@ use crate::protocol::wire::ledger::Call;
 /// The size limit of a batch: large enough to amortise a sync, small enough not to delay the next one.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 
+/// The requests that wait to be proposed or forwarded.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// The run that is being submitted.
     run: Waiting,
     /// Batches of small runs, with their sizes.
     small: VecDeque<(Waiting, usize)>,
+    /// The requests of large runs, and those that were put back.
     large: VecDeque<(Requester, Call)>,
     /// The number of the batch whose overflow is waiting in `large`.
     overflowed_batch: Option<u64>,
@@ -58,6 +61,7 @@ impl Queue {
         self.run.push(request);
     }
 
+    /// Moves the current run to the large queue, or else into the last small batch or a new one.
     pub(super) fn end_run(&mut self) {
         match (self.run.iter().map(size).sum::<usize>(), self.small.back_mut()) {
             (0, _) => {}
@@ -75,7 +79,7 @@ impl Queue {
         std::mem::replace(&mut self.run, run)
     }
 
-    /// Queues requests that came back without effect, ahead of any overflow of theirs.
+    /// Queues requests that came back without effect at the front of the large queue, ahead of any overflow of theirs.
     pub(super) fn put_back(&mut self, requests: Waiting) {
         requests.into_iter().rev().for_each(|it| self.large.push_front(it));
     }
@@ -84,8 +88,8 @@ impl Queue {
         self.small.pop_front().map(|(batch, _)| batch)
     }
 
-    /// Takes the next batch of large runs, which gets `number`. Returns `None` while `is_open` says that the batch
-    /// which they overflowed has no outcome yet.
+    /// Takes the next batch from the large queue, which the caller sends under `number`. Returns `None` while the queue
+    /// holds the overflow of an earlier batch, and `is_open` says that this batch has no outcome yet.
     pub(super) fn take_large(
         &mut self,
         number: u64,
@@ -99,7 +103,7 @@ impl Queue {
         Some(batch)
     }
 
-    /// Takes the requests that must not overtake batch `number`.
+    /// Takes the overflow of batch `number`, if it has any.
     pub(super) fn take_overflow(&mut self, number: u64) -> Waiting {
         let overflowed_batch =
             self.overflowed_batch.take_if(|overflowed_batch| *overflowed_batch == number);

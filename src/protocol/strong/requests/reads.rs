@@ -5,11 +5,13 @@
 //! slots below the marks of some majority. The other marks may be far ahead, because a voter that was cut off has
 //! recorded slots that are not being decided.
 //!
-//! During a reconfiguration, the reader needs a majority of each configuration that has unapplied slots. It cannot miss
-//! an unknown configuration: a known one decided the change, so that slot is below a mark too.
+//! During a reconfiguration, the reader needs a majority of each *configuration*, the voter set of a range of slots,
+//! that has unapplied slots. It cannot miss a configuration that it does not know yet: a known one decided the change,
+//! so that slot is below a mark too.
 //!
 //! A read needs a log entry instead if it follows a write of its connection, or depends on the time: the log's clock
-//! advances only with entries. **The other reads of its run then go with it**, or they would overtake it.
+//! advances only with entries. **The other reads of its run then go with it**, or they would overtake it. A *run* is
+//! the requests that one client has submitted together.
 //!
 //! The library's own reads are not used. It numbers them like entries and remembers undecided numbers forever, so its
 //! state would grow with every write after the first read.
@@ -40,12 +42,13 @@ use crate::protocol::wire::strong_message::StrongMessage;
 const QUERY_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A TTL that expires within this many milliseconds may already have expired in an entry that another voter proposes
-/// now.
+/// now. So a read of its key goes through the log.
 const EXPIRY_MARGIN_MILLISECONDS: u64 = 1_000;
 
 /// A quorum query in flight, and the reads that wait for it.
 #[derive(Debug)]
 pub(super) struct ReadQuery {
+    /// A random id, which the replies repeat.
     number: u64,
     marks: BTreeMap<Voter, u64>,
     /// When the query was last sent.
@@ -68,7 +71,8 @@ impl Requests {
                 (true, false)
             }
             Ok(task) => (false, self.logs_run || depends_on_time(cx, &task, &OnceCell::new())),
-            // In the log an undecodable call would halt every voter. The query refuses it.
+            // Of the calls that are not tasks, only batches of a backup or of late writes go to the log. Anything else
+            // would halt every voter there, so it goes to the query, which refuses it.
             Err(_) => {
                 let bytes = &call.operation;
                 (Batch::decode(bytes).is_some() || LateBatch::decode(bytes).is_some(), false)
@@ -81,7 +85,8 @@ impl Requests {
             return self.writes.push((requester, call));
         }
         if !self.terms.await_cutoff(cx, call.author) {
-            // If the read goes to the log after all, an old term need not void it.
+            // The read has no cutoff to wait for. Drop its term, so that an old term does not void it if it goes to the
+            // log after all.
             call.author = None;
         }
         self.reads.push((requester, call));
@@ -93,8 +98,8 @@ impl Requests {
         }
     }
 
-    /// Moves reads to the log permanently. If their entry is voided they must not return to a query, which could
-    /// reorder them.
+    /// Moves reads to the log permanently, by marking them `in_order`. If the log ignores their entry and they are
+    /// dispatched again, they must not return to a query, which could reorder them.
     fn log_reads(&mut self, reads: impl IntoIterator<Item = (Requester, Call)>) {
         for (requester, call) in reads {
             match Task::decode(&call.operation) {
@@ -158,6 +163,7 @@ impl Requests {
         }
     }
 
+    /// Handles the reply of the voter `from`, at the node `peer`, to the query `number`.
     pub(crate) fn receive_mark(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -170,7 +176,8 @@ impl Requests {
             cx.state.counters_mut().messages_refused += 1;
             return;
         }
-        // The proposer of a slot below the mark may be stuck, so this voter may have to finish it.
+        // The proposer of a slot below the mark may be stuck. Count this voter as behind, so that it finishes that slot
+        // itself if necessary.
         cx.log.record_peer_slots(cx.hard_state, mark);
         let query = self.read_query.as_mut();
         if let Some(query) = query.filter(|query| query.number == number) {
@@ -205,7 +212,8 @@ impl Requests {
         }
     }
 
-    /// Serves reads from the local store, each run from one state.
+    /// Serves reads from the local store, each run from one state. A run that has come to depend on the time goes to
+    /// the log instead.
     pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: Waiting) {
         let (wall, safe_after, store) =
             (cx.hard_state.ledger.wall, OnceCell::new(), cx.state.store());
@@ -236,8 +244,8 @@ impl Requests {
     }
 }
 
-/// Whether a read's answer could differ if the log's clock were current. `safe_after` caches the time after which a TTL
-/// has certainly not ended.
+/// Whether a read's answer could differ if the log's clock were current. `safe_after` caches the time beyond which a
+/// deadline has certainly not been reached, or `None` if too few clocks are known to tell.
 fn depends_on_time(
     cx: &RequestContext<'_>,
     task: &Task<'_>,
@@ -255,6 +263,7 @@ fn depends_on_time(
         let mut deadlines = task.stored_keys().filter_map(|key| store.reader().deadline(&key));
         deadlines.any(|it| it > wall && (task.step.reads_ttl() || is_near(it)))
     };
+    // `needs_store` means that the read may touch keys that it does not name, and any of those could have a TTL.
     task.step.reads_clock()
         || store.keys_with_deadline() > 0 && (task.step.needs_store() || depends_on_ttl())
 }

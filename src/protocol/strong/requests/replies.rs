@@ -6,7 +6,7 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::wire::outcome::{Outcome, Refusal};
 use crate::protocol::wire::ticket::Ticket;
 
-/// Beyond this size, all replies are dropped.
+/// Beyond this size, all replies are dropped. A repeated write is then answered with `UNKNOWN`.
 const BYTES_MAX: usize = 32 << 20;
 
 /// A cache of replies, keyed by the ticket's sender, incarnation and number. The reply to a write that has set a
@@ -32,13 +32,15 @@ impl Replies {
         }
     }
 
-    /// The reply to a write that was applied before. Unknown after a restart, a state transfer or an overflow.
+    /// The reply to a write that was applied before, with its TTL's start. It is `UNKNOWN` if the cache has lost it,
+    /// after a restart, a state transfer or an overflow.
     pub(crate) fn recall(&self, ticket: Ticket) -> (Outcome, Option<WallTime>) {
         let kept = self.kept.get(&(ticket.sender, ticket.incarnation, ticket.number));
         kept.cloned().unwrap_or_else(|| (Outcome::failed(Refusal::Unknown), None))
     }
 }
 
+/// Estimates the memory of a cached reply.
 fn size(outcome: &Outcome) -> usize {
     let effects = outcome.effects.as_ref().map_or(0, |it| crate::msgpack::encode(it).len());
     2 * size_of::<Outcome>() + outcome.answer.as_ref().map_or(0, |it| it.bytes()) + effects

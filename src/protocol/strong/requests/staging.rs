@@ -1,4 +1,7 @@
-//! Sends a large entry to the voters' memory before it is proposed, so that no slot waits for its bytes.
+//! *Stages* a large entry: sends it to the voters' memory before it is proposed, so that no slot waits for its bytes.
+//!
+//! The entry travels by large-value transfers. Its *outline* lists the parts that they carry. Each offer of it to a
+//! voter has a *receipt*, which is open while the transfer runs, and confirmed once the voter has all parts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,15 +26,18 @@ pub(super) type Stragglers = BTreeMap<NodeId, Receipt>;
 pub(super) struct Staging {
     outline: Outline,
     receipts: BTreeMap<NodeId, Receipt>,
+    /// When staging began.
     began: Time,
+    /// When to check next whether the transfers have stalled.
     retry_at: Time,
     /// The deadline for the remaining voters, set once a majority has the entry.
     ready_at: Option<Time>,
 }
 
 impl Staging {
-    /// Starts staging an entry. Returns `None` if that is unnecessary, because the entry and `inline_bytes` of
-    /// undecided entries fit into the windows of the links to a majority.
+    /// Starts staging an entry. Returns `None` if that is unnecessary: the entry is small, or the links to a majority
+    /// can take it at once. They can if it fits into half of their window, together with the `inline_bytes` of this
+    /// voter's undecided entries that were not staged.
     pub(super) fn begin(
         cx: &RequestContext<'_>,
         entry: &Bytes,
@@ -44,6 +50,7 @@ impl Staging {
             (cx.state.transfers(), Vec::from_iter(linked_voters(cx.peers, cx.hard_state)));
         let fits =
             |voter: &&NodeId| inline_bytes + entry.len() <= transfers.window_bytes(**voter) / 2;
+        // This voter counts towards the majority too.
         if 1 + voters.iter().filter(fits).count() >= cx.hard_state.ledger.majority() {
             return None;
         }
@@ -63,8 +70,8 @@ impl Staging {
 
     /// Offers the entry to the voters that lack it. Returns whether it is time to propose it.
     ///
-    /// A voter's clients wait while it lacks a decided entry. So once a majority has the entry, the others get the same
-    /// amount of time again.
+    /// A voter's clients wait while it lacks a decided entry. So once a majority has the entry, the other voters get as
+    /// much time again as the majority has needed.
     pub(super) fn advance(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -73,6 +80,7 @@ impl Staging {
         let is_stalled =
             self.retry_at <= cx.now && !cx.state.transfers().is_sending(Kind::Stage, cx.now);
         if self.retry_at <= cx.now {
+            // `slack` is the extra time per round trip on slow links.
             self.retry_at = cx.now + RETRY + cx.peers.slack.times(2, cx.now);
         }
         let voters = Vec::from_iter(linked_voters(cx.peers, cx.hard_state));

@@ -1,8 +1,16 @@
-//! This node's term, and the cutoffs that it must propose as a voter. `wire::cutoff` has the rule.
+//! This node's term, and the cutoffs that it must propose as a voter.
 //!
-//! A write raises its author's cutoff when it is applied. A read takes no slot, and a node that is down sends nothing,
-//! so in those cases a voter proposes an entry without calls. If its own entry does not commit, as when its disk hangs,
-//! it asks the other voters to propose one.
+//! The consensus library cannot withdraw an entry, so a write could take effect long after its client was told
+//! `UNKNOWN`. To prevent that, each request carries its *author*: the client's node, with that node's *term*. The
+//! ledger keeps the highest term of each node, its *cutoff*, and the log ignores a write whose term is below that. A
+//! node raises its own term when it *gives up* a write, and the voters raise it when the node goes down.
+//!
+//! Example: a node gives up `SET x 1` in term 0, and its client sends `GET x` in term 1. That read must wait until the
+//! cutoff is 1. Otherwise the `SET` could still apply after the read had missed it.
+//!
+//! Applying a write raises the cutoff of its node to the write's term. But a read takes no slot, and a node that is
+//! down sends nothing. In those cases a voter proposes an entry that only raises cutoffs. If that entry does not
+//! commit, as when the voter's disk hangs, it asks the other voters to propose one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +29,12 @@ use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::ticket::Ticket;
 
-/// How long a voter that was itself away waits for its other links, before it considers their nodes down.
+/// How long this voter waits for its other links after it has restarted or was itself cut off, before it proposes to
+/// cut off their nodes as down.
 const RETURN_TIME: Duration = Duration::from_secs(2);
 
-/// The most nodes that a member remembers as down. A non-voter never proposes their cutoffs.
+/// The most nodes that a member remembers as down. A non-voter never proposes their cutoffs, so its list could
+/// otherwise grow without bound.
 const DOWN_MAX: usize = 16 * CUTOFFS_MAX;
 
 /// How long reads wait for a cutoff before the other voters are asked, and between repeats: many commits on a LAN.
@@ -61,18 +71,25 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// Returns this node's id and current term, for the requests that it sends now. Returns `None` below wire level 28.
+    /// Returns this node's id and current term, for the requests and entries that it sends now.
+    ///
+    /// Terms exist from wire level 28, so below that this returns `None`. The exception is a voter whose reads wait for
+    /// a cutoff. Only an entry with an author can carry that cutoff, and a read with a term shows that the cluster has
+    /// reached the level.
     pub(super) fn author(&mut self, cx: &RequestContext<'_>) -> Option<Author> {
         self.follow(cx.state, &cx.hard_state.ledger);
         let is_used = cx.state.level().get() >= LEVEL_28 || !self.awaited.is_empty();
         is_used.then(|| Author::new(cx.state.config().node, self.own))
     }
 
-    /// Learns this node's cutoff from its own ledger or a peer's.
+    /// Raises this node's term to its cutoff in a ledger, which is its own or a peer's. The log would ignore requests
+    /// in any lower term.
     pub(crate) fn follow(&mut self, state: &Replicated, ledger: &Ledger) {
         self.reach(state, ledger.cutoff(Ticket::sender_of(state.config().node)));
     }
 
+    /// Raises this node's term to at least `term`. `term.down` is the position in the log at which the voters last
+    /// counted this node as down, so a later one shows that it has been away.
     pub(super) fn reach(&mut self, state: &Replicated, term: Term) {
         if term.down > self.own.down {
             self.returned_at = Some(state.now());
@@ -80,16 +97,19 @@ impl Terms {
         self.own.advance_to(term);
     }
 
-    /// Ends the author's term, because one of its writes was answered with `UNKNOWN`.
+    /// Moves this node's term past that of a write that was answered with `UNKNOWN`. `author` is the write's, if it had
+    /// one.
     pub(super) fn give_up(&mut self, author: Option<Author>) {
         author.into_iter().for_each(|it| self.own.give_up(it.term));
     }
 
-    /// Makes queries wait until the writes that a read's node has given up are settled. Returns whether they must.
+    /// If a read's node has given up writes that the log could still apply, delays all reads of this voter until that
+    /// node's cutoff has reached the read's term. Returns whether it did. A read without an `author` is this node's
+    /// own.
     pub(super) fn await_cutoff(&mut self, cx: &RequestContext<'_>, author: Option<Author>) -> bool {
         let Author { node, term } =
             author.unwrap_or_else(|| Author::new(cx.state.config().node, self.own));
-        // Any other term was learned from the log, so a query sees it.
+        // A term without give-ups came from the log, so a quorum read already reflects it and need not wait.
         let is_ahead = term.give_ups > 0 && term > cx.hard_state.ledger.cutoff(node);
         if is_ahead {
             self.awaited.entry(node).or_default().advance_to(term);
@@ -97,18 +117,21 @@ impl Terms {
         is_ahead
     }
 
+    /// Whether reads must still wait for a cutoff. Forgets the terms that the cutoffs have reached.
     pub(super) fn holds_reads(&mut self, hard_state: &HardState) -> bool {
         drop_settled(&mut self.awaited, hard_state);
         self.awaited_since.take_if(|_| self.awaited.is_empty());
         !self.awaited.is_empty()
     }
 
-    /// Asks the other voters for the cutoffs that reads have waited for too long.
+    /// Asks the other voters to propose the cutoffs that reads have waited for too long. The message exists from wire
+    /// level 29.
     pub(crate) fn request_cutoffs(&mut self, cx: &mut RequestContext<'_>) {
         if !self.holds_reads(cx.hard_state) || cx.state.level().get() < LEVEL_29 {
             return;
         }
         let since = self.awaited_since.get_or_insert(cx.now);
+        // `slack` is the extra time per round trip on slow links.
         if cx.now.since(*since) >= REQUEST_INTERVAL + cx.peers.slack.times(2, cx.now) {
             *since = cx.now;
             let request = CutoffRequest(authors(self.awaited.iter()));
@@ -124,6 +147,7 @@ impl Terms {
         }
     }
 
+    /// Notes the cutoffs that another voter has asked for, as far as they fit into one entry.
     pub(crate) fn receive(&mut self, CutoffRequest(authors): CutoffRequest) {
         let room = CUTOFFS_MAX.saturating_sub(self.requested.len());
         for Author { node, term } in authors.into_iter().take(room) {
@@ -131,10 +155,12 @@ impl Terms {
         }
     }
 
+    /// Cancels the cutoff of a peer that was down, unless it has been proposed already.
     pub(crate) fn link_up(&mut self, peer: NodeId) {
         self.down.remove(&Ticket::sender_of(peer));
     }
 
+    /// Notes that a peer is down, so that this voter proposes to end its term.
     pub(super) fn link_down(&mut self, cx: &RequestContext<'_>, peer: NodeId) {
         #[cfg(test)]
         if cx.state.has_injected_bug(crate::protocol::state::InjectedBug::SkipsCutoffs) {
@@ -157,7 +183,8 @@ impl Terms {
         self.has_restarted
     }
 
-    /// After a restart, counts the members without a link as down, and this node's previous run too.
+    /// After a restart, counts the members without a link as down. That includes this node, which has no link to
+    /// itself, and so cuts off the writes from before its restart.
     pub(crate) fn find_down(&mut self, cx: &RequestContext<'_>, members: Vec<NodeId>) {
         (self.has_restarted, self.returned_at) = (false, Some(cx.now));
         members
@@ -166,7 +193,7 @@ impl Terms {
             .for_each(|it| self.link_down(cx, it));
     }
 
-    /// Whether this voter has cutoffs to propose, now or soon.
+    /// Whether this voter has cutoffs to propose, now or after `RECONNECT_GRACE`, and is able to propose them.
     pub(crate) fn has_cutoffs_to_propose(&mut self, cx: &RequestContext<'_>) -> bool {
         drop_settled(&mut self.down, cx.hard_state);
         drop_settled(&mut self.requested, cx.hard_state);
@@ -178,7 +205,8 @@ impl Terms {
             && cx.log.has_quorum(cx.state, cx.peers, cx.hard_state)
     }
 
-    /// The cutoffs to propose now.
+    /// The cutoffs to propose now: first those that reads wait for, here or at other voters, then those of nodes that
+    /// are down.
     pub(super) fn due(&mut self, cx: &RequestContext<'_>) -> Vec<Author> {
         if !self.has_cutoffs_to_propose(cx) {
             return Vec::new();

@@ -5,6 +5,7 @@ use crate::protocol::command::operation::Moment;
 use crate::protocol::model::config::Config;
 use crate::protocol::wire::ledger::Voter;
 
+/// A call of this size. It is not a valid task, and so counts as a write.
 fn call(bytes: usize) -> Call {
     Call::new(vec![0; bytes], Moment::default())
 }
@@ -92,6 +93,7 @@ fn a_large_message_goes_to_the_next_voter_whole() {
         now: Time::START,
         output: &mut Output::default(),
     };
+    // The first voter refuses only the second request, yet both go to the next voter, in their order.
     assert!(forwarded.redirect(cx, voters[0], sent[1].0, &voters));
     let (to, messages) = forwarded.resend(cx, &voters).unwrap();
     assert!(to == voters[1] && messages.eq([sent]));
@@ -114,6 +116,8 @@ fn two_voters_never_share_a_run_of_reads() {
     assert_eq!(forwarded.resend(cx, &voters).unwrap().0, voters[1]);
 
     let reply = Relayed::from(Outcome::answered(Answer::Ok));
+    // The first voter answers the second read of the run. From the second voter, only the other client's read counts
+    // then.
     assert!(forwarded.receive(now, voters[0], first + 1, &reply).is_some());
     let accepted =
         [0, 2, 3].map(|at| forwarded.receive(now, voters[1], first + at, &reply).is_some());
@@ -128,6 +132,7 @@ fn two_voters_never_share_a_run_of_reads() {
 fn only_a_long_wait_for_moving_bytes_lifts_the_deadline_of_a_write_in_doubt() {
     let after = |ms| Time::START + Duration::from_millis(ms);
     let client = Requester::Client(Token(0), Time::START);
+    // The arguments are when the write was sent, and when the bytes that it was held for last moved.
     assert_eq!(client.doubt_deadline(after(600), Some(after(600))), Some(after(4_500)));
     assert_eq!(client.doubt_deadline(after(4_400), None), Some(after(4_500)));
     assert_eq!(client.doubt_deadline(after(4_400), Some(after(4_400))), None);

@@ -2,8 +2,12 @@
 //!
 //! The log's time is the latest time of any entry (but see `rewind`). No single clock may set it, because a clock that
 //! is years ahead would expire every key with a TTL. So voters exchange clock readings, and a proposer uses the latest
-//! time that a majority has reached. One wrong clock among three has no effect. Between readings, a node extrapolates
-//! with its monotonic clock. A reading is dated by its arrival, so this time may lag; see `lease`.
+//! time that a majority has reached. One wrong clock among three has no effect.
+//!
+//! Between readings, a node extrapolates with its monotonic clock. A reading is dated by its arrival, so a delayed one
+//! makes this time lag. That is harmless for expiry, but not for the start of a TTL, which `lease` therefore chooses.
+//!
+//! A wall time of 0 means that a node has no clock.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +22,7 @@ use crate::protocol::wire::hard_state::HardState;
 /// The smallest difference that counts as a clock being set, rather than as delay.
 pub(crate) const STEP_MILLISECONDS_MIN: u64 = 1_000;
 
-/// Estimates a clock's time at `now` from an earlier reading.
+/// Estimates a clock's time at `now`, given that it showed `wall` at the monotonic time `at`.
 pub(super) fn extrapolate((wall, at): (WallTime, Time), now: Time) -> WallTime {
     let since = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
     WallTime(wall.0.saturating_add(since))
@@ -41,7 +45,7 @@ impl Clocks {
         self.0.get(&node).map(|reading| extrapolate(*reading, now))
     }
 
-    /// Lowers readings that are ahead of `wall`: they may be from before the clocks were set back.
+    /// Lowers the readings that are ahead of `wall` to it, because they may be from before the clocks were set back.
     pub(super) fn cap(&mut self, now: Time, wall: WallTime) {
         for reading in self.0.values_mut() {
             *reading = (extrapolate(*reading, now).min(wall), now);
@@ -50,7 +54,7 @@ impl Clocks {
 }
 
 impl Timekeeper {
-    /// Handles a member's report of its wall clock.
+    /// Handles a member's report of its wall clock. Between voters, it also checks whether a clock has been set.
     pub(crate) fn on_clock_report(
         &mut self,
         state: &Replicated,
@@ -116,7 +120,8 @@ impl Log {
         self.time.clocks.estimate(now, node)
     }
 
-    /// The clocks' time, if this node's clock and a majority's are well behind the log's time.
+    /// If this node's clock and those of a majority of the voters are well behind the log's time, returns the latest
+    /// time among those clocks.
     pub(crate) fn clocks_behind_log(
         &self,
         state: &Replicated,
@@ -125,6 +130,7 @@ impl Log {
     ) -> Option<WallTime> {
         let limit = WallTime(self.wall(hard_state)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
         let own = Some(state.wall()).filter(|own| WallTime(0) < *own && *own < limit)?;
+        // The earliest time that a majority of the clocks does not exceed.
         let majority_time = self
             .time
             .voters_clocks(state, hard_state, now)
@@ -136,6 +142,7 @@ impl Log {
     /// Handles a step of this node's clock: schedules a report to the voters and a reading of their clocks, even if the
     /// log is idle.
     pub(crate) fn on_clock_set(&mut self, now: Time) {
+        // No voter has applied this many slots, so the next poll sends a progress report, which carries the time.
         self.progress.last_sent = (u64::MAX, None);
         if self.group().is_some() {
             self.time.readings.schedule_recheck(now);

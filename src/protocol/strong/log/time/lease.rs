@@ -1,14 +1,16 @@
-//! Chooses the time from which a relative TTL counts. Wire level 28.
+//! Chooses the *start* of a relative TTL, the time from which it counts. Wire level 28.
 //!
 //! Keys expire by lower bounds of the voters' clocks (`clock`). That time lags when a reading was delayed, or a slow
-//! clock is needed for a majority, and later jumps forward. A TTL that counted from it would end early.
+//! clock is needed for a majority, and later jumps forward. A TTL that counted from it would end early, and a lock
+//! could be taken twice.
 //!
 //! So a TTL counts from the earliest time that a majority's *upper* bounds do not exceed. Any majority includes a
-//! correct clock. A reading is an upper bound if it is dated by its request (`readings`). For a voter without a current
-//! reading, an *estimate* from its last known offset may be used.
+//! correct clock, so that time is not too early. A *reading*, a voter's reply with its clock, is an upper bound if it
+//! is dated by its request (`readings`). For a voter without a current reading, an *estimate* from its last known
+//! offset may be used. Clocks that differ by at most the allowed *skew* count as equal.
 //!
 //! The proposer extrapolates earlier readings, which makes them too low if its virtual machine was paused since. From
-//! level 29, before it replies, it therefore checks the start against readings from after the command arrived.
+//! level 29, before it replies, it therefore *confirms* the start against readings from after the command arrived.
 
 use std::time::Duration;
 
@@ -32,29 +34,33 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long writes wait for the remaining voters if the clocks of a majority disagree.
 const STRAGGLER_TIME: Duration = Duration::from_millis(250);
 
-/// How far the start may lie ahead of the log's time. With a voter down, one fast clock could otherwise keep keys for years.
+/// How far the start may lie ahead of the log's time. With a voter down, one fast clock could otherwise keep keys for
+/// years.
 const LEAD_MILLISECONDS_MAX: u64 = 60_000;
 
 /// The current time according to a majority of the voters' clocks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MajorityTime {
     /// The earliest time that a majority does not exceed, counting the estimates for missing readings.
-    /// `without_estimates` counts only real readings.
     wall: WallTime,
+    /// The same, counting only real readings. It is never before `wall`.
     without_estimates: WallTime,
+    /// The time of the slowest clock.
     earliest: WallTime,
     /// Whether a further reading may still outvote a fast clock.
     pub(crate) expects_more: bool,
 }
 
 impl MajorityTime {
-    /// Whether a TTL that counts from `start` lasts its full length for a request that was sent `age` ago.
+    /// Whether a TTL that counts from `start` lasts its full length for a request that was sent `age` ago. That is so
+    /// if `start` is at most `age`, plus the allowed skew, before the present time.
     pub(crate) fn confirms(&self, start: WallTime, age: Duration) -> bool {
         self.wall.0.saturating_sub(start.0) <= age.as_millis() as u64 + SKEW_MILLISECONDS_MAX
     }
 
-    /// Like [`Self::confirms`], for a start that another voter chose. The request may have reached that voter at any
-    /// point of a pause, so the error can be arbitrarily small. Only the skew that the clocks really show is allowed.
+    /// Like [`Self::confirms`], for a repeated request whose start another voter chose. The request may have reached
+    /// that voter at any point of a pause, so even a tiny error can be real. So this does not allow the usual skew, but
+    /// only the difference that the clocks really show.
     pub(crate) fn confirms_repeat(&self, start: WallTime, age: Duration) -> bool {
         let clocks_agree = self.wall.0.saturating_sub(self.earliest.0) <= SKEW_MILLISECONDS_MAX;
         let now = if clocks_agree { self.earliest } else { self.wall };
@@ -63,7 +69,7 @@ impl MajorityTime {
 }
 
 impl Timekeeper {
-    /// Returns the start of the relative TTLs in an entry that is proposed now.
+    /// Returns the start of the relative TTLs in an entry that is proposed now, or `None` if too few clocks are known.
     pub(crate) fn ttl_start(
         &mut self,
         state: &mut Replicated,
@@ -76,8 +82,8 @@ impl Timekeeper {
         }
         let bound = |_, it: &Reading| it.upper_bound(state, peers);
         let time = self.majority_time(state, peers, hard_state, state.now(), bound)?;
-        // An estimate may have drifted by the allowed skew, so it outvotes only a clock that is further ahead than
-        // that.
+        // An estimate may have drifted by the allowed skew. So use the estimates only if they lower the time by more
+        // than that, which means that they outvote a fast clock.
         let is_outvoted = time.without_estimates.0 - time.wall.0 > SKEW_MILLISECONDS_MAX;
         let latest = if is_outvoted { time.wall } else { time.without_estimates };
         let limit = self.start_max(state, hard_state)?;
@@ -90,8 +96,8 @@ impl Timekeeper {
         Some(latest.min(limit))
     }
 
-    /// Returns the majority's time, using the lower bounds of the readings that were requested since an entry was
-    /// `proposed`.
+    /// Returns the majority's time for confirming an entry that was `proposed` and `applied` at these times. It uses
+    /// the lower bounds of the readings that were requested since the proposal.
     pub(crate) fn time_after(
         &self,
         state: &Replicated,
@@ -102,7 +108,8 @@ impl Timekeeper {
         let (now, delay) = (state.now(), state.transfers().queue_delay(state.now()));
         let bound = |node, reading: &Reading| {
             let round_trip = peers.live(node).map(|it| it.round_trip).unwrap_or_default();
-            // A reply that took unusually long could hide a pause, so a second reading is required then.
+            // A reading that was requested with the entry counts only if it shows the usual offset. A reply that took
+            // unusually long could hide a pause, so a second reading is required then.
             let is_usable = reading.requested_at >= applied
                 || reading.requested_at >= proposed && reading.keeps_offset(round_trip + delay);
             is_usable.then(|| reading.lower_bound(now))
@@ -112,6 +119,7 @@ impl Timekeeper {
         Some(MajorityTime { wall: time.wall.min(limit), ..time })
     }
 
+    /// The log's present time plus `LEAD_MILLISECONDS_MAX`.
     fn start_max(&self, state: &Replicated, hard_state: &HardState) -> Option<WallTime> {
         let expiry =
             self.proposal_time(state, hard_state, state.now())?.max(hard_state.ledger.wall);
@@ -177,6 +185,7 @@ impl Log {
     }
 
     /// Requests readings from all voters, because those requested with an entry were not enough when it was `applied`.
+    /// The first such request goes out at once, and repeats at `RETRY_INTERVAL`.
     pub(crate) fn read_clocks_again(
         &mut self,
         state: &mut Replicated,

@@ -1,11 +1,16 @@
 //! Reads the other voters' clocks by request and reply, which gives a lower and an upper bound for each. Wire level 28.
 //!
+//! The request and the reply are *probes*, and the result is a *reading*. The voter read its clock at some time between
+//! the two. So dating the reading by the request gives an upper bound, and dating it by the reply a lower one. A
+//! voter's *offset* is how far its clock is ahead of this node's. Offsets within the allowed *skew* count as equal.
+//!
 //! A voter requests readings while it has commands that need them (`lease`), and when a clock seems to have been set.
 //! From level 29, a request and its reply can also be piggybacked on the next consensus message, and then cost no
 //! message of their own.
 //!
 //! The clock of a voter that is down is *estimated* from its last reading, as long as the other clocks have kept their
-//! offsets since before that reading was requested. So a clock that a majority has outvoted stays outvoted.
+//! offsets since before that reading was requested. So a wrong clock that a majority has outvoted stays outvoted when
+//! one voter of that majority goes down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,6 +30,7 @@ use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
 
+/// Distinguishes a probe from the consensus library's messages.
 pub(crate) const PROBE_PREFIX: &[u8] = b"QT\x01";
 
 /// How long a reading stays valid. Two clocks drift apart by about 1 ms in that time.
@@ -33,19 +39,21 @@ const READING_TIME: Duration = Duration::from_secs(10);
 /// The time between two requests while replies are missing.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The most by which two clocks may differ and still count as equal, where the measurement cannot tell them apart.
+/// The allowed skew: the most by which two clocks may differ and still count as equal.
 pub(super) const SKEW_MILLISECONDS_MAX: u64 = 50;
 
 /// A request for a voter's clock, which the reply repeats. It is sent again if either is lost.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ClockProbe {
-    /// The requesting voter's incarnation. The next two fields are its monotonic and wall clocks at the time of the
-    /// request.
+    /// The requesting voter's incarnation.
     by: u64,
+    /// The requester's monotonic and wall clocks at the time of the request.
     requested_at: Duration,
     requester_wall: WallTime,
+    /// The replying voter's wall clock. `None` in a request.
     reading: Option<WallTime>,
-    /// Present if the reply may wait for a consensus message. In the reply, how long it has waited. Level 29.
+    /// Present if the reply may wait for a consensus message. In the reply, it says how long the reply has waited.
+    /// Level 29.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     held: Option<Duration>,
 }
@@ -53,8 +61,10 @@ pub(crate) struct ClockProbe {
 /// A voter's last reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
+    /// This node's monotonic and wall clocks at the time of the request.
     pub(super) requested_at: Time,
     requester_wall: WallTime,
+    /// The voter's wall clock.
     wall: WallTime,
     round_trip: Duration,
     /// By how many milliseconds the voter's clock has been ahead of this node's, to within the skew.
@@ -63,18 +73,19 @@ pub(super) struct Reading {
     is_current: bool,
 }
 
+/// This voter's readings of the other voters' clocks, and the probes that it has yet to send.
 #[derive(Debug, Default)]
 pub(super) struct Readings {
     by_voter: BTreeMap<NodeId, Reading>,
-    /// When a change of an offset was last seen.
+    /// When a change of an offset was last seen. Earlier readings give no estimate.
     steady_since: Option<Time>,
     /// When all voters were last asked.
     pub(super) requested_at: Option<Time>,
     /// Since when all clocks need a new reading, even if no command needs one.
     recheck_since: Option<Time>,
-    /// The requests that wait to be piggybacked on a consensus message. `waiting_replies` has the replies, each with
-    /// the time of its reading.
+    /// The voters for which a request waits to be piggybacked on a consensus message.
     waiting_requests: BTreeSet<NodeId>,
+    /// The replies that wait likewise, each with the time at which this node read its clock.
     waiting_replies: BTreeMap<NodeId, (ClockProbe, Time)>,
 }
 
@@ -106,15 +117,16 @@ impl Reading {
         extrapolate((self.wall, self.requested_at + self.round_trip), now)
     }
 
-    /// Whether the reply rules out that the offset has grown by more than the skew and `delay`.
+    /// Whether the reply rules out that the offset has grown by more than the skew plus the expected network `delay`.
     pub(super) fn keeps_offset(&self, delay: Duration) -> bool {
         let growth = difference(self.wall, self.requester_wall).saturating_sub(self.offset);
         growth <= SKEW_MILLISECONDS_MAX as i64 + delay.as_millis() as i64
     }
 
-    /// Whether the two clocks are equal within the measurement's resolution. Healthy voters thus all start a TTL by
-    /// their own clocks, and none reports a longer TTL than was set.
+    /// Whether the two clocks are equal within the measurement's resolution. This node then uses its own clock for the
+    /// voter's. Healthy voters thus all start a TTL by their own clocks, and none reports a longer TTL than was set.
     fn agrees(&self) -> bool {
+        // Wall times are whole milliseconds, so rounding can add 1 ms at each clock.
         let resolution = (self.round_trip.as_millis() as u64 + 2).min(SKEW_MILLISECONDS_MAX);
         self.wall.0.abs_diff(self.requester_wall.0) <= resolution
     }
@@ -133,8 +145,8 @@ impl Readings {
         Some(if reading.agrees() { own } else { WallTime(own.0.saturating_add_signed(offset)) })
     }
 
-    /// Checks a time that a voter has sent without a request. It may have been delayed, so a mismatch only triggers new
-    /// readings.
+    /// Checks a time that a voter has sent without a request against its known offset. The message may have been
+    /// delayed, so a mismatch only triggers new readings. So does a reading from before the last change of an offset.
     pub(super) fn compare(&mut self, state: &Replicated, node: NodeId, wall: WallTime) {
         let reading = self.of(node);
         let (offset, delay) = reading.map(|it| (it.offset, it.round_trip)).unwrap_or_default();
@@ -155,7 +167,7 @@ impl Readings {
         self.recheck_since.is_some()
     }
 
-    /// Takes the probes that go along with a consensus message.
+    /// Takes the request and the reply that wait to travel with a consensus message to `to`.
     pub(super) fn take_waiting(
         &mut self,
         state: &Replicated,
@@ -193,8 +205,8 @@ impl Readings {
 }
 
 impl Timekeeper {
-    /// Invalidates the reading of a peer whose link has ended. The cause may be that this machine was paused, with all
-    /// its clocks.
+    /// Invalidates the reading of a peer whose link has ended. The link may have ended because this machine was paused
+    /// with all its clocks, which would make the reading too low.
     pub(crate) fn invalidate_reading(&mut self, hard_state: &HardState, peer: NodeId) {
         let Readings { by_voter, waiting_requests, waiting_replies, .. } = &mut self.readings;
         by_voter.entry(peer).and_modify(|it| it.is_current = false);
@@ -250,7 +262,8 @@ impl Log {
         }
     }
 
-    /// Reads all clocks while one seems to have been set, so that a majority has checked it before a voter goes down.
+    /// Reads all clocks while one seems to have been set, so that a majority has checked that clock before a voter goes
+    /// down. Gives up after `READING_LIFETIME`.
     pub(crate) fn poll_readings(
         &mut self,
         state: &mut Replicated,
@@ -273,6 +286,7 @@ impl Log {
         }
     }
 
+    /// Replies to a request, at once or with the next consensus message, or stores the reading in a reply.
     pub(crate) fn receive_probe(
         &mut self,
         state: &mut Replicated,
@@ -309,6 +323,7 @@ impl Log {
         }
     }
 
+    /// Sends one voter a request that it must answer at once.
     fn request_reading(
         &mut self,
         state: &mut Replicated,

@@ -1,14 +1,14 @@
-//! Bringing the log's time back after the clocks of a majority were set back.
+//! Sets the log's time back after the clocks of a majority were set back.
 //!
-//! Entries only move the log's time forward, so TTLs would stand still until the clocks caught up.
-//! While the log is ahead, proposers advance it by their monotonic clocks instead. Then a [`Rewind`]
-//! entry sets it back. At every voter alike, that entry
+//! Entries only move the log's time forward, so TTLs would stand still until the clocks caught up. While the log is
+//! ahead, proposers advance it by their monotonic clocks instead. Then a [`Rewind`] entry sets it back. At every voter
+//! alike, that entry
 //! - deletes the keys that had expired and would otherwise reappear;
-//! - moves back the deadlines that were set by the wrong time, so their TTLs keep running. These are
-//!   the ones written since the proposer saw the time jump forward, or since it started.
+//! - moves back the deadlines that were set by the wrong time, so their TTLs keep running. These are the ones written
+//!   since the proposer saw the time jump forward, or since it started.
 //!
-//! A rewind waits until no member allows purging keys that expire after the new time (`expiry`).
-//! Otherwise one voter could hold a key that another has purged, and they would delete different keys.
+//! A rewind waits until no member allows purging keys that expire after the new time (`lifecycle::expiry`). Otherwise
+//! one voter could hold a key that another has purged, and they would delete different keys.
 
 use std::time::Duration;
 
@@ -28,11 +28,11 @@ use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::{Entry, Rewind};
 use crate::protocol::wire::notice::Notice;
 
-/// How long the log must be ahead before a rewind, so that a delayed message cannot cause one.
+/// The least time for which the log must be ahead before a rewind, so that a delayed message cannot cause one.
 const CONFIRMATION: Duration = Duration::from_secs(2);
 
-/// The clocks must keep their new time for as long as they kept the old one, up to this. Following a
-/// brief step back would expire live keys when the clocks are corrected.
+/// Before a rewind, the clocks must keep their new time for as long as they kept the old one, but at most for this
+/// time. Following a brief step back would expire live keys when the clocks are corrected.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(600);
 
 /// One voter's observations of the log's time.
@@ -40,16 +40,17 @@ const CONFIRMATION_MAX: Duration = Duration::from_secs(600);
 pub(super) struct LogTime {
     /// A recent time of the log, and when it was seen.
     anchor: Option<(WallTime, Time)>,
-    /// The log's counter when its time last jumped forward, or was first seen.
+    /// The log's Lamport counter when its time last jumped forward, or was first seen. A rewind moves the deadlines
+    /// that were written after it.
     steady_since: Lamport,
-    /// When `steady_since` was set, or `None` once a rewind has been proposed.
+    /// When `counter_at_jump` was set, or `None` once a rewind has been proposed.
     steady_at: Option<Time>,
     /// Since when the log is ahead of the clocks, or when a rewind was last proposed.
     ahead_since: Option<Time>,
 }
 
 impl LogTime {
-    /// The log's time if it had kept running.
+    /// The log's time if it had kept running since `anchor`.
     pub(super) fn running(&self, now: Time) -> Option<WallTime> {
         self.anchor.map(|anchor| extrapolate(anchor, now))
     }
@@ -60,7 +61,7 @@ impl LogTime {
 }
 
 impl Timekeeper {
-    /// Moves the log's time forward to `wall`, if that is later.
+    /// Moves the log's time forward to `wall`, if that is later, and notes whether it has jumped.
     pub(crate) fn advance_log_time(
         &mut self,
         hard_state: &mut HardState,
@@ -79,7 +80,7 @@ impl Timekeeper {
             time.steady_at = Some(now);
             time.steady_since = Lamport(opened.lamport.0.saturating_add(opened.count));
         }
-        // Re-anchoring while the log is ahead would slow its time by each commit's latency.
+        // While the log is ahead, its times come from `anchor`. Moving that would slow them by each commit's latency.
         if jumped || !time.is_ahead() {
             time.anchor = Some((ledger.wall, now));
         }
@@ -87,8 +88,8 @@ impl Timekeeper {
 }
 
 impl Log {
-    /// Proposes a rewind if the log has stayed ahead of the clocks. On first detection, returns the time for a no-op
-    /// entry.
+    /// Proposes a rewind if the log has stayed ahead of the clocks. When it first notices that, it returns the clocks'
+    /// time instead, and the caller proposes an empty call with that time.
     pub(crate) fn poll_time(
         &mut self,
         state: &Replicated,
@@ -104,11 +105,12 @@ impl Log {
             self.time.log_time.ahead_since = None;
             return None;
         };
+        // This cannot advance the log's time, but sets `anchor` if there is none.
         self.time.advance_log_time(hard_state, now, to);
         let time = &self.time.log_time;
         let (Some(ahead_since), Some(from)) = (time.ahead_since, time.running(now)) else {
             self.time.log_time.ahead_since = Some(now);
-            // The voters report their clocks again when they have applied the no-op entry.
+            // The voters report their clocks again when they have applied the empty call.
             return Some(to);
         };
         let steady_for = time.steady_at.map_or(Duration::ZERO, |at| ahead_since.since(at));
@@ -123,7 +125,7 @@ impl Log {
         None
     }
 
-    /// Sets the log's time back. Returns the cells to write, and a notice for the operator.
+    /// Applies a `Rewind` entry, unless it is stale. Returns the cells to write, and a notice for the operator.
     pub(crate) fn rewind(
         &mut self,
         state: &Replicated,
@@ -159,7 +161,7 @@ impl Log {
         let later =
             state.store().expiring_from((new.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
         let mut cells: Vec<_> = later.filter_map(adjust).collect();
-        // The store's order differs between voters.
+        // The store's order differs between voters, so sort the cells to give each the same dot everywhere.
         cells.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         let notice = Notice::Warning(format!(
             "the clocks of most voters were set back by {:.1} s: the replicated log follows them, \
