@@ -58,16 +58,16 @@ impl Applier<'_> {
             // Entries below wire level 28 have no header. With a start of 0, their TTLs count from the log's time.
             return Some(WallTime(0));
         };
-        if rewinds != ledger.rewinds || self.observe_term(proposer).is_some() {
+        if rewinds != ledger.rewinds || self.raise_cutoff_or_void(proposer).is_some() {
             return None;
         }
-        cutoffs.into_iter().for_each(|it| _ = self.observe_term(it));
+        cutoffs.into_iter().for_each(|it| _ = self.raise_cutoff_or_void(it));
         Some(ttl_start)
     }
 
     /// Raises the cutoff of the author's node to the author's term, and returns `None`. If the cutoff is already
     /// higher, whatever the author sent is void, and the result is the same node with its current term.
-    fn observe_term(&mut self, author: Author) -> Option<Author> {
+    fn raise_cutoff_or_void(&mut self, author: Author) -> Option<Author> {
         let cutoffs = &mut self.hard_state.ledger.opened.as_mut()?.extension.cutoffs;
         if cutoffs.raise(author) {
             self.log.mark_hard_state_changed();
@@ -82,10 +82,10 @@ impl Applier<'_> {
 
     /// Whether the call's ticket can no longer be used: a copy of the call was applied earlier, its sender has given it
     /// up, or the ticket belongs to another epoch.
-    fn is_settled(&self, call: &CallRef<'_>) -> bool {
+    fn is_ticket_spent(&self, call: &CallRef<'_>) -> bool {
         let opened = self.hard_state.ledger.opened.as_ref();
-        call.ticket.zip(opened).is_some_and(|(ticket, it)| {
-            ticket.epoch != it.epoch || !it.extension.sessions.is_unused(ticket)
+        call.ticket.zip(opened).is_some_and(|(ticket, opened)| {
+            ticket.epoch != opened.epoch || !opened.extension.sessions.is_unused(ticket)
         })
     }
 
@@ -100,41 +100,39 @@ impl Applier<'_> {
         number: u64,
         ttl_start: Option<WallTime>,
         calls: Vec<CallRef<'_>>,
-        operations: &mut [Action<'_>],
+        actions: &mut [Action<'_>],
     ) -> Vec<(Requester, Call)> {
-        let (is_own, count) = (Some(proposer) == self.log.incarnation(), calls.len());
+        let (is_own_entry, count) = (Some(proposer) == self.log.incarnation(), calls.len());
         let (requesters, lease) =
-            if is_own { self.requests.decided(number) } else { Default::default() };
+            if is_own_entry { self.requests.decided(number) } else { Default::default() };
         let (mut requesters, now) = (requesters.into_iter(), self.writer.state.now());
-        let mut outcomes = Vec::with_capacity(if is_own { 0 } else { count });
-        if ttl_start.is_none() && !is_own {
-            outcomes.resize(count, Outcome::failed(Refusal::Busy));
+        let mut cached_outcomes = Vec::with_capacity(if is_own_entry { 0 } else { count });
+        if ttl_start.is_none() && !is_own_entry {
+            cached_outcomes.resize(count, Outcome::failed(Refusal::Busy));
         }
-        let (mut calls, mut operations) = (calls.into_iter(), operations.iter_mut());
+        let (mut calls, mut actions) = (calls.into_iter(), actions.iter_mut());
         while let Some(ttl_start) = ttl_start
             && self.log.has_room_in_slot()
         {
             if (count - calls.len()).is_multiple_of(GROUP) {
-                self.prefetch(operations.as_slice(), GROUP.min(calls.len()));
+                self.prefetch(actions.as_slice(), GROUP.min(calls.len()));
             }
-            let Some((call, operation)) = calls.next().zip(operations.next()) else { break };
+            let Some((call, action)) = calls.next().zip(actions.next()) else { break };
             let requester = requesters.next();
-            if let Some(current) = call.author.and_then(|it| self.observe_term(it))
-                && !self.is_settled(&call)
+            if let Some(current) = call.author.and_then(|it| self.raise_cutoff_or_void(it))
+                && !self.is_ticket_spent(&call)
             {
                 match requester {
-                    Some(requester) => self.requests.return_void(
-                        requester,
-                        operation.standalone_call(call),
-                        current,
-                    ),
-                    None if is_own => {}
-                    None => outcomes.push(Outcome::failed(Refusal::Busy)),
+                    Some(requester) => {
+                        self.requests.return_void(requester, action.standalone_call(call), current)
+                    }
+                    None if is_own_entry => {}
+                    None => cached_outcomes.push(Outcome::failed(Refusal::Busy)),
                 }
                 continue;
             }
             let (outcome, start) =
-                self.apply_admitted(&call, operation, ttl_start, requester.is_some());
+                self.apply_admitted(&call, action, ttl_start, requester.is_some());
             match requester {
                 Some(requester) => {
                     let lease = lease.zip(start).map(|(it, start)| Lease {
@@ -144,26 +142,26 @@ impl Applier<'_> {
                     });
                     self.requests.answer_applied(now, requester, outcome, lease)
                 }
-                None if is_own => {}
+                None if is_own_entry => {}
                 // The TTL started with an earlier copy of the call, and the proposer can confirm only the start of its
                 // own entry.
                 None if start.is_some_and(|it| it < ttl_start) => {
-                    outcomes.push(Outcome::failed(Refusal::Unknown))
+                    cached_outcomes.push(Outcome::failed(Refusal::Unknown))
                 }
-                None => outcomes.push(outcome),
+                None => cached_outcomes.push(outcome),
             }
         }
-        if count > 0 && outcomes.len() == count {
+        if count > 0 && cached_outcomes.len() == count {
             self.log.outcomes.keep(proposer, number, outcomes);
         }
         requesters
-            .zip(calls.zip(operations).map(|(call, action)| action.standalone_call(call)))
+            .zip(calls.zip(actions).map(|(call, action)| action.standalone_call(call)))
             .collect()
     }
 
     /// Prefetches the first key of each of the next `count` actions.
     fn prefetch(&self, actions: &[Action<'_>], count: usize) {
-        let keys = actions.iter().take(count).filter_map(|it| match it {
+        let keys = actions.iter().take(count).filter_map(|action| match action {
             Action::Operate(task) => task.first_key(),
             _ => None,
         });
@@ -201,7 +199,7 @@ impl Applier<'_> {
             return (Outcome::failed(Refusal::Busy), None);
         };
         if !opened.extension.sessions.redeem(ticket, *slot) {
-            return self.requests.replies.recall(ticket);
+            return self.requests.replies.cached_reply(ticket);
         }
         let (outcome, start) = self.apply_call(action, moment, true);
         self.requests.replies.keep(ticket, &outcome, start);
@@ -298,7 +296,7 @@ impl Applier<'_> {
     /// Applies `Entry::Relax`, which ends strong mode and begins the eventual epoch `epoch`. Returns false if the entry
     /// is stale.
     pub(crate) fn apply_relax(&mut self, epoch: Epoch) -> bool {
-        if !Log::relaxes(self.hard_state, epoch) {
+        if !Log::accepts_relax(self.hard_state, epoch) {
             return false;
         }
         // Finish any flush now: in eventual mode, deleting a hidden key could undo another node's new write to it.
@@ -323,7 +321,7 @@ impl Applier<'_> {
         while let Some(write) = self.log.next_write(self.writer.state, self.hard_state, &mut cells)
         {
             written = Some(self.writer.state.write_id(write.stamp, write.last_dot()));
-            self.push_log(&write);
+            self.push_to_non_voters(&write);
             self.writer.merge(write, self.output);
         }
         if written.is_some() && self.writer.state.keeps_records() {
@@ -333,7 +331,7 @@ impl Applier<'_> {
     }
 
     /// Pushes a write of the log to the non-voters, if this voter is the primary.
-    fn push_log(&mut self, write: &Write) {
+    fn push_to_non_voters(&mut self, write: &Write) {
         let is_pushed = self.writer.gossip.pushes_upkeep(self.writer.state.config());
         if !is_pushed || !self.log.is_primary(self.hard_state) {
             return;

@@ -47,7 +47,7 @@ pub(super) struct Batching {
     /// The slot in flight, and when it began.
     slot: Option<(u64, Time)>,
     /// When the previous slot was decided.
-    decided: Option<Time>,
+    last_decided_at: Option<Time>,
     /// Whether the previous slot took `HELD_MAX` or longer.
     was_slow: bool,
     /// The number of back-to-back slots.
@@ -60,7 +60,7 @@ pub(super) struct Batching {
 #[derive(Debug, Default)]
 struct Backup {
     /// The last slot for which this backup's reply arrived before the decision.
-    replied: Option<u64>,
+    last_replied_slot: Option<u64>,
     /// Until when this backup counts as having waiting clients.
     awaited_until: Time,
     /// The delayed request for the slot in flight, and when it is due.
@@ -76,8 +76,8 @@ impl Backup {
     }
 
     /// Whether this backup's reply helped to decide the slot before `slot`.
-    fn is_needed(&self, slot: u64) -> bool {
-        self.replied == slot.checked_sub(1)
+    fn is_in_quorum(&self, slot: u64) -> bool {
+        self.last_replied_slot == slot.checked_sub(1)
     }
 
     /// Whether clients of this backup may be waiting for delayed decisions.
@@ -86,8 +86,8 @@ impl Backup {
     }
 
     fn has_room(&self, decision: &StrongMessage) -> bool {
-        let held: usize = self.decisions.iter().map(|(_, message)| message.bytes()).sum();
-        held + decision.bytes() <= HELD_BYTES_MAX
+        let delayed_bytes: usize = self.decisions.iter().map(|(_, message)| message.bytes()).sum();
+        delayed_bytes + decision.bytes() <= HELD_BYTES_MAX
     }
 }
 
@@ -96,7 +96,7 @@ impl Batching {
     pub(super) fn on_message(&mut self, now: Time, from: NodeId, purpose: Purpose) {
         match purpose {
             Purpose::Reply(slot) if self.is_in_flight(slot) => {
-                self.backups.entry(from).and_modify(|backup| backup.replied = Some(slot));
+                self.backups.entry(from).and_modify(|backup| backup.last_replied_slot = Some(slot));
             }
             Purpose::Forward => self.mark_awaited(now, from),
             _ => {}
@@ -118,7 +118,7 @@ impl Batching {
     /// Records a decision, and drops the delayed requests for its slot.
     pub(super) fn on_decided(&mut self, now: Time, slot: u64) {
         if let Some((_, began)) = self.slot.take_if(|(in_flight, _)| *in_flight <= slot) {
-            (self.decided, self.was_slow) = (Some(now), now.since(began) >= HELD_MAX);
+            (self.last_decided_at, self.was_slow) = (Some(now), now.since(began) >= HELD_MAX);
             self.backups.values_mut().for_each(|backup| backup.request = None);
         }
     }
@@ -128,8 +128,8 @@ impl Batching {
         &mut self,
         to: NodeId,
     ) -> impl Iterator<Item = StrongMessage> + use<> {
-        let held = self.backups.get_mut(&to).map(|backup| std::mem::take(&mut backup.decisions));
-        held.into_iter().flatten().map(|(_, message)| message)
+        let delayed = self.backups.get_mut(&to).map(|backup| std::mem::take(&mut backup.decisions));
+        delayed.into_iter().flatten().map(|(_, message)| message)
     }
 
     /// When the first delayed message is due.
@@ -151,11 +151,11 @@ impl Batching {
         message: StrongMessage,
     ) -> [Option<StrongMessage>; 2] {
         if !self.is_in_flight(slot) {
-            self.begin(now, slot);
+            self.begin_slot(now, slot);
         }
-        let may_hold = self.is_thrifty(now, slot) && !slot.is_multiple_of(PROBE_SLOTS);
+        let may_delay = self.may_delay_messages(now, slot) && !slot.is_multiple_of(PROBE_SLOTS);
         let backup = self.backups.entry(to).or_default();
-        if may_hold && !backup.is_needed(slot) {
+        if may_delay && !backup.is_in_quorum(slot) {
             backup.request = Some((now + HELD_MAX, message));
             return [None, None];
         }
@@ -170,9 +170,9 @@ impl Batching {
         slot: u64,
         message: StrongMessage,
     ) -> Option<StrongMessage> {
-        let may_hold = self.is_thrifty(now, slot);
+        let may_delay = self.may_delay_messages(now, slot);
         let Some(backup) = self.backups.get_mut(&to) else { return Some(message) };
-        if !may_hold || backup.has_waiting_clients(now) || !backup.has_room(&message) {
+        if !may_delay || backup.has_waiting_clients(now) || !backup.has_room(&message) {
             return Some(message);
         }
         backup.decisions.push((now + HELD_MAX, message));
@@ -180,12 +180,15 @@ impl Batching {
     }
 
     /// Records the start of a slot, and forgets the backups whose state no longer matters.
-    fn begin(&mut self, now: Time, slot: u64) {
-        let follows = self.decided.take().is_some_and(|at| now.since(at) <= PAUSE_MAX);
-        self.streak = if follows { self.streak.saturating_add(1) } else { 0 };
+    fn begin_slot(&mut self, now: Time, slot: u64) {
+        let is_back_to_back = self
+            .last_decided_at
+            .take()
+            .is_some_and(|decided_at| now.since(decided_at) <= PAUSE_MAX);
+        self.streak = if is_back_to_back { self.streak.saturating_add(1) } else { 0 };
         self.slot = Some((slot, now));
         self.backups.retain(|_, backup| {
-            backup.is_needed(slot) || backup.deadline().is_some() || now < backup.awaited_until
+            backup.is_in_quorum(slot) || backup.deadline().is_some() || now < backup.awaited_until
         });
     }
 
@@ -208,7 +211,7 @@ impl Batching {
 
     /// Whether messages about this slot may be delayed: the primary is busy, and neither this slot nor the last is
     /// slow.
-    fn is_thrifty(&self, now: Time, slot: u64) -> bool {
+    fn may_delay_messages(&self, now: Time, slot: u64) -> bool {
         let is_quick = |(in_flight, began)| in_flight == slot && now.since(began) < HELD_MAX;
         self.streak >= BUSY_SLOTS && !self.was_slow && self.slot.is_some_and(is_quick)
     }

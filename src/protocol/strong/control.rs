@@ -88,7 +88,7 @@ impl Control {
             }
             Entry::Prepare { epoch, members, by, without } => {
                 let phase = Phase::Preparing { members, by, without };
-                if cx.log.prepare(cx.hard_state, epoch, phase)
+                if cx.log.begin_switch(cx.hard_state, epoch, phase)
                     && switch.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now)
                 {
                     cx.log.poll_now(cx.now);

@@ -173,7 +173,7 @@ impl Generations {
 
     /// Stores a peer's generation. If that reveals a split, warns the operator, but not twice in a row with the same
     /// text.
-    fn remember(&mut self, cx: &mut Context<'_>, peer: NodeId, peer_state: PeerGeneration) {
+    fn record_peer(&mut self, cx: &mut Context<'_>, peer: NodeId, peer_state: PeerGeneration) {
         let may_warn = peer_state.relation == Relation::Foreign || cx.hard_state.is_superseded();
         let peers = &mut self.peers;
         if peers.len() >= MEMBERS_MAX {
@@ -204,21 +204,21 @@ impl Generations {
         relation: Relation,
     ) {
         // `knows` is the peer's view of the voters and of its generation.
-        let strong_state = handshake.knows.as_deref();
+        let group_info = handshake.knows.as_deref();
         let is_same = relation == Relation::Same;
         let peer_state = PeerGeneration {
             relation,
             name: handshake.entry.as_ref().filter(|_| !is_same).and_then(entry_name),
-            is_superseded: strong_state
-                .is_some_and(|strong_state| strong_state.lineage.superseded_by.is_some()),
-            number: strong_state.map_or(Generation::default().number, |strong_state| {
-                strong_state.lineage.generation.number
+            is_superseded: group_info
+                .is_some_and(|group_info| group_info.lineage.superseded_by.is_some()),
+            number: group_info.map_or(Generation::default().number, |group_info| {
+                group_info.lineage.generation.number
             }),
             epoch,
-            lost_vote: strong_state.and_then(|strong_state| strong_state.lost_vote),
+            lost_vote: group_info.and_then(|group_info| group_info.lost_vote),
             held: (is_same && cx.view().is_recovering()).then(|| handshake.digest.0.clone()),
         };
-        self.remember(cx, peer, peer_state);
+        self.record_peer(cx, peer, peer_state);
     }
 
     /// Moves this node to another generation. Every link needs a new handshake.

@@ -45,7 +45,7 @@ mod waves;
 const ENTRY_BYTES_EXTRA: usize = 1024;
 
 /// The most requests in `Group::early_requests`: one for each slot of the deepest pipeline.
-const EARLY_MAX: usize = 64;
+const EARLY_REQUESTS_MAX: usize = 64;
 
 /// An action that the caller must carry out for the library.
 #[derive(Debug)]
@@ -119,7 +119,7 @@ pub(crate) struct Group {
     /// The link timing when this voter started, which fixes the library's window.
     pub(crate) timing: Timing,
     /// The current link timing.
-    current: Timing,
+    current_timing: Timing,
     /// The time of the last call.
     now: Time,
     /// How far [`Group::pad_slots`] has advanced the library's clock beyond `now`.
@@ -139,11 +139,11 @@ pub(crate) struct Group {
     /// The library's actions that `take_actions` has yet to convert.
     actions: Vec<Action>,
     /// The latest requests that arrived too far ahead of this voter's log, by slot.
-    early: BTreeMap<u64, Bytes>,
+    early_requests: BTreeMap<u64, Bytes>,
     /// The slot below which the next truncation drops the log, with the library's state at that slot.
     next_truncation: Option<(u64, Bytes)>,
     /// The batches of records that wait for a sync, oldest first.
-    waiting: VecDeque<Unsynced>,
+    unsynced: VecDeque<Unsynced>,
     /// The number of the last record.
     number: u64,
     /// The number of the last record that is durable.
@@ -153,7 +153,7 @@ pub(crate) struct Group {
     records_bytes: usize,
     largest_record_bytes: usize,
     /// The number of decided slots that have not been truncated.
-    slots: u64,
+    tail_slots: u64,
     /// One past the highest slot that this voter has recorded.
     recorded_end: u64,
     /// The configurations, each as its first slot and its voters, primary first.
@@ -162,7 +162,7 @@ pub(crate) struct Group {
     is_needed: bool,
 }
 
-fn refused(error: Error) -> Refused {
+fn refusal_of(error: Error) -> Refused {
     match error {
         Error::PayloadTooLarge => Refused::TooLarge,
         Error::Busy | Error::ReconfigurationPending => Refused::Busy,
@@ -205,7 +205,7 @@ impl Group {
         Ok(Self {
             replica,
             timing,
-            current: timing,
+            current_timing: timing,
             now,
             clock_lead: Duration::ZERO,
             busy_until: now,
@@ -216,15 +216,15 @@ impl Group {
             waves: waves::Waves::default(),
             voter,
             actions,
-            early: BTreeMap::new(),
+            early_requests: BTreeMap::new(),
             next_truncation: None,
-            waiting: VecDeque::new(),
+            unsynced: VecDeque::new(),
             number,
             durable: number,
             largest_record_bytes: records.iter().map(Bytes::len).max().unwrap_or(0),
             records,
             records_bytes,
-            slots: 0,
+            tail_slots: 0,
             recorded_end,
             configurations,
             is_needed,
@@ -259,7 +259,7 @@ impl Group {
 
     /// How many bytes of records wait for the disk.
     pub(crate) fn unsynced_bytes(&self) -> usize {
-        self.waiting.iter().map(|it| it.bytes).sum()
+        self.unsynced.iter().map(|it| it.bytes).sum()
     }
 
     pub(crate) fn largest_record_bytes(&self) -> usize {
@@ -278,10 +278,10 @@ impl Group {
 
     /// Queues an entry for the log. Returns its number in [`GroupOutput::Committed`].
     pub(crate) fn propose(&mut self, now: Time, entry: Bytes) -> Result<u64, Refused> {
-        let at = self.library_time(now);
+        let library_now = self.library_time(now);
         self.extend_busy_time(entry.len());
-        let result = self.replica.propose(at, entry).map(|id| id.0).map_err(refused);
-        self.drain();
+        let result = self.replica.propose(library_now, entry).map(|id| id.0).map_err(refusal_of);
+        self.collect_actions();
         result
     }
 
@@ -328,22 +328,24 @@ impl Group {
             self.congestion.on_reply(now, slot);
         }
         if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = purpose
-            && slot >= self.committed() + self.timing.slots_recorded()
+            && slot >= self.committed() + self.timing.slots_accepted_ahead()
         {
             // Keep at most one large request, to bound the memory.
-            self.early.retain(|_, it| it.len() <= LARGE_BYTES);
-            self.early.insert(slot, bytes.clone());
-            if self.early.len() > EARLY_MAX {
-                self.early.pop_first();
+            self.early_requests.retain(|_, request| request.len() <= LARGE_BYTES);
+            self.early_requests.insert(slot, bytes.clone());
+            if self.early_requests.len() > EARLY_REQUESTS_MAX {
+                self.early_requests.pop_first();
             }
         }
         self.feed(now, Input::Message(bytes));
         let next = self.committed();
-        while let Some(first) =
-            self.early.first_entry().filter(|it| *it.key() < next + self.timing.slots_recorded())
+        while let Some(first) = self
+            .early_requests
+            .first_entry()
+            .filter(|it| *it.key() < next + self.timing.slots_accepted_ahead())
         {
             if let (slot, bytes) = first.remove_entry()
-                && slot >= next
+                && slot >= next_slot
             {
                 self.feed(now, Input::Message(bytes));
             }
@@ -352,7 +354,7 @@ impl Group {
 
     /// Records that a fast-path request for `slot` is being sent.
     pub(crate) fn on_request_sent(&mut self, now: Time, slot: u64) {
-        if self.is_pipelined() && self.current.has_waves() {
+        if self.is_pipelined() && self.current_timing.has_waves() {
             self.waves.record_slot(now, self.committed(), slot);
         }
     }
@@ -363,7 +365,7 @@ impl Group {
 
     /// Whether this primary's new entries must wait until its current wave of slots is decided (see `waves`).
     pub(crate) fn awaits_wave(&self, now: Time) -> bool {
-        self.waves.is_open(now, self.committed())
+        self.waves.blocks_new_entries(now, self.committed())
     }
 
     /// If the last wave has ended, passes on the backups' entries that have waited for it. Returns whether there were
@@ -371,7 +373,7 @@ impl Group {
     pub(crate) fn start_wave(&mut self, now: Time) -> bool {
         let waiting = if self.awaits_wave(now) { Vec::new() } else { self.waves.take_waiting() };
         let has_entries = !waiting.is_empty();
-        waiting.into_iter().for_each(|it| self.feed(now, Input::Message(it)));
+        waiting.into_iter().for_each(|message| self.feed(now, Input::Message(message)));
         has_entries
     }
 
@@ -383,8 +385,9 @@ impl Group {
     /// Reports that all records up to `number` are durable, and returns the actions that waited for them.
     pub(crate) fn persisted(&mut self, now: Time, number: u64) -> Vec<GroupOutput> {
         let mut outputs = Vec::new();
-        while self.waiting.front().is_some_and(|first| first.number <= number) {
-            let Some(Unsynced { number, id, gated_messages, .. }) = self.waiting.pop_front() else {
+        while self.unsynced.front().is_some_and(|first| first.number <= number) {
+            let Some(Unsynced { number, id, gated_messages, .. }) = self.unsynced.pop_front()
+            else {
                 break;
             };
             self.durable = number;
@@ -394,7 +397,7 @@ impl Group {
                     .map(|(to, bytes)| GroupOutput::Send(Packet { to, bytes })),
             );
             self.feed(now, Input::Persisted(id));
-            self.take(&mut outputs);
+            self.take_actions(&mut outputs);
         }
         outputs
     }
@@ -406,39 +409,39 @@ impl Group {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let due = Time::START
             + Duration::from_nanos(self.replica.next_deadline()?.0).saturating_sub(self.clock_lead);
-        let pause = if self.is_needed {
+        let joining_delay = if self.is_needed {
             Duration::ZERO
         } else {
             // Five hedge delays, each with the lag of slow links.
-            timing::JOINING_VOTER_DELAY + 5 * self.current.lag()
+            timing::JOINING_VOTER_DELAY + 5 * self.current_timing.lag()
         };
-        let open = u32::try_from(self.recorded_end() - self.committed())
+        let open_slots = u32::try_from(self.recorded_end() - self.committed())
             .unwrap_or(u32::MAX)
             .min(self.timing.slots_in_flight());
         let backoff = self.retrying.map(|(_, backoff)| backoff).unwrap_or_default();
         Some(
-            self.delayed(due + pause + backoff)
-                .max(due + timing::SLOT_TIME * open.saturating_sub(1)),
+            self.postpone_deadline(due + joining_delay + backoff)
+                .max(due + timing::SLOT_TIME * open_slots.saturating_sub(1)),
         )
     }
 
     /// Returns when the primary counts as silent, if a request that was sent at `requested_at` stays unanswered.
     pub(crate) fn silent_at(&self, requested_at: Time) -> Time {
-        self.delayed(requested_at + timing::PRIMARY_TIMEOUT)
+        self.postpone_deadline(requested_at + timing::PRIMARY_TIMEOUT)
     }
 
     /// Delays a deadline that suits a LAN, according to the links, their queues, the size of the proposals and any
     /// pause.
-    fn delayed(&self, due: Time) -> Time {
-        let lag = self.current.lag().max(self.congestion.lag(due));
+    fn postpone_deadline(&self, due: Time) -> Time {
+        let lag = self.current_timing.lag().max(self.congestion.lag(due));
         (self.busy_until.clamp(due, due + timing::BUSY_MAX) + lag)
             .max(self.paused_until)
             .max(self.changing_until.unwrap_or_default())
     }
 
     /// Adapts the timers to the links as they are now.
-    pub(crate) fn retime(&mut self, current: Timing) {
-        self.current = current;
+    pub(crate) fn retime(&mut self, current_timing: Timing) {
+        self.current_timing = current_timing;
     }
 
     /// Lets no timer fire before `until`.
@@ -471,7 +474,7 @@ impl Group {
             missing += u64::from(self.propose(now, entry.clone()).is_ok());
         }
         let last = self.library_time(now).0 + timing::HEDGE_MAX.as_nanos() as u64;
-        for _ in 0..count + 2 * EARLY_MAX as u64 {
+        for _ in 0..count + 2 * EARLY_REQUESTS_MAX as u64 {
             let Some(due) = self.replica.next_deadline().filter(|due| missing > 0 && due.0 <= last)
             else {
                 break;
@@ -491,24 +494,24 @@ impl Group {
         self.retrying = (self.recorded_end() > self.committed())
             .then(|| (since, timing::backoff(now.since(since))));
         // The call fails only if earlier actions were not collected, and every call here collects them.
-        let at = self.library_time(now);
-        let result = self.replica.handle_timeout(at);
+        let library_now = self.library_time(now);
+        let result = self.replica.handle_timeout(library_now);
         debug_assert!(result.is_ok(), "{result:?}");
-        self.drain();
+        self.collect_actions();
     }
 
     /// Proposes a new voter set, with the first voter as primary.
     pub(crate) fn reconfigure(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
         let voters: Vec<_> = voters.iter().map(|voter| NodeId(voter.0)).collect();
-        let at = self.library_time(now);
-        let result = self.replica.propose_reconfiguration(at, voters.clone(), voters);
-        self.drain();
-        result.map(drop).map_err(refused)
+        let library_now = self.library_time(now);
+        let result = self.replica.propose_reconfiguration(library_now, voters.clone(), voters);
+        self.collect_actions();
+        result.map(drop).map_err(refusal_of)
     }
 
     /// Whether the log since the last checkpoint has reached either limit, and has a decided slot to truncate.
-    pub(crate) fn is_long(&self, slots_max: u64, bytes_max: usize) -> bool {
-        self.slots >= slots_max || self.slots > 0 && self.records_bytes >= bytes_max
+    pub(crate) fn is_tail_at_least(&self, slots_max: u64, bytes_max: usize) -> bool {
+        self.tail_slots >= slots_max || self.tail_slots > 0 && self.records_bytes >= bytes_max
     }
 
     /// The library's encoded *core state* as of the last delivered slot. It lists the configurations, and a state
@@ -528,15 +531,15 @@ impl Group {
 
     /// Truncates the planned slots, or with `all_delivered` every delivered slot. The caller must have applied them, so
     /// that their effects precede the checkpoint in the journal.
-    pub(crate) fn truncate(&mut self, now: Time, all: bool) {
-        let planned = self.next_truncation.take().filter(|_| !all);
+    pub(crate) fn truncate(&mut self, now: Time, all_delivered: bool) {
+        let planned = self.next_truncation.take().filter(|_| !all_delivered);
         let (end, core) = planned.unwrap_or_else(|| (self.decided(), self.core()));
-        self.slots = self.decided() - end;
+        self.tail_slots = self.decided() - end;
         if let Some(through) = end.checked_sub(1) {
-            let at = self.library_time(now);
-            let result = self.replica.compact(at, Slot(through), core);
+            let library_now = self.library_time(now);
+            let result = self.replica.compact(library_now, Slot(through), core);
             debug_assert!(result.is_ok(), "{result:?}");
-            self.drain();
+            self.collect_actions();
         }
     }
 
@@ -544,11 +547,11 @@ impl Group {
     /// if it belongs to another log.
     pub(crate) fn install(&mut self, now: Time, slot: u64, core: Bytes) -> Result<bool, Refused> {
         let Some(through) = slot.checked_sub(1) else { return Ok(false) };
-        let at = self.library_time(now);
-        let result = self.replica.install_snapshot(at, Slot(through), core);
-        self.drain();
+        let library_now = self.library_time(now);
+        let result = self.replica.install_snapshot(library_now, Slot(through), core);
+        self.collect_actions();
         self.reload_configurations();
-        result.map_err(refused)
+        result.map_err(refusal_of)
     }
 
     /// The primary, as far as this voter knows.
@@ -602,7 +605,7 @@ impl Group {
     /// Postpones the timers while the voters may be storing a large proposal of this size.
     fn extend_busy_time(&mut self, bytes: usize) {
         if bytes > LARGE_BYTES {
-            self.busy_until = self.busy_until.max(self.now + self.current.busy_time(bytes));
+            self.busy_until = self.busy_until.max(self.now + self.current_timing.busy_time(bytes));
         }
     }
 
@@ -616,19 +619,19 @@ impl Group {
 
     /// Passes one input to the library.
     fn feed(&mut self, now: Time, input: Input) {
-        let at = self.library_time(now);
-        let result = self.replica.handle(at, input);
+        let library_now = self.library_time(now);
+        let result = self.replica.handle(library_now, input);
         debug_assert!(result.is_ok(), "{result:?}");
-        self.drain();
+        self.collect_actions();
     }
 
     /// Collects the library's actions, which it requires before the next call.
-    fn drain(&mut self) {
+    fn collect_actions(&mut self) {
         self.replica.poll_actions(&mut self.actions);
     }
 
     /// Converts the library's pending actions, and appends them to `outputs`.
-    pub(crate) fn take(&mut self, outputs: &mut Vec<GroupOutput>) {
+    pub(crate) fn take_actions(&mut self, outputs: &mut Vec<GroupOutput>) {
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
             match action {
@@ -643,7 +646,7 @@ impl Group {
                         .collect();
                     let number = self.append_records(&records, replace);
                     let bytes = records.iter().map(Bytes::len).sum();
-                    self.waiting.push_back(Unsynced { number, bytes, id, gated_messages });
+                    self.unsynced.push_back(Unsynced { number, bytes, id, gated_messages });
                     outputs.push(GroupOutput::Persist(RecordBatch {
                         number,
                         replace,
@@ -652,12 +655,12 @@ impl Group {
                     }));
                 }
                 Action::Commit { slot, entries } => {
-                    self.slots += 1;
+                    self.tail_slots += 1;
                     self.retrying = None;
                     let is_changing =
                         self.is_pipelined() && self.configurations(slot.0 + 1).nth(1).is_some();
-                    self.changing_until =
-                        is_changing.then(|| self.now + timing::CHANGE_PAUSE + self.current.lag());
+                    self.changing_until = is_changing
+                        .then(|| self.now + timing::CHANGE_PAUSE + self.current_timing.lag());
                     let entries = entries.into_iter().map(|entry| entry.payload).collect();
                     outputs.push(GroupOutput::Commit { slot: slot.0, entries });
                 }
@@ -730,7 +733,7 @@ mod tests {
         assert_eq!((primary.recorded_end(), backup.recorded_end()), (0, 0));
         primary.propose(Time::START, Bytes::from("entry")).unwrap();
         deliver(&mut primary, &mut disks[0], &mut backup);
-        settle(&mut backup, &mut disks[1]);
+        flush_actions(&mut backup, &mut disks[1]);
         assert_eq!((backup.decided(), backup.committed(), backup.recorded_end()), (0, 0, 1));
         assert_eq!(start_voter(2, &mut disks[1]).recorded_end(), 1);
         assert_eq!(backup.latest_slots(8), [(0, vec![b"entry".as_slice()])].into());
@@ -758,19 +761,20 @@ mod tests {
     #[test]
     fn abridged_decisions_are_still_read() {
         let mut disks = [const { (0, Vec::new()) }; 2];
-        let [mut primary, mut backup] = [0, 1].map(|at| start_voter(at as u32 + 1, &mut disks[at]));
+        let [mut primary, mut backup] =
+            [0, 1].map(|index| start_voter(index as u32 + 1, &mut disks[index]));
         let entry = Bytes::from(vec![7; 1_000]);
         primary.propose(Time::START, entry.clone()).unwrap();
         deliver(&mut primary, &mut disks[0], &mut backup);
         deliver(&mut backup, &mut disks[1], &mut primary);
         deliver(&mut primary, &mut disks[0], &mut backup);
-        settle(&mut backup, &mut disks[1]);
+        flush_actions(&mut backup, &mut disks[1]);
         for (voter, mut disk) in (1..).zip(disks) {
             let decision = disk.1.iter_mut().find(|it| are_decisions(std::slice::from_ref(it)));
             // Replace the decision by an abridged one for slot 0.
             *decision.unwrap() = Bytes::from(b"QR\x01\xff\0\0\0\0\0\0\0\0".as_slice());
             let mut outputs = Vec::new();
-            load_voter(voter, &disk).unwrap().take(&mut outputs);
+            load_voter(voter, &disk).unwrap().take_actions(&mut outputs);
             assert!(
                 matches!(&outputs[0], GroupOutput::Commit { entries, .. } if *entries == [&entry])
             );
@@ -782,7 +786,7 @@ mod tests {
     /// Starts one of three voters from its disk, and carries out its first actions.
     fn start_voter(voter: u32, disk: &mut (u64, Vec<Bytes>)) -> Group {
         let mut group = load_voter(voter, disk).unwrap();
-        settle(&mut group, disk);
+        flush_actions(&mut group, disk);
         group
     }
 
@@ -803,7 +807,7 @@ mod tests {
 
     /// Delivers the pending messages of `from` that are addressed to `to`, and returns their purposes.
     fn deliver(from: &mut Group, disk: &mut (u64, Vec<Bytes>), to: &mut Group) -> Vec<Purpose> {
-        let mut messages = settle(from, disk);
+        let mut messages = flush_actions(from, disk);
         messages.retain(|(voter, _)| *voter == to.voter());
         for (_, bytes) in &messages {
             let mut entries = 0;
@@ -815,7 +819,7 @@ mod tests {
     }
 
     /// Carries out the group's pending actions, and returns the messages to send.
-    fn settle(group: &mut Group, disk: &mut (u64, Vec<Bytes>)) -> Vec<(Voter, Bytes)> {
+    fn flush_actions(group: &mut Group, disk: &mut (u64, Vec<Bytes>)) -> Vec<(Voter, Bytes)> {
         run_actions(group, disk, &mut Vec::new())
     }
 
@@ -826,7 +830,7 @@ mod tests {
         decided: &mut Vec<Bytes>,
     ) -> Vec<(Voter, Bytes)> {
         let (mut todo, mut messages) = (Vec::new(), Vec::new());
-        group.take(&mut todo);
+        group.take_actions(&mut todo);
         while !todo.is_empty() {
             for output in std::mem::take(&mut todo) {
                 match output {

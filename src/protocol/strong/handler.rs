@@ -115,22 +115,26 @@ impl InputHandler<'_> {
                     self.roster.fix_voters();
                     self.log.poll_now(self.now);
                 }
-                self.step(|it, cx| it.switch.request(cx, token, order));
+                self.step(|control, cx| control.switch.request(cx, token, order));
             }
 
             In::Message(from, message) => self.receive(from, message),
             In::PeerGeneration(from, handshake) => self.on_peer_generation(from, handshake),
             In::PeerLedger(from, handshake) => self.on_peer_ledger(from, handshake),
             In::PeerData(from, handshake) => {
-                self.step(|it, cx| it.late.on_handshake(cx, from.peer, handshake))
+                self.step(|control, cx| control.late.on_handshake(cx, from.peer, handshake))
             }
             In::PeerAhead => {
                 // The peer's position is unknown, but it has applied at least one more slot.
                 self.log.record_peer_slots(self.hard_state, self.hard_state.ledger.slot + 1)
             }
-            In::PeerBehind(peer) => {
-                self.log.skip_delta(self.state, self.hard_state, self.now, peer, self.output)
-            }
+            In::PeerBehind(peer) => self.log.report_instead_of_delta(
+                self.state,
+                self.hard_state,
+                self.now,
+                peer,
+                self.output,
+            ),
             In::LinkUp(peer) => {
                 self.requests.terms.link_up(peer);
                 self.control.voters.primary.link_changed();
@@ -155,7 +159,7 @@ impl InputHandler<'_> {
             In::Decided(slot, entries) => self.apply_slot(slot, entries),
             In::ClockSet => self.log.on_clock_set(self.now),
 
-            In::Launched => self.step(|it, cx| it.switch.store_flag(cx)),
+            In::Launched => self.step(|control, cx| control.switch.store_flag(cx)),
             In::Replaces(member) => self.step(|_, cx| mode::inherit_flag(cx, member)),
             In::StopFollowing => self.log.stop_following(self.state, self.hard_state, self.output),
             In::Joined(orphans) => {
@@ -163,7 +167,7 @@ impl InputHandler<'_> {
                 if self.hard_state.rejoin() {
                     self.state.record_hard_state(self.hard_state, self.output);
                 }
-                self.control.late.track_joined(self.state, self.hard_state);
+                self.control.late.begin_catch_up_after_join(self.state, self.hard_state);
             }
             In::OrphansApplied(dots) => {
                 dots.iter().for_each(|dot| self.orphans.mark_adopted(self.state, *dot, self.output))
@@ -177,7 +181,7 @@ impl InputHandler<'_> {
             In::Prefer(replicas) => self.control.voters.primary.prefer(replicas),
 
             In::Recover(plan) => {
-                let lineage = self.step(|it, cx| it.generations.fork(cx, plan));
+                let lineage = self.step(|control, cx| control.generations.fork(cx, plan));
                 self.join_generation(lineage);
             }
             In::Resume(RecoveryStep::EnterGeneration) => self.enter_generation(),

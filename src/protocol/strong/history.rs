@@ -37,7 +37,7 @@ pub(crate) struct History<'a> {
 }
 
 /// A voter group by its id and ledger.
-type Side<'a> = ([u8; 16], &'a Ledger);
+type GroupRef<'a> = ([u8; 16], &'a Ledger);
 
 /// How a peer's history relates to this node's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,7 +72,7 @@ impl<'a> History<'a> {
     pub(crate) fn pair(view: View<'a>, peer: NodeId, handshake: &'a Handshake) -> (Self, Self) {
         static ORIGINAL: LazyLock<Lineage> = LazyLock::new(Lineage::default);
         // `knows` is the peer's view of the voters and of its generation.
-        let (strong_state, held) = (handshake.knows.as_deref(), &handshake.digest.0);
+        let (group_info, held) = (handshake.knows.as_deref(), &handshake.digest.0);
         let ours = Self {
             node: view.state.config().node,
             lineage: &view.hard_state.lineage,
@@ -83,9 +83,9 @@ impl<'a> History<'a> {
         };
         let theirs = Self {
             node: peer,
-            lineage: strong_state.map_or(&ORIGINAL, |it| &it.lineage),
-            group: strong_state.and_then(|it| it.initial_config.as_ref()),
-            ledger: strong_state.and_then(|it| it.ledger.as_ref()),
+            lineage: group_info.map_or(&ORIGINAL, |it| &it.lineage),
+            group: group_info.and_then(|it| it.initial_config.as_ref()),
+            ledger: group_info.and_then(|it| it.ledger.as_ref()),
             held,
             // This rank says that the receiver has missed a fold.
             has_folded_other: handshake.rank.members == Rank::SUCCESSOR,
@@ -93,7 +93,7 @@ impl<'a> History<'a> {
         (ours, theirs)
     }
 
-    pub(crate) fn relate(&self, theirs: &Self) -> Relation {
+    pub(crate) fn compare_generations(&self, theirs: &Self) -> Relation {
         if self.generation().id == theirs.generation().id {
             let agree =
                 self.lineage.superseded_by.is_some() == theirs.lineage.superseded_by.is_some();
@@ -113,7 +113,7 @@ impl<'a> History<'a> {
 
     /// Compares the voter groups within one generation. Returns `None` unless the two sides have different groups.
     /// `epoch` is this replica's.
-    pub(crate) fn relate_groups(&self, other: &Self, epoch: Epoch) -> Option<GroupAction> {
+    pub(crate) fn compare_voter_groups(&self, other: &Self, epoch: Epoch) -> Option<GroupAction> {
         let (ours, theirs, their_ledger) = (self.group?, other.group?, other.ledger?);
         if ours.succeeds.contains(&theirs.id) {
             return Some(GroupAction::Keep);
@@ -126,7 +126,7 @@ impl<'a> History<'a> {
         Some(if theirs.succeeds.contains(&ours.id) && was_alone && their_ledger.epoch > epoch {
             GroupAction::AdoptSuccessor
         } else {
-            compare_groups((ours.id, ledger), (theirs.id, their_ledger))
+            pick_surviving_group((ours.id, ledger), (theirs.id, their_ledger))
         })
     }
 
@@ -144,7 +144,7 @@ impl<'a> History<'a> {
     }
 
     /// Whether this node holds writes from before the generation `fork` began.
-    fn predates(&self, fork: &Generation) -> bool {
+    fn has_writes_from_before(&self, fork: &Generation) -> bool {
         fork.origins.iter().any(|origin| self.held.origin(*origin).is_some())
     }
 
@@ -153,7 +153,7 @@ impl<'a> History<'a> {
     fn is_new_to(&self, other: &Self) -> bool {
         *self.lineage == Lineage::default()
             && self.last_strong_epoch().is_none()
-            && !self.predates(other.generation())
+            && !self.has_writes_from_before(other.generation())
             && self.held.marker().is_none()
             && other.lineage.superseded_by.is_none()
     }
@@ -179,7 +179,7 @@ impl<'a> History<'a> {
         if ours.kind == Kind::Seeded && ours.parent == theirs.id {
             let is_eventual =
                 |it: &Ledger| it.mode() == Mode::Eventual && it.phase == Phase::Settled;
-            return (other.predates(ours) || other.has_folded_other)
+            return (other.has_writes_from_before(ours) || other.has_folded_other)
                 && other.ledger.is_none_or(is_eventual)
                 && other.last_strong_epoch() < Some(ours.epoch);
         }
@@ -202,18 +202,18 @@ impl<'a> History<'a> {
         }
         // Unrelated clusters are all generation 0, so there the id proves nothing, and this node must have writes from
         // before the fork.
-        let is_related = ours.kind != Kind::Original || self.predates(theirs);
+        let is_related = ours.kind != Kind::Original || self.has_writes_from_before(theirs);
         (is_related && theirs.replaced.contains(&ours.id)).then_some(theirs.number)
     }
 }
 
 /// Decides which of two voter groups survives. Both sides reach matching results.
-fn compare_groups(ours: Side<'_>, theirs: Side<'_>) -> GroupAction {
-    let fork = forked_in(ours, theirs);
-    let was_used = |(_, ledger): Side<'_>| {
+fn pick_surviving_group(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> GroupAction {
+    let fork = fork_epoch(ours, theirs);
+    let was_used = |(_, ledger): GroupRef<'_>| {
         ledger.opened.as_ref().is_some_and(|opened| Some(opened.epoch) > fork)
     };
-    let rank = |side @ (id, ledger): Side<'_>| {
+    let rank = |side @ (id, ledger): GroupRef<'_>| {
         (was_used(side), fork.map(|_| (ledger.epoch, ledger.replaced.len())), Reverse(id))
     };
     let (action, winner, loser) = if rank(ours) > rank(theirs) {
@@ -228,8 +228,8 @@ fn compare_groups(ours: Side<'_>, theirs: Side<'_>) -> GroupAction {
 
 /// Returns the epoch in which two groups forked: when one replaced the other, or when the first of them replaced their
 /// latest common ancestor. Returns `None` if they are unrelated.
-fn forked_in(ours: Side<'_>, theirs: Side<'_>) -> Option<Epoch> {
-    let replaced_in = |(_, ledger): Side<'_>, id| {
+fn fork_epoch(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> Option<Epoch> {
+    let replaced_in = |(_, ledger): GroupRef<'_>, id| {
         ledger.replaced.iter().find(|(group, _)| *group == id).map(|(_, epoch)| *epoch)
     };
     let mut ancestors = ours.1.replaced.iter().rev();

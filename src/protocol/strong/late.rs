@@ -37,7 +37,7 @@ use crate::protocol::wire::ledger::{Call, Ledger};
 use crate::protocol::wire::member::{Clearance, Handshake};
 use crate::protocol::wire::notice::Notice;
 pub(crate) use batch::LateBatch;
-use batch::{BATCH_BYTES, TEARS_STREAM, is_late, tears_stream};
+use batch::{BATCH_BYTES, WOULD_DELETE_PART_OF_STREAM, deletes_part_of_stream, is_late};
 pub(crate) use expired::delete_expired;
 
 /// The pause after a batch has failed.
@@ -58,11 +58,11 @@ pub(crate) struct LateWrites {
     /// The vector that this member must reach before it sends a batch, and the peer that reported it after readmitting
     /// this member. It includes every tombstone that a voter may have collected without waiting for this member. A late
     /// write that loses to such a tombstone must be dropped here, or it would revive the key at that voter.
-    target: Option<(NodeId, VersionVector)>,
+    catch_up_to: Option<(NodeId, VersionVector)>,
     /// Whether the late writes were checked for one that would delete only part of a stream.
     has_checked_streams: bool,
     /// The dots of the batch in flight.
-    sent: Option<VersionVector>,
+    dots_in_flight: Option<VersionVector>,
     sent_at: Time,
     /// The size limit of the last batch.
     bytes_max: usize,
@@ -74,26 +74,26 @@ pub(crate) struct LateWrites {
 
 /// Step 1: checks this replica's data against the base of a strong epoch that is new to it. Records in the hard state
 /// whether the replica has late writes or needs a resync.
-pub(crate) fn find(state: &Replicated, hard_state: &mut HardState) {
+pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState) {
     let ledger = &hard_state.ledger;
     let Some(opened) = ledger.opened.as_ref().filter(|it| it.epoch > state.epoch()) else { return };
     // A collected tombstone leaves no cell to merge.
     let has_collected_late_deletes =
         hard_state.fenced < opened.epoch && !opened.base.0.covers(state.horizon());
     // Another member may have had the same writes, and 0.4.0 wrote them again under new dots.
-    let has_missed_legacy =
+    let has_missed_legacy_epoch =
         Some(state.epoch()) < opened.extension.legacy && state.store().has_data();
     if hard_state.left_out
         || has_collected_late_deletes
-        || has_missed_legacy
+        || has_missed_legacy_epoch
         || holds_orphans(state, ledger)
     {
         return hard_state.leave_out();
     }
     let dots = beyond_base(state, ledger);
-    let has_any =
+    let has_late_writes =
         state.store().cells_among(&dots).any(|(stamp, cell)| is_late(ledger, stamp, &cell));
-    hard_state.withhold(has_any);
+    hard_state.withhold(has_late_writes);
 }
 
 /// Requests a resync if the last switch left out this replica's fold, or cells that cannot merge.
@@ -133,16 +133,20 @@ pub(super) fn beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector 
 impl LateWrites {
     /// Begins step 2 if the hard state says that there are late writes, and tells the store their dots. A batch that is
     /// in flight is still awaited.
-    pub(crate) fn track(&mut self, state: &mut Replicated, hard_state: &HardState) {
+    pub(crate) fn begin_catch_up(&mut self, state: &mut Replicated, hard_state: &HardState) {
         let late = hard_state.has_late_writes.then(|| beyond_base(state, &hard_state.ledger));
         state.store_mut().set_late(late);
-        *self = Self { sent: self.sent.take(), ..Self::default() };
+        *self = Self { dots_in_flight: self.dots_in_flight.take(), ..Self::default() };
     }
 
     /// Like `begin_catch_up`, after a join. The join has already set aside the writes that would delete only part of a
     /// stream, so that check is skipped.
-    pub(crate) fn track_joined(&mut self, state: &mut Replicated, hard_state: &HardState) {
-        self.track(state, hard_state);
+    pub(crate) fn begin_catch_up_after_join(
+        &mut self,
+        state: &mut Replicated,
+        hard_state: &HardState,
+    ) {
+        self.begin_catch_up(state, hard_state);
         self.has_checked_streams = true;
     }
 
@@ -160,25 +164,26 @@ impl LateWrites {
             && has_unlogged_writes(cx, peer, theirs)
         {
             cx.hard_state.withhold(true);
-            self.track(cx.state, cx.hard_state);
+            self.begin_catch_up(cx.state, cx.hard_state);
             cx.gossip.stop_sending();
             cx.record_hard_state();
         }
         if cx.hard_state.has_late_writes && needs_our_copy(cx, peer, theirs) {
-            return resync(cx);
+            return request_resync(cx);
         }
         if !cx.hard_state.has_late_writes || !handshake.shares_writes() {
             return;
         }
         // The writes that this peer has are no longer late.
         cx.state.store_mut().remove_late(theirs);
-        let knows_us = handshake.clearance_of(cx.state.config().origin) == Some(Clearance::Active);
-        if self.target.is_none()
-            && knows_us
+        let has_readmitted_us =
+            handshake.clearance_of(cx.state.config().origin) == Some(Clearance::Active);
+        if self.catch_up_to.is_none()
+            && has_readmitted_us
             && has_base(cx, theirs)
             && accepts_writes_from(cx, peer)
         {
-            self.target = Some((peer, theirs.clone()));
+            self.catch_up_to = Some((peer, theirs.clone()));
             cx.defer(FollowUp::Fetch(vec![peer]));
         }
     }
@@ -186,24 +191,25 @@ impl LateWrites {
     /// Handles the outcome of the last batch, and continues with step 3 or 4 once step 2 is done. Returns the next
     /// batch to forward to a voter, if one is due.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_>) -> Option<Call> {
-        if let Some(outcome) = cx.requests.take_late() {
-            match (self.sent.take(), outcome.answer) {
+        if let Some(outcome) = cx.requests.take_late_outcome() {
+            match (self.dots_in_flight.take(), outcome.answer) {
                 (Some(dots), Ok(Answer::Ok)) => cx.state.store_mut().remove_late(&dots),
-                (_, Ok(answer)) if answer == TEARS_STREAM => resync(cx),
+                (_, Ok(answer)) if answer == WOULD_DELETE_PART_OF_STREAM => request_resync(cx),
                 _ => self.retry_at = cx.now + RETRY_PAUSE,
             }
         }
-        if !self.has_caught_up(cx) || self.sent.is_some() || cx.now < self.retry_at {
+        if !self.has_caught_up(cx) || self.dots_in_flight.is_some() || cx.now < self.retry_at {
             return None;
         }
         let (store, ledger) = (cx.state.store(), &cx.hard_state.ledger);
         if !std::mem::replace(&mut self.has_checked_streams, true) {
             // A wall time of 0 makes no key count as expired.
-            let tears = |(stamp, cell)| {
-                is_late(ledger, stamp, &cell) && tears_stream(store, WallTime(0), stamp, &cell)
+            let cuts_stream = |(stamp, cell)| {
+                is_late(ledger, stamp, &cell)
+                    && deletes_part_of_stream(store, WallTime(0), stamp, &cell)
             };
-            if store.cells_among(&beyond_base(cx.state, ledger)).any(tears) {
-                resync(cx);
+            if store.cells_among(&beyond_base(cx.state, ledger)).any(cuts_stream) {
+                request_resync(cx);
                 return None;
             }
         }
@@ -216,10 +222,10 @@ impl LateWrites {
         if cx.hard_state.is_strong_mode()
             && let Some((batch, dots)) = LateBatch::oldest(cx.state, ledger, self.bytes_max)
         {
-            (self.sent, self.sent_at) = (Some(dots), cx.now);
+            (self.dots_in_flight, self.sent_at) = (Some(dots), cx.now);
             return Some(batch.call(cx.state.wall()));
         }
-        self.release(cx);
+        self.resume_serving(cx);
         None
     }
 
@@ -230,18 +236,19 @@ impl LateWrites {
     }
 
     fn has_caught_up(&mut self, cx: &Context<'_>) -> bool {
-        self.target.take_if(|(peer, _)| !accepts_writes_from(cx, *peer));
-        let has_target = || self.target.as_ref().is_some_and(|(_, it)| cx.state.has_all(it));
+        self.catch_up_to.take_if(|(peer, _)| !accepts_writes_from(cx, *peer));
+        let has_reached_target =
+            || self.catch_up_to.as_ref().is_some_and(|(_, it)| cx.state.has_all(it));
         let is_joining = cx.hard_state.left_out
             || cx.state.integrity().is_resyncing()
             || cx.gossip.source().is_some();
         !is_joining
             && cx.hard_state.ledger.is_ready(cx.state.vector())
-            && (!cx.hard_state.is_strong_mode() || has_target())
+            && (!cx.hard_state.is_strong_mode() || has_reached_target())
     }
 
     /// Step 4: stops withholding data, and tells all peers by a handshake.
-    fn release(&mut self, cx: &mut Context<'_>) {
+    fn resume_serving(&mut self, cx: &mut Context<'_>) {
         let origins = cx.state.store().late().into_iter().flat_map(VersionVector::iter);
         let last =
             |(origin, _)| Some(Dot { origin, seq: cx.state.vector().origin(origin)?.dense() });
@@ -296,7 +303,7 @@ fn accepts_writes_from(cx: &Context<'_>, peer: NodeId) -> bool {
 }
 
 /// Durably marks this replica as needing a resync. `resync_if_needed` starts it.
-fn resync(cx: &mut Context<'_>) {
+fn request_resync(cx: &mut Context<'_>) {
     cx.hard_state.leave_out();
     cx.record_hard_state();
 }

@@ -114,7 +114,7 @@ impl Strong {
     ) -> Self {
         let mut control =
             Control { switch: mode::Switch::new(state.config()), ..Control::default() };
-        control.late.track(state, &hard_state);
+        control.late.begin_catch_up(state, &hard_state);
         let mut requests = Requests::default();
         if hard_state.is_strong_mode() && hard_state.voter.is_some() {
             requests.terms.record_restart();

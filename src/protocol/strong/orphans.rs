@@ -47,11 +47,13 @@ pub(crate) struct Orphans {
 /// Converts one key's orphans into the argument of the step that applies them. From wire level 23, it also has their
 /// history: their dots, and the dots that their writers had seen.
 pub(crate) fn orphaned_key<'a>(key: &'a Key, orphans: &[Orphan], level: u8) -> OrphanedKey<'a> {
-    let cells = orphans.iter().map(|it| (it.stamp, it.cell.field.clone(), it.cell.content.clone()));
+    let cells = orphans
+        .iter()
+        .map(|orphan| (orphan.stamp, orphan.cell.field.clone(), orphan.cell.content.clone()));
     let history = (level >= LEVEL_23).then(|| {
         let mut seen = Seen::default();
-        orphans.iter().flat_map(|it| it.cell.seen.iter()).for_each(|dot| seen.insert(dot));
-        History { dots: orphans.iter().map(|it| it.dot).collect(), seen }
+        orphans.iter().flat_map(|orphan| orphan.cell.seen.iter()).for_each(|dot| seen.insert(dot));
+        History { dots: orphans.iter().map(|orphan| orphan.dot).collect(), seen }
     });
     OrphanedKey { key: Argument(key), cells: cells.collect(), history }
 }

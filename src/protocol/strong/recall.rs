@@ -46,32 +46,33 @@ pub(crate) fn is_consensus(message: &Message) -> bool {
 
 /// The outcomes of other voters' entries, by proposer, with the most recently active proposer last.
 #[derive(Debug, Default)]
-pub(crate) struct Outcomes(Vec<Proposer>);
+pub(crate) struct OutcomeCache(Vec<ProposerCache>);
 
 /// The outcomes of one proposer's latest entries, oldest first, each with the entry's number.
 #[derive(Debug, Default)]
-struct Proposer {
+struct ProposerCache {
     /// The proposer's incarnation.
     by: u64,
     entries: VecDeque<(u64, Vec<Outcome>)>,
     bytes: usize,
 }
 
-impl Outcomes {
+impl OutcomeCache {
     /// Caches the outcomes of all calls of entry `number` of the proposer `by`, and evicts the oldest beyond the
     /// limits.
     pub(super) fn keep(&mut self, by: u64, number: u64, outcomes: Vec<Outcome>) {
-        let bytes = size(&outcomes);
+        let bytes = memory_bytes(&outcomes);
         if bytes > BYTES_MAX {
             return;
         }
-        let known = self.0.iter().position(|it| it.by == by).map(|at| self.0.remove(at));
-        let mut proposer = known.unwrap_or_else(|| Proposer { by, ..Proposer::default() });
+        let known = self.0.iter().position(|it| it.by == by).map(|index| self.0.remove(index));
+        let mut proposer =
+            known.unwrap_or_else(|| ProposerCache { by, ..ProposerCache::default() });
         proposer.bytes += bytes;
         while (proposer.entries.len() >= ENTRIES_MAX || proposer.bytes > BYTES_MAX)
             && let Some((_, oldest)) = proposer.entries.pop_front()
         {
-            proposer.bytes -= size(&oldest);
+            proposer.bytes -= memory_bytes(&oldest);
         }
         proposer.entries.push_back((number, outcomes));
         if self.0.len() >= PROPOSERS_MAX {
@@ -86,7 +87,7 @@ impl Outcomes {
         let (wanted, rest): (VecDeque<_>, _) =
             proposer.entries.drain(..).partition(|(number, _)| numbers.contains(number));
         proposer.entries = rest;
-        proposer.bytes -= wanted.iter().map(|(_, it)| size(it)).sum::<usize>();
+        proposer.bytes -= wanted.iter().map(|(_, it)| memory_bytes(it)).sum::<usize>();
         let relayed = |outcomes: Vec<Outcome>| outcomes.into_iter().map(Relayed::from).collect();
         wanted.into_iter().map(|(number, outcomes)| (number, relayed(outcomes))).collect()
     }
@@ -104,7 +105,7 @@ impl Recall {
         let Some(by) = cx.log.incarnation().filter(|_| is_due) else { return };
         if cx.state.level().get() >= LEVEL_26 {
             let (request, hard_state) =
-                (Self::Ask { by, numbers: requests.open_entries() }, cx.hard_state);
+                (Self::Ask { by, numbers: requests.undecided_entry_numbers() }, cx.hard_state);
             hard_state.ledger.voter_set.values().for_each(|node| request.send(cx, *node));
         }
     }
@@ -125,7 +126,7 @@ impl Recall {
             }
             Self::Answer { by, entries } if Some(by) == cx.log.incarnation() => {
                 for (number, outcomes) in entries {
-                    let (requesters, lease) = requests.decided(number);
+                    let (requesters, lease) = requests.remove_proposed(number);
                     for (requester, outcome) in requesters.into_iter().zip(outcomes) {
                         let outcome = outcome.into_outcome(cx.state.config().shard);
                         // The client's next write may run locally, and needs a later stamp. So raise the Lamport
@@ -155,7 +156,7 @@ impl Recall {
 }
 
 /// Estimates the memory that the outcomes take.
-fn size(outcomes: &[Outcome]) -> usize {
+fn memory_bytes(outcomes: &[Outcome]) -> usize {
     let size_of_one = |it: &Outcome| {
         let published = it.effects.iter().flat_map(|effects| &effects.published);
         let published = published.map(|(channel, message, _)| channel.len() + message.len());
@@ -173,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_busy_proposer_displaces_only_its_own_outcomes() {
-        let (mut kept, all) = (Outcomes::default(), Vec::from_iter(0..200));
+        let (mut kept, all) = (OutcomeCache::default(), Vec::from_iter(0..200));
         let reply = |bytes| vec![Outcome::answered(Answer::Bulk(vec![0; bytes]))];
         kept.keep(1, 0, reply(1));
         for number in 0..200 {

@@ -142,7 +142,7 @@ pub(crate) type Waiting = Vec<(Requester, Call)>;
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     /// The outcome of this member's last batch of late writes.
-    late: Option<Outcome>,
+    late_outcome: Option<Outcome>,
     /// The calls that wait to be proposed, including reads that go through the log.
     writes: Queue,
     /// The reads that wait for the next query.
@@ -150,7 +150,7 @@ pub(crate) struct Requests {
     /// The number of the run that is being submitted.
     run: u64,
     /// Whether the reads of that run go through the log.
-    logs_run: bool,
+    is_run_logged: bool,
     /// Requests that wait to be forwarded to a voter.
     to_forward: Queue,
     /// The requests that wait for the replica to serve again, each with the time at which it was held.
@@ -169,9 +169,9 @@ pub(crate) struct Requests {
     /// Whether a queued write may use a relative TTL.
     has_ttls: bool,
     /// Since when the queued writes have waited for readings of the voters' clocks.
-    awaits_clocks: Option<Time>,
+    awaits_clocks_since: Option<Time>,
     /// The replies that wait for the voters' clocks to confirm a TTL.
-    unconfirmed: leases::Unconfirmed,
+    unconfirmed: leases::UnconfirmedReplies,
     /// Forwarded requests that await a reply.
     forwarded: in_flight::InFlight,
     /// At a voter, the replies to forwarded writes, in case they are repeated.
@@ -184,9 +184,9 @@ pub(crate) struct Requests {
     returned_since: Option<Time>,
     avoided: avoided::AvoidedVoters,
     /// The outcomes to send to the members that forwarded the requests, each with its request number.
-    outcomes: BTreeMap<NodeId, Vec<(u64, Relayed)>>,
+    peer_outcomes: BTreeMap<NodeId, Vec<(u64, Relayed)>>,
     /// When members were last told which of their requests wait here.
-    reported: Time,
+    pending_reported_at: Time,
     /// The outcomes for this node's own clients.
     answered: Answered,
     /// The numbers of the requests that each member has forwarded under its present origin, to drop duplicates.
@@ -201,7 +201,7 @@ pub(crate) struct Requests {
     waiting: usize,
     waiting_bytes: usize,
     /// When `waiting` and `waiting_bytes` were last recounted.
-    counted: Option<Time>,
+    counted_at: Option<Time>,
     #[cfg(test)]
     pub(crate) recounts: usize,
 }
@@ -211,7 +211,7 @@ pub(crate) struct Requests {
 struct ReceivedNumbers {
     numbers: Intervals,
     /// Whether the member's requests are returned until it acknowledges the first return.
-    returns: bool,
+    is_returning: bool,
 }
 
 impl ReceivedNumbers {
@@ -233,7 +233,7 @@ impl Requests {
             && self.reads.is_empty()
             && self.to_forward.is_empty()
             && self.returned.is_empty()
-            && self.outcomes.is_empty()
+            && self.peer_outcomes.is_empty()
     }
 
     pub(crate) fn writes_queued(&self) -> usize {
@@ -242,7 +242,7 @@ impl Requests {
 
     /// Ends the current run, so that later requests may overtake those queued so far.
     pub(crate) fn end_run(&mut self) {
-        (self.run, self.logs_run) = (self.run + 1, false);
+        (self.run, self.is_run_logged) = (self.run + 1, false);
         self.writes.end_run();
         self.to_forward.end_run();
     }
@@ -306,13 +306,13 @@ impl Requests {
             self.answer(requester, Outcome::failed(Refusal::TooLarge));
             return None;
         }
-        if self.waiting >= count_max || self.waiting_bytes >= bytes_max {
+        if self.waiting >= WAITING_MAX || self.waiting_bytes >= WAITING_BYTES_MAX {
             // The counters are only upper bounds, so recount. Doing that for every refusal would be too slow with full
             // queues.
-            if self.counted.is_none_or(|at| now.since(at) >= POLL_INTERVAL) {
+            if self.counted_at.is_none_or(|at| now.since(at) >= POLL_INTERVAL) {
                 self.count_waiting(now);
             }
-            if self.waiting >= count_max || self.waiting_bytes >= bytes_max {
+            if self.waiting >= WAITING_MAX || self.waiting_bytes >= WAITING_BYTES_MAX {
                 self.answer(requester, Outcome::failed(Refusal::Busy));
                 return None;
             }
@@ -382,7 +382,7 @@ impl Requests {
 
     /// Recounts the waiting requests, because replies do not decrement the counters.
     fn count_waiting(&mut self, now: Time) {
-        self.counted = Some(now);
+        self.counted_at = Some(now);
         #[cfg(test)]
         {
             self.recounts += 1;
@@ -408,17 +408,17 @@ impl Requests {
     pub(crate) fn answer(&mut self, requester: Requester, outcome: Outcome) {
         match requester {
             Requester::Client(token, _) => self.answered.push((token, outcome)),
-            Requester::Late => self.late = Some(outcome),
+            Requester::Late => self.late_outcome = Some(outcome),
             Requester::Peer(peer, number, _) => {
-                self.outcomes.entry(peer).or_default().push((number, outcome.into()));
+                self.peer_outcomes.entry(peer).or_default().push((number, outcome.into()));
             }
             Requester::Internal | Requester::GivenUp => {}
         }
     }
 
     /// Takes the outcome of this member's last batch of late writes, if it has arrived.
-    pub(crate) fn take_late(&mut self) -> Option<Outcome> {
-        self.late.take()
+    pub(crate) fn take_late_outcome(&mut self) -> Option<Outcome> {
+        self.late_outcome.take()
     }
 
     /// The outcomes that the shard's caller has yet to take.
@@ -459,20 +459,22 @@ impl Requests {
         &mut self,
         cx: &mut RequestContext<'_>,
         service: ServiceState,
-        is_awaited: bool,
+        awaits_strong_start: bool,
     ) {
         let has_quorum = cx.log.has_quorum(cx.state, cx.peers, cx.hard_state);
         // The extra time for slow links.
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let mut refused: Vec<(Requester, Refusal)> = Vec::new();
-        let lacks_clocks =
-            self.awaits_clocks.take_if(|it| cx.now.since(*it) > REQUEST_TIMEOUT + slack).is_some();
+        let lacks_clocks = self
+            .awaits_clocks_since
+            .take_if(|it| cx.now.since(*it) > REQUEST_TIMEOUT + slack)
+            .is_some();
         if !has_quorum && !cx.is_linking() || lacks_clocks {
-            self.awaits_clocks = None;
+            self.awaits_clocks_since = None;
             let gathered = self.writes.take_all().into_iter().chain(self.reads.drain(..));
             refused.extend(gathered.map(|(requester, _)| (requester, Refusal::NoQuorum)));
         }
-        self.fail_overdue_held(cx, service, is_awaited, has_quorum, slack);
+        self.fail_overdue_held(cx, service, awaits_strong_start, has_quorum, slack);
         let delay = LogDelay::of(cx);
         self.give_up_entries(cx, &delay, &mut refused);
         let read_query =
@@ -492,13 +494,13 @@ impl Requests {
         &mut self,
         cx: &RequestContext<'_>,
         service: ServiceState,
-        is_awaited: bool,
+        awaits_strong_start: bool,
         has_quorum: bool,
         slack: Duration,
     ) {
         let is_switching = cx.hard_state.ledger.phase != Phase::Settled;
         // The long timeout needs a quorum or a running switch. Otherwise the wait may never end.
-        let (timeout, refusal) = match (is_awaited, has_quorum || is_switching) {
+        let (timeout, refusal) = match (awaits_strong_start, has_quorum || is_switching) {
             (false, true) if cx.hard_state.has_late_writes => (REQUEST_TIMEOUT, Refusal::Switching),
             (false, true) => (HELD_TIMEOUT, Refusal::Switching),
             (false, false) => (REQUEST_TIMEOUT, Refusal::NoQuorum),
@@ -531,13 +533,13 @@ impl Requests {
     }
 
     /// Moves the writes that were queued since `begin_requeue` to the front, and restores the interrupted run.
-    pub(crate) fn end_requeue(&mut self, later: Waiting) {
-        let requeued = self.writes.swap_run(later);
+    pub(crate) fn end_requeue(&mut self, interrupted_run: Waiting) {
+        let requeued = self.writes.swap_run(interrupted_run);
         self.writes.put_back(requeued);
     }
 
     /// Whether any request is held.
-    pub(crate) fn holds_any(&self) -> bool {
+    pub(crate) fn has_held_requests(&self) -> bool {
         !self.held.is_empty()
     }
 
@@ -551,6 +553,6 @@ impl Requests {
 }
 
 /// Whether a call may change anything. One that is not a task, such as a batch of late writes, counts as a write.
-fn writes(call: &Call) -> bool {
+fn may_write(call: &Call) -> bool {
     Task::decode(&call.operation).map_or(true, |task| task.step.is_write())
 }

@@ -79,18 +79,21 @@ impl Generations {
             [view.state.config().node].into_iter().chain(self.peers(view)).collect();
         let merging = view.hard_state.lineage.merging.as_ref();
         let lacks_handshake = |peer| !self.peers.contains_key(&peer);
-        let is_successor = |peer| {
-            self.is_foreign(peer) && self.peers.get(&peer).is_some_and(|it| !it.is_superseded)
+        let serves_other_generation = |peer| {
+            self.is_foreign(peer)
+                && self.peers.get(&peer).is_some_and(|peer_state| !peer_state.is_superseded)
         };
-        let is_donor =
+        let can_resync_us =
             |peer| view.state.integrity().is_resyncing() && !view.is_peer_resyncing(peer);
         if view.roster.is_leaving() {
             return Err(RecoveryRefused::Leaving);
-        } else if view.hard_state.is_superseded() && view.gossip.peers().ids().any(is_successor) {
+        } else if view.hard_state.is_superseded()
+            && view.gossip.peers().ids().any(serves_other_generation)
+        {
             return Err(RecoveryRefused::Superseded);
         } else if merging.is_some_and(|it| survivors.contains(&it.coordinator)) {
             return Err(RecoveryRefused::Underway);
-        } else if self.peers(view).any(|peer| lacks_handshake(peer) || is_donor(peer)) {
+        } else if self.peers(view).any(|peer| lacks_handshake(peer) || can_resync_us(peer)) {
             return Err(RecoveryRefused::Syncing);
         } else if merging.is_none() && !is_forced && self.has_working_majority(view) {
             return Err(RecoveryRefused::HasQuorum);
@@ -120,7 +123,7 @@ impl Generations {
             is_up(**node) && !lost.contains(&Some(**voter))
         };
         let ledger = &view.hard_state.ledger;
-        view.has_quorum() && ledger.voter_set.iter().filter(votes).count() >= ledger.majority()
+        view.has_quorum() && ledger.voter_set.iter().filter(can_vote).count() >= ledger.majority()
     }
 
     /// Whether this node or a peer has lost the consensus state of a present voter.
@@ -142,7 +145,7 @@ impl Generations {
         let merging = Merging { coordinator, survivors, mode: plan.mode, wanted };
         let old = &cx.hard_state.lineage.generation;
         let generation =
-            old.recovered(cx.state.rng().u64(..), epoch_after(latest), cx.state.vector());
+            old.recovered(cx.state.rng().u64(..), epoch_after(latest_epoch), cx.state.vector());
         Lineage::new(generation, Some(merging))
     }
 
@@ -182,7 +185,7 @@ impl Generations {
     }
 
     /// The members that step 3 retires: those that have no link, or are not in this generation.
-    pub(crate) fn left_behind(&self, view: View<'_>) -> Vec<NodeId> {
+    pub(crate) fn members_to_retire(&self, view: View<'_>) -> Vec<NodeId> {
         let mut members = view.members_without(&[view.state.config().node]);
         members.retain(|node| {
             let peer_state = view.gossip.peers().live(*node).and(self.peers.get(node));

@@ -21,7 +21,7 @@ const RECORDED: &[u8] = b"QR\x01\x06";
 const AS_RECORDED: &[u8] = b"QR\x01\xff";
 
 /// The offset of the first proposal in a [`RECORDED`] record: after the slot, the step and a tag.
-const PROPOSAL_AT: usize = RECORDED.len() + 8 + 4 + 1;
+const PROPOSAL_OFFSET: usize = RECORDED.len() + 8 + 4 + 1;
 
 /// A proposal's priority and its proposer's key, which precede its batch.
 const PROPOSAL_HEAD_BYTES: usize = 8 + 20;
@@ -126,10 +126,10 @@ fn with_checksum(parts: &[&[u8]]) -> Bytes {
 /// Expands an [`AS_RECORDED`] record into a full decision, using the records `before` it. Any other record is returned
 /// unchanged. So is one whose proposal is missing, and the library then rejects it.
 pub(super) fn unabridge(record: &Bytes, before: &[Bytes]) -> Bytes {
-    let whole = |slot: u64| {
+    let full_decision = |slot: u64| {
         Some(with_checksum(&[DECIDED, &slot.to_le_bytes(), proposal_recorded(slot, before)?]))
     };
-    slot_of(record, AS_RECORDED).and_then(whole).unwrap_or_else(|| record.clone())
+    slot_of(record, AS_RECORDED).and_then(full_decision).unwrap_or_else(|| record.clone())
 }
 
 /// The proposal for `slot` in the last few records. If the slot had several, the result is not a valid proposal.
@@ -137,7 +137,7 @@ fn proposal_recorded(slot: u64, records: &[Bytes]) -> Option<&[u8]> {
     let mut last = records.iter().rev().take(LOOK_BACK_RECORDS);
     let record = last.find(|record| slot_of(record, RECORDED) == Some(slot))?;
     // The proposal ends before the tags of two other proposals and the checksum.
-    record.get(PROPOSAL_AT..record.len() - 2 - 4)
+    record.get(PROPOSAL_OFFSET..record.len() - 2 - 4)
 }
 
 /// The configurations in an encoded state, each with its first slot.
@@ -170,7 +170,7 @@ pub(super) fn parse_configurations(core: &[u8]) -> Option<Vec<(u64, Vec<Voter>)>
 /// The slot that a record is about, and the entries that were proposed or decided for it.
 pub(super) fn entries_of(record: &[u8]) -> Option<(u64, Vec<&[u8]>)> {
     let decided = slot_of(record, DECIDED).map(|slot| (slot, DECIDED.len() + 8));
-    let (slot, at) = decided.or_else(|| Some((slot_of(record, RECORDED)?, PROPOSAL_AT)))?;
+    let (slot, at) = decided.or_else(|| Some((slot_of(record, RECORDED)?, PROPOSAL_OFFSET)))?;
     Some((slot, entries_in(batch(&mut record.get(at + PROPOSAL_HEAD_BYTES..)?)?).collect()))
 }
 

@@ -40,7 +40,7 @@ const SLOT_INTERVAL: Duration = Duration::from_millis(3);
 const PIPELINE_SLOTS_MIN: u32 = 32;
 
 /// The deepest pipeline that the library allows.
-const PIPELINE_SLOTS: u32 = 64;
+const PIPELINE_SLOTS_MAX: u32 = 64;
 
 /// How long a primary may leave a request unanswered before it is replaced, on a LAN.
 pub(super) const PRIMARY_TIMEOUT: Duration = Duration::from_millis(150);
@@ -88,7 +88,7 @@ pub(super) struct Congestion {
     pending: Option<(u64, Time)>,
     /// The result of the last measurement, which is valid until `valid_until`.
     lag: Duration,
-    until: Time,
+    valid_until: Time,
 }
 
 impl Congestion {
@@ -104,13 +104,13 @@ impl Congestion {
         {
             self.lag =
                 (4 * now.since(requested_at).saturating_sub(HEDGE_MIN)).min(CONGESTION_LAG_MAX);
-            self.until = requested_at + CONGESTION_TIME;
+            self.valid_until = requested_at + CONGESTION_TIME;
         }
     }
 
     /// Like [`Timing::lag`], for a timer that expires at `due`.
     pub(super) fn lag(&self, due: Time) -> Duration {
-        if due < self.until { self.lag } else { Duration::ZERO }
+        if due < self.valid_until { self.lag } else { Duration::ZERO }
     }
 }
 
@@ -156,7 +156,7 @@ impl Timing {
     }
 
     /// Returns for how many slots beyond the decided ones the library accepts requests: four windows.
-    pub(super) fn slots_recorded(self) -> u64 {
+    pub(super) fn slots_accepted_ahead(self) -> u64 {
         4 * u64::from(self.slots_in_flight())
     }
 
@@ -176,6 +176,6 @@ impl Timing {
     /// The most small entries that one voter may have undecided. In a pipelined log, each takes a slot of its own.
     pub(crate) fn entries_in_flight(self) -> u32 {
         let slots = self.round_trip.div_duration_f32(SLOT_INTERVAL) as u32;
-        if self.round_trip < PIPELINE_FROM { 1 } else { slots.clamp(2, PIPELINE_SLOTS) }
+        if self.round_trip < PIPELINE_FROM { 1 } else { slots.clamp(2, PIPELINE_SLOTS_MAX) }
     }
 }

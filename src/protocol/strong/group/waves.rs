@@ -43,14 +43,14 @@ pub(crate) struct Bundle;
 impl Waves {
     /// Whether new entries must wait, because the current wave has undecided slots. `committed` is the number of
     /// decided slots. Entries that arrive at the instant at which the wave begins still join it.
-    pub(super) fn is_open(&self, now: Time, committed: u64) -> bool {
+    pub(super) fn blocks_new_entries(&self, now: Time, committed: u64) -> bool {
         self.began < now && now < self.began + WAIT_MAX && committed < self.end
     }
 
     /// Records that the primary has sent a request for `slot`. A new slot extends a wave that begins at this instant,
     /// or begins the next wave if the last has ended. A repeated request changes nothing.
     pub(super) fn record_slot(&mut self, now: Time, committed: u64, slot: u64) {
-        if slot >= self.end && !self.is_open(now, committed) {
+        if slot >= self.end && !self.blocks_new_entries(now, committed) {
             (self.began, self.end) = (now, slot + 1);
         }
     }
@@ -96,9 +96,9 @@ impl Bundle {
         let whole = (!bytes.starts_with(BUNDLE_PREFIX)).then(|| std::mem::take(&mut bytes));
         let mut at = BUNDLE_PREFIX.len();
         whole.into_iter().chain(std::iter::from_fn(move || {
-            let (length, rest) = bytes.get(at..)?.split_first_chunk()?;
+            let (length, rest) = bytes.get(offset..)?.split_first_chunk()?;
             let message = rest.get(..usize::from(u16::from_le_bytes(*length)))?;
-            at += length.len() + message.len();
+            offset += length.len() + message.len();
             Some(bytes.slice_ref(message))
         }))
     }
@@ -113,11 +113,15 @@ mod tests {
         let (mut waves, at) = (Waves::default(), |ms| Time::START + Duration::from_millis(ms));
         (4..7).for_each(|slot| waves.record_slot(at(10), 4, slot));
         waves.record_slot(at(11), 4, 7);
-        let open = [(10, 4), (11, 4), (11, 6), (11, 7)].map(|it| waves.is_open(at(it.0), it.1));
+        let open =
+            [(10, 4), (11, 4), (11, 6), (11, 7)].map(|it| waves.blocks_new_entries(at(it.0), it.1));
         assert_eq!(open, [false, true, true, false]);
         for now in (10..5_000).step_by(250).map(at) {
             waves.record_slot(now, 4, 4);
-            assert_eq!(waves.is_open(now + Duration::from_millis(1), 4), now < at(1_010));
+            assert_eq!(
+                waves.blocks_new_entries(now + Duration::from_millis(1), 4),
+                now < at(1_010)
+            );
         }
     }
 

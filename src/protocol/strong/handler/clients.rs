@@ -13,7 +13,9 @@ impl InputHandler<'_> {
     pub(super) fn dispatch(&mut self, requester: Requester, call: Call) {
         // Each of the next three steps either deals with the call, or gives it back. A call that passes all of them
         // runs locally.
-        let Some(call) = self.with_requests(|it, cx| it.settle_expired(cx, requester, call)) else {
+        let Some(call) =
+            self.with_requests(|requests, cx| requests.settle_expired_ticket(cx, requester, call))
+        else {
             return;
         };
         let Some(call) = self.requests.admit(self.now, requester, call) else { return };
@@ -25,7 +27,9 @@ impl InputHandler<'_> {
                 Ok(task) => {
                     self.state.tick(self.now);
                     let now = self.now;
-                    self.write(|writer, output| writer.execute(now, &task, call.moment, output))
+                    self.with_writer(|writer, output| {
+                        writer.execute(now, &task, call.moment, output)
+                    })
                 }
                 Err(_) => Outcome::answered(Refused::Syntax.into()),
             };
@@ -44,13 +48,13 @@ impl InputHandler<'_> {
             self.propose_queued();
             self.advance_log();
         }
-        self.with_requests(|requests, cx| requests.send_forwarded(cx));
+        self.with_requests(|requests, cx| requests.send_outcomes_to_peers(cx));
         self.schedule_poll();
     }
 
     /// Dispatches the held requests in order, once the replica serves again.
     pub(super) fn release_held(&mut self) {
-        if !self.requests.holds_any() {
+        if !self.requests.has_held_requests() {
             return;
         }
         let service = self.service();

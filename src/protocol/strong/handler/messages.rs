@@ -87,8 +87,8 @@ impl InputHandler<'_> {
                 }
                 for (number, mut call) in calls {
                     if self.requests.record_forwarded(peer, origin, number) {
-                        let requested_at = self.now.before(call.age.take().unwrap_or_default());
-                        self.dispatch(Requester::Peer(peer, number, requested_at), call);
+                        let arrived_at = self.now.before(call.age.take().unwrap_or_default());
+                        self.dispatch(Requester::Peer(peer, number, arrived_at), call);
                     }
                 }
                 self.requests.end_run();
@@ -109,13 +109,13 @@ impl InputHandler<'_> {
     /// voters, or else a message of the consensus library.
     fn receive_payload(&mut self, peer: NodeId, to: Voter, bytes: Bytes) {
         if let Some(probe) = ClockProbe::decode(&bytes) {
-            self.log.receive_probe(self.state, self.hard_state, peer, probe, self.output);
+            self.log.receive_clock_probe(self.state, self.hard_state, peer, probe, self.output);
         } else if let Some(report) = voters::CostReport::decode(&bytes) {
-            self.step(|it, cx| it.voters.primary.receive(cx, peer, report));
+            self.step(|control, cx| control.voters.primary.receive(cx, peer, report));
         } else if let Some(request) = CutoffRequest::decode(&bytes) {
             self.requests.terms.receive(request);
         } else if let Some(recall) = Recall::decode(&bytes) {
-            self.with_requests(|it, cx| recall.receive(it, cx, peer));
+            self.with_requests(|requests, cx| recall.receive(requests, cx, peer));
         } else {
             self.log.receive(self.state, self.hard_state, self.now, peer, to, bytes);
         }
@@ -140,14 +140,17 @@ impl InputHandler<'_> {
         handshake: &Handshake,
     ) {
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
-        let action = ours.relate_groups(&theirs, self.state.epoch());
+        let action = ours.compare_voter_groups(&theirs, self.state.epoch());
         // `knows` is the peer's view of the voters and the ledger.
         match handshake.knows.clone() {
             Some(group_info) => {
                 self.log.time.on_clock_report(self.state, self.hard_state, peer, group_info.wall);
-                group_info.ledger.iter().for_each(|it| self.requests.terms.follow(self.state, it));
-                self.step(|it, cx| {
-                    it.voters.receive_group_info(cx, peer, epoch, *group_info, action)
+                group_info
+                    .ledger
+                    .iter()
+                    .for_each(|ledger| self.requests.terms.adopt_cutoff(self.state, ledger));
+                self.step(|control, cx| {
+                    control.voters.receive_group_info(cx, peer, epoch, *group_info, action)
                 })
             }
             None => self.step(|_, cx| voters::adopt_epoch(cx, epoch)),
@@ -156,6 +159,6 @@ impl InputHandler<'_> {
         if handshake.direct {
             self.control.switch.confirm_mode();
         }
-        self.step(|it, cx| it.switch.on_peer_start(cx, peer, handshake.start));
+        self.step(|control, cx| control.switch.on_peer_start(cx, peer, handshake.start));
     }
 }

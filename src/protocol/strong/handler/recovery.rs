@@ -31,20 +31,22 @@ impl InputHandler<'_> {
         // `knows` is the peer's view of the voters and of its generation.
         let group_info = handshake.knows.as_deref();
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
-        let (mut relation, superseded_by) = (ours.relate(&theirs), ours.superseded_by(&theirs));
+        let (mut relation, superseded_by) =
+            (ours.compare_generations(&theirs), ours.superseded_by(&theirs));
         if relation == Relation::Join {
             let theirs =
                 group_info.map(|group_info| group_info.lineage.clone()).unwrap_or_default();
             self.join_generation(Lineage::new(theirs.generation, theirs.merging));
             relation = Relation::Same;
-        } else if let Some(by) = superseded_by.filter(|_| !self.hard_state.is_superseded()) {
-            self.hard_state.supersede(by);
+        } else if let Some(successor) = superseded_by.filter(|_| !self.hard_state.is_superseded()) {
+            self.hard_state.supersede(successor);
             self.announce_hard_state();
         }
         // Compare again, because this node's history may have just changed.
         let (ours, theirs) = History::pair(self.view(), peer, handshake);
         if relation == Relation::Same
-            && ours.relate_groups(&theirs, self.state.epoch()) == Some(GroupAction::StaySeparate)
+            && ours.compare_voter_groups(&theirs, self.state.epoch())
+                == Some(GroupAction::StaySeparate)
         {
             relation = Relation::Split;
             if !self.control.generations.is_foreign(peer) {
@@ -61,18 +63,20 @@ impl InputHandler<'_> {
             // The peer has a log in this generation, so any recovery has finished.
             self.step(Control::end_merging);
         }
-        self.step(|it, cx| it.generations.on_handshake(cx, peer, epoch, handshake, relation));
+        self.step(|control, cx| {
+            control.generations.on_handshake(cx, peer, epoch, handshake, relation)
+        });
     }
 
     /// Moves this node to the generation in `lineage`. If its recovery is still running, this is step 1: the node
     /// leaves the old log.
     pub(super) fn join_generation(&mut self, lineage: Lineage) {
-        self.step(|it, cx| it.generations.join(cx, lineage));
+        self.step(|control, cx| control.generations.join(cx, lineage));
         let Some(merging) = self.hard_state.lineage.merging.clone() else {
             return self.announce_hard_state();
         };
         self.output.append.begin_unit();
-        self.step(|it, cx| it.reset(cx, merging.wanted));
+        self.step(|control, cx| control.reset(cx, merging.wanted));
         if merging.coordinator != self.state.config().node {
             return self.enter_generation();
         }
@@ -97,16 +101,18 @@ impl InputHandler<'_> {
 
     /// Step 2, at the coordinator: merges the survivors' data, and then retires the other members.
     pub(super) fn poll_recovery(&mut self) {
-        let Some(mode) = self.step(|it, cx| it.generations.merge_survivors(cx)) else { return };
+        let Some(mode) = self.step(|control, cx| control.generations.merge_survivors(cx)) else {
+            return;
+        };
         self.output.append.begin_unit();
         // Delete the keys of an unfinished flush now. Once clients write again, only a log could do that safely.
         let now = self.now;
         for cells in flush::remainder(self.state.store(), self.hard_state.ledger.wall) {
             for slice in cells.chunks(flush::AT_ONCE_MAX) {
-                self.write(|writer, output| writer.write_internal(now, slice, output));
+                self.with_writer(|writer, output| writer.write_internal(now, slice, output));
             }
         }
-        for node in self.control.generations.left_behind(self.view()) {
+        for node in self.control.generations.members_to_retire(self.view()) {
             self.effects.push(Effect::Retire { node, may_return: false });
         }
         self.effects.push(Effect::Resume(RecoveryStep::BeginLog(mode)));

@@ -31,7 +31,7 @@ impl InputHandler<'_> {
         self.log.wake(self.state, self.gossip.peers(), self.hard_state, self.now, self.output);
         let mut todo = VecDeque::new();
         loop {
-            todo.extend(self.log.take_work());
+            todo.extend(self.log.take_actions());
             let Some(action) = todo.pop_front() else {
                 if !self.log.start_wave(self.now)
                     && !self.log.truncate(
@@ -40,7 +40,7 @@ impl InputHandler<'_> {
                         self.hard_state,
                         self.now,
                     )
-                    && !self.with_requests(|requests, cx| requests.hasten_reconfiguration(cx))
+                    && !self.with_requests(|requests, cx| requests.pad_until_reconfigured(cx))
                     && !self.continue_takeover()
                 {
                     return self.with_requests(|requests, cx| {
@@ -102,8 +102,8 @@ impl InputHandler<'_> {
         else {
             return;
         };
-        for (entry, mut operations) in entries {
-            self.apply_entry(entry, &mut operations);
+        for (entry, mut actions) in entries {
+            self.apply_entry(entry, &mut actions);
             if !self.log.follows(self.hard_state) {
                 break;
             }
@@ -115,14 +115,14 @@ impl InputHandler<'_> {
     }
 
     /// Applies one entry. `actions` are its decoded calls, if it has any.
-    pub(super) fn apply_entry(&mut self, entry: Entry<'_>, operations: &mut [Action<'_>]) {
+    pub(super) fn apply_entry(&mut self, entry: Entry<'_>, actions: &mut [Action<'_>]) {
         match entry {
             Entry::Rewind(rewind) => self.applier().apply_rewind(rewind),
             Entry::Calls { by, number, epoch, mut calls, rewinds, header } => {
-                Log::follow_rewinds(self.hard_state, rewinds, &mut calls);
+                Log::retime_calls_after_rewind(self.hard_state, rewinds, &mut calls);
                 let mut applier = self.applier();
                 let ttl_start = applier.admit_entry(epoch, rewinds, header);
-                let mut unapplied = applier.apply_calls(by, number, ttl_start, calls, operations);
+                let mut unapplied = applier.apply_calls(by, number, ttl_start, calls, actions);
                 unapplied.retain(|(requester, _)| *requester != Requester::GivenUp);
                 if !unapplied.is_empty() {
                     // Requeue the unapplied calls ahead of newer writes.
@@ -141,16 +141,16 @@ impl InputHandler<'_> {
                     // No voter will apply this voter's undecided entries now, and it may be removed before it sees them
                     // decided. So treat them as decided: their epoch has ended, which voids them, and their calls are
                     // dispatched again.
-                    for bytes in self.requests.undecided() {
-                        if let Ok((entry, mut operations)) = decode_entry(&bytes) {
-                            self.apply_entry(entry, &mut operations);
+                    for bytes in self.requests.certainly_undecided_entries() {
+                        if let Ok((entry, mut actions)) = decode_entry(&bytes) {
+                            self.apply_entry(entry, &mut actions);
                         }
                     }
                 }
             }
             // An orphaned write. Only releases before 0.4.0 propose this entry.
             Entry::Adopt { stamp, dot, cell } => {
-                if Log::adopts(self.state, self.hard_state, stamp, dot, &cell) {
+                if Log::should_write_orphan(self.state, self.hard_state, stamp, dot, &cell) {
                     self.applier().write_log([CellWrite { seen: Seen::default(), ..cell }]);
                 }
             }
@@ -162,7 +162,8 @@ impl InputHandler<'_> {
     ///
     /// This voter keeps following the log only if it holds exactly the *base*, the writes with which the epoch begins.
     pub(super) fn apply_open(&mut self, entry: Entry<'_>) {
-        let Some((base, left_out)) = self.log.open(self.state, self.roster, self.hard_state, entry)
+        let Some((base, left_out)) =
+            self.log.open_strong_epoch(self.state, self.roster, self.hard_state, entry)
         else {
             return;
         };
@@ -249,7 +250,7 @@ impl InputHandler<'_> {
 
     /// Sends the messages and does the work that waited for a sync.
     pub(super) fn on_durable(&mut self, token: u64) {
-        while let Some((to, message)) = self.log.take_gated(token) {
+        while let Some((to, message)) = self.log.take_synced_message(token) {
             self.send(to, message);
         }
         let mut todo = VecDeque::from(self.log.on_durable(self.now, token));
@@ -261,13 +262,13 @@ impl InputHandler<'_> {
     /// Enters the epoch that the ledger names: checks for late writes, ends any switch, drops the gossip exchanges of
     /// the old epoch, tells all peers and releases held requests.
     pub(super) fn enter_epoch(&mut self) {
-        late::find(self.state, self.hard_state);
-        self.control.late.track(self.state, self.hard_state);
+        late::detect_late_writes(self.state, self.hard_state);
+        self.control.late.begin_catch_up(self.state, self.hard_state);
         if self.hard_state.has_late_writes {
             self.gossip.stop_sending();
         }
-        self.log.enter(self.state, self.hard_state, self.output);
-        self.step(|it, cx| it.switch.end_epoch(cx));
+        self.log.enter_epoch(self.state, self.hard_state, self.output);
+        self.step(|control, cx| control.switch.end_epoch(cx));
         self.step(|_, cx| late::resync_if_needed(cx));
         self.gossip.drop_exchanges();
         self.gossip.give_up_repair();

@@ -28,12 +28,12 @@ impl InputHandler<'_> {
         // A voter that has restarted has missed the ends of links, so it must find out which members are down.
         if self.requests.terms.has_restarted() && self.log.group().is_some() {
             let members = Vec::from_iter(self.roster.actives().map(|(node, _)| node));
-            self.with_requests(|requests, cx| requests.terms.find_down(cx, members));
+            self.with_requests(|requests, cx| requests.terms.mark_unlinked_as_down(cx, members));
         }
         self.with_requests(|requests, cx| requests.propose_staged(cx));
         // Check whether another voter would be a better primary.
         if self.control.voters.primary.is_due(self.now) {
-            self.step(|it, cx| it.voters.primary.review(cx));
+            self.step(|control, cx| control.voters.primary.review(cx));
         }
         self.advance_log();
         // Deltas are paused while this voter fetches many missed slots.
@@ -60,7 +60,7 @@ impl InputHandler<'_> {
         let has_peer = || self.control.generations.peers(self.view()).next().is_some();
         if self.requests.needs_poll()
             || self.control.needs_poll(self.view())
-            || self.startup.is_some_and(|it| it.is_starting(has_peer()))
+            || self.startup.is_some_and(|startup| startup.is_starting(has_peer()))
             || self.log.needs_poll(self.state, self.hard_state)
             || self.with_requests(|requests, cx| requests.terms.has_cutoffs_to_propose(cx))
         {
@@ -79,28 +79,34 @@ impl InputHandler<'_> {
         self.log.request_sync(self.state, self.output);
         self.time_out_requests();
         // Act on a change of this node's `--consistency` flag.
-        if self.step(|it, cx| it.switch.update_request(cx)) {
+        if self.step(|control, cx| control.switch.update_request(cx)) {
             self.effects.push(Effect::DeclareFlag);
-            self.step(|it, cx| it.switch.request_switch(cx));
+            self.step(|control, cx| control.switch.request_switch(cx));
         }
-        self.step(|it, cx| it.voters.poll_bootstrap(cx));
-        self.step(|it, cx| it.voters.poll_voter_recovery(cx));
+        self.step(|control, cx| control.voters.poll_bootstrap(cx));
+        self.step(|control, cx| control.voters.poll_voter_recovery(cx));
         self.poll_recovery();
         self.poll_switch();
-        self.step(|it, cx| it.switch.poll_drain(cx));
+        self.step(|control, cx| control.switch.poll_drain(cx));
 
         // Ask for the replies to this voter's own entries before a state transfer, so that they arrive before their
         // slots are skipped.
         self.with_requests(|requests, cx| Recall::request(requests, cx));
-        if self.log.poll_state(self.state, self.gossip, self.hard_state, self.now, self.output) {
+        if self.log.poll_state_transfer(
+            self.state,
+            self.gossip,
+            self.hard_state,
+            self.now,
+            self.output,
+        ) {
             self.resume_following();
         }
         self.with_requests(|requests, cx| requests.propose_cutoffs(cx));
         self.with_requests(|requests, cx| requests.terms.request_cutoffs(cx));
-        self.with_requests(|requests, cx| requests.catch_up(cx));
+        self.with_requests(|requests, cx| requests.propose_if_stuck(cx));
         self.log.poll_readings(self.state, self.gossip.peers(), self.hard_state, self.output);
         self.with_requests(|requests, cx| requests.retry_read_query(cx));
-        self.step(|it, cx| it.voters.poll_voter_set(cx));
+        self.step(|control, cx| control.voters.poll_voter_set(cx));
         self.log.report_progress(
             self.state,
             self.gossip.peers(),
@@ -110,36 +116,41 @@ impl InputHandler<'_> {
         );
         let service = self.service();
 
-        if let Some(rewound) =
-            self.log.poll_time(self.state, self.roster, self.hard_state, self.now, service)
+        if let Some(clocks_time) =
+            self.log.poll_rewind(self.state, self.roster, self.hard_state, self.now, service)
         {
             // The log's time is ahead of the clocks. An empty call makes the voters report their clocks again.
-            self.dispatch(Requester::Internal, Call::tick(rewound));
+            self.dispatch(Requester::Internal, Call::tick(clocks_time));
         }
 
         self.log.take_over(self.state, self.gossip.peers(), self.hard_state, self.now);
-        self.with_requests(|requests, cx| requests.send_forwarded(cx));
+        self.with_requests(|requests, cx| requests.send_outcomes_to_peers(cx));
         self.advance_log();
         self.schedule_poll();
     }
 
     /// Advances the switch requests and any running switch.
     pub(super) fn poll_switch(&mut self) {
-        self.step(|it, cx| it.switch.begin_strong(cx, &it.voters));
+        self.step(|control, cx| control.switch.begin_strong(cx, &control.voters));
         let mut still_pending = Vec::new();
         for mut request in self.control.switch.take_requests() {
             let reaches_voters = status::reaches_voters(self.view(), self.service(), self.requests);
-            let outcome = self.step(|it, cx| {
-                it.switch.advance_request(cx, &mut it.voters, &mut request, reaches_voters)
+            let outcome = self.step(|control, cx| {
+                control.switch.advance_request(
+                    cx,
+                    &mut control.voters,
+                    &mut request,
+                    reaches_voters,
+                )
             });
             still_pending.extend(self.step(|_, cx| mode::conclude(cx, request, outcome)));
         }
         self.control.switch.put_back(still_pending);
         // These are separate steps, because each must see this node's own reply to the one before. A message to this
         // node itself is delivered only after the step.
-        if let Some(members) = self.step(|it, cx| it.switch.drive(cx)) {
-            self.step(|it, cx| it.switch.drain(cx, &members));
-            self.step(|it, cx| it.switch.open(cx));
+        if let Some(members) = self.step(|control, cx| control.switch.drive(cx)) {
+            self.step(|control, cx| control.switch.drain(cx, &members));
+            self.step(|control, cx| control.switch.open(cx));
         }
     }
 }

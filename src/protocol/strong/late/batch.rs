@@ -38,7 +38,7 @@ pub(super) const BATCH_BYTES: usize = 1 << 20;
 const WRITE_BYTES_MAX: usize = 4 << 20;
 
 /// The answer to a batch that would delete a stream's older entries and leave its newer ones.
-pub(super) const TEARS_STREAM: Answer = Answer::NilArray;
+pub(super) const WOULD_DELETE_PART_OF_STREAM: Answer = Answer::NilArray;
 
 /// The answer to a batch that the log cannot take now.
 const NOT_NOW: Answer = Answer::Nil;
@@ -67,18 +67,19 @@ impl LateBatch {
         bytes_max: usize,
     ) -> Option<(Self, VersionVector)> {
         let (store, late) = (state.store(), state.store().late()?);
-        let of_origin = |(origin, dots)| {
+        let late_cells_of = |(origin, dots)| {
             store
                 .cells_by(origin, dots)
                 .filter(|(stamp, _, cell)| is_late(ledger, *stamp, cell))
                 .peekable()
         };
-        let mut origins: Vec<_> = late.iter().map(of_origin).collect();
+        let mut cells_by_origin: Vec<_> = late.iter().map(late_cells_of).collect();
         let mut batch = Self { seen: state.vector().to_send(), ..Self::default() };
         let (mut settled, mut sent_end_markers, mut bytes) =
             (VersionVector::default(), BTreeSet::new(), 0);
         loop {
-            let heads = origins.iter_mut().filter_map(|cells| Some((cells.peek()?.0, cells)));
+            let heads =
+                cells_by_origin.iter_mut().filter_map(|cells| Some((cells.peek()?.0, cells)));
             let next = heads.min_by_key(|(stamp, _)| *stamp).and_then(|(_, cells)| cells.next());
             let Some((stamp, dot, cell)) = next else {
                 batch.finish(state, ledger);
@@ -147,7 +148,7 @@ impl LateBatch {
     /// Returns `None` if the bytes are another kind of call, or a malformed batch.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let batch: Self = msgpack::decode(bytes.strip_prefix(&[TAG])?).ok()?;
-        let mut reserved = batch.reserved.iter().flat_map(|it| &it.cells);
+        let mut reserved = batch.reserved.iter().flat_map(|write| &write.cells);
         let is_valid = batch.writes.iter().all(Write::is_well_formed)
             && reserved.all(|cell| cell.key.is_reserved());
         is_valid.then_some(batch)
@@ -156,16 +157,17 @@ impl LateBatch {
     /// Returns the refusal if the batch must not merge at this slot. The result depends only on state that all voters
     /// share.
     pub(crate) fn refusal(&self, store: &Store, ledger: &Ledger) -> Option<Answer> {
-        let cells =
-            || self.writes.iter().flat_map(|it| it.cells.iter().map(|cell| (it.stamp, cell)));
+        let cells = || {
+            self.writes.iter().flat_map(|write| write.cells.iter().map(|cell| (write.stamp, cell)))
+        };
         let are_late = cells().all(|(stamp, cell)| is_late(ledger, stamp, cell));
         // A running flush would mistake the late keys for flushed ones.
         if !are_late || !ledger.merges_late_writes() || store.is_flushing() {
             return Some(NOT_NOW);
         }
         cells()
-            .any(|(stamp, cell)| tears_stream(store, ledger.wall, stamp, cell))
-            .then_some(TEARS_STREAM)
+            .any(|(stamp, cell)| deletes_part_of_stream(store, ledger.wall, stamp, cell))
+            .then_some(WOULD_DELETE_PART_OF_STREAM)
     }
 
     /// Merges the writes as gossip would.
@@ -198,7 +200,12 @@ pub(super) fn is_late(ledger: &Ledger, stamp: Stamp, cell: &CellWrite) -> bool {
 }
 
 /// Whether a cell would delete a stream's older entries and leave its newer ones.
-pub(super) fn tears_stream(store: &Store, wall: WallTime, stamp: Stamp, cell: &CellWrite) -> bool {
+pub(super) fn deletes_part_of_stream(
+    store: &Store,
+    wall: WallTime,
+    stamp: Stamp,
+    cell: &CellWrite,
+) -> bool {
     role::covers_older_cells(&cell.field)
         && store.reader().read_key(&cell.key, wall, |it| it.has_stream_after(stamp))
 }

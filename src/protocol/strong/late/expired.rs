@@ -59,14 +59,14 @@ fn end_marker_for(
     if !store.live_dots(&key).into_iter().all(|dot| late.contains(dot) && !seen.contains(dot)) {
         return None;
     }
-    let last = store.dots_at(&key).into_iter().filter_map(|dot| store.stamp(dot)).max()?;
+    let last_stamp = store.dots_at(&key).into_iter().filter_map(|dot| store.stamp(dot)).max()?;
     let field = role::end_marker_field(
         store.reader().read_key(&key, now, |visible| visible.end_marker_time()),
     );
     let content = Content::Tombstone;
     // The writer's origin does not matter for a tombstone.
-    let (key, seen) = store.reader().prepare_for(&key, &field, &content, Origin(0), now);
+    let (key, superseded_dots) = store.reader().prepare_for(&key, &field, &content, Origin(0), now);
     let marker = CellWrite { key, field, content, seen };
-    (super::is_late(ledger, last, &marker) && ledger.can_merge(last, &marker))
-        .then_some((last, marker))
+    (super::is_late(ledger, last_stamp, &marker) && ledger.can_merge(last_stamp, &marker))
+        .then_some((last_stamp, marker))
 }

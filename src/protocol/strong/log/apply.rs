@@ -89,12 +89,12 @@ impl Log {
         entries: Vec<Bytes>,
     ) -> Option<Vec<Bytes>> {
         self.batching.on_decided(now, slot);
-        let next = hard_state.ledger.slot;
-        if slot < next && self.pending.is_empty() {
+        let next_slot = hard_state.ledger.slot;
+        if slot < next_slot && self.pending.is_empty() {
             // After a restart, the library delivers applied slots again. They must not apply twice.
             return None;
         }
-        if !self.follows(hard_state) || slot != next {
+        if !self.follows(hard_state) || slot != next_slot {
             self.pending.push(slot, entries);
             return None;
         }
@@ -109,11 +109,11 @@ impl Log {
         output: &mut Output,
     ) -> Option<(u64, Vec<Bytes>)> {
         while self.follows(hard_state) {
-            let next = hard_state.ledger.slot;
+            let next_slot = hard_state.ledger.slot;
             match self.pending.pop() {
                 None => break,
-                Some((slot, _)) if slot < next => {}
-                Some((slot, entries)) if slot == next => return Some((slot, entries)),
+                Some((slot, _)) if slot < next_slot => {}
+                Some((slot, entries)) if slot == next_slot => return Some((slot, entries)),
                 Some(gap) => {
                     self.pending.put_back(gap);
                     self.stop_following(state, hard_state, output);
@@ -140,10 +140,10 @@ impl Log {
                 usize::try_from(work).unwrap_or(SLOT_WRITES_BYTES_MAX);
         }
         if let Some(cell) =
-            cells.iter().find(|it| it.bytes() > VALUE_BYTES_MAX || !it.is_within_limits())
+            cells.iter().find(|cell| cell.bytes() > VALUE_BYTES_MAX || !cell.is_within_limits())
         {
-            let is_named_too_long = cell.key.len() > KEY_BYTES_MAX;
-            let refused = if is_named_too_long { Refused::KeyTooLong } else { Refused::TooLong };
+            let is_key_too_long = cell.key.len() > KEY_BYTES_MAX;
+            let refused = if is_key_too_long { Refused::KeyTooLong } else { Refused::TooLong };
             return (Outcome::answered(refused.into()), Cells::new());
         }
         (Outcome { effects, ..Outcome::answered(answer) }, cells)
@@ -181,15 +181,15 @@ impl Log {
 
     /// Applies [`Entry::Prepare`], which begins a switch to the strong epoch `epoch`. Returns false if the entry is
     /// stale.
-    pub(crate) fn prepare(
+    pub(crate) fn begin_switch(
         &mut self,
         hard_state: &mut HardState,
         epoch: Epoch,
         phase: Phase,
     ) -> bool {
         let ledger = &mut hard_state.ledger;
-        let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
-        if ledger.mode() != Mode::Eventual || !follows || ledger.phase != Phase::Settled {
+        let is_next_epoch = ledger.epoch.0.checked_add(1) == Some(epoch.0);
+        if ledger.mode() != Mode::Eventual || !is_next_epoch || ledger.phase != Phase::Settled {
             return false;
         }
         ledger.phase = phase;
@@ -199,7 +199,7 @@ impl Log {
 
     /// Applies [`Entry::Open`]. Unless the entry is stale, returns the state of this voter's base, and the members that
     /// the switch left out, each with its incarnation.
-    pub(crate) fn open(
+    pub(crate) fn open_strong_epoch(
         &mut self,
         state: &mut Replicated,
         roster: &Roster,
@@ -208,8 +208,8 @@ impl Log {
     ) -> Option<(BaseStatus, Vec<(NodeId, u64)>)> {
         let Entry::Open { epoch, base, lamport, fingerprint, level } = entry else { return None };
         let ledger = &hard_state.ledger;
-        let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
-        let (Phase::Preparing { without, .. }, true) = (&ledger.phase, follows) else {
+        let is_next_epoch = ledger.epoch.0.checked_add(1) == Some(epoch.0);
+        let (Phase::Preparing { without, .. }, true) = (&ledger.phase, is_next_epoch) else {
             return None;
         };
         let without = without.clone();
@@ -218,7 +218,7 @@ impl Log {
         let has_base = state.vector().covers(&base.0) && state.may(Duty::Consensus);
         let extension = Extension::new(level, ledger);
         let opened = StrongEpoch { epoch, base, lamport, origin, count: 0, extension };
-        let held = if !has_base {
+        let base_status = if !has_base {
             BaseStatus::Missing
         } else if state.store().clients_fingerprint() != fingerprint {
             BaseStatus::Differs
@@ -233,29 +233,29 @@ impl Log {
         // time of the last strong epoch does not carry over, because the clocks may have been set back.
         hard_state.ledger.wall = roster.purgeable_until(state);
         self.time.reset_log_time();
-        Some((held, without))
+        Some((base_status, left_out))
     }
 
     /// Returns the eventual epoch that begins if the switch to `epoch` is aborted, or `None` if that switch is not in
     /// progress.
     pub(crate) fn epoch_after_abort(hard_state: &HardState, epoch: Epoch) -> Option<Epoch> {
         let ledger = &hard_state.ledger;
-        let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
-        if !matches!(ledger.phase, Phase::Preparing { .. }) || !follows {
+        let is_next_epoch = ledger.epoch.0.checked_add(1) == Some(epoch.0);
+        if !matches!(ledger.phase, Phase::Preparing { .. }) || !is_next_epoch {
             return None;
         }
         epoch.0.checked_add(1).map(Epoch)
     }
 
     /// Whether an [`Entry::Relax`], which ends strong mode, is valid now for the eventual epoch `epoch`.
-    pub(crate) fn relaxes(hard_state: &HardState, epoch: Epoch) -> bool {
+    pub(crate) fn accepts_relax(hard_state: &HardState, epoch: Epoch) -> bool {
         let ledger = &hard_state.ledger;
         ledger.mode() == Mode::Strong && ledger.epoch.0.checked_add(1) == Some(epoch.0)
     }
 
     /// Whether the orphan of an [`Entry::Adopt`] is to be written. It must replace a whole key that still exists, and
     /// its writer must have seen all of the key's present cells. Outside a strong epoch it is never written.
-    pub(crate) fn adopts(
+    pub(crate) fn should_write_orphan(
         state: &Replicated,
         hard_state: &HardState,
         stamp: Stamp,
@@ -264,8 +264,9 @@ impl Log {
     ) -> bool {
         let ledger = &hard_state.ledger;
         let (Mode::Strong, Some(opened)) = (ledger.mode(), &ledger.opened) else { return false };
-        let is_whole = cell.field.is_whole_key() && !cell.key.is_reserved();
-        let is_orphan = is_whole && !ledger.admits(stamp, dot) && stamp.epoch < opened.epoch;
+        let replaces_whole_key = cell.field.is_whole_key() && !cell.key.is_reserved();
+        let is_orphan =
+            replaces_whole_key && !ledger.admits(stamp, dot) && stamp.epoch < opened.epoch;
         let live = state.store().live_dots(&cell.key);
         let was_seen = |live_dot: &Dot| {
             live_dot.origin == dot.origin && live_dot.seq < dot.seq || cell.seen.contains(*live_dot)
@@ -337,7 +338,11 @@ impl Log {
 
     /// Gives calls the log's time if that time was set back after they were proposed. `rewinds` is how many such
     /// *rewinds* their proposer had applied. Their own time would undo the rewind.
-    pub(crate) fn follow_rewinds(hard_state: &HardState, rewinds: u32, calls: &mut [CallRef<'_>]) {
+    pub(crate) fn retime_calls_after_rewind(
+        hard_state: &HardState,
+        rewinds: u32,
+        calls: &mut [CallRef<'_>],
+    ) {
         let ledger = &hard_state.ledger;
         if rewinds != ledger.rewinds {
             calls.iter_mut().for_each(|call| call.moment.wall = ledger.wall);

@@ -40,7 +40,7 @@ use crate::protocol::wire::message::RoundId;
 use crate::protocol::wire::strong_message::Install;
 
 /// The most bytes of cells in a state transfer. Gossip rounds close a larger gap first.
-const REST_BYTES_MAX: usize = 4 << 20;
+const INSTALL_BYTES_MAX: usize = 4 << 20;
 
 /// How long a voter waits for a state transfer before it tries its own state.
 const STATE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -119,19 +119,19 @@ impl Log {
         theirs: &VersionVector,
     ) -> VersionVector {
         let mut missing = VersionVector::default();
-        if let Some(log) =
+        if let Some(log_origin) =
             Self::origin(hard_state).filter(|_| Self::takes_writes_from_log_only(hard_state))
         {
-            let last = |vector: &VersionVector| vector.origin(log).map_or(0, |it| it.last());
-            if last(theirs) > last(state.vector()) {
-                missing.insert_all(log, 1, last(theirs));
+            let last = |vector: &VersionVector| vector.origin(log_origin).map_or(0, |it| it.last());
+            if last_seq(theirs) > last_seq(state.vector()) {
+                missing.insert_all(log_origin, 1, last_seq(theirs));
             }
         }
         missing
     }
 
     /// Requests a state transfer if this voter needs one. Returns true if it resumes from its own state instead.
-    pub(crate) fn poll_state(
+    pub(crate) fn poll_state_transfer(
         &mut self,
         state: &mut Replicated,
         gossip: &mut Gossip,
@@ -155,7 +155,7 @@ impl Log {
         {
             return false;
         }
-        let since = *catch_up.lags_since.get_or_insert(now);
+        let lags_since = *catch_up.lags_since.get_or_insert(now);
         let timeout = STATE_TRANSFER_TIMEOUT + gossip.peers().slack.times(2, now);
         if now.since(since) >= timeout && matches_ledger_slot {
             catch_up.lags_since = None;
@@ -265,7 +265,7 @@ impl Log {
         let id = ExchangeId(0);
         let exchange = Outgoing::new(RoundId(0), id, captured.clone(), held, Time::START);
         let chunk = match exchange {
-            Some(mut exchange) => exchange.next_chunk(state.store(), REST_BYTES_MAX),
+            Some(mut exchange) => exchange.next_chunk(state.store(), INSTALL_BYTES_MAX),
             None => Some(Chunk {
                 exchange: id,
                 against: DigestHash::of(held),
@@ -332,8 +332,8 @@ impl Log {
             }
             return Installed::Differs;
         }
-        let is_complete = ledger.opened.as_ref().is_none_or(|log| {
-            state.vector().origin(log.origin).map_or(0, |held| held.dense()) == log.count
+        let is_complete = ledger.opened.as_ref().is_none_or(|opened| {
+            state.vector().origin(opened.origin).map_or(0, |held| held.dense()) == opened.count
         });
         let group = self.role.group_mut().filter(|_| is_complete);
         if group.is_none_or(|group| group.install(now, ledger.slot, core).is_err()) {
@@ -345,7 +345,7 @@ impl Log {
     }
 
     /// Begins the epoch that the ledger names in the replica's state, and emits the event for it.
-    pub(crate) fn enter(
+    pub(crate) fn enter_epoch(
         &mut self,
         state: &mut Replicated,
         hard_state: &HardState,

@@ -105,7 +105,7 @@ impl Log {
             return;
         }
         self.retime(state, peers, hard_state, now);
-        if let Some(group) = self.role.group_mut().filter(|it| is_due(it)) {
+        if let Some(group) = self.role.group_mut().filter(|group| is_due(group)) {
             group.wake(now);
             // This voter may be about to propose by itself, and its messages would wait for any unsynced records.
             self.request_sync(state, output);
@@ -113,10 +113,10 @@ impl Log {
     }
 
     /// Takes the library's pending actions.
-    pub(crate) fn take_work(&mut self) -> Vec<GroupOutput> {
+    pub(crate) fn take_actions(&mut self) -> Vec<GroupOutput> {
         let mut outputs = Vec::new();
         if let Some(group) = self.role.group_mut() {
-            group.take(&mut outputs);
+            group.take_actions(&mut outputs);
         }
         outputs
     }
@@ -131,12 +131,12 @@ impl Log {
         output: &mut Output,
     ) -> Vec<GroupOutput> {
         if !state.keeps_records() {
-            return self.persisted(now, number);
+            return self.report_durable(now, number);
         }
         Self::record_group(number, replace, &records, output);
         #[cfg(test)]
         if state.has_injected_bug(InjectedBug::SyncsLate) {
-            return self.persisted(now, number);
+            return self.report_durable(now, number);
         }
         // A decision does not force a sync. But `quorumor recover` keeps only synced decisions, so the next poll
         // requests one at the latest.
@@ -148,12 +148,12 @@ impl Log {
     }
 
     /// Tells the library that the records up to `number` are durable, and returns the actions that waited for them.
-    fn persisted(&mut self, now: Time, number: u64) -> Vec<GroupOutput> {
+    fn report_durable(&mut self, now: Time, number: u64) -> Vec<GroupOutput> {
         self.role.group_mut().map(|group| group.persisted(now, number)).unwrap_or_default()
     }
 
     /// Takes the next message whose sync is complete, given that the journal is durable up to `token`.
-    pub(crate) fn take_gated(&mut self, token: u64) -> Option<(NodeId, StrongMessage)> {
+    pub(crate) fn take_synced_message(&mut self, token: u64) -> Option<(NodeId, StrongMessage)> {
         let (awaited_token, ..) = self.syncs.gated.front()?;
         if *awaited_token > token {
             return None;
@@ -163,16 +163,16 @@ impl Log {
 
     /// Handles the sync of the records up to `token`, and returns the actions that waited for them.
     pub(crate) fn on_durable(&mut self, now: Time, token: u64) -> Vec<GroupOutput> {
-        let mut last = None;
+        let mut last_durable_record = None;
         while self
             .syncs
             .persisting
             .front()
             .is_some_and(|(awaited_token, _)| *awaited_token <= token)
         {
-            last = self.syncs.persisting.pop_front().map(|(_, number)| number);
+            last_durable_record = self.syncs.persisting.pop_front().map(|(_, number)| number);
         }
-        last.map(|number| self.persisted(now, number)).unwrap_or_default()
+        last_durable_record.map(|number| self.report_durable(now, number)).unwrap_or_default()
     }
 
     /// Whether this voter is the primary, and a decided change of the voters waits for enough slots to pass.

@@ -36,7 +36,7 @@ impl Log {
             || state.level().get() >= LEVEL_26 && self.group().is_some_and(Group::is_pipelined);
         let delayed = probes.into_iter().flatten().chain(self.batching.take_decisions(to));
         for strong_message in delayed.chain([strong_message]) {
-            if bundles && bundle(state, to, &strong_message, output).is_some() {
+            if may_bundle && append_to_bundle(state, to, &strong_message, output).is_some() {
                 continue;
             }
             let message = Message::Strong(Box::new(strong_message));
@@ -112,12 +112,12 @@ impl Log {
         state: &mut Replicated,
         hard_state: &HardState,
         peer: NodeId,
-        (from, records): (Voter, u64),
+        (from, last_record): (Voter, u64),
         applied: u64,
         bytes: &[u8],
     ) -> bool {
         let node = hard_state.node_of(from);
-        if Head::of(bytes).is_some_and(|it| it.from != from)
+        if Head::of(bytes).is_some_and(|head| head.from != from)
             || node.is_some_and(|node| node != peer)
         {
             state.counters_mut().messages_refused += 1;
@@ -125,7 +125,7 @@ impl Log {
         }
         // Accept an unknown sender without recording it. It may be a new voter, which a later slot will announce.
         if node.is_some() {
-            self.record_progress(hard_state, from, records, applied);
+            self.record_progress(hard_state, from, last_record, applied);
         }
         true
     }
@@ -191,7 +191,7 @@ impl Log {
         // Drop the request if the slots are already arriving, or they would be sent twice.
         if purpose == Purpose::CatchUp
             && (state.transfers().is_receiving(&[Kind::Log], now)
-                || !self.admits_catch_up(hard_state, now, node, &bytes))
+                || !self.admit_catch_up_request(hard_state, now, node, &bytes))
         {
             return;
         }
@@ -263,7 +263,7 @@ fn encode_side_message(prefix: &[u8], message: &impl serde::Serialize) -> Bytes 
 
 /// Appends a consensus message to the last message for `peer` in `output`, if that is also a consensus message and both
 /// are short. Returns `Some` if it did.
-fn bundle(
+fn append_to_bundle(
     state: &Replicated,
     peer: NodeId,
     next: &StrongMessage,

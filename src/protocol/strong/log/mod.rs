@@ -52,7 +52,7 @@ use bytes::Bytes;
 use super::POLL_INTERVAL;
 use super::batching::Batching;
 use super::group::{Group, Refused};
-use super::recall::Outcomes;
+use super::recall::OutcomeCache;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
@@ -86,9 +86,9 @@ pub(crate) struct Log {
     pending: PendingSlots,
     current_slot: CurrentSlot,
     /// When the log's tail becomes due for truncation because of its age.
-    ages_at: Option<Time>,
+    tail_aged_at: Option<Time>,
     /// The outcomes of other voters' entries, in case their proposers ask for them.
-    pub(super) outcomes: Outcomes,
+    pub(super) outcomes: OutcomeCache,
     pub(super) time: Timekeeper,
     batching: Batching,
 
@@ -151,7 +151,7 @@ impl Log {
         let configurations =
             self.group().into_iter().flat_map(|group| group.configurations(hard_state.ledger.slot));
         let known = configurations
-            .filter_map(|voters| voters.iter().map(|it| hard_state.node_of(*it)).collect());
+            .filter_map(|voters| voters.iter().map(|voter| hard_state.node_of(*voter)).collect());
         [hard_state.ledger.voter_set.values().copied().collect()].into_iter().chain(known)
     }
 
@@ -168,12 +168,12 @@ impl Log {
         // During a reconfiguration the library's configurations differ from the ledger's voter set, so each needs a
         // majority too. A voter whose node is unknown counts as up.
         let may_vote = |voter: &&Voter| hard_state.node_of(**voter).is_none_or(is_up);
-        let decides =
+        let has_majority =
             |voters: &[Voter]| voters.iter().filter(may_vote).count() >= majority_of(voters.len());
         let mut configurations =
             self.group().into_iter().flat_map(|group| group.configurations(ledger.slot));
         up >= ledger.majority()
-            && configurations.all(decides)
+            && configurations.all(has_majority)
             && !hard_state.has_lost_only_vote(state.config().node)
             && !hard_state.is_superseded()
     }
@@ -291,12 +291,12 @@ impl Log {
         ledger.voter_set.clone_from(&initial_config.voters);
         ledger.slot = 0;
         let initial_config = initial_config.clone();
-        let nothing = (0, Vec::new());
+        let no_records = (0, Vec::new());
         let group = Group::new(
             &initial_config,
             voter,
             [7; 32],
-            nothing,
+            no_records,
             now,
             Self::link_timing(peers, hard_state),
         );

@@ -38,7 +38,7 @@ pub(super) const TRACKED_VOTERS_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// The latest epoch that a peer is known to be in, and that peer.
-    latest: Option<(Epoch, NodeId)>,
+    latest_epoch: Option<(Epoch, NodeId)>,
     /// Each voter's last record number and count of applied slots.
     pub(super) reported: BTreeMap<Voter, (u64, u64)>,
     /// The voters that followed the log at their last report. Each maps to the time at which a gossip round first
@@ -101,7 +101,7 @@ impl Log {
     pub(crate) fn is_in_past_epoch(&self, peers: &Peers, hard_state: &HardState) -> bool {
         let is_later =
             |(epoch, peer)| epoch > hard_state.ledger.epoch && peers.live(peer).is_some();
-        hard_state.following && self.progress.latest.is_some_and(is_later)
+        hard_state.following && self.progress.latest_epoch.is_some_and(is_later)
     }
 
     /// Records that another voter has applied `slots` slots.
@@ -159,7 +159,7 @@ impl Log {
     }
 
     /// Sends a lagging voter a progress report in place of a delta.
-    pub(crate) fn skip_delta(
+    pub(crate) fn report_instead_of_delta(
         &mut self,
         state: &mut Replicated,
         hard_state: &HardState,
@@ -207,7 +207,7 @@ impl Log {
         }
         let slot = hard_state.ledger.slot;
         match self.progress.stuck {
-            Some((at, since)) if at == slot => {
+            Some((stuck_slot, since)) if stuck_slot == slot => {
                 // A proposal in flight would already bring the missing slots, so no other is needed then.
                 let stuck_max = STUCK_MAX + peers.slack.times(1, now);
                 if now.since(since) >= stuck_max && has_no_proposals {

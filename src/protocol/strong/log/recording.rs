@@ -52,10 +52,10 @@ impl LogRecords {
 pub(crate) fn parts(records: &[Bytes]) -> Vec<&[Bytes]> {
     let mut parts = Vec::new();
     let (mut first, mut bytes) = (0, 0);
-    for (at, record) in records.iter().enumerate() {
-        if at > first && bytes + record.len() > PART_BYTES {
-            parts.push(&records[first..at]);
-            (first, bytes) = (at, 0);
+    for (index, record) in records.iter().enumerate() {
+        if index > first && bytes + record.len() > PART_BYTES {
+            parts.push(&records[first..index]);
+            (first, bytes) = (index, 0);
         }
         bytes += record.len();
     }
@@ -76,11 +76,11 @@ impl Log {
     /// atomicity a crash could leave only a piece of it.
     pub(super) fn record_group(number: u64, replace: bool, records: &[Bytes], output: &mut Output) {
         let parts = parts(records);
-        let before = number - parts.len() as u64;
+        let previous_number = number - parts.len() as u64;
         output.append.begin_unit();
-        for (at, part) in (1..).zip(parts) {
+        for (position, part) in (1..).zip(parts) {
             output.append.continue_unit();
-            output.append.group(before + at, replace && at == 1, part);
+            output.append.group(previous_number + position, replace && position == 1, part);
         }
         output.append.end_unit();
     }

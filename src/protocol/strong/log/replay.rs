@@ -49,9 +49,9 @@ impl Log {
         // Forget the last replay only once it is complete and has expired, so that further handshakes do not extend its
         // deadline.
         self.replay.take_if(|it| it.target <= ours.slot && it.deadline <= now);
-        let cells = |ledger: &Ledger| ledger.opened.as_ref().map_or(0, |it| it.count);
+        let cells_written = |ledger: &Ledger| ledger.opened.as_ref().map_or(0, |it| it.count);
         let is_far = theirs.slot.saturating_sub(ours.slot) >= BEHIND_MIN
-            || cells(theirs).saturating_sub(cells(ours)) >= BEHIND_MIN;
+            || cells_written(theirs).saturating_sub(cells_written(ours)) >= BEHIND_MIN;
         if is_far
             && Self::takes_writes_from_log_only(hard_state)
             && hard_state.is_strong_mode()
@@ -71,30 +71,32 @@ impl Log {
 
     /// Whether this voter waits for the slots of a replay.
     pub(crate) fn is_replaying(&self, hard_state: &HardState, now: Time) -> bool {
-        self.replay.as_ref().is_some_and(|it| {
+        self.replay.as_ref().is_some_and(|replay| {
             Self::takes_writes_from_log_only(hard_state)
-                && hard_state.ledger.slot < it.target
-                && now < it.deadline
+                && hard_state.ledger.slot < replay.target
+                && now < replay.deadline
         })
     }
 
     /// Whether to send the library's request for missing slots to the node `to`. If so during a replay, that node
     /// becomes the only one that is asked.
-    pub(super) fn admits_catch_up(
+    pub(super) fn admit_catch_up_request(
         &mut self,
         hard_state: &HardState,
         now: Time,
         to: NodeId,
         request: &Bytes,
     ) -> bool {
-        let is_over = !self.is_replaying(hard_state, now);
-        let Some(replay) = self.replay.as_mut().filter(|it| now < it.deadline) else { return true };
+        let is_replay_done = !self.is_replaying(hard_state, now);
+        let Some(replay) = self.replay.as_mut().filter(|replay| now < replay.deadline) else {
+            return true;
+        };
         let admits = match &replay.last_request {
             Some((source, last)) if *source == to => last != request,
-            Some(_) => is_over,
-            None => is_over || replay.sources.contains(&to),
+            Some(_) => is_replay_done,
+            None => is_replay_done || replay.sources.contains(&to),
         };
-        if admits && !is_over {
+        if admits && !is_replay_done {
             replay.last_request = Some((to, request.clone()));
         }
         admits

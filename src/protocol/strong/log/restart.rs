@@ -35,7 +35,7 @@ impl RestartCheck {
             return false;
         }
         let without_handshake =
-            ledger.voter_set.values().filter(|it| is_restart && !self.handshaken.contains(it));
+            ledger.voter_set.values().filter(|node| is_restart && !self.handshaken.contains(node));
         self.unchecked = without_handshake.map(|node| (*node, last_record)).collect();
         true
     }

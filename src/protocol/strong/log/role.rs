@@ -51,21 +51,21 @@ impl Role {
     }
 
     pub(super) fn voting(&self) -> Option<&Voting> {
-        if let Self::Voting(it) = self { Some(it) } else { None }
+        if let Self::Voting(voting) = self { Some(voting) } else { None }
     }
 
     pub(super) fn voting_mut(&mut self) -> Option<&mut Voting> {
-        if let Self::Voting(it) = self { Some(it) } else { None }
+        if let Self::Voting(voting) = self { Some(voting) } else { None }
     }
 
     pub(super) fn group_mut(&mut self) -> Option<&mut Group> {
-        self.voting_mut().map(|it| &mut it.group)
+        self.voting_mut().map(|voting| &mut voting.group)
     }
 
     /// The number of the last consensus record, and the records since the last truncation.
     pub(super) fn records(&self) -> (u64, &[Bytes]) {
         match self {
-            Self::Voting(it) => it.group.records(),
+            Self::Voting(voting) => voting.group.records(),
             Self::Idle((number, records)) | Self::Halted((number, records), _) => {
                 (*number, records)
             }

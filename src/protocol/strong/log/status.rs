@@ -99,8 +99,8 @@ impl Log {
         if count >= majority_of(voter_set.len()) {
             return true;
         }
-        let is_full = self.is_overfull(state);
-        let is_counted = |node: &&NodeId| !is_full || peers.live(**node).is_some();
+        let is_overfull = self.is_overfull(state);
+        let is_counted = |node: &&NodeId| !is_overfull || peers.live(**node).is_some();
         let others =
             voter_set.values().filter(|node| **node != state.config().node).filter(is_counted);
         hard_state.ledger.voter_of(state.config().node).is_some()
@@ -116,14 +116,14 @@ impl Log {
         hard_state: &HardState,
     ) -> Vec<VoterStatus> {
         let ledger = &hard_state.ledger;
-        let votes = |group: &Group, voter| {
+        let is_in_configuration = |group: &Group, voter| {
             group.configurations(ledger.slot).next().is_some_and(|voters| voters.contains(voter))
         };
         let voters = ledger.voter_set.iter().map(|(voter, node)| VoterStatus {
             voter: *voter,
             node: *node,
             up: *node == state.config().node || peers.live(*node).is_some(),
-            joins: self.group().is_some_and(|group| !votes(group, voter)),
+            joins: self.group().is_some_and(|group| !is_in_configuration(group, voter)),
             applied: if Some(*voter) == hard_state.voter {
                 Some(ledger.slot)
             } else {

@@ -67,60 +67,65 @@ impl Log {
         hard_state: &HardState,
         now: Time,
     ) -> bool {
-        let follows = self.follows(hard_state) && self.pending.is_empty();
+        let is_up_to_date = self.is_up_to_date(hard_state) && self.pending.is_empty();
         let is_large = self.tail_bytes() >= AGED_BYTES_MIN;
-        self.ages_at = is_large.then(|| self.ages_at.unwrap_or(now + AGE_MAX));
+        self.tail_aged_at = is_large.then(|| self.tail_aged_at.unwrap_or(now + AGE_MAX));
         let (slot, voter_set) = (hard_state.ledger.slot, &hard_state.ledger.voter_set);
         let is_up = |node: &NodeId| *node == state.config().node || peers.live(*node).is_some();
-        let bytes_max = long_bytes(state).min(match self.ages_at {
+        let bytes_max = long_tail_bytes(state).min(match self.tail_aged_at {
             Some(at) if at <= now && voter_set.values().all(is_up) => AGED_BYTES_MIN,
             Some(at) if at <= now => AGED_BYTES_MIN_FOR_ABSENT,
             _ => usize::MAX,
         });
         let Some(group) = self.role.group_mut() else { return false };
-        if !follows || !group.is_long(LONG_TAIL_SLOTS, bytes_max) || group.decided() != slot {
+        if !is_up_to_date
+            || !group.is_tail_at_least(LONG_TAIL_SLOTS, bytes_max)
+            || group.decided() != slot
+        {
             return false;
         }
         let end = group.plan_truncation();
-        let lacks = |(voter, node): (&Voter, &NodeId)| {
+        let still_needs_slots = |(voter, node): (&Voter, &NodeId)| {
             peers.live(*node).is_some()
                 && self.progress.reported.get(voter).is_some_and(|(_, applied)| *applied < end)
         };
-        let is_full = group.is_long(FULL_TAIL_SLOTS, FULL_TAIL_BYTES) || shares(state, group) >= 1;
+        let is_full = group.is_tail_at_least(FULL_TAIL_SLOTS, FULL_TAIL_BYTES)
+            || full_shares_used(state, group) >= 1;
         // A truncation writes the remaining slots to the journal again, so it also waits while the disk has a long
         // queue.
         let disk_lags =
             || group.unsynced_bytes() >= LONG_TAIL_SHARE.of(state.config().memory_bytes_max);
-        if !is_full && (voter_set.iter().any(lacks) || disk_lags()) {
+        if !is_full && (voter_set.iter().any(still_needs_slots) || disk_lags()) {
             return false;
         }
         group.truncate(now, is_full);
-        self.ages_at = None;
+        self.tail_aged_at = None;
         true
     }
 
     /// Whether the tail is large enough to become long by its age, and is not yet that old.
     pub(super) fn is_aging(&self, now: Time) -> bool {
-        self.ages_at.is_some_and(|at| now < at)
+        self.tail_aged_at.is_some_and(|at| now < at)
     }
 
     /// Whether the tail is twice as large as a full one, in bytes or by its share of the memory limit.
     pub(super) fn is_overfull(&self, state: &Replicated) -> bool {
-        let is_beyond_share =
-            |group: &Group| group.records_bytes() >= long_bytes(state) && shares(state, group) >= 2;
+        let is_beyond_share = |group: &Group| {
+            group.records_bytes() >= long_tail_bytes(state) && full_shares_used(state, group) >= 2
+        };
         self.tail_bytes() > RECORDS_BYTES_MAX || self.group().is_some_and(is_beyond_share)
     }
 }
 
 /// Returns the size in bytes at which this replica's tail counts as long.
-fn long_bytes(state: &Replicated) -> usize {
+fn long_tail_bytes(state: &Replicated) -> usize {
     let Some(limit) = state.config().memory_bytes_max else { return LONG_TAIL_BYTES };
     (LONG_TAIL_SHARE.of(Some(limit)) / (1 + state.other_logs().count))
         .clamp(LONG_TAIL_BYTES_MIN, LONG_TAIL_BYTES)
 }
 
 /// How many whole times the node's tails fill `FULL_TAIL_SHARE`.
-fn shares(state: &Replicated, group: &Group) -> usize {
+fn full_shares_used(state: &Replicated, group: &Group) -> usize {
     let share = FULL_TAIL_SHARE.of(state.config().memory_bytes_max);
     (group.records_bytes() + state.other_logs().bytes)
         / share.max(KEPT_RECORDS_MIN * group.largest_record_bytes())

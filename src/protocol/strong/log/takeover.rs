@@ -18,7 +18,7 @@ use crate::protocol::wire::ledger::Entry;
 const SLOTS_MAX: u64 = 4 * 80;
 
 /// The pause after an attempt that found no primary, as when each voter misses a different link.
-const PAUSE: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// An attempt to replace the primary.
 #[derive(Clone, Copy, Debug)]
@@ -26,9 +26,9 @@ pub(super) struct Takeover {
     /// The first undecided slot when the attempt began.
     first_slot: u64,
     /// The first undecided slot when this voter last tried to start slots.
-    filled_at: Option<u64>,
+    filled_at_slot: Option<u64>,
     /// The attempt fills no slot before this time.
-    begins: Time,
+    begins_at: Time,
 }
 
 impl Log {
@@ -97,13 +97,16 @@ impl Log {
             voting.takeover = None;
             return false;
         }
-        let fresh = Takeover { first_slot: ledger.slot, filled_at: None, begins: now };
-        let takeover = voting.takeover.get_or_insert(fresh);
+        let new_attempt =
+            Takeover { first_slot: ledger.slot, filled_at_slot: None, begins_at: now };
+        let takeover = voting.takeover.get_or_insert(new_attempt);
         if ledger.slot >= takeover.first_slot + SLOTS_MAX {
-            *takeover = Takeover { begins: now + PAUSE, ..fresh };
+            *takeover = Takeover { begins_at: now + RETRY_PAUSE, ..new_attempt };
         }
         // Try at most once per position of the log.
-        if now < takeover.begins || takeover.filled_at.replace(ledger.slot) == Some(ledger.slot) {
+        if now < takeover.begins_at
+            || takeover.filled_at_slot.replace(ledger.slot) == Some(ledger.slot)
+        {
             return false;
         }
         // `by` names the proposer. The inverted incarnation keeps this entry from matching a waiting request.

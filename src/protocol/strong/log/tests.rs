@@ -9,7 +9,7 @@ use crate::protocol::wire::ledger::InitialConfig;
 const NOW: Time = Time::START;
 
 /// Starts the sole voter of a group from its consensus records and the number of the last one.
-fn only_voter(records: (u64, Vec<Bytes>)) -> (Log, Replicated, HardState) {
+fn start_sole_voter(records: (u64, Vec<Bytes>)) -> (Log, Replicated, HardState) {
     let mut state = Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
     let mut hard_state =
         HardState { voter: Some(Voter(9)), following: true, ..HardState::default() };
@@ -24,9 +24,9 @@ fn only_voter(records: (u64, Vec<Bytes>)) -> (Log, Replicated, HardState) {
 
 #[test]
 fn a_proposed_entry_is_committed() {
-    let (mut log, mut state, hard_state) = only_voter((0, Vec::new()));
+    let (mut log, mut state, hard_state) = start_sole_voter((0, Vec::new()));
     log.propose(NOW, b"entry".to_vec()).unwrap();
-    let (mut work, mut committed) = (log.take_work(), None);
+    let (mut work, mut committed) = (log.take_actions(), None);
     while let Some(action) = work.pop() {
         match action {
             GroupOutput::Persist(batch) => {
@@ -37,14 +37,14 @@ fn a_proposed_entry_is_committed() {
             }
             _ => {}
         }
-        work.extend(log.take_work());
+        work.extend(log.take_actions());
     }
     assert_eq!(committed, Some(vec![Bytes::from("entry")]));
 }
 
 #[test]
 fn slots_wait_for_a_lagging_voter_and_a_gap_ends_following() {
-    let (mut log, state, mut hard_state) = only_voter((0, Vec::new()));
+    let (mut log, state, mut hard_state) = start_sole_voter((0, Vec::new()));
     let mut output = Output::default();
     hard_state.following = false;
     for slot in [0, 2] {
@@ -61,7 +61,7 @@ fn slots_wait_for_a_lagging_voter_and_a_gap_ends_following() {
 #[test]
 fn unreadable_records_halt_the_log_for_good() {
     let records = (1, vec![Bytes::from("unreadable")]);
-    let (mut log, state, mut hard_state) = only_voter(records.clone());
+    let (mut log, state, mut hard_state) = start_sole_voter(records.clone());
     assert_eq!(log.records(), records);
     assert_eq!(log.propose(NOW, Vec::new()), Err(Refused::Stopped));
     log.forget_voter(&state, &mut hard_state, StrongEvent::Unseated, &mut Output::default());

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::in_flight::Forwarded;
-use super::queue::fitting;
+use super::queue::count_fitting;
 use super::{
     Outcome, REQUEST_TIMEOUT, ROUND_TRIPS_MAX, Refusal, Relayed, RequestContext, Requester,
     Requests, Waiting,
@@ -55,9 +55,9 @@ impl Requests {
             Requester::Client(..) | Requester::Late => self.to_forward.push((requester, call)),
             Requester::Peer(peer, number, _) => {
                 if let Some((_, received)) = self.received.get_mut(&peer) {
-                    received.returns = true;
+                    received.is_returning = true;
                 }
-                self.outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
+                self.peer_outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
             }
             Requester::GivenUp => {}
             // Evictions are forwarded, as a non-voter has a memory limit too. Other internal calls are left to voters.
@@ -78,20 +78,22 @@ impl Requests {
             return self.answer(requester, Outcome::failed(Failure::Void(current.term)));
         };
         let call = Call { ticket: None, author: Some(current), ..call };
-        self.outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
+        self.peer_outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
     }
 
     /// Answers a write whose ticket belongs to the strong epoch that has just ended, and returns `None`. The ledger has
     /// the final record of whether the write was applied, even if its first voter is lost. Gives any other call back.
-    pub(crate) fn settle_expired(
+    pub(crate) fn settle_expired_ticket(
         &mut self,
         cx: &mut RequestContext<'_>,
         requester: Requester,
         call: Call,
     ) -> Option<Call> {
         let ledger = &cx.hard_state.ledger;
-        let ended =
-            ledger.opened.as_ref().filter(|it| it.epoch.0.checked_add(1) == Some(ledger.epoch.0));
+        let ended = ledger
+            .opened
+            .as_ref()
+            .filter(|opened| opened.epoch.0.checked_add(1) == Some(ledger.epoch.0));
         let Some((ticket, ended)) =
             call.ticket.zip(ended).filter(|(ticket, ended)| ticket.epoch == ended.epoch)
         else {
@@ -206,13 +208,13 @@ impl Requests {
         while let Some(batch) = large.take().or_else(|| self.to_forward.take_small()) {
             let author = self.terms.author(cx);
             let calls = self.forwarded.send(cx.state, cx.now, to, author, batch);
-            self.forward(cx, to, calls);
+            self.send_calls(cx, to, calls);
         }
         Vec::new()
     }
 
     /// Sends one message of numbered calls, and acknowledges any returns of that voter.
-    fn forward(&mut self, cx: &mut RequestContext<'_>, to: NodeId, calls: Vec<(u64, Call)>) {
+    fn send_calls(&mut self, cx: &mut RequestContext<'_>, to: NodeId, calls: Vec<(u64, Call)>) {
         let anew = self.returned_by.remove(&to);
         cx.log.send_message(cx.state, to, StrongMessage::Forward { calls, anew }, cx.output);
     }
@@ -244,33 +246,33 @@ impl Requests {
         // A call that comes back with another term was void. It is sent again in that term, by its router if it has
         // one.
         if let (Some(request), Relayed::Returned(call)) = (&settled, &outcome)
-            && let Some(current) = call.author.filter(|it| Some(*it) != request.author())
+            && let Some(current) = call.author.filter(|author| Some(*author) != request.author())
         {
             if request.is_routed {
                 self.answer(request.requester, Outcome::failed(Failure::Void(current.term)));
             } else {
-                self.terms.reach(cx.state, current.term);
+                self.terms.raise_own_term(cx.state, current.term);
                 self.keep_returned(number, request, call.clone());
             }
             return false;
         }
         let is_returned = matches!(outcome, Relayed::Returned(_));
         // `slack` is the extra time per round trip on slow links.
-        let until = cx.now + AVOID_TIME + cx.peers.slack.times(1, cx.now);
+        let avoid_until = cx.now + AVOID_TIME + cx.peers.slack.times(1, cx.now);
         if is_returned || matches!(outcome, Relayed::Refused(Refusal::Busy | Refusal::NoQuorum)) {
-            self.avoided.record_refusal(peer, until);
+            self.avoided.record_refusal(peer, avoid_until);
         }
         if !is_returned {
             self.returned_since = None;
         }
-        let is_first = is_returned && self.returned_by.insert(peer);
-        let Some(request) = settled else { return is_first };
+        let is_first_return = is_returned && self.returned_by.insert(peer);
+        let Some(request) = settled else { return is_first_return };
         // The voter has no disk space for this write.
         if matches!(&outcome, Relayed::Returned(call) if call.lacks_space) {
             let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
             // The record must last until the write has tried the other voters, however long it takes to send.
             let tour = cx.now.since(request.sent) * voters.len() as u32;
-            self.avoided.record_lack_of_space(peer, until + tour);
+            self.avoided.record_lack_of_space(peer, avoid_until + tour);
             // If even the best voter has refused, no other is left to try.
             if voters.first().is_none_or(|best| self.avoided.contains(*best, cx.now)) {
                 self.returned_since = None;
@@ -278,7 +280,7 @@ impl Requests {
                     request.requester,
                     Outcome::failed(Failure::Unwritable(NO_SPACE.to_owned())),
                 );
-                return is_first;
+                return is_first_return;
             }
         }
         let timeout = REQUEST_TIMEOUT + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
@@ -293,7 +295,7 @@ impl Requests {
                 self.answer(request.requester, outcome.into_outcome(cx.state.config().shard))
             }
         }
-        is_first
+        is_first_return
     }
 
     /// Keeps a returned call, which has had no effect, to be sent as a new request. Only a router's author stays,
@@ -305,7 +307,7 @@ impl Requests {
     }
 
     /// Sends the outcomes of forwarded requests to their senders.
-    pub(crate) fn send_forwarded(&mut self, cx: &mut RequestContext<'_>) {
+    pub(crate) fn send_outcomes_to_peers(&mut self, cx: &mut RequestContext<'_>) {
         // A write from the log is already durable at a majority. But a write that ran locally, in eventual mode, still
         // needs this node's sync before its reply.
         let awaits_sync =
@@ -320,7 +322,7 @@ impl Requests {
         for (peer, mut outcomes) in std::mem::take(&mut self.outcomes) {
             while !outcomes.is_empty() {
                 let sizes = outcomes.iter().map(|(_, outcome)| outcome.bytes());
-                let rest = outcomes.split_off(fitting(sizes));
+                let rest = outcomes.split_off(count_fitting(sizes));
                 let message =
                     StrongMessage::Forwarded { outcomes: std::mem::replace(&mut outcomes, rest) };
                 if awaits_sync {
@@ -334,15 +336,15 @@ impl Requests {
 
     /// Tells members which of their forwarded requests still wait here, so that these do not time out there.
     pub(super) fn report_pending(&mut self, cx: &mut RequestContext<'_>) {
-        if cx.now.since(self.reported) < REPORT_INTERVAL {
+        if cx.now.since(self.pending_reported_at) < REPORT_INTERVAL {
             return;
         }
-        self.reported = cx.now;
-        let queried = self.read_query.iter().flat_map(|it| &it.reads);
+        self.pending_reported_at = cx.now;
+        let queried = self.read_query.iter().flat_map(|query| &query.reads);
         let queued =
             self.writes.iter().chain(&self.reads).chain(queried).map(|(requester, _)| requester);
         let requesters = queued
-            .chain(self.proposed.values().flat_map(|it| &it.requesters))
+            .chain(self.proposed.values().flat_map(|entry| &entry.requesters))
             .chain(self.held.iter().map(|(_, requester, _)| requester));
         let forwarded = requesters.filter_map(|requester| match requester {
             Requester::Peer(peer, number, _) => Some((*peer, *number)),
@@ -354,7 +356,7 @@ impl Requests {
     /// Handles the end of the link to a member.
     pub(crate) fn on_link_down(&mut self, cx: &mut RequestContext<'_>, peer: NodeId) {
         self.terms.link_down(cx, peer);
-        self.outcomes.remove(&peer);
+        self.peer_outcomes.remove(&peer);
         self.avoided.remove(peer);
         self.forwarded.on_voter_lost(peer);
         self.fail_over(cx);
@@ -370,19 +372,19 @@ impl Requests {
         }
         let is_silent = self.forwarded.silent_at(cx).is_some_and(|at| at <= cx.now);
         let silent = self.forwarded.target().filter(|_| is_silent);
-        let mut is_due = is_silent || self.forwarded.has_left_behind(cx);
-        while std::mem::take(&mut is_due) || self.forwarded.has_stranded() {
+        let mut is_due = is_silent || self.forwarded.is_oldest_stalled_elsewhere(cx);
+        while std::mem::take(&mut is_resend_due) || self.forwarded.has_stranded() {
             let mut voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
             // Each voter gets a request only once. So one that would drop it, for lack of a handshake, is asked only as
             // a last resort.
             let is_urgent = self.forwarded.has_stranded();
             voters.retain(|voter| is_urgent || cx.peers.knows(*voter, cx.state.config().origin));
-            voters.sort_by_key(|voter| Some(*voter) == silent);
+            voters.sort_by_key(|voter| Some(*voter) == silent_voter);
             let Some((to, messages)) = self.forwarded.resend(cx, &voters) else { break };
-            if let Some(voter) = silent {
+            if let Some(voter) = silent_voter {
                 self.avoided.record_refusal(voter, cx.now + AVOID_TIME);
             }
-            messages.for_each(|calls| self.forward(cx, to, calls));
+            messages.for_each(|calls| self.send_calls(cx, to, calls));
         }
         if let Some(at) = self.forwarded.silent_at(cx) {
             cx.log.poll_by(cx.now, at);
@@ -411,7 +413,7 @@ impl Requests {
     /// Accepts a member's requests again, after it has acknowledged their return.
     pub(crate) fn stop_returning(&mut self, peer: NodeId) {
         if let Some((_, received)) = self.received.get_mut(&peer) {
-            received.returns = false;
+            received.is_returning = false;
         }
     }
 }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use smallvec::{SmallVec, smallvec};
 
 use super::queue::size;
-use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext, Requester, writes};
+use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext, Requester, may_write};
 use crate::protocol::model::hedge_delay::{HEDGE_DELAY_MIN, HedgeDelay};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::{LEVEL_24, LEVEL_29};
@@ -38,7 +38,7 @@ pub(super) struct InFlight {
     /// The *target*, which is the voter that was asked last, and since when it has been silent.
     target: Option<(NodeId, Time)>,
     /// How long replies have recently taken, which sets when the target counts as silent.
-    silence: HedgeDelay,
+    reply_time: HedgeDelay,
 }
 
 /// One forwarded request.
@@ -48,7 +48,7 @@ pub(super) struct Forwarded {
     call: Call,
     /// Whether the request came from the router of a partitioned cluster, which then retries it in a new term.
     pub(super) is_routed: bool,
-    writes: bool,
+    is_write: bool,
     /// The number of the first request in its message, which identifies that message. Requests keep their order only
     /// within one message.
     pub(super) message: u64,
@@ -79,7 +79,7 @@ impl Forwarded {
 
     /// Whether the request is a write that some voter may have applied, or may still apply.
     pub(super) fn may_have_written(&self) -> bool {
-        self.writes && (self.has(Attempt::Open) || self.has(Attempt::Lost))
+        self.is_write && (self.has_attempt(Attempt::Open) || self.has_attempt(Attempt::Lost))
     }
 
     /// When a voter was last known to be working on this request, which has `number`.
@@ -94,18 +94,18 @@ impl Forwarded {
             && cx.state.transfers().is_overdue(deadline, self.pending_at(cx, number), cx.now)
     }
 
-    fn has(&self, attempt: Attempt) -> bool {
-        self.attempts.iter().any(|(_, it)| *it == attempt)
+    fn has_attempt(&self, attempt: Attempt) -> bool {
+        self.attempts.iter().any(|(_, state)| *state == attempt)
     }
 
     /// Whether this is a read that follows no write. A voter answers such a read by a quorum query, not through the
     /// log.
     fn is_query(&self) -> bool {
-        !self.writes && !self.call.in_order
+        !self.is_write && !self.call.in_order
     }
 
     /// Stops waiting for other voters' replies to a query. Returns whether any was awaited.
-    fn keep_only(&mut self, voter: NodeId) -> bool {
+    fn await_only(&mut self, voter: NodeId) -> bool {
         let is_query = self.is_query();
         let others = self.attempts.iter_mut().filter(|it| it.0 != voter && it.1 == Attempt::Open);
         others.filter(|_| is_query).map(|it| it.1 = Attempt::Refused).count() > 0
@@ -113,16 +113,16 @@ impl Forwarded {
 
     /// Whether the request is safe to repeat and `voter` has not had it. Late writes have no ticket, and are retried by
     /// their own code.
-    fn is_new_to(&self, voter: NodeId) -> bool {
+    fn can_repeat_at(&self, voter: NodeId) -> bool {
         (self.call.ticket.is_some() || self.is_query() && !self.is_overtaken)
-            && self.attempts.iter().all(|(it, _)| *it != voter)
+            && self.attempts.iter().all(|(asked, _)| *asked != voter)
     }
 
-    /// Like `is_new_to`, but false for a large request that is still being transferred.
-    fn may_go_to(&self, cx: &RequestContext<'_>, voter: NodeId) -> bool {
-        self.is_new_to(voter)
+    /// Like `can_repeat_at`, but false for a large request that is still being transferred.
+    fn can_repeat_now_at(&self, cx: &RequestContext<'_>, voter: NodeId) -> bool {
+        self.can_repeat_at(voter)
             && !(self.is_large
-                && self.has(Attempt::Open)
+                && self.has_attempt(Attempt::Open)
                 && cx.state.transfers().is_likely_in_transit(self.sent, cx.now))
     }
 
@@ -187,7 +187,7 @@ impl InFlight {
         }
         let config = state.config();
         let sender = (state.epoch(), Ticket::sender_of(config.node), config.incarnation);
-        let mut ticket = self.tickets.issue(
+        let mut next_ticket = self.tickets.issue(
             sender,
             is_large,
             &mut self.requests.values().filter_map(|it| it.call.ticket),
@@ -198,7 +198,7 @@ impl InFlight {
             let writes = writes(&call);
             // A read between two writes needs a ticket too, because it must not run again after the second write.
             let needs_ticket =
-                has_tickets && (writes || call.in_order) && !matches!(requester, Requester::Late);
+                has_tickets && (is_write || call.in_order) && !matches!(requester, Requester::Late);
             call.ticket = needs_ticket.then(&mut ticket);
             let is_routed = call.author.is_some();
             // Late writes get no author, because they must apply even after this node's term has ended.
@@ -212,7 +212,7 @@ impl InFlight {
                     requester,
                     call: call.clone(),
                     is_routed,
-                    writes,
+                    is_write,
                     message,
                     is_large,
                     is_overtaken: false,
@@ -229,12 +229,12 @@ impl InFlight {
     pub(super) fn silent_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
         let (voter, since) = self.target.filter(|_| !self.is_empty())?;
         let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
-        Some(since + self.silence.limit(round_trip + cx.state.transfers().queue_delay(cx.now)))
+        Some(since + self.reply_time.limit(round_trip + cx.state.transfers().queue_delay(cx.now)))
     }
 
     /// Whether any request is *stranded*: it has no voter left that could reply.
     pub(super) fn has_stranded(&self) -> bool {
-        self.requests.values().any(|it| !it.has(Attempt::Open))
+        self.requests.values().any(|it| !it.has_attempt(Attempt::Open))
     }
 
     /// Picks the first of `voters` at which some request can be repeated, and makes it the target. Returns that voter,
@@ -245,26 +245,25 @@ impl InFlight {
         voters: &[NodeId],
     ) -> Option<(NodeId, impl Iterator<Item = Vec<(u64, Call)>> + use<>)> {
         self.reset_silence(cx.now);
-        let voter = self
-            .requests
-            .values()
-            .find_map(|it| voters.iter().copied().find(|voter| it.may_go_to(cx, *voter)))?;
+        let voter = self.requests.values().find_map(|request| {
+            voters.iter().copied().find(|voter| request.can_repeat_now_at(cx, *voter))
+        })?;
         self.target = Some((voter, cx.now));
         // All open requests of a message go together, or later ones would overtake.
-        let due = self.requests.values().filter(|it| it.may_go_to(cx, voter));
-        let due = BTreeSet::from_iter(due.map(|it| it.message));
+        let due_requests =
+            self.requests.values().filter(|request| request.can_repeat_now_at(cx, voter));
+        let due = BTreeSet::from_iter(due.map(|request| request.message));
         let mut messages = BTreeMap::<_, Vec<_>>::new();
         let has_ages = cx.state.level().get() >= LEVEL_29;
         let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
-        for (number, request) in self
-            .requests
-            .iter_mut()
-            .filter(|(_, it)| due.contains(&it.message) && it.is_new_to(voter))
-        {
+        for (number, request) in self.requests.iter_mut().filter(|(_, request)| {
+            due_messages.contains(&request.message) && request.can_repeat_at(voter)
+        }) {
             request.attempts.push((voter, Attempt::Open));
             // The voter may answer from its reply cache, and must then check that a TTL which the first copy has set
             // did not start too early. So from wire level 29 it learns how old the request is when this copy arrives.
-            let arrived_at = request.requester.arrived_at().filter(|_| has_ages && request.writes);
+            let arrived_at =
+                request.requester.arrived_at().filter(|_| has_ages && request.is_write);
             let age = arrived_at.map(|at| cx.now.since(at) + round_trip);
             let call = Call { age, ..request.call.clone() };
             messages.entry(request.message).or_default().push((*number, call));
@@ -281,10 +280,10 @@ impl InFlight {
         number: u64,
         voters: &[NodeId],
     ) -> bool {
-        self.requests.get_mut(&number).is_some_and(|it| {
-            !it.is_overdue(cx, number, it.sent + REQUEST_TIMEOUT / 2)
-                && voters.iter().any(|other| it.is_new_to(*other))
-                && it.end_attempt(voter, Attempt::Refused)
+        self.requests.get_mut(&number).is_some_and(|request| {
+            !request.is_overdue(cx, number, request.sent + REQUEST_TIMEOUT / 2)
+                && voters.iter().any(|other| request.can_repeat_at(*other))
+                && request.end_attempt(voter, Attempt::Refused)
         })
     }
 
@@ -303,7 +302,8 @@ impl InFlight {
             Attempt::Refused
         };
         let was_open = request.end_attempt(voter, end);
-        let may_apply = request.has(Attempt::Open) || request.writes && request.has(Attempt::Lost);
+        let may_apply = request.has_attempt(Attempt::Open)
+            || request.is_write && request.has_attempt(Attempt::Lost);
         let is_settled = match reply {
             Relayed::Executed { .. } if request.is_query() => was_open,
             Relayed::Executed { .. } => request.attempts.iter().any(|(it, _)| *it == voter),
@@ -324,23 +324,23 @@ impl InFlight {
         self.bytes -= request.call.operation.len();
         let request = self.requests.remove(&number)?;
         if request.is_query() && matches!(reply, Relayed::Executed { .. }) {
-            self.keep_order(voter, number, &request);
+            self.pin_run(voter, number, &request);
         }
         Some(request)
     }
 
     /// Pins the rest of a run to the voter that has answered its read `number`: only that voter's replies still count.
     /// Both loops stop at requests that an earlier reply has already pinned.
-    fn keep_order(&mut self, voter: NodeId, number: u64, read: &Forwarded) {
+    fn pin_run(&mut self, voter: NodeId, number: u64, read: &Forwarded) {
         let is_of_run = |it: &Forwarded| (it.message, it.call.run) == (read.message, read.call.run);
         let earlier = self.requests.range_mut(..number).rev().map(|(_, it)| it);
         for request in earlier.take_while(|it| is_of_run(it) && !it.is_overtaken) {
             request.is_overtaken = true;
-            request.keep_only(voter);
+            request.await_only(voter);
         }
         let later = self.requests.range_mut(number..).map(|(_, it)| it);
         for request in later.take_while(|it| is_of_run(it) && read.attempts.len() > 1) {
-            if request.is_query() && !request.keep_only(voter) {
+            if request.is_query() && !request.await_only(voter) {
                 break;
             }
         }
@@ -353,8 +353,8 @@ impl InFlight {
         let is_in_doubt = |_: &u64, it: &mut Forwarded| {
             it.end_attempt(voter, Attempt::Lost)
                 && !it.is_large
-                && !it.has(Attempt::Open)
-                && it.has(Attempt::Refused)
+                && !it.has_attempt(Attempt::Open)
+                && it.has_attempt(Attempt::Refused)
         };
         let mut messages = BTreeMap::new();
         for (_, mut request) in Vec::from_iter(self.requests.extract_if(.., is_in_doubt)) {
@@ -367,15 +367,21 @@ impl InFlight {
 
     /// Whether the oldest request has waited [`HEDGE_DELAY_MIN`] at an earlier voter, and could go to the target.
     /// `silent_at` would miss that, because it watches only the target.
-    pub(super) fn has_left_behind(&self, cx: &RequestContext<'_>) -> bool {
-        let oldest = self.requests.values().next().filter(|it| it.sent + HEDGE_DELAY_MIN <= cx.now);
-        oldest.zip(self.target()).is_some_and(|(it, target)| it.may_go_to(cx, target))
+    pub(super) fn is_oldest_stalled_elsewhere(&self, cx: &RequestContext<'_>) -> bool {
+        let oldest = self
+            .requests
+            .values()
+            .next()
+            .filter(|request| request.sent + HEDGE_DELAY_MIN <= cx.now);
+        oldest
+            .zip(self.target())
+            .is_some_and(|(request, target)| request.can_repeat_now_at(cx, target))
     }
 
     /// When this member's late writes were last known to be on their way into the log.
     pub(super) fn late_pending_at(&self, cx: &RequestContext<'_>) -> Option<Time> {
-        let is_late = |it: &Forwarded| matches!(it.requester, Requester::Late);
-        let (number, late) = self.requests.iter().find(|(_, it)| is_late(it))?;
+        let is_late = |request: &Forwarded| matches!(request.requester, Requester::Late);
+        let (number, late) = self.requests.iter().find(|(_, request)| is_late(request))?;
         late.pending_at(cx, *number)
     }
 
@@ -387,14 +393,19 @@ impl InFlight {
     ) -> Vec<Forwarded> {
         // The extra time for slow links.
         let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
-        let failed = self.requests.extract_if(.., |number, it| {
+        let failed = self.requests.extract_if(.., |number, request| {
             // A read behind a write gets the write's earlier deadline too, because their client waits for all replies
             // of its pipeline.
-            let doubt_deadline =
-                it.requester.doubt_deadline(it.sent, held_progress_at).filter(|_| !it.is_query());
-            let deadline = doubt_deadline.unwrap_or(it.sent + REQUEST_TIMEOUT) + slack;
-            !it.has(Attempt::Open) || it.is_overdue(cx, *number, deadline)
+            let doubt_deadline = request
+                .requester
+                .doubt_deadline(request.sent, held_progress_at)
+                .filter(|_| !request.is_query());
+            let deadline = doubt_deadline.unwrap_or(request.sent + REQUEST_TIMEOUT) + slack;
+            !request.has_attempt(Attempt::Open) || request.is_overdue(cx, *number, deadline)
         });
-        failed.map(|(_, it)| it).inspect(|it| self.bytes -= it.call.operation.len()).collect()
+        failed
+            .map(|(_, request)| request)
+            .inspect(|request| self.bytes -= request.call.operation.len())
+            .collect()
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Lease {
 }
 
 /// The replies that wait, in the order of the log.
-pub(super) type Unconfirmed = VecDeque<Reply>;
+pub(super) type UnconfirmedReplies = VecDeque<Reply>;
 
 /// An outcome that waits for its own lease, or behind one.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Requests {
             let entry = (lease.proposed, applied);
             cached.take_if(|(cached_entry, _)| *cached_entry != entry);
             let (_, time) = *cached.get_or_insert_with(|| {
-                (entry, cx.log.time.time_after(cx.state, cx.peers, cx.hard_state, entry))
+                (entry, cx.log.time.majority_time_after(cx.state, cx.peers, cx.hard_state, entry))
             });
             // A first copy's age counts from its proposal. If it counted from its arrival, a wait in the queue would
             // hide most of a pause, and the rest would pass as skew.
@@ -92,7 +92,7 @@ impl Requests {
                 + cx.peers.slack.times(ROUND_TRIPS_MAX, now);
             if time.is_none_or(|it| it.expects_more) && now < deadline {
                 self.unconfirmed.push_front(reply);
-                return cx.log.read_clocks_again(
+                return cx.log.repeat_reading_requests(
                     cx.state,
                     cx.peers,
                     cx.hard_state,

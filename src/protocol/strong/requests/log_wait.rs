@@ -24,7 +24,7 @@ pub(super) struct LogDelay {
     /// One past the last slot that a new request could have to follow.
     end: u64,
     /// When moving bytes or a long command last held up the next slot.
-    held_up: Option<Time>,
+    held_up_at: Option<Time>,
 }
 
 impl LogDelay {
@@ -40,7 +40,7 @@ impl LogDelay {
         let command = ledger.voter_set.values().filter_map(|it| transfers.busy_at(*it)).max();
         let begun = applied.max(cx.log.group().map_or(ledger.slot, |it| it.recorded_end()));
         let queued = LARGE_ENTRIES_MAX * ledger.voter_set.len();
-        Self { end: begun.saturating_add(queued as u64), held_up: bytes.max(command) }
+        Self { end: begun.saturating_add(queued as u64), held_up_at: bytes.max(command) }
     }
 }
 
@@ -56,14 +56,14 @@ impl LogWait {
 
     /// Updates the deadline's extension, and returns whether the request has timed out. Call it at every poll.
     pub(super) fn has_timed_out(&mut self, cx: &RequestContext<'_>, delay: &LogDelay) -> bool {
-        let timeout = self.began + REQUEST_TIMEOUT;
-        if cx.now < timeout || self.last_slot == 0 {
+        let usual_deadline = self.began + REQUEST_TIMEOUT;
+        if cx.now < usual_deadline || self.last_slot == 0 {
             self.last_slot = delay.end;
         }
         if cx.hard_state.ledger.slot < self.last_slot {
-            self.progress_at = self.progress_at.max(delay.held_up);
+            self.progress_at = self.progress_at.max(delay.held_up_at);
         }
-        self.has_passed(cx, timeout)
+        self.has_passed(cx, usual_deadline)
     }
 
     /// Whether a deadline has passed, with its extensions as of the last [`Self::has_timed_out`].

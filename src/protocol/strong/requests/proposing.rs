@@ -26,7 +26,7 @@ use crate::protocol::wire::outcome::{Outcome, Refusal};
 
 /// The most small entries in flight per voter, unless the log is pipelined; further requests are batched. With fewer, a
 /// write could miss the next slot. More would only add messages.
-const ENTRIES_MAX: usize = 16;
+const SMALL_ENTRIES_MAX: usize = 16;
 
 /// The limit for large entries: one can travel while the other is decided.
 pub(super) const LARGE_ENTRIES_MAX: usize = 2;
@@ -89,10 +89,10 @@ impl Requests {
             // A program may drive a shard without giving it a clock.
             && cx.state.wall().0 > 0
             && (self.has_ttls || cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now).is_none());
-        let since = self.awaits_clocks.unwrap_or(cx.now);
+        let since = self.awaits_clocks_since.unwrap_or(cx.now);
         let is_known = !needs_readings
             || cx.log.read_clocks(cx.state, cx.peers, cx.hard_state, since, cx.output);
-        self.awaits_clocks = (!is_known).then_some(since);
+        self.awaits_clocks_since = (!is_known).then_some(since);
         is_known
     }
 
@@ -111,7 +111,9 @@ impl Requests {
     fn propose_writes(&mut self, cx: &mut RequestContext<'_>) {
         let large = self.proposed.values().filter(|it| it.is_large).count();
         let small_max = match self.small_bytes() {
-            ..BATCH_BYTES => cx.log.pipeline_depth(cx.peers, cx.hard_state).unwrap_or(ENTRIES_MAX),
+            ..BATCH_BYTES => {
+                cx.log.pipeline_depth(cx.peers, cx.hard_state).unwrap_or(SMALL_ENTRIES_MAX)
+            }
             _ => LARGE_ENTRIES_MAX,
         };
         if self.proposed.len() - large < small_max
@@ -130,7 +132,7 @@ impl Requests {
     }
 
     /// Fills half of the pipeline with empty entries until a reconfiguration takes effect. Returns whether it added one.
-    pub(crate) fn hasten_reconfiguration(&mut self, cx: &mut RequestContext<'_>) -> bool {
+    pub(crate) fn pad_until_reconfigured(&mut self, cx: &mut RequestContext<'_>) -> bool {
         let before = self.proposed.len();
         if cx.log.awaits_reconfiguration(cx.hard_state)
             && 2 * (before - self.staged.len())
@@ -142,7 +144,7 @@ impl Requests {
     }
 
     /// Proposes an empty entry if other voters are ahead and no more slots arrive. The replies bring the missing slots.
-    pub(crate) fn catch_up(&mut self, cx: &mut RequestContext<'_>) {
+    pub(crate) fn propose_if_stuck(&mut self, cx: &mut RequestContext<'_>) {
         if cx.log.is_stuck(cx.peers, cx.hard_state, cx.now, self.has_no_proposals()) {
             self.propose_batch(cx, Vec::new(), false);
         }
@@ -153,7 +155,9 @@ impl Requests {
         let ready =
             self.staged.extract_if(.., |_, (staging, _)| staging.advance(cx, &mut self.stragglers));
         for (number, (staging, draft)) in Vec::from_iter(ready) {
-            self.proposed.entry(number).and_modify(|it| it.outline = Some(staging.into_outline()));
+            self.proposed
+                .entry(number)
+                .and_modify(|entry| entry.outline = Some(staging.into_outline()));
             self.send_to_primary(cx, number, draft);
         }
     }
@@ -164,12 +168,12 @@ impl Requests {
     }
 
     /// The numbers of this voter's undecided entries.
-    pub(crate) fn open_entries(&self) -> Vec<u64> {
+    pub(crate) fn undecided_entry_numbers(&self) -> Vec<u64> {
         self.proposed.keys().copied().collect()
     }
 
     /// Removes a proposed entry, and returns its requesters and the start of its TTLs.
-    pub(crate) fn decided(&mut self, number: u64) -> (Vec<Requester>, Option<Lease>) {
+    pub(crate) fn remove_proposed(&mut self, number: u64) -> (Vec<Requester>, Option<Lease>) {
         self.proposed
             .remove(&number)
             .map(|entry| (entry.requesters, entry.lease))
@@ -179,15 +183,15 @@ impl Requests {
     /// Records the slot of an entry that was decided and not applied, so that it fails once this voter has skipped that
     /// slot.
     pub(crate) fn record_committed(&mut self, proposal: u64, slot: u64) {
-        let entries = self.proposed.values_mut().filter(|it| it.proposal == Some(proposal));
-        entries.for_each(|it| it.slot = Some(slot));
+        let entries = self.proposed.values_mut().filter(|entry| entry.proposal == Some(proposal));
+        entries.for_each(|entry| entry.slot = Some(slot));
     }
 
     /// Records that a slot is about to be applied. If an earlier slot was skipped, that slot may have decided any open
     /// entry, so none is certainly undecided any more.
     pub(crate) fn begin_slot(&mut self, slot: u64) {
         if self.next_slot.take() != Some(slot) {
-            self.proposed.values_mut().for_each(|it| it.undecided_entry = None);
+            self.proposed.values_mut().for_each(|entry| entry.undecided_entry = None);
         }
     }
 
@@ -197,8 +201,8 @@ impl Requests {
     }
 
     /// The entries that were certainly not decided so far, oldest first.
-    pub(crate) fn undecided(&self) -> Vec<Bytes> {
-        self.proposed.values().filter_map(|it| it.undecided_entry.clone()).collect()
+    pub(crate) fn certainly_undecided_entries(&self) -> Vec<Bytes> {
+        self.proposed.values().filter_map(|entry| entry.undecided_entry.clone()).collect()
     }
 
     /// Gives up the entries that have timed out or whose slot was skipped. In the other entries, it gives up only the
@@ -277,8 +281,12 @@ impl Requests {
         });
         let lease = header
             .as_ref()
-            .filter(|it| it.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_29)
-            .map(|it| Lease { start: it.ttl_start, proposed: cx.state.now(), is_repeat: false });
+            .filter(|header| header.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_29)
+            .map(|header| Lease {
+                start: header.ttl_start,
+                proposed: cx.state.now(),
+                is_repeat: false,
+            });
         #[cfg(test)]
         let lease = lease.filter(|_| !cx.state.has_injected_bug(InjectedBug::TrustsOwnClocks));
         if lease.is_some() {
@@ -326,7 +334,7 @@ impl Requests {
             });
             return;
         };
-        let (requesters, _) = self.decided(number);
+        let (requesters, _) = self.remove_proposed(number);
         if why == Refused::Stopped {
             // This member no longer votes, so another voter must propose the calls and their overflow.
             let requests =
@@ -357,7 +365,7 @@ impl Proposed {
         let is_overdue = |requester: &&mut Requester| {
             let deadline =
                 self.proposal.and(requester.doubt_deadline(self.wait.began, held_progress_at));
-            deadline.is_some_and(|it| self.wait.has_passed(cx, it))
+            deadline.is_some_and(|deadline| self.wait.has_passed(cx, deadline))
         };
         let overdue = self.requesters.iter_mut().filter(is_overdue);
         overdue.map(|requester| std::mem::replace(requester, Requester::GivenUp)).collect()

@@ -33,7 +33,7 @@ pub(super) fn size((_, call): &(Requester, Call)) -> usize {
 }
 
 /// How many leading items fit into one batch; at least 1.
-pub(super) fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
+pub(super) fn count_fitting(sizes: impl Iterator<Item = usize>) -> usize {
     let mut bytes = 0;
     let fit = sizes.take_while(|size| {
         bytes += size;
@@ -66,9 +66,9 @@ impl Queue {
         match (self.run.iter().map(size).sum::<usize>(), self.small.back_mut()) {
             (0, _) => {}
             (bytes, _) if bytes > LARGE_BYTES => self.large.extend(std::mem::take(&mut self.run)),
-            (bytes, Some((batch, size))) if *size + bytes <= BATCH_BYTES => {
+            (bytes, Some((batch, batch_bytes))) if *batch_bytes + bytes <= BATCH_BYTES => {
                 batch.append(&mut self.run);
-                *size += bytes;
+                *batch_bytes += bytes;
             }
             (bytes, _) => self.small.push_back((std::mem::take(&mut self.run), bytes)),
         }
@@ -98,7 +98,7 @@ impl Queue {
         if self.large.is_empty() || self.overflowed_batch.is_some_and(is_open) {
             return None;
         }
-        let batch = self.large.drain(..fitting(self.large.iter().map(size))).collect();
+        let batch = self.large.drain(..count_fitting(self.large.iter().map(size))).collect();
         self.overflowed_batch = (!self.large.is_empty()).then_some(number);
         Some(batch)
     }

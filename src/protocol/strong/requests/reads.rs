@@ -65,12 +65,12 @@ impl Requests {
         requester: Requester,
         mut call: Call,
     ) {
-        let (is_ordered, is_timed) = match Task::decode(&call.operation) {
+        let (goes_to_log, moves_run_to_log) = match Task::decode(&call.operation) {
             Ok(task) if call.in_order || task.step.is_write() => {
                 self.has_ttls |= task.step.uses_ttl_start();
                 (true, false)
             }
-            Ok(task) => (false, self.logs_run || depends_on_time(cx, &task, &OnceCell::new())),
+            Ok(task) => (false, self.is_run_logged || depends_on_time(cx, &task, &OnceCell::new())),
             // Of the calls that are not tasks, only batches of a backup or of late writes go to the log. Anything else
             // would halt every voter there, so it goes to the query, which refuses it.
             Err(_) => {
@@ -79,21 +79,21 @@ impl Requests {
             }
         };
         #[cfg(test)]
-        let is_ordered =
-            is_ordered || is_timed && cx.state.has_injected_bug(InjectedBug::SplitsReads);
-        if is_ordered {
+        let goes_to_log =
+            goes_to_log || moves_run_to_log && cx.state.has_injected_bug(InjectedBug::SplitsReads);
+        if goes_to_log {
             return self.writes.push((requester, call));
         }
-        if !self.terms.await_cutoff(cx, call.author) {
+        if !self.terms.block_reads_until_cutoff(cx, call.author) {
             // The read has no cutoff to wait for. Drop its term, so that an old term does not void it if it goes to the
             // log after all.
             call.author = None;
         }
         self.reads.push((requester, call));
-        if is_timed {
+        if moves_run_to_log {
             let before = self.reads.iter().rposition(|(_, it)| it.run != self.run);
             let run = self.reads.split_off(before.map_or(0, |at| at + 1));
-            self.logs_run = true;
+            self.is_run_logged = true;
             self.log_reads(run);
         }
     }
@@ -151,7 +151,7 @@ impl Requests {
         query.sent_at = cx.now;
         let number = query.number;
         let voters: BTreeSet<Voter> = group.configurations(applied).flatten().copied().collect();
-        for voter in voters.into_iter().filter(|it| !query.marks.contains_key(it)) {
+        for voter in voters.into_iter().filter(|voter| !query.marks.contains_key(voter)) {
             if let Some(node) = cx.hard_state.node_of(voter) {
                 cx.log.send_message(
                     cx.state,
@@ -196,7 +196,7 @@ impl Requests {
         let is_fully_applied = group.decided() == applied;
         if !is_fully_applied
             || !cx.log.follows(cx.hard_state)
-            || self.terms.holds_reads(cx.hard_state)
+            || self.terms.are_reads_blocked(cx.hard_state)
         {
             return;
         }
@@ -223,14 +223,16 @@ impl Requests {
         for run in reads.chunk_by(|one, next| one.1.run == next.1.run) {
             let of_run = &tasks[first..first + run.len()];
             // Check again: time has passed since the run arrived, and a slot may have given one of its keys a TTL.
-            if of_run.iter().flatten().any(|task| depends_on_time(cx, task, &safe_after)) {
+            if run_tasks.iter().flatten().any(|task| depends_on_time(cx, task, &safe_after)) {
                 self.log_reads(run.iter().cloned());
             } else {
-                for (at, ((requester, call), task)) in (first..).zip(run.iter().zip(of_run)) {
-                    if at >= prefetched {
-                        let group = tasks[at..].iter().take(GROUP).flatten();
+                for (index, ((requester, call), task)) in
+                    (run_start..).zip(run.iter().zip(run_tasks))
+                {
+                    if index >= prefetched_end {
+                        let group = tasks[index..].iter().take(GROUP).flatten();
                         store.prefetch_keys(group.filter_map(Task::first_key));
-                        prefetched = at + GROUP;
+                        prefetched_end = index + GROUP;
                     }
                     let outcome = match task {
                         Some(task) => task.read_store(store, Moment { wall, ..call.moment }).into(),
@@ -239,7 +241,7 @@ impl Requests {
                     self.answer(*requester, outcome);
                 }
             }
-            first += run.len();
+            run_start += run.len();
         }
     }
 }
@@ -252,16 +254,16 @@ fn depends_on_time(
     safe_after: &OnceCell<Option<WallTime>>,
 ) -> bool {
     let (store, wall) = (cx.state.store(), cx.hard_state.ledger.wall);
-    let is_near = |deadline: WallTime| {
+    let may_be_reached = |deadline: WallTime| {
         let safe_after = safe_after.get_or_init(|| {
             let now = cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now)?.max(wall);
             Some(WallTime(now.0.saturating_add(EXPIRY_MARGIN_MILLISECONDS)))
         });
-        safe_after.is_none_or(|it| deadline <= it)
+        safe_after.is_none_or(|safe_after| deadline <= safe_after)
     };
     let depends_on_ttl = || {
         let mut deadlines = task.stored_keys().filter_map(|key| store.reader().deadline(&key));
-        deadlines.any(|it| it > wall && (task.step.reads_ttl() || is_near(it)))
+        deadlines.any(|it| it > wall && (task.step.reads_ttl() || may_be_reached(it)))
     };
     // `needs_store` means that the read may touch keys that it does not name, and any of those could have a TTL.
     task.step.reads_clock()

@@ -34,14 +34,14 @@ impl Replies {
 
     /// The reply to a write that was applied before, with its TTL's start. It is `UNKNOWN` if the cache has lost it,
     /// after a restart, a state transfer or an overflow.
-    pub(crate) fn recall(&self, ticket: Ticket) -> (Outcome, Option<WallTime>) {
+    pub(crate) fn cached_reply(&self, ticket: Ticket) -> (Outcome, Option<WallTime>) {
         let kept = self.kept.get(&(ticket.sender, ticket.incarnation, ticket.number));
         kept.cloned().unwrap_or_else(|| (Outcome::failed(Refusal::Unknown), None))
     }
 }
 
 /// Estimates the memory of a cached reply.
-fn size(outcome: &Outcome) -> usize {
+fn memory_bytes(outcome: &Outcome) -> usize {
     let effects = outcome.effects.as_ref().map_or(0, |it| crate::msgpack::encode(it).len());
     2 * size_of::<Outcome>() + outcome.answer.as_ref().map_or(0, |it| it.bytes()) + effects
 }

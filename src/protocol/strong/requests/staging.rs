@@ -15,7 +15,7 @@ use crate::protocol::strong::log::linked_voters;
 use crate::protocol::transfer::{Kind, Outline, Receipt, VALUE_BYTES_MIN};
 
 /// The pause before an unconfirmed entry is offered again while nothing moves.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The voters that had not confirmed an entry when it was proposed. Later entries do not wait for them until they
 /// confirm it.
@@ -55,7 +55,13 @@ impl Staging {
             return None;
         }
         let (outline, receipts) = (transfers.outline(cx.now, entry, &voters)?, BTreeMap::new());
-        Some(Self { outline, receipts, began: cx.now, retry_at: cx.now + RETRY, ready_at: None })
+        Some(Self {
+            outline,
+            receipts,
+            began: cx.now,
+            retry_at: cx.now + RETRY_INTERVAL,
+            ready_at: None,
+        })
     }
 
     pub(super) fn into_outline(self) -> Outline {
@@ -81,7 +87,7 @@ impl Staging {
             self.retry_at <= cx.now && !cx.state.transfers().is_sending(Kind::Stage, cx.now);
         if self.retry_at <= cx.now {
             // `slack` is the extra time per round trip on slow links.
-            self.retry_at = cx.now + RETRY + cx.peers.slack.times(2, cx.now);
+            self.retry_at = cx.now + RETRY_INTERVAL + cx.peers.slack.times(2, cx.now);
         }
         let voters = Vec::from_iter(linked_voters(cx.peers, cx.hard_state));
         self.receipts.retain(|voter, it| {

@@ -31,7 +31,7 @@ use crate::protocol::wire::ticket::Ticket;
 
 /// How long this voter waits for its other links after it has restarted or was itself cut off, before it proposes to
 /// cut off their nodes as down.
-const RETURN_TIME: Duration = Duration::from_secs(2);
+const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 
 /// The most nodes that a member remembers as down. A non-voter never proposes their cutoffs, so its list could
 /// otherwise grow without bound.
@@ -77,20 +77,20 @@ impl Terms {
     /// a cutoff. Only an entry with an author can carry that cutoff, and a read with a term shows that the cluster has
     /// reached the level.
     pub(super) fn author(&mut self, cx: &RequestContext<'_>) -> Option<Author> {
-        self.follow(cx.state, &cx.hard_state.ledger);
-        let is_used = cx.state.level().get() >= LEVEL_28 || !self.awaited.is_empty();
-        is_used.then(|| Author::new(cx.state.config().node, self.own))
+        self.adopt_cutoff(cx.state, &cx.hard_state.ledger);
+        let uses_terms = cx.state.level().get() >= LEVEL_28 || !self.awaited.is_empty();
+        uses_terms.then(|| Author::new(cx.state.config().node, self.own))
     }
 
     /// Raises this node's term to its cutoff in a ledger, which is its own or a peer's. The log would ignore requests
     /// in any lower term.
-    pub(crate) fn follow(&mut self, state: &Replicated, ledger: &Ledger) {
-        self.reach(state, ledger.cutoff(Ticket::sender_of(state.config().node)));
+    pub(crate) fn adopt_cutoff(&mut self, state: &Replicated, ledger: &Ledger) {
+        self.raise_own_term(state, ledger.cutoff(Ticket::sender_of(state.config().node)));
     }
 
     /// Raises this node's term to at least `term`. `term.down` is the position in the log at which the voters last
     /// counted this node as down, so a later one shows that it has been away.
-    pub(super) fn reach(&mut self, state: &Replicated, term: Term) {
+    pub(super) fn raise_own_term(&mut self, state: &Replicated, term: Term) {
         if term.down > self.own.down {
             self.returned_at = Some(state.now());
         }
@@ -106,7 +106,11 @@ impl Terms {
     /// If a read's node has given up writes that the log could still apply, delays all reads of this voter until that
     /// node's cutoff has reached the read's term. Returns whether it did. A read without an `author` is this node's
     /// own.
-    pub(super) fn await_cutoff(&mut self, cx: &RequestContext<'_>, author: Option<Author>) -> bool {
+    pub(super) fn block_reads_until_cutoff(
+        &mut self,
+        cx: &RequestContext<'_>,
+        author: Option<Author>,
+    ) -> bool {
         let Author { node, term } =
             author.unwrap_or_else(|| Author::new(cx.state.config().node, self.own));
         // A term without give-ups came from the log, so a quorum read already reflects it and need not wait.
@@ -118,8 +122,8 @@ impl Terms {
     }
 
     /// Whether reads must still wait for a cutoff. Forgets the terms that the cutoffs have reached.
-    pub(super) fn holds_reads(&mut self, hard_state: &HardState) -> bool {
-        drop_settled(&mut self.awaited, hard_state);
+    pub(super) fn are_reads_blocked(&mut self, hard_state: &HardState) -> bool {
+        drop_reached(&mut self.awaited, hard_state);
         self.awaited_since.take_if(|_| self.awaited.is_empty());
         !self.awaited.is_empty()
     }
@@ -127,14 +131,14 @@ impl Terms {
     /// Asks the other voters to propose the cutoffs that reads have waited for too long. The message exists from wire
     /// level 29.
     pub(crate) fn request_cutoffs(&mut self, cx: &mut RequestContext<'_>) {
-        if !self.holds_reads(cx.hard_state) || cx.state.level().get() < LEVEL_29 {
+        if !self.are_reads_blocked(cx.hard_state) || cx.state.level().get() < LEVEL_29 {
             return;
         }
         let since = self.awaited_since.get_or_insert(cx.now);
         // `slack` is the extra time per round trip on slow links.
         if cx.now.since(*since) >= REQUEST_INTERVAL + cx.peers.slack.times(2, cx.now) {
             *since = cx.now;
-            let request = CutoffRequest(authors(self.awaited.iter()));
+            let request = CutoffRequest(to_authors(self.awaited.iter()));
             for node in linked_voters(cx.peers, cx.hard_state) {
                 cx.log.send_side_message(
                     cx.state,
@@ -185,19 +189,19 @@ impl Terms {
 
     /// After a restart, counts the members without a link as down. That includes this node, which has no link to
     /// itself, and so cuts off the writes from before its restart.
-    pub(crate) fn find_down(&mut self, cx: &RequestContext<'_>, members: Vec<NodeId>) {
+    pub(crate) fn mark_unlinked_as_down(&mut self, cx: &RequestContext<'_>, members: Vec<NodeId>) {
         (self.has_restarted, self.returned_at) = (false, Some(cx.now));
         members
             .into_iter()
-            .filter(|it| cx.peers.live(*it).is_none())
-            .for_each(|it| self.link_down(cx, it));
+            .filter(|member| cx.peers.live(*member).is_none())
+            .for_each(|member| self.link_down(cx, member));
     }
 
     /// Whether this voter has cutoffs to propose, now or after `RECONNECT_GRACE`, and is able to propose them.
     pub(crate) fn has_cutoffs_to_propose(&mut self, cx: &RequestContext<'_>) -> bool {
-        drop_settled(&mut self.down, cx.hard_state);
-        drop_settled(&mut self.requested, cx.hard_state);
-        (self.holds_reads(cx.hard_state)
+        drop_reached(&mut self.down, cx.hard_state);
+        drop_reached(&mut self.requested, cx.hard_state);
+        (self.are_reads_blocked(cx.hard_state)
             || !self.requested.is_empty()
             || !self.down.is_empty() && cx.state.level().get() >= LEVEL_28)
             && cx.log.follows(cx.hard_state)
@@ -207,14 +211,15 @@ impl Terms {
 
     /// The cutoffs to propose now: first those that reads wait for, here or at other voters, then those of nodes that
     /// are down.
-    pub(super) fn due(&mut self, cx: &RequestContext<'_>) -> Vec<Author> {
+    pub(super) fn cutoffs_to_propose(&mut self, cx: &RequestContext<'_>) -> Vec<Author> {
         if !self.has_cutoffs_to_propose(cx) {
             return Vec::new();
         }
-        self.follow(cx.state, &cx.hard_state.ledger);
-        let has_links = self.returned_at.is_none_or(|at| cx.now.since(at) >= RETURN_TIME);
-        let down = self.down.iter().filter(|_| has_links);
-        authors(self.awaited.iter().chain(&self.requested).chain(down))
+        self.adopt_cutoff(cx.state, &cx.hard_state.ledger);
+        let has_grace_elapsed =
+            self.returned_at.is_none_or(|at| cx.now.since(at) >= RECONNECT_GRACE);
+        let down = self.down.iter().filter(|_| has_grace_elapsed);
+        to_authors(self.awaited.iter().chain(&self.requested).chain(down))
     }
 }
 
@@ -225,7 +230,7 @@ fn authors<'a>(terms: impl Iterator<Item = (&'a u64, &'a Term)>) -> Vec<Author> 
 
 /// Removes the terms that the ledger's cutoffs have reached. Outside strong mode it removes all, because the log
 /// applies no write.
-fn drop_settled(terms: &mut BTreeMap<u64, Term>, hard_state: &HardState) {
+fn drop_reached(terms: &mut BTreeMap<SenderId, Term>, hard_state: &HardState) {
     terms.retain(|node, term| {
         hard_state.is_strong_mode() && *term > hard_state.ledger.cutoff(*node)
     });

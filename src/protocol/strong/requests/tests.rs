@@ -25,8 +25,8 @@ fn held_requests_time_out_in_order() {
     };
     let service = ServiceState::Wait(Wait::StrongStart);
     let requesters = [0, 1].map(|token| Requester::Client(Token(token), Time::START));
-    let late = Time::START + REQUEST_TIMEOUT;
-    for (requester, at) in requesters.into_iter().zip([Time::START, late]) {
+    let timeout_at = Time::START + REQUEST_TIMEOUT;
+    for (requester, at) in requesters.into_iter().zip([Time::START, timeout_at]) {
         cx.now = at;
         assert!(requests.enqueue(cx, service, requester, call(1)).is_none());
     }
@@ -34,7 +34,11 @@ fn held_requests_time_out_in_order() {
     let failure = Failure::Waited(Refusal::NotBegun, Wait::StrongStart);
     assert_eq!(requests.answered, [(Token(0), Outcome::failed(failure))]);
     assert!(
-        requests.release_held(late).iter().map(|(_, requester, _)| requester).eq(&requesters[1..])
+        requests
+            .release_held(timeout_at)
+            .iter()
+            .map(|(_, requester, _)| requester)
+            .eq(&requesters[1..])
     );
     assert!(!requests.needs_poll());
 }
@@ -46,7 +50,10 @@ fn a_peers_requests_are_returned_until_it_acknowledges_the_return() {
     assert!(!requests.record_forwarded(peer, Origin(1), 1), "a duplicate");
     requests.forward_or_return(Requester::Peer(peer, 1, Time::START), call(1));
     assert!(requests.admit(Time::START, Requester::Peer(peer, 2, Time::START), call(1)).is_none());
-    assert_eq!(requests.outcomes[&peer], [1, 2].map(|number| (number, Relayed::Returned(call(1)))));
+    assert_eq!(
+        requests.peer_outcomes[&peer],
+        [1, 2].map(|number| (number, Relayed::Returned(call(1))))
+    );
     requests.stop_returning(peer);
     assert!(requests.admit(Time::START, Requester::Peer(peer, 3, Time::START), call(1)).is_some());
 }
@@ -57,14 +64,14 @@ fn requests_go_to_the_voter_whose_handshake_is_complete() {
     let voters = [NodeId(2), NodeId(3)];
     let mut hard_state = HardState::default();
     hard_state.ledger.voter_set = (1..).map(Voter).zip(voters).collect();
-    for open in voters {
+    for handshaken in voters {
         let mut peers = Peers::default();
         for voter in voters {
-            peers.up(voter, Duration::from_millis(1), voter == open);
+            peers.up(voter, Duration::from_millis(1), voter == handshaken);
         }
         let chosen =
             Requests::default().ranked_voters(&state, &peers, &hard_state, &Log::default());
-        assert_eq!(chosen[0], open);
+        assert_eq!(chosen[0], handshaken);
     }
 }
 
@@ -120,7 +127,7 @@ fn two_voters_never_share_a_run_of_reads() {
     // then.
     assert!(forwarded.receive(now, voters[0], first + 1, &reply).is_some());
     let accepted =
-        [0, 2, 3].map(|at| forwarded.receive(now, voters[1], first + at, &reply).is_some());
+        [0, 2, 3].map(|offset| forwarded.receive(now, voters[1], first + offset, &reply).is_some());
     assert_eq!(accepted, [false, false, true]);
     // A voter that is asked now has a state that is new enough for the last read, and too new for the first.
     let repeated = forwarded.resend(cx, &voters).unwrap().1.flatten().map(|(number, _)| number);
@@ -130,10 +137,10 @@ fn two_voters_never_share_a_run_of_reads() {
 
 #[test]
 fn only_a_long_wait_for_moving_bytes_lifts_the_deadline_of_a_write_in_doubt() {
-    let after = |ms| Time::START + Duration::from_millis(ms);
+    let at_ms = |ms| Time::START + Duration::from_millis(ms);
     let client = Requester::Client(Token(0), Time::START);
     // The arguments are when the write was sent, and when the bytes that it was held for last moved.
-    assert_eq!(client.doubt_deadline(after(600), Some(after(600))), Some(after(4_500)));
-    assert_eq!(client.doubt_deadline(after(4_400), None), Some(after(4_500)));
-    assert_eq!(client.doubt_deadline(after(4_400), Some(after(4_400))), None);
+    assert_eq!(client.doubt_deadline(at_ms(600), Some(at_ms(600))), Some(at_ms(4_500)));
+    assert_eq!(client.doubt_deadline(at_ms(4_400), None), Some(at_ms(4_500)));
+    assert_eq!(client.doubt_deadline(at_ms(4_400), Some(at_ms(4_400))), None);
 }

@@ -65,7 +65,7 @@ impl Timekeeper {
         self.clocks.record(state.now(), peer, wall);
         let has_clocks = wall.min(state.wall()) > WallTime(0);
         if has_clocks && hard_state.votes() && hard_state.ledger.voter_of(peer).is_some() {
-            self.readings.compare(state, peer, wall);
+            self.readings.check_reported_time(state, peer, wall);
         }
     }
 
@@ -128,15 +128,15 @@ impl Log {
         hard_state: &HardState,
         now: Time,
     ) -> Option<WallTime> {
-        let limit = WallTime(self.wall(hard_state)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
-        let own = Some(state.wall()).filter(|own| WallTime(0) < *own && *own < limit)?;
+        let behind_below = WallTime(self.wall(hard_state)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
+        let own = Some(state.wall()).filter(|own| WallTime(0) < *own && *own < behind_below)?;
         // The earliest time that a majority of the clocks does not exceed.
         let majority_time = self
             .time
             .voters_clocks(state, hard_state, now)
             .into_iter()
             .nth_back(hard_state.ledger.majority() - 1)?;
-        (majority_time < limit).then_some(majority_time.max(own))
+        (majority_time < behind_below).then_some(majority_time.max(own))
     }
 
     /// Handles a step of this node's clock: schedules a report to the voters and a reading of their clocks, even if the

@@ -86,19 +86,19 @@ impl Timekeeper {
         // than that, which means that they outvote a fast clock.
         let is_outvoted = time.without_estimates.0 - time.wall.0 > SKEW_MILLISECONDS_MAX;
         let latest = if is_outvoted { time.wall } else { time.without_estimates };
-        let limit = self.start_max(state, hard_state)?;
+        let limit = self.latest_allowed_start(state, hard_state)?;
         if !std::mem::replace(&mut self.has_warned_of_clocks, latest > limit) && latest > limit {
             state.notify(Notice::Warning(
                 "the voters' clocks differ by over 60 s, and too few are known to tell which is right. If one is slow, \
                  TTLs and locks can end early: correct the clocks (NTP), and start the missing voters".to_owned(),
             ));
         }
-        Some(latest.min(limit))
+        Some(start.min(limit))
     }
 
     /// Returns the majority's time for confirming an entry that was `proposed` and `applied` at these times. It uses
     /// the lower bounds of the readings that were requested since the proposal.
-    pub(crate) fn time_after(
+    pub(crate) fn majority_time_after(
         &self,
         state: &Replicated,
         peers: &Peers,
@@ -107,7 +107,7 @@ impl Timekeeper {
     ) -> Option<MajorityTime> {
         let (now, delay) = (state.now(), state.transfers().queue_delay(state.now()));
         let bound = |node, reading: &Reading| {
-            let round_trip = peers.live(node).map(|it| it.round_trip).unwrap_or_default();
+            let round_trip = peers.live(node).map(|link| link.round_trip).unwrap_or_default();
             // A reading that was requested with the entry counts only if it shows the usual offset. A reply that took
             // unusually long could hide a pause, so a second reading is required then.
             let is_usable = reading.requested_at >= applied
@@ -115,15 +115,15 @@ impl Timekeeper {
             is_usable.then(|| reading.lower_bound(now))
         };
         let time = self.majority_time(state, peers, hard_state, applied, bound)?;
-        let limit = self.start_max(state, hard_state).unwrap_or(time.wall);
+        let limit = self.latest_allowed_start(state, hard_state).unwrap_or(time.wall);
         Some(MajorityTime { wall: time.wall.min(limit), ..time })
     }
 
     /// The log's present time plus `LEAD_MILLISECONDS_MAX`.
-    fn start_max(&self, state: &Replicated, hard_state: &HardState) -> Option<WallTime> {
-        let expiry =
+    fn latest_allowed_start(&self, state: &Replicated, hard_state: &HardState) -> Option<WallTime> {
+        let log_time =
             self.proposal_time(state, hard_state, state.now())?.max(hard_state.ledger.wall);
-        Some(WallTime(expiry.0.saturating_add(LEAD_MILLISECONDS_MAX)))
+        Some(WallTime(log_time.0.saturating_add(LEAD_MILLISECONDS_MAX)))
     }
 
     /// Combines this node's clock with the readings for which `bound` returns a time. Returns `None` if they are not a
@@ -146,7 +146,7 @@ impl Timekeeper {
         };
         let [mut clocks, mut estimates]: [SmallVec<[WallTime; VOTERS_MAX]>; 2] = Default::default();
         for node in ledger.voter_set.values() {
-            match bound(*node) {
+            match clock_of(*node) {
                 Some(wall) => clocks.push(wall),
                 None => estimates.extend(self.readings.estimate(*node, own)),
             }
@@ -186,7 +186,7 @@ impl Log {
 
     /// Requests readings from all voters, because those requested with an entry were not enough when it was `applied`.
     /// The first such request goes out at once, and repeats at `RETRY_INTERVAL`.
-    pub(crate) fn read_clocks_again(
+    pub(crate) fn repeat_reading_requests(
         &mut self,
         state: &mut Replicated,
         peers: &Peers,

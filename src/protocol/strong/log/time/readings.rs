@@ -34,7 +34,7 @@ use crate::protocol::wire::hard_state::HardState;
 pub(crate) const PROBE_PREFIX: &[u8] = b"QT\x01";
 
 /// How long a reading stays valid. Two clocks drift apart by about 1 ms in that time.
-const READING_TIME: Duration = Duration::from_secs(10);
+const READING_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The time between two requests while replies are missing.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -107,9 +107,9 @@ impl Reading {
         let (now, own) = (state.now(), state.wall());
         let extrapolated = |wall| extrapolate((wall, self.requested_at), now);
         let is_valid = self.is_current
-            && now.since(self.requested_at) <= READING_TIME + peers.slack.times(1, now)
+            && now.since(self.requested_at) <= READING_LIFETIME + peers.slack.times(1, now)
             && own.0.abs_diff(extrapolated(self.requester_wall).0) <= SKEW_MILLISECONDS_MAX;
-        is_valid.then(|| if self.agrees() { own } else { extrapolated(self.wall) })
+        is_valid.then(|| if self.agrees_with_own_clock() { own } else { extrapolated(self.wall) })
     }
 
     /// Returns the earliest time that the voter's clock can show now.
@@ -125,7 +125,7 @@ impl Reading {
 
     /// Whether the two clocks are equal within the measurement's resolution. This node then uses its own clock for the
     /// voter's. Healthy voters thus all start a TTL by their own clocks, and none reports a longer TTL than was set.
-    fn agrees(&self) -> bool {
+    fn agrees_with_own_clock(&self) -> bool {
         // Wall times are whole milliseconds, so rounding can add 1 ms at each clock.
         let resolution = (self.round_trip.as_millis() as u64 + 2).min(SKEW_MILLISECONDS_MAX);
         self.wall.0.abs_diff(self.requester_wall.0) <= resolution
@@ -142,12 +142,16 @@ impl Readings {
     pub(super) fn estimate(&self, node: NodeId, own: WallTime) -> Option<WallTime> {
         let reading = self.of(node).filter(|it| Some(it.requested_at) >= self.steady_since)?;
         let offset = difference(reading.wall, reading.requester_wall);
-        Some(if reading.agrees() { own } else { WallTime(own.0.saturating_add_signed(offset)) })
+        Some(if reading.agrees_with_own_clock() {
+            own
+        } else {
+            WallTime(own.0.saturating_add_signed(offset))
+        })
     }
 
     /// Checks a time that a voter has sent without a request against its known offset. The message may have been
     /// delayed, so a mismatch only triggers new readings. So does a reading from before the last change of an offset.
-    pub(super) fn compare(&mut self, state: &Replicated, node: NodeId, wall: WallTime) {
+    pub(super) fn check_reported_time(&mut self, state: &Replicated, node: NodeId, wall: WallTime) {
         let reading = self.of(node);
         let (offset, delay) = reading.map(|it| (it.offset, it.round_trip)).unwrap_or_default();
         let is_off = difference(wall, state.wall()).abs_diff(offset)
@@ -250,14 +254,15 @@ impl Log {
         }
         // A backup exchanges consensus messages only with the primary, so it also queries the voters with the most
         // recent and fastest replies.
-        let primary = self.primary().and_then(|it| hard_state.node_of(it));
+        let primary = self.primary().and_then(|voter| hard_state.node_of(voter));
         let mut others: SmallVec<[NodeId; 8]> =
-            linked_voters(peers, hard_state).filter(|it| Some(*it) != primary).collect();
-        let rank = |it: &Reading| (state.now().since(it.requested_at), it.round_trip);
-        others.sort_by_key(|it| {
-            self.time.readings.of(*it).map_or((Duration::MAX, Duration::MAX), rank)
+            linked_voters(peers, hard_state).filter(|node| Some(*node) != primary).collect();
+        let rank =
+            |reading: &Reading| (state.now().since(reading.requested_at), reading.round_trip);
+        others.sort_by_key(|node| {
+            self.time.readings.of(*node).map_or((Duration::MAX, Duration::MAX), rank)
         });
-        for node in others.into_iter().take(lacking) {
+        for node in others.into_iter().take(further_voters_needed) {
             self.request_reading(state, hard_state, node, output);
         }
     }
@@ -276,7 +281,7 @@ impl Log {
         if !hard_state.is_strong_mode()
             || !hard_state.votes()
             || state.level().get() < LEVEL_28
-            || state.now().since(since) > READING_TIME
+            || state.now().since(since) > READING_LIFETIME
             || linked_voters(peers, hard_state).all(is_read)
         {
             self.time.readings.recheck_since = None;
@@ -287,7 +292,7 @@ impl Log {
     }
 
     /// Replies to a request, at once or with the next consensus message, or stores the reading in a reply.
-    pub(crate) fn receive_probe(
+    pub(crate) fn receive_clock_probe(
         &mut self,
         state: &mut Replicated,
         hard_state: &HardState,
@@ -314,7 +319,7 @@ impl Log {
                 requested_at: Time::START + probe.requested_at,
                 requester_wall: probe.requester_wall,
                 wall,
-                round_trip: since.saturating_sub(probe.held.unwrap_or_default()),
+                round_trip: elapsed.saturating_sub(probe.held.unwrap_or_default()),
                 offset: 0,
                 is_current: true,
             };

@@ -29,7 +29,7 @@ use crate::protocol::wire::ledger::{Entry, Rewind};
 use crate::protocol::wire::notice::Notice;
 
 /// The least time for which the log must be ahead before a rewind, so that a delayed message cannot cause one.
-const CONFIRMATION: Duration = Duration::from_secs(2);
+const CONFIRMATION_MIN: Duration = Duration::from_secs(2);
 
 /// Before a rewind, the clocks must keep their new time for as long as they kept the old one, but at most for this
 /// time. Following a brief step back would expire live keys when the clocks are corrected.
@@ -42,16 +42,16 @@ pub(super) struct LogTime {
     anchor: Option<(WallTime, Time)>,
     /// The log's Lamport counter when its time last jumped forward, or was first seen. A rewind moves the deadlines
     /// that were written after it.
-    steady_since: Lamport,
+    counter_at_jump: Lamport,
     /// When `counter_at_jump` was set, or `None` once a rewind has been proposed.
-    steady_at: Option<Time>,
+    jumped_at: Option<Time>,
     /// Since when the log is ahead of the clocks, or when a rewind was last proposed.
     ahead_since: Option<Time>,
 }
 
 impl LogTime {
     /// The log's time if it had kept running since `anchor`.
-    pub(super) fn running(&self, now: Time) -> Option<WallTime> {
+    pub(super) fn extrapolated(&self, now: Time) -> Option<WallTime> {
         self.anchor.map(|anchor| extrapolate(anchor, now))
     }
 
@@ -74,11 +74,11 @@ impl Timekeeper {
         }
         ledger.wall = ledger.wall.max(wall);
         let is_steady =
-            |running: WallTime| ledger.wall.0.saturating_sub(running.0) <= STEP_MILLISECONDS_MIN;
-        let jumped = !time.running(now).is_some_and(is_steady);
+            |expected: WallTime| ledger.wall.0.saturating_sub(expected.0) <= STEP_MILLISECONDS_MIN;
+        let jumped = !time.extrapolated(now).is_some_and(is_steady);
         if jumped && let Some(opened) = &ledger.opened {
-            time.steady_at = Some(now);
-            time.steady_since = Lamport(opened.lamport.0.saturating_add(opened.count));
+            time.jumped_at = Some(now);
+            time.counter_at_jump = Lamport(opened.lamport.0.saturating_add(opened.count));
         }
         // While the log is ahead, its times come from `anchor`. Moving that would slow them by each commit's latency.
         if jumped || !time.is_ahead() {
@@ -90,7 +90,7 @@ impl Timekeeper {
 impl Log {
     /// Proposes a rewind if the log has stayed ahead of the clocks. When it first notices that, it returns the clocks'
     /// time instead, and the caller proposes an empty call with that time.
-    pub(crate) fn poll_time(
+    pub(crate) fn poll_rewind(
         &mut self,
         state: &Replicated,
         roster: &Roster,
@@ -108,18 +108,18 @@ impl Log {
         // This cannot advance the log's time, but sets `anchor` if there is none.
         self.time.advance_log_time(hard_state, now, to);
         let time = &self.time.log_time;
-        let (Some(ahead_since), Some(from)) = (time.ahead_since, time.running(now)) else {
+        let (Some(ahead_since), Some(from)) = (time.ahead_since, time.extrapolated(now)) else {
             self.time.log_time.ahead_since = Some(now);
             // The voters report their clocks again when they have applied the empty call.
             return Some(to);
         };
-        let steady_for = time.steady_at.map_or(Duration::ZERO, |at| ahead_since.since(at));
-        let confirmation = steady_for.clamp(CONFIRMATION, CONFIRMATION_MAX);
+        let old_time_kept_for = time.jumped_at.map_or(Duration::ZERO, |at| ahead_since.since(at));
+        let confirmation = old_time_kept_for.clamp(CONFIRMATION_MIN, CONFIRMATION_MAX);
         if now.since(ahead_since) >= confirmation && roster.purgeable_until(state) <= to {
             let ledger = &hard_state.ledger;
-            let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.steady_since);
+            let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.counter_at_jump);
             self.time.log_time.ahead_since = Some(now);
-            self.time.log_time.steady_at = None;
+            self.time.log_time.jumped_at = None;
             self.propose_entry(now, &Entry::Rewind(Rewind { epoch, rewinds, from, to, since }));
         }
         None
@@ -140,16 +140,16 @@ impl Log {
             return None;
         }
         let step = rewind.from.0.saturating_sub(rewind.to.0);
-        let old = ledger.wall.max(rewind.from);
-        let new = WallTime(old.0 - step);
-        (ledger.wall, ledger.rewinds) = (new, ledger.rewinds.wrapping_add(1));
+        let old_time = ledger.wall.max(rewind.from);
+        let new_time = WallTime(old_time.0 - step);
+        (ledger.wall, ledger.rewinds) = (new_time, ledger.rewinds.wrapping_add(1));
         self.mark_hard_state_changed();
         self.time.reset_log_time();
-        self.time.clocks.cap(now, new);
+        self.time.clocks.cap(now, new_time);
         let adjust = |(deadline, slot): (u64, Slot)| {
             let key = state.store().key_at(slot)?;
             let stamp = state.store().deadline_stamp(&key)?;
-            let (field, content) = if deadline <= old.0 || state.store().is_flushed(&key) {
+            let (field, content) = if deadline <= old_time.0 || state.store().is_flushed(&key) {
                 (Field::whole_key(), Content::Tombstone)
             } else if (stamp.epoch, stamp.lamport) > (rewind.epoch, rewind.since) {
                 (role::deadline_field(), Content::from(&role::deadline_value(deadline - step)[..]))
@@ -158,9 +158,10 @@ impl Log {
             };
             Some(CellWrite { key, field, content, seen: Seen::default() })
         };
-        let later =
-            state.store().expiring_from((new.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
-        let mut cells: Vec<_> = later.filter_map(adjust).collect();
+        let later_deadlines = state
+            .store()
+            .expiring_from((new_time.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
+        let mut cells: Vec<_> = later_deadlines.filter_map(adjust).collect();
         // The store's order differs between voters, so sort the cells to give each the same dot everywhere.
         cells.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         let notice = Notice::Warning(format!(
