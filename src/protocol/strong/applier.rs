@@ -61,7 +61,9 @@ impl Applier<'_> {
         if rewinds != ledger.rewinds || self.raise_cutoff_or_void(proposer).is_some() {
             return None;
         }
-        cutoffs.into_iter().for_each(|it| _ = self.raise_cutoff_or_void(it));
+        for cutoff in cutoffs {
+            self.raise_cutoff_or_void(cutoff);
+        }
         Some(ttl_start)
     }
 
@@ -102,9 +104,11 @@ impl Applier<'_> {
         calls: Vec<CallRef<'_>>,
         actions: &mut [Action<'_>],
     ) -> Vec<(Requester, Call)> {
-        let (is_own_entry, count) = (Some(proposer) == self.log.incarnation(), calls.len());
+        let is_own_entry = Some(proposer) == self.log.incarnation();
+        let count = calls.len();
+        // An own entry has no requesters either, if this voter has given it up.
         let (requesters, lease) =
-            if is_own_entry { self.requests.decided(number) } else { Default::default() };
+            if is_own_entry { self.requests.remove_proposed(number) } else { Default::default() };
         let (mut requesters, now) = (requesters.into_iter(), self.writer.state.now());
         let mut cached_outcomes = Vec::with_capacity(if is_own_entry { 0 } else { count });
         if ttl_start.is_none() && !is_own_entry {
@@ -114,12 +118,15 @@ impl Applier<'_> {
         while let Some(ttl_start) = ttl_start
             && self.log.has_room_in_slot()
         {
-            if (count - calls.len()).is_multiple_of(GROUP) {
+            let calls_done = count - calls.len();
+            if calls_done.is_multiple_of(GROUP) {
                 self.prefetch(actions.as_slice(), GROUP.min(calls.len()));
             }
             let Some((call, action)) = calls.next().zip(actions.next()) else { break };
             let requester = requesters.next();
-            if let Some(current) = call.author.and_then(|it| self.raise_cutoff_or_void(it))
+            // A void call with a spent ticket is not sent back, because an earlier copy may have been applied.
+            // `apply_once` replies to it without executing it.
+            if let Some(current) = call.author.and_then(|author| self.raise_cutoff_or_void(author))
                 && !self.is_ticket_spent(&call)
             {
                 match requester {
@@ -131,28 +138,30 @@ impl Applier<'_> {
                 }
                 continue;
             }
-            let (outcome, start) =
-                self.apply_admitted(&call, action, ttl_start, requester.is_some());
+            let needs_reply = requester.is_some();
+            let (outcome, applied_ttl_start) =
+                self.apply_admitted(&call, action, ttl_start, needs_reply);
             match requester {
                 Some(requester) => {
-                    let lease = lease.zip(start).map(|(it, start)| Lease {
+                    // A start before this entry's was chosen for an earlier copy of the call.
+                    let lease = lease.zip(applied_ttl_start).map(|(entry_lease, start)| Lease {
                         start,
-                        is_repeat: start < it.start,
-                        ..it
+                        is_repeat: start < entry_lease.start,
+                        ..entry_lease
                     });
                     self.requests.answer_applied(now, requester, outcome, lease)
                 }
                 None if is_own_entry => {}
-                // The TTL started with an earlier copy of the call, and the proposer can confirm only the start of its
-                // own entry.
-                None if start.is_some_and(|it| it < ttl_start) => {
+                // The TTL started with an earlier copy of the call. The proposer can confirm only the start of its own
+                // entry, so it must not report success from this cache.
+                None if applied_ttl_start.is_some_and(|start| start < ttl_start) => {
                     cached_outcomes.push(Outcome::failed(Refusal::Unknown))
                 }
                 None => cached_outcomes.push(outcome),
             }
         }
         if count > 0 && cached_outcomes.len() == count {
-            self.log.outcomes.keep(proposer, number, outcomes);
+            self.log.outcomes.keep(proposer, number, cached_outcomes);
         }
         requesters
             .zip(calls.zip(actions).map(|(call, action)| action.standalone_call(call)))
@@ -201,7 +210,8 @@ impl Applier<'_> {
         if !opened.extension.sessions.redeem(ticket, *slot) {
             return self.requests.replies.cached_reply(ticket);
         }
-        let (outcome, start) = self.apply_call(action, moment, true);
+        let needs_reply = true;
+        let (outcome, start) = self.apply_call(action, moment, needs_reply);
         self.requests.replies.keep(ticket, &outcome, start);
         (outcome, start)
     }
@@ -223,15 +233,16 @@ impl Applier<'_> {
             Action::Restore(batch) => (self.apply_restore(batch), None),
             Action::Merge(batch) => (Outcome::answered(self.apply_late(batch)), None),
             Action::Operate(task) if needs_reply || task.step.is_write() => {
-                task.raise_level(
-                    self.hard_state.ledger.opened.as_ref().and_then(|it| it.extension.level),
-                );
+                // The task runs with the wire level at which this strong epoch began.
+                let opened = self.hard_state.ledger.opened.as_ref();
+                task.raise_level(opened.and_then(|opened| opened.extension.level));
                 let (outcome, cells) = self.log.execute(self.writer.state, task, origin, moment);
                 let sets_ttl = task.step.uses_ttl_start() && cells.iter().any(is_deadline);
-                // The clocks must confirm the proposer's start. The log's time may be later, but it is only a lower
-                // bound: after a pause it would make up most of the error, and the rest would pass as skew.
-                let proposed = Some(task.context.ttl_start).filter(|it| it.0 > 0);
-                let start = sets_ttl.then(|| proposed.unwrap_or(moment.wall));
+                // The reply waits until the voters' clocks confirm this start (`requests::leases`), so report the start
+                // that the proposer chose, even if the log's time is later. The log's time is only a lower bound. If
+                // the proposer was paused, it would hide most of the error, and the rest would pass as clock skew.
+                let proposed_start = Some(task.context.ttl_start).filter(|start| start.0 > 0);
+                let start = sets_ttl.then(|| proposed_start.unwrap_or(moment.wall));
                 (outcome.with(self.write_log(cells)), start)
             }
             // A read that nobody waits for at this voter.

@@ -213,6 +213,7 @@ impl Batching {
     /// slow.
     fn may_delay_messages(&self, now: Time, slot: u64) -> bool {
         let is_quick = |(in_flight, began)| in_flight == slot && now.since(began) < HELD_MAX;
-        self.streak >= BUSY_SLOTS && !self.was_slow && self.slot.is_some_and(is_quick)
+        let is_busy = self.streak >= BUSY_SLOTS;
+        is_busy && !self.was_slow && self.slot.is_some_and(is_quick)
     }
 }

@@ -82,8 +82,9 @@ pub(crate) fn record_report(
     lamport: Lamport,
 ) {
     reports.insert(peer, (held, lamport));
-    let floor = reports.values().map(|(held, _)| held.floor()).max();
-    reports.retain(|_, (held, _)| held.is_empty() || Some(held.floor()) == floor);
+    // A vector's `floor` rises with each fold.
+    let latest_floor = reports.values().map(|(held, _)| held.floor()).max();
+    reports.retain(|_, (held, _)| held.is_empty() || Some(held.floor()) == latest_floor);
 }
 
 /// The union of the reported vectors, and the greatest counter.
@@ -153,9 +154,9 @@ impl<'a> View<'a> {
     pub(crate) fn deciding_voters(self) -> Vec<Vec<NodeId>> {
         let Self { log, hard_state, .. } = self;
         let configurations =
-            log.group().into_iter().flat_map(|it| it.configurations(hard_state.ledger.slot));
+            log.group().into_iter().flat_map(|group| group.configurations(hard_state.ledger.slot));
         configurations
-            .map(|all| all.iter().filter_map(|it| hard_state.node_of(*it)).collect())
+            .map(|voters| voters.iter().filter_map(|voter| hard_state.node_of(*voter)).collect())
             .collect()
     }
 
@@ -226,8 +227,10 @@ impl Context<'_> {
     pub(crate) fn fence(&mut self, epoch: Epoch, members: &[NodeId]) {
         if self.hard_state.fenced != epoch || self.hard_state.fenced_with != members {
             self.hard_state.fence(epoch, members);
-            // The next base includes everything that the fenced members hold, so no write here is late any more.
-            self.hard_state.withhold(false);
+            // The next strong epoch begins with everything that the fenced members hold, so no write here is late any
+            // more.
+            let has_late_writes = false;
+            self.hard_state.withhold(has_late_writes);
             self.state.store_mut().set_late(None);
             // Stop any repair, because it would change cells after this member has reported them.
             self.gossip.give_up_repair();

@@ -114,10 +114,10 @@ impl Generations {
     /// The linked foreign peers that are not superseded, and so serve as another cluster. Each comes with its name.
     pub(crate) fn separate_peers(&self, view: View<'_>) -> Vec<(NodeId, Option<String>)> {
         let foreign = view.gossip.peers().ids().filter(|peer| self.is_foreign(*peer));
-        let peer_state = foreign.filter_map(|peer| Some((peer, self.peers.get(&peer)?)));
-        peer_state
-            .filter(|(_, it)| !it.is_superseded)
-            .map(|(peer, it)| (peer, it.name.clone()))
+        foreign
+            .filter_map(|peer| Some((peer, self.peers.get(&peer)?)))
+            .filter(|(_, peer_state)| !peer_state.is_superseded)
+            .map(|(peer, peer_state)| (peer, peer_state.name.clone()))
             .collect()
     }
 
@@ -209,13 +209,11 @@ impl Generations {
         let peer_state = PeerGeneration {
             relation,
             name: handshake.entry.as_ref().filter(|_| !is_same).and_then(entry_name),
-            is_superseded: group_info
-                .is_some_and(|group_info| group_info.lineage.superseded_by.is_some()),
-            number: group_info.map_or(Generation::default().number, |group_info| {
-                group_info.lineage.generation.number
-            }),
+            is_superseded: group_info.is_some_and(|info| info.lineage.superseded_by.is_some()),
+            number: group_info
+                .map_or(Generation::default().number, |info| info.lineage.generation.number),
             epoch,
-            lost_vote: group_info.and_then(|group_info| group_info.lost_vote),
+            lost_vote: group_info.and_then(|info| info.lost_vote),
             held: (is_same && cx.view().is_recovering()).then(|| handshake.digest.0.clone()),
         };
         self.record_peer(cx, peer, peer_state);

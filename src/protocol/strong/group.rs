@@ -190,8 +190,11 @@ impl Group {
         // A reply can hold two batches, and the rest leaves room for headers.
         config.max_message_bytes = 2 * config.max_batch_bytes + 64 * 1024;
         timing.configure(&mut config);
-        let records: Vec<_> =
-            (0..).zip(&records).map(|(at, it)| unabridge(it, &records[..at])).collect();
+        // Release 0.1.0 abridged some records, which the library cannot read.
+        let records: Vec<_> = (0..)
+            .zip(&records)
+            .map(|(index, record)| unabridge(record, &records[..index]))
+            .collect();
         let (records_bytes, recorded_end) =
             (records.iter().map(Bytes::len).sum(), recorded_end_of(&records));
         let replica = Replica::new(config, records.clone(), Timestamp(now.as_nanos()));
@@ -318,11 +321,11 @@ impl Group {
     pub(crate) fn receive(&mut self, now: Time, bytes: Bytes) {
         let purpose = Purpose::of(&bytes);
         if purpose == Purpose::Forward && self.awaits_wave(now) {
-            return self
-                .waves
-                .hold(bytes)
-                .into_iter()
-                .for_each(|it| self.feed(now, Input::Message(it)));
+            // A backup's entries wait for the next wave, unless too many are waiting.
+            if let Some(overflow) = self.waves.hold(bytes) {
+                self.feed(now, Input::Message(overflow));
+            }
+            return;
         }
         if let Purpose::Reply(slot) = purpose {
             self.congestion.on_reply(now, slot);
@@ -338,11 +341,10 @@ impl Group {
             }
         }
         self.feed(now, Input::Message(bytes));
-        let next = self.committed();
-        while let Some(first) = self
-            .early_requests
-            .first_entry()
-            .filter(|it| *it.key() < next + self.timing.slots_accepted_ahead())
+        let next_slot = self.committed();
+        let accepted_end = next_slot + self.timing.slots_accepted_ahead();
+        while let Some(first) =
+            self.early_requests.first_entry().filter(|entry| *entry.key() < accepted_end)
         {
             if let (slot, bytes) = first.remove_entry()
                 && slot >= next_slot
@@ -434,7 +436,8 @@ impl Group {
     /// pause.
     fn postpone_deadline(&self, due: Time) -> Time {
         let lag = self.current_timing.lag().max(self.congestion.lag(due));
-        (self.busy_until.clamp(due, due + timing::BUSY_MAX) + lag)
+        let after_large_proposals = self.busy_until.clamp(due, due + timing::BUSY_MAX);
+        (after_large_proposals + lag)
             .max(self.paused_until)
             .max(self.changing_until.unwrap_or_default())
     }
@@ -456,34 +459,41 @@ impl Group {
     /// slot if these timers fire one by one. This method fires them without waiting, by advancing the library's clock.
     /// That is safe, because the library's safety never depends on timing.
     pub(crate) fn pad_slots(&mut self, now: Time, entry: &Bytes) -> bool {
-        let (next, window) = (self.committed(), u64::from(self.timing.slots_in_flight()));
-        let change = parse_configurations(&self.core())
+        let (next_slot, window) = (self.committed(), u64::from(self.timing.slots_in_flight()));
+        let next_configuration_start = parse_configurations(&self.core())
             .into_iter()
             .flatten()
-            .map(|(from, _)| from)
-            .find(|from| *from > next);
-        let end = change.unwrap_or(u64::MAX).min(next + window);
-        let count = end.saturating_sub(self.recorded_end());
-        // Each advance of the clock also brings retransmissions closer, so wait until half a window is free.
-        if count == 0 || count < window / 2 && Some(end) != change {
+            .map(|(first_slot, _)| first_slot)
+            .find(|first_slot| *first_slot > next_slot);
+        let end = next_configuration_start.unwrap_or(u64::MAX).min(next_slot + window);
+        let free_slots = end.saturating_sub(self.recorded_end());
+        // Each advance of the clock also brings retransmissions closer. So wait until half a window is free, unless
+        // these are the last slots before the next configuration.
+        if free_slots == 0 || free_slots < window / 2 && Some(end) != next_configuration_start {
             return false;
         }
-        let mut missing = 0;
-        for _ in 0..count {
+        let mut slots_to_start = 0;
+        for _ in 0..free_slots {
+            // Propose each entry at its own instant, so that their hedge timers differ.
             self.clock_lead += Duration::from_nanos(1);
-            missing += u64::from(self.propose(now, entry.clone()).is_ok());
+            slots_to_start += u64::from(self.propose(now, entry.clone()).is_ok());
         }
-        let last = self.library_time(now).0 + timing::HEDGE_MAX.as_nanos() as u64;
-        for _ in 0..count + 2 * EARLY_REQUESTS_MAX as u64 {
-            let Some(due) = self.replica.next_deadline().filter(|due| missing > 0 && due.0 <= last)
+        let last_hedge_at = self.library_time(now).0 + timing::HEDGE_MAX.as_nanos() as u64;
+        // Other timers may be due in between, so allow more wake-ups than there are entries.
+        let wakes_max = free_slots + 2 * EARLY_REQUESTS_MAX as u64;
+        for _ in 0..wakes_max {
+            let Some(due) = self
+                .replica
+                .next_deadline()
+                .filter(|due| slots_to_start > 0 && due.0 <= last_hedge_at)
             else {
                 break;
             };
             self.clock_lead = self.clock_lead.max(Time::from_nanos(due.0).since(self.now));
-            let hedged = self.replica.metrics().hedged;
+            let hedges_before = self.replica.metrics().hedged;
             self.wake(now);
-            // Entries whose timers fire together, such as older overdue ones, share one slot.
-            missing -= u64::from(self.replica.metrics().hedged > hedged);
+            // Entries whose timers fire together, such as older overdue ones, share one slot. So count at most one.
+            slots_to_start -= u64::from(self.replica.metrics().hedged > hedges_before);
         }
         true
     }
@@ -491,8 +501,8 @@ impl Group {
     /// Fires the timers that are due.
     pub(crate) fn wake(&mut self, now: Time) {
         let since = self.retrying.map_or(now, |(since, _)| since);
-        self.retrying = (self.recorded_end() > self.committed())
-            .then(|| (since, timing::backoff(now.since(since))));
+        let has_open_slots = self.recorded_end() > self.committed();
+        self.retrying = has_open_slots.then(|| (since, timing::backoff(now.since(since))));
         // The call fails only if earlier actions were not collected, and every call here collects them.
         let library_now = self.library_time(now);
         let result = self.replica.handle_timeout(library_now);
@@ -558,21 +568,19 @@ impl Group {
     ///
     /// The library has no call for this, so it is parsed from the state, whose format the pinned version fixes.
     pub(crate) fn primary(&self) -> Option<Voter> {
-        parse_configurations(&self.core())?
+        let configurations = parse_configurations(&self.core())?;
+        let (_, voters) = configurations
             .into_iter()
             .rev()
-            .find(|(from, _)| *from <= self.decided())?
-            .1
-            .first()
-            .copied()
+            .find(|(first_slot, _)| *first_slot <= self.decided())?;
+        voters.first().copied()
     }
 
     /// The voters of the latest configuration, which may not be in effect yet.
     pub(crate) fn members(&self) -> Vec<Voter> {
-        parse_configurations(&self.core())
-            .and_then(|mut configurations| configurations.pop())
-            .unwrap_or_default()
-            .1
+        let latest =
+            parse_configurations(&self.core()).and_then(|mut configurations| configurations.pop());
+        latest.map(|(_, voters)| voters).unwrap_or_default()
     }
 
     /// Whether this voter votes, is about to, or voted on slots whose decision too few current voters know.
@@ -657,8 +665,9 @@ impl Group {
                 Action::Commit { slot, entries } => {
                     self.tail_slots += 1;
                     self.retrying = None;
-                    let is_changing =
-                        self.is_pipelined() && self.configurations(slot.0 + 1).nth(1).is_some();
+                    let has_next_configuration =
+                        || self.configurations(slot.0 + 1).nth(1).is_some();
+                    let is_changing = self.is_pipelined() && has_next_configuration();
                     self.changing_until = is_changing
                         .then(|| self.now + timing::CHANGE_PAUSE + self.current_timing.lag());
                     let entries = entries.into_iter().map(|entry| entry.payload).collect();

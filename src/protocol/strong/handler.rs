@@ -95,8 +95,10 @@ impl InputHandler<'_> {
         use StrongInput as In;
         match input {
             In::Task(Submission { token, task, moment, in_order, ticket, author, age, .. }) => {
-                let (requester, is_full) =
-                    (Requester::Client(token, self.now.before(age)), self.state.is_full());
+                let arrived_at = self.now.before(age);
+                let requester = Requester::Client(token, arrived_at);
+                // Whether this node has reached its memory limit.
+                let is_full = self.state.is_full();
                 if is_full && task.step.may_grow() {
                     return self.requests.answer(requester, Outcome::failed(Refusal::OutOfMemory));
                 }
@@ -283,8 +285,8 @@ impl InputHandler<'_> {
     }
 
     /// Calls `run` with the write path, to write to the store outside the log.
-    fn write<T>(&mut self, write: impl FnOnce(&mut WritePath<'_>, &mut Output) -> T) -> T {
+    fn with_writer<T>(&mut self, run: impl FnOnce(&mut WritePath<'_>, &mut Output) -> T) -> T {
         let Applier { mut writer, output, .. } = self.applier();
-        write(&mut writer, output)
+        run(&mut writer, output)
     }
 }

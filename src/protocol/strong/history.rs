@@ -83,9 +83,9 @@ impl<'a> History<'a> {
         };
         let theirs = Self {
             node: peer,
-            lineage: group_info.map_or(&ORIGINAL, |it| &it.lineage),
-            group: group_info.and_then(|it| it.initial_config.as_ref()),
-            ledger: group_info.and_then(|it| it.ledger.as_ref()),
+            lineage: group_info.map_or(&ORIGINAL, |info| &info.lineage),
+            group: group_info.and_then(|info| info.initial_config.as_ref()),
+            ledger: group_info.and_then(|info| info.ledger.as_ref()),
             held,
             // This rank says that the receiver has missed a fold.
             has_folded_other: handshake.rank.members == Rank::SUCCESSOR,
@@ -95,9 +95,11 @@ impl<'a> History<'a> {
 
     pub(crate) fn compare_generations(&self, theirs: &Self) -> Relation {
         if self.generation().id == theirs.generation().id {
-            let agree =
+            // A superseded node accepts no new members. So it is foreign to a node that is not superseded and shares no
+            // writes with it.
+            let agree_on_being_superseded =
                 self.lineage.superseded_by.is_some() == theirs.lineage.superseded_by.is_some();
-            if agree || self.shares_writes_with(theirs) {
+            if agree_on_being_superseded || self.shares_writes_with(theirs) {
                 Relation::Same
             } else {
                 Relation::Foreign
@@ -123,11 +125,10 @@ impl<'a> History<'a> {
         // the old group cannot have continued without it.
         let initiator = theirs.voters.values().next();
         let was_alone = ledger.voter_set.values().all(|node| Some(node) == initiator);
-        Some(if theirs.succeeds.contains(&ours.id) && was_alone && their_ledger.epoch > epoch {
-            GroupAction::AdoptSuccessor
-        } else {
-            pick_surviving_group((ours.id, ledger), (theirs.id, their_ledger))
-        })
+        if theirs.succeeds.contains(&ours.id) && was_alone && their_ledger.epoch > epoch {
+            return Some(GroupAction::AdoptSuccessor);
+        }
+        Some(pick_surviving_group((ours.id, ledger), (theirs.id, their_ledger)))
     }
 
     /// The nodes that vote.
@@ -178,8 +179,9 @@ impl<'a> History<'a> {
         }
         if ours.kind == Kind::Seeded && ours.parent == theirs.id {
             let is_eventual =
-                |it: &Ledger| it.mode() == Mode::Eventual && it.phase == Phase::Settled;
-            return (other.has_writes_from_before(ours) || other.has_folded_other)
+                |ledger: &Ledger| ledger.mode() == Mode::Eventual && ledger.phase == Phase::Settled;
+            let is_backups_cluster = other.has_writes_from_before(ours) || other.has_folded_other;
+            return is_backups_cluster
                 && other.ledger.is_none_or(is_eventual)
                 && other.last_strong_epoch() < Some(ours.epoch);
         }
@@ -208,22 +210,26 @@ impl<'a> History<'a> {
 }
 
 /// Decides which of two voter groups survives. Both sides reach matching results.
+///
+/// A group that has been used since the fork wins. Among related groups the later epoch comes next, and then the longer
+/// chain of replacements. The lower id breaks a tie.
 fn pick_surviving_group(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> GroupAction {
     let fork = fork_epoch(ours, theirs);
     let was_used = |(_, ledger): GroupRef<'_>| {
         ledger.opened.as_ref().is_some_and(|opened| Some(opened.epoch) > fork)
     };
-    let rank = |side @ (id, ledger): GroupRef<'_>| {
-        (was_used(side), fork.map(|_| (ledger.epoch, ledger.replaced.len())), Reverse(id))
+    let rank = |group @ (id, ledger): GroupRef<'_>| {
+        (was_used(group), fork.map(|_| (ledger.epoch, ledger.replaced.len())), Reverse(id))
     };
     let (action, winner, loser) = if rank(ours) > rank(theirs) {
         (GroupAction::Keep, ours, theirs)
     } else {
         (GroupAction::Adopt, theirs, ours)
     };
-    // Epochs never go back.
-    let is_ahead = fork.is_some() && loser.1.epoch > winner.1.epoch;
-    if was_used(loser) || is_ahead { GroupAction::StaySeparate } else { action }
+    // The loser cannot adopt the winner if that would discard a strong epoch, or take its epoch back.
+    let ((_, winning_ledger), (_, losing_ledger)) = (winner, loser);
+    let is_loser_ahead = fork.is_some() && losing_ledger.epoch > winning_ledger.epoch;
+    if was_used(loser) || is_loser_ahead { GroupAction::StaySeparate } else { action }
 }
 
 /// Returns the epoch in which two groups forked: when one replaced the other, or when the first of them replaced their
@@ -232,8 +238,9 @@ fn fork_epoch(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> Option<Epoch> {
     let replaced_in = |(_, ledger): GroupRef<'_>, id| {
         ledger.replaced.iter().find(|(group, _)| *group == id).map(|(_, epoch)| *epoch)
     };
-    let mut ancestors = ours.1.replaced.iter().rev();
-    replaced_in(theirs, ours.0)
-        .or(replaced_in(ours, theirs.0))
+    let ((our_id, our_ledger), (their_id, _)) = (ours, theirs);
+    let mut ancestors = our_ledger.replaced.iter().rev();
+    replaced_in(theirs, our_id)
+        .or(replaced_in(ours, their_id))
         .or_else(|| ancestors.find_map(|(id, epoch)| Some(replaced_in(theirs, *id)?.min(*epoch))))
 }

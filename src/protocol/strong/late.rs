@@ -76,13 +76,18 @@ pub(crate) struct LateWrites {
 /// whether the replica has late writes or needs a resync.
 pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState) {
     let ledger = &hard_state.ledger;
-    let Some(opened) = ledger.opened.as_ref().filter(|it| it.epoch > state.epoch()) else { return };
-    // A collected tombstone leaves no cell to merge.
+    let Some(strong_epoch) = ledger.opened.as_ref().filter(|opened| opened.epoch > state.epoch())
+    else {
+        return;
+    };
+    // A late delete whose tombstone was collected has no cell to send, so it needs a resync, which writes the tombstone
+    // again. A member that was fenced for this epoch has all its deletes in the base.
     let has_collected_late_deletes =
-        hard_state.fenced < opened.epoch && !opened.base.0.covers(state.horizon());
-    // Another member may have had the same writes, and 0.4.0 wrote them again under new dots.
+        hard_state.fenced < strong_epoch.epoch && !strong_epoch.base.0.covers(state.horizon());
+    // `legacy` is the last strong epoch below wire level 24. Release 0.4.0 wrote the writes that missed such an epoch
+    // again, under new dots. If another member had the same writes, merging ours would apply them twice.
     let has_missed_legacy_epoch =
-        Some(state.epoch()) < opened.extension.legacy && state.store().has_data();
+        Some(state.epoch()) < strong_epoch.extension.legacy && state.store().has_data();
     if hard_state.left_out
         || has_collected_late_deletes
         || has_missed_legacy_epoch
@@ -96,19 +101,28 @@ pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState)
     hard_state.withhold(has_late_writes);
 }
 
-/// Requests a resync if the last switch left out this replica's fold, or cells that cannot merge.
+/// Starts a resync if this replica has cells that cannot merge, or a fold that the last strong epoch lacks.
 pub(super) fn resync_if_needed(cx: &mut Context<'_>) {
-    if !cx.hard_state.left_out
-        && let (Some(fold), Some(opened)) = (cx.state.fold(), &cx.hard_state.ledger.opened)
-        && fold.parameters.epoch < opened.epoch
-        && opened.base.0.floor() <= fold.floor().0
-        && !opened.base.0.contains(fold.parameters.marker)
-    {
-        resync(cx);
+    if !cx.hard_state.left_out && has_void_fold(cx) {
+        request_resync(cx);
     }
     if cx.hard_state.left_out {
         cx.emit(Effect::Resync(Distrust::LeftOut, None));
     }
+}
+
+/// Whether this replica applied a fold before the last strong epoch that the epoch's base lacks. A strong epoch begins
+/// with one fold at all members, so such a fold is void. A vector shows its fold by a *marker* dot, and its *floor*
+/// rises with each fold.
+fn has_void_fold(cx: &Context<'_>) -> bool {
+    let (Some(fold), Some(opened)) = (cx.state.fold(), &cx.hard_state.ledger.opened) else {
+        return false;
+    };
+    let base = &opened.base.0;
+    let base_has_later_fold = base.floor() > fold.floor().0;
+    fold.parameters.epoch < opened.epoch
+        && !base_has_later_fold
+        && !base.contains(fold.parameters.marker)
 }
 
 /// Whether the store has a late cell that cannot merge. A resync sets such cells aside as orphans.
@@ -163,7 +177,8 @@ impl LateWrites {
             && !cx.hard_state.has_late_writes
             && has_unlogged_writes(cx, peer, theirs)
         {
-            cx.hard_state.withhold(true);
+            let has_late_writes = true;
+            cx.hard_state.withhold(has_late_writes);
             self.begin_catch_up(cx.state, cx.hard_state);
             cx.gossip.stop_sending();
             cx.record_hard_state();
@@ -235,14 +250,17 @@ impl LateWrites {
         std::mem::take(&mut self.released)
     }
 
+    /// Whether step 2 is done: no resync is pending, and this member holds the cluster's writes. In strong mode those
+    /// are `catch_up_to`. In eventual mode they are all writes of the last strong epoch.
     fn has_caught_up(&mut self, cx: &Context<'_>) -> bool {
+        // A peer that can no longer deliver its writes is no target. The next handshake sets another.
         self.catch_up_to.take_if(|(peer, _)| !accepts_writes_from(cx, *peer));
         let has_reached_target =
-            || self.catch_up_to.as_ref().is_some_and(|(_, it)| cx.state.has_all(it));
-        let is_joining = cx.hard_state.left_out
+            || self.catch_up_to.as_ref().is_some_and(|(_, vector)| cx.state.has_all(vector));
+        let needs_full_copy = cx.hard_state.left_out
             || cx.state.integrity().is_resyncing()
             || cx.gossip.source().is_some();
-        !is_joining
+        !needs_full_copy
             && cx.hard_state.ledger.is_ready(cx.state.vector())
             && (!cx.hard_state.is_strong_mode() || has_reached_target())
     }
@@ -250,10 +268,12 @@ impl LateWrites {
     /// Step 4: stops withholding data, and tells all peers by a handshake.
     fn resume_serving(&mut self, cx: &mut Context<'_>) {
         let origins = cx.state.store().late().into_iter().flat_map(VersionVector::iter);
-        let last =
+        let last_dot =
             |(origin, _)| Some(Dot { origin, seq: cx.state.vector().origin(origin)?.dense() });
-        self.released = origins.filter_map(last).collect();
-        cx.hard_state.withhold(false);
+        self.released = origins.filter_map(last_dot).collect();
+        let has_late_writes = false;
+        cx.hard_state.withhold(has_late_writes);
+        // In strong mode the log has merged the late writes. In eventual mode they are left to gossip.
         if cx.hard_state.is_strong_mode() {
             cx.state.store_mut().set_late(None)
         } else {
@@ -265,20 +285,30 @@ impl LateWrites {
     }
 }
 
-/// Whether gossip has brought late writes that the voter `peer` lacks, although it is not behind in the log. This member
-/// may know of the slot that merged them only from the ledger.
+/// Whether gossip has brought this member late writes that have yet to go through the log. That is so if the voter
+/// `peer`, whose vector is `theirs`, lacks them although it is not behind in the log.
 fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
     let ledger = &cx.hard_state.ledger;
     let Some(opened) = ledger.opened.as_ref().filter(|_| ledger.merges_late_writes()) else {
         return false;
     };
-    let dots = beyond_base(cx.state, ledger).without(theirs);
+    let dots_peer_lacks = beyond_base(cx.state, ledger).without(theirs);
+    let peer_has_our_log_writes =
+        || cx.state.vector().without(theirs).origin(opened.origin).is_none();
+    // This member may know of the slot that merged the late writes only from the ledger, without holding that slot's dots.
+    // So the peer must also have reached the ledger's count of the log's writes.
+    let peer_has_reached_ledger =
+        || theirs.origin(opened.origin).map_or(0, |held| held.last()) >= opened.count;
     cx.hard_state.is_strong_mode()
         && !cx.hard_state.following
         && cx.view().votes(peer)
-        && cx.state.vector().without(theirs).origin(opened.origin).is_none()
-        && theirs.origin(opened.origin).map_or(0, |it| it.last()) >= opened.count
-        && cx.state.store().cells_among(&dots).any(|(stamp, cell)| is_late(ledger, stamp, &cell))
+        && peer_has_our_log_writes()
+        && peer_has_reached_ledger()
+        && cx
+            .state
+            .store()
+            .cells_among(&dots_peer_lacks)
+            .any(|(stamp, cell)| is_late(ledger, stamp, &cell))
 }
 
 /// Whether the voter `peer` lacks deletes whose tombstones this member has collected. The voter would wait for a full

@@ -41,7 +41,8 @@ pub(super) enum Recall {
 
 /// Whether a message between voters is sent again if it is lost. That holds for all of them except a `Recall`.
 pub(crate) fn is_consensus(message: &Message) -> bool {
-    matches!(message, Message::Strong(it) if matches!(&**it, StrongMessage::Core { bytes, .. } if !bytes.starts_with(PREFIX)))
+    let Message::Strong(message) = message else { return false };
+    matches!(&**message, StrongMessage::Core { bytes, .. } if !bytes.starts_with(PREFIX))
 }
 
 /// The outcomes of other voters' entries, by proposer, with the most recently active proposer last.
@@ -157,11 +158,11 @@ impl Recall {
 
 /// Estimates the memory that the outcomes take.
 fn memory_bytes(outcomes: &[Outcome]) -> usize {
-    let size_of_one = |it: &Outcome| {
-        let published = it.effects.iter().flat_map(|effects| &effects.published);
+    let size_of_one = |outcome: &Outcome| {
+        let published = outcome.effects.iter().flat_map(|effects| &effects.published);
         let published = published.map(|(channel, message, _)| channel.len() + message.len());
         size_of::<Outcome>()
-            + it.answer.as_ref().map_or(0, |it| it.bytes())
+            + outcome.answer.as_ref().map_or(0, |answer| answer.bytes())
             + published.sum::<usize>()
     };
     outcomes.iter().map(size_of_one).sum()

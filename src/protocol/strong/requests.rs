@@ -217,10 +217,11 @@ struct ReceivedNumbers {
 impl ReceivedNumbers {
     /// Records a request number, and returns whether it is new.
     fn insert(&mut self, number: u64) -> bool {
-        if let [_, (second, _), rest @ ..] = self.numbers.ranges()
+        // With too many gaps, close the oldest: all numbers below the second range count as received.
+        if let [_, (second_start, _), rest @ ..] = self.numbers.ranges()
             && rest.len() >= GAPS_MAX
         {
-            self.numbers.merge(&Intervals::up_to(*second));
+            self.numbers.merge(&Intervals::up_to(*second_start));
         }
         number > 0 && self.numbers.insert(number)
     }
@@ -275,8 +276,8 @@ impl Requests {
     }
 
     /// Whether this member currently returns the requests of `peer`.
-    fn returns(&self, peer: NodeId) -> bool {
-        self.received.get(&peer).is_some_and(|(_, received)| received.returns)
+    fn is_returning_to(&self, peer: NodeId) -> bool {
+        self.received.get(&peer).is_some_and(|(_, received)| received.is_returning)
     }
 
     /// Moves the reads of the query in flight back to the queue, because replies to a former voter id no longer count.
@@ -293,15 +294,17 @@ impl Requests {
     /// Checks the limits, and counts a call as waiting. Returns the call, marked with the current run, or `None` if it
     /// is refused or returned to its sender.
     pub(crate) fn admit(&mut self, now: Time, requester: Requester, call: Call) -> Option<Call> {
+        let disk_refuses = || match self.disk {
+            Disk::Writable => false,
+            Disk::LowSpace => Task::needs_space(&call.operation),
+            Disk::Unwritable => may_write(&call),
+        };
         if let Requester::Peer(peer, ..) = requester
-            && (self.returns(peer)
-                || self.disk == Disk::Unwritable && writes(&call)
-                || self.disk == Disk::LowSpace && Task::needs_space(&call.operation))
+            && (self.is_returning_to(peer) || disk_refuses())
         {
             self.forward_or_return(requester, call);
             return None;
         }
-        let (count_max, bytes_max) = (WAITING_MAX, WAITING_BYTES_MAX);
         if call.operation.len() > CALL_BYTES_MAX {
             self.answer(requester, Outcome::failed(Refusal::TooLarge));
             return None;
@@ -389,19 +392,18 @@ impl Requests {
         }
         let proposed: usize = self.proposed.values().map(|entry| entry.requesters.len()).sum();
         let queried = self.read_query.as_ref().map_or(&[][..], |read_query| &read_query.reads);
-        let gathered = self.writes.len() + self.reads.len() + self.to_forward.len();
-        let gathered = gathered + self.returned.len() + self.unconfirmed.len();
-        self.waiting =
-            proposed + queried.len() + gathered + self.held.len() + self.forwarded.size().0;
-        let queued =
+        let (forwarded, forwarded_bytes) = self.forwarded.size();
+        let queued = self.writes.len() + self.reads.len() + self.to_forward.len();
+        let parked = self.held.len() + self.returned.len() + self.unconfirmed.len();
+        self.waiting = proposed + queried.len() + forwarded + queued + parked;
+
+        let queued_calls =
             self.writes.iter().chain(&self.reads).chain(self.to_forward.iter()).chain(queried);
-        let held: usize = self.held.iter().map(|(.., call)| call.operation.len()).sum();
-        let returned: usize =
+        let queued_bytes: usize = queued_calls.map(|(_, call)| call.operation.len()).sum();
+        let held_bytes: usize = self.held.iter().map(|(.., call)| call.operation.len()).sum();
+        let returned_bytes: usize =
             self.returned.values().map(|(_, (_, call))| call.operation.len()).sum();
-        self.waiting_bytes = queued.map(|(_, call)| call.operation.len()).sum::<usize>()
-            + returned
-            + held
-            + self.forwarded.size().1;
+        self.waiting_bytes = queued_bytes + returned_bytes + held_bytes + forwarded_bytes;
     }
 
     /// Delivers an outcome to its requester.
@@ -469,10 +471,11 @@ impl Requests {
             .awaits_clocks_since
             .take_if(|it| cx.now.since(*it) > REQUEST_TIMEOUT + slack)
             .is_some();
+        // Queued requests have had no effect. They fail at once without a quorum, unless links are just coming up.
         if !has_quorum && !cx.is_linking() || lacks_clocks {
             self.awaits_clocks_since = None;
-            let gathered = self.writes.take_all().into_iter().chain(self.reads.drain(..));
-            refused.extend(gathered.map(|(requester, _)| (requester, Refusal::NoQuorum)));
+            let queued = self.writes.take_all().into_iter().chain(self.reads.drain(..));
+            refused.extend(queued.map(|(requester, _)| (requester, Refusal::NoQuorum)));
         }
         self.fail_overdue_held(cx, service, awaits_strong_start, has_quorum, slack);
         let delay = LogDelay::of(cx);
@@ -499,12 +502,15 @@ impl Requests {
         slack: Duration,
     ) {
         let is_switching = cx.hard_state.ledger.phase != Phase::Settled;
-        // The long timeout needs a quorum or a running switch. Otherwise the wait may never end.
-        let (timeout, refusal) = match (awaits_strong_start, has_quorum || is_switching) {
-            (false, true) if cx.hard_state.has_late_writes => (REQUEST_TIMEOUT, Refusal::Switching),
-            (false, true) => (HELD_TIMEOUT, Refusal::Switching),
-            (false, false) => (REQUEST_TIMEOUT, Refusal::NoQuorum),
-            (true, _) => (REQUEST_TIMEOUT, Refusal::NotBegun),
+        let (timeout, refusal) = if awaits_strong_start {
+            (REQUEST_TIMEOUT, Refusal::NotBegun)
+        } else if !has_quorum && !is_switching {
+            // The long timeout needs a quorum or a running switch. Otherwise the wait may never end.
+            (REQUEST_TIMEOUT, Refusal::NoQuorum)
+        } else if cx.hard_state.has_late_writes {
+            (REQUEST_TIMEOUT, Refusal::Switching)
+        } else {
+            (HELD_TIMEOUT, Refusal::Switching)
         };
         let transfers = cx.state.transfers();
         self.held_progress_at = self.held_progress_at.max(match service {

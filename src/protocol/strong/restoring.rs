@@ -50,15 +50,17 @@ impl Batch {
     ) -> Result<(Vec<Self>, usize), RestoreRefused> {
         let size = |(_, cell): &(Dot, CellWrite)| cell.bytes() + CELL_BYTES_EXTRA;
         let (mut live, mut taken, mut bytes) = (Vec::new(), 0, 0);
-        while let Some(first) = cells.get(taken) {
-            let key = &first.0.cell.key;
-            let of_key = cells.range(taken..).take_while(|it| it.0.cell.key == *key);
-            bytes += of_key.clone().map(|it| it.bytes() + CELL_BYTES_EXTRA).sum::<usize>();
+        while let Some(BackedUp(first)) = cells.get(taken) {
+            let key = &first.cell.key;
+            let of_key = cells.range(taken..).take_while(|BackedUp(kept)| kept.cell.key == *key);
+            bytes += of_key.clone().map(|cell| cell.bytes() + CELL_BYTES_EXTRA).sum::<usize>();
             if taken > 0 && bytes > BATCH_BYTES {
                 break;
             }
             taken += of_key.clone().count();
             for BackedUp(kept) in of_key.filter(|_| !key.is_internal()) {
+                // The log writes the cell anew, so drop what refers to its old history: the dots that its writer had seen, and
+                // the stamp at which a counter began.
                 let mut cell = CellWrite { seen: Seen::default(), ..kept.cell.clone() };
                 role::restart_count(&mut cell);
                 match cell.content.value() {

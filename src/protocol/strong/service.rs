@@ -46,6 +46,7 @@ pub(super) fn state(view: View<'_>, switch: &Switch) -> ServiceState {
     {
         Wait::UnknownMode
     } else if hard_state.fenced > ledger.epoch || ledger.phase != Phase::Settled {
+        // This member is fenced, or the log has begun a switch.
         Wait::Switch
     } else if hard_state.has_late_writes {
         Wait::LateWrites

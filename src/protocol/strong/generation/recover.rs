@@ -117,10 +117,12 @@ impl Generations {
         if !view.hard_state.has_group() {
             return view.tally(is_up).missing() == 0 && !view.hard_state.is_superseded();
         }
-        let votes = |(voter, node): &(&Voter, &NodeId)| {
+        // A voter that has lost its records is up, but cannot vote.
+        let can_vote = |(voter, node): &(&Voter, &NodeId)| {
             let peer_state = self.peers.get(node);
-            let lost = [view.lost_vote(), peer_state.and_then(|peer_state| peer_state.lost_vote)];
-            is_up(**node) && !lost.contains(&Some(**voter))
+            let lost_votes =
+                [view.lost_vote(), peer_state.and_then(|peer_state| peer_state.lost_vote)];
+            is_up(**node) && !lost_votes.contains(&Some(**voter))
         };
         let ledger = &view.hard_state.ledger;
         view.has_quorum() && ledger.voter_set.iter().filter(can_vote).count() >= ledger.majority()
@@ -134,9 +136,10 @@ impl Generations {
 
     /// Creates the generation that carries out a plan, with this node as the coordinator.
     pub(crate) fn fork(&self, cx: &mut Context<'_>, plan: &RecoveryPlan) -> Lineage {
-        let peer_state = plan.survivors.iter().filter_map(|it| self.peers.get(it));
-        let latest =
-            peer_state.map(|peer_state| peer_state.epoch).fold(cx.state.epoch(), Epoch::max);
+        let survivor_states = plan.survivors.iter().filter_map(|node| self.peers.get(node));
+        let latest_epoch =
+            survivor_states.map(|peer_state| peer_state.epoch).fold(cx.state.epoch(), Epoch::max);
+        // The ledger's target number of voters is 0 if the cluster has never had any.
         let wanted = match cx.hard_state.ledger.wanted {
             0 => u32::try_from(cx.state.config().voters).unwrap_or(u32::MAX),
             wanted => wanted,

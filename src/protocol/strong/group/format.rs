@@ -11,6 +11,35 @@ use bytes::Bytes;
 
 use super::Voter;
 
+/// The sizes of the library's fields.
+const SLOT_BYTES: usize = 8;
+const STEP_BYTES: usize = 4;
+const COUNT_BYTES: usize = 4;
+const TAG_BYTES: usize = 1;
+const VOTER_BYTES: usize = 4;
+const PRIORITY_BYTES: usize = 8;
+const CHECKSUM_BYTES: usize = 4;
+const CLUSTER_ID_BYTES: usize = 16;
+const CONFIG_EPOCH_BYTES: usize = 8;
+
+/// The size of the key that identifies a proposal or an entry: a voter and two 64-bit numbers.
+const KEY_BYTES: usize = 20;
+
+/// The kinds of messages.
+const KIND_REQUEST: u8 = 1;
+const KIND_REPLY: u8 = 2;
+const KIND_DECISION: u8 = 3;
+const KIND_CATCH_UP: u8 = 4;
+const KIND_DECISIONS: u8 = 5;
+const KIND_FORWARD: u8 = 6;
+
+/// The tags before a proposal in a reply. With any other tag, the proposal comes without its batch.
+const PROPOSAL_ABSENT: u8 = 0;
+const PROPOSAL_WHOLE: u8 = 1;
+
+/// The kind of an entry that the application has proposed.
+const APPLICATION_ENTRY: u8 = 0;
+
 /// The prefix of a decision record: magic, format version and kind.
 const DECIDED: &[u8] = b"QR\x01\x04";
 
@@ -21,17 +50,18 @@ const RECORDED: &[u8] = b"QR\x01\x06";
 const AS_RECORDED: &[u8] = b"QR\x01\xff";
 
 /// The offset of the first proposal in a [`RECORDED`] record: after the slot, the step and a tag.
-const PROPOSAL_OFFSET: usize = RECORDED.len() + 8 + 4 + 1;
+const PROPOSAL_OFFSET: usize = RECORDED.len() + SLOT_BYTES + STEP_BYTES + TAG_BYTES;
 
 /// A proposal's priority and its proposer's key, which precede its batch.
-const PROPOSAL_HEAD_BYTES: usize = 8 + 20;
+const PROPOSAL_HEAD_BYTES: usize = PRIORITY_BYTES + KEY_BYTES;
 
 /// How many records may lie between an abridged decision and its proposal, because the records of slots interleave.
 /// This limit is part of the format.
 const LOOK_BACK_RECORDS: usize = 8;
 
-/// The offset of the slot in a message: after magic, format, kind, cluster, epoch, sender, receiver and progress.
-const HEAD_BYTES: usize = 4 + 24 + 16;
+/// The size of a message's header: magic, format and kind (4 bytes), cluster, configuration epoch, sender, receiver and
+/// the sender's count of decided slots. The message's slot follows, if it has one.
+const HEAD_BYTES: usize = 4 + CLUSTER_ID_BYTES + CONFIG_EPOCH_BYTES + 2 * VOTER_BYTES + SLOT_BYTES;
 
 /// The step that every slot begins with.
 const FIRST_STEP: &[u8] = &4u32.to_le_bytes();
@@ -77,17 +107,16 @@ impl Head {
     /// Parses the header. Returns `None` if it is malformed.
     pub(crate) fn of(message: &[u8]) -> Option<Self> {
         let (kind, rest) = message.strip_prefix(b"QP\x01")?.split_first()?;
-        // Skips the cluster and the epoch.
-        let from = rest.get(16 + 8..)?.first_chunk()?;
+        let from = rest.get(CLUSTER_ID_BYTES + CONFIG_EPOCH_BYTES..)?.first_chunk()?;
         let slot = message.get(HEAD_BYTES..)?.first_chunk().copied().map(u64::from_le_bytes);
-        let purpose = match (kind, slot) {
-            (1, Some(slot)) if is_fast(message) => Purpose::Request(slot),
-            (1, Some(slot)) => Purpose::SlowRequest(slot),
-            (2, Some(slot)) => Purpose::Reply(slot),
-            (3, Some(slot)) => Purpose::Decision(slot),
-            (4, _) => Purpose::CatchUp,
-            (5, _) => Purpose::Decisions,
-            (6, _) => Purpose::Forward,
+        let purpose = match (*kind, slot) {
+            (KIND_REQUEST, Some(slot)) if is_fast(message) => Purpose::Request(slot),
+            (KIND_REQUEST, Some(slot)) => Purpose::SlowRequest(slot),
+            (KIND_REPLY, Some(slot)) => Purpose::Reply(slot),
+            (KIND_DECISION, Some(slot)) => Purpose::Decision(slot),
+            (KIND_CATCH_UP, _) => Purpose::CatchUp,
+            (KIND_DECISIONS, _) => Purpose::Decisions,
+            (KIND_FORWARD, _) => Purpose::Forward,
             _ => Purpose::Other,
         };
         Some(Self { from: Voter(u32::from_le_bytes(*from)), purpose })
@@ -96,7 +125,8 @@ impl Head {
 
 /// Whether a request is for the first step, with the primary's priority.
 fn is_fast(request: &[u8]) -> bool {
-    let proposal = request.get(HEAD_BYTES + 8..).and_then(|rest| rest.strip_prefix(FIRST_STEP));
+    let proposal =
+        request.get(HEAD_BYTES + SLOT_BYTES..).and_then(|rest| rest.strip_prefix(FIRST_STEP));
     proposal.is_some_and(|proposal| proposal.starts_with(PRIMARY_PRIORITY))
 }
 
@@ -137,88 +167,94 @@ fn proposal_recorded(slot: u64, records: &[Bytes]) -> Option<&[u8]> {
     let mut last = records.iter().rev().take(LOOK_BACK_RECORDS);
     let record = last.find(|record| slot_of(record, RECORDED) == Some(slot))?;
     // The proposal ends before the tags of two other proposals and the checksum.
-    record.get(PROPOSAL_OFFSET..record.len() - 2 - 4)
+    record.get(PROPOSAL_OFFSET..record.len() - 2 * TAG_BYTES - CHECKSUM_BYTES)
 }
 
-/// The configurations in an encoded state, each with its first slot.
+/// The configurations in the library's encoded state: each voter set with its first slot, and with the primary first.
 pub(super) fn parse_configurations(core: &[u8]) -> Option<Vec<(u64, Vec<Voter>)>> {
     let mut rest = core;
-    let mut skip = |count: usize| -> Option<&[u8]> {
+    let mut take = |count: usize| -> Option<&[u8]> {
         let (taken, after) = rest.split_at_checked(count)?;
         rest = after;
         Some(taken)
     };
-    let number = |bytes: &[u8]| Some(u32::from_le_bytes(bytes.try_into().ok()?));
-    skip(1 + 8)?;
-    let leaders = number(skip(4)?)?;
-    skip(4 * leaders as usize)?;
-    skip(8 + 8)?;
-    let settled = number(skip(4)?)?;
-    skip(20 * settled as usize)?;
-    skip(4 + 8)?;
+    let to_u32 = |bytes: &[u8]| Some(u32::from_le_bytes(bytes.try_into().ok()?));
+    // Skip the version, the next slot and the initial order of the leaders.
+    take(1 + SLOT_BYTES)?;
+    let leader_count = to_u32(take(COUNT_BYTES)?)?;
+    take(VOTER_BYTES * leader_count as usize)?;
+    // Skip the configuration epoch, its first slot and the keys in the library's `settled` list.
+    take(CONFIG_EPOCH_BYTES + SLOT_BYTES)?;
+    let settled_count = to_u32(take(COUNT_BYTES)?)?;
+    take(KEY_BYTES * settled_count as usize)?;
+    // Skip `streak` and `quiet_until`, which the library uses to demote a leader.
+    take(COUNT_BYTES + SLOT_BYTES)?;
     let mut configurations = Vec::new();
-    for _ in 0..number(skip(4)?)? {
-        let from = u64::from_le_bytes(skip(8)?.try_into().ok()?);
-        let members = number(skip(4)?)?;
-        let voter_bytes = skip(4 * members as usize)?;
-        let voters = voter_bytes.chunks_exact(4).filter_map(number).map(Voter);
-        configurations.push((from, voters.collect()));
+    for _ in 0..to_u32(take(COUNT_BYTES)?)? {
+        let first_slot = u64::from_le_bytes(take(SLOT_BYTES)?.try_into().ok()?);
+        let voter_count = to_u32(take(COUNT_BYTES)?)?;
+        let voter_bytes = take(VOTER_BYTES * voter_count as usize)?;
+        let voters = voter_bytes.chunks_exact(VOTER_BYTES).filter_map(to_u32).map(Voter);
+        configurations.push((first_slot, voters.collect()));
     }
     Some(configurations)
 }
 
 /// The slot that a record is about, and the entries that were proposed or decided for it.
 pub(super) fn entries_of(record: &[u8]) -> Option<(u64, Vec<&[u8]>)> {
-    let decided = slot_of(record, DECIDED).map(|slot| (slot, DECIDED.len() + 8));
-    let (slot, at) = decided.or_else(|| Some((slot_of(record, RECORDED)?, PROPOSAL_OFFSET)))?;
-    Some((slot, entries_in(batch(&mut record.get(at + PROPOSAL_HEAD_BYTES..)?)?).collect()))
+    let decided = slot_of(record, DECIDED).map(|slot| (slot, DECIDED.len() + SLOT_BYTES));
+    let (slot, proposal_offset) =
+        decided.or_else(|| Some((slot_of(record, RECORDED)?, PROPOSAL_OFFSET)))?;
+    let batch = read_batch(&mut record.get(proposal_offset + PROPOSAL_HEAD_BYTES..)?)?;
+    Some((slot, entries_in(batch).collect()))
 }
 
 /// Passes the batches in a message to `found`, in order. Returns `None` if the message is malformed.
 pub(crate) fn batches_in<'a>(message: &'a [u8], mut found: impl FnMut(&'a [u8])) -> Option<()> {
     let rest = &mut message.get(HEAD_BYTES..)?;
-    let (before, proposals) = match Purpose::of(message) {
-        Purpose::Forward => return batch(rest).map(&mut found),
-        Purpose::Request(_) | Purpose::SlowRequest(_) => (8 + 4, 1),
-        Purpose::Decision(_) => (8, 1),
-        Purpose::Decisions => (8 + 4, length(&mut rest.get(8..)?)?),
+    let (bytes_to_skip, proposal_count) = match Purpose::of(message) {
+        Purpose::Forward => return read_batch(rest).map(&mut found),
+        Purpose::Request(_) | Purpose::SlowRequest(_) => (SLOT_BYTES + STEP_BYTES, 1),
+        Purpose::Decision(_) => (SLOT_BYTES, 1),
+        Purpose::Decisions => (SLOT_BYTES + COUNT_BYTES, read_count(&mut rest.get(SLOT_BYTES..)?)?),
         Purpose::Reply(_) => {
-            rest.split_off(..8 + 4 + 4)?;
-            // Two proposals, each absent (0), whole (1), or without its batch (2).
+            // A reply has the slot, the request's step, the sender's step, and two optional proposals.
+            rest.split_off(..SLOT_BYTES + 2 * STEP_BYTES)?;
             return (0..2).try_for_each(|_| {
                 let tag = *rest.split_off_first()?;
-                rest.split_off(..if tag == 0 { 0 } else { PROPOSAL_HEAD_BYTES })?;
-                if tag == 1 { batch(rest).map(&mut found) } else { Some(()) }
+                rest.split_off(..if tag == PROPOSAL_ABSENT { 0 } else { PROPOSAL_HEAD_BYTES })?;
+                if tag == PROPOSAL_WHOLE { read_batch(rest).map(&mut found) } else { Some(()) }
             });
         }
         Purpose::CatchUp | Purpose::Other => (0, 0),
     };
-    rest.split_off(..before)?;
-    (0..proposals).try_for_each(|_| {
+    rest.split_off(..bytes_to_skip)?;
+    (0..proposal_count).try_for_each(|_| {
         rest.split_off(..PROPOSAL_HEAD_BYTES)?;
-        batch(rest).map(&mut found)
+        read_batch(rest).map(&mut found)
     })
 }
 
 /// Iterates over the application's entries in a batch, skipping the library's internal ones.
 pub(crate) fn entries_in(batch: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut rest = batch.get(4..).unwrap_or_default();
+    let mut rest = batch.get(COUNT_BYTES..).unwrap_or_default();
     let all = std::iter::from_fn(move || {
-        // The proposer's key, then the kind.
-        let is_ours = rest.split_off(..20 + 1)?.ends_with(&[0]);
-        let bytes = length(&mut rest)?;
+        // An entry has its key, a tag with its kind, its length and its payload.
+        let is_ours = rest.split_off(..KEY_BYTES + TAG_BYTES)?.ends_with(&[APPLICATION_ENTRY]);
+        let bytes = read_count(&mut rest)?;
         Some(is_ours.then_some(rest.split_off(..bytes)?))
     });
     all.flatten()
 }
 
-/// Reads a batch after its tag and length.
-fn batch<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+/// Takes a tag, a length and a batch of that length from `rest`, and returns the batch.
+fn read_batch<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     rest.split_off_first()?;
-    let bytes = length(rest)?;
+    let bytes = read_count(rest)?;
     rest.split_off(..bytes)
 }
 
-fn length(rest: &mut &[u8]) -> Option<usize> {
-    Some(u32::from_le_bytes(*rest.split_off(..4)?.first_chunk()?) as usize)
+/// Takes a 32-bit count or length from `rest`.
+fn read_count(rest: &mut &[u8]) -> Option<usize> {
+    Some(u32::from_le_bytes(*rest.split_off(..COUNT_BYTES)?.first_chunk()?) as usize)
 }

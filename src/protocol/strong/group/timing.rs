@@ -26,6 +26,10 @@ pub(super) const HEDGE_MAX: Duration = Duration::from_millis(200);
 /// hedge delays suffice.
 pub(super) const JOINING_VOTER_DELAY: Duration = HEDGE_MAX.saturating_mul(5);
 
+/// How many round trips the timers lag. A write at a backup takes up to three if it waits for a slot, and more must
+/// pass before a takeover.
+const LAG_ROUND_TRIPS: u32 = 4;
+
 /// From this round trip on, slots are pipelined. On a wired LAN, pipelining is no faster and takes a third more CPU.
 const PIPELINE_FROM: Duration = Duration::from_millis(2);
 
@@ -102,8 +106,8 @@ impl Congestion {
         if let Some((_, requested_at)) =
             self.pending.take_if(|(requested_slot, _)| *requested_slot == slot)
         {
-            self.lag =
-                (4 * now.since(requested_at).saturating_sub(HEDGE_MIN)).min(CONGESTION_LAG_MAX);
+            let queue_delay = now.since(requested_at).saturating_sub(HEDGE_MIN);
+            self.lag = (LAG_ROUND_TRIPS * queue_delay).min(CONGESTION_LAG_MAX);
             self.valid_until = requested_at + CONGESTION_TIME;
         }
     }
@@ -142,10 +146,11 @@ impl Timing {
         per_byte * u32::try_from(bytes).unwrap_or(u32::MAX)
     }
 
-    /// How late the timers must fire. A write at a backup takes up to three round trips if it waits for a
-    /// slot, and more must pass before a takeover.
+    /// How late the timers must fire on these links.
     pub(super) fn lag(self) -> Duration {
-        4 * self.round_trip.saturating_sub(HEDGE_MIN / 3)
+        // The shortest hedge delay already covers the three round trips of a write, if each is this short.
+        let covered_round_trip = HEDGE_MIN / 3;
+        LAG_ROUND_TRIPS * self.round_trip.saturating_sub(covered_round_trip)
     }
 
     pub(super) fn configure(self, config: &mut quepaxa::Config) {

@@ -93,9 +93,9 @@ impl Bundle {
     /// Iterates over the messages of a bundle, or yields `bytes` itself if it is not a bundle. A truncated message is
     /// dropped.
     pub(crate) fn split(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
-        let whole = (!bytes.starts_with(BUNDLE_PREFIX)).then(|| std::mem::take(&mut bytes));
-        let mut at = BUNDLE_PREFIX.len();
-        whole.into_iter().chain(std::iter::from_fn(move || {
+        let lone_message = (!bytes.starts_with(BUNDLE_PREFIX)).then(|| std::mem::take(&mut bytes));
+        let mut offset = BUNDLE_PREFIX.len();
+        lone_message.into_iter().chain(std::iter::from_fn(move || {
             let (length, rest) = bytes.get(offset..)?.split_first_chunk()?;
             let message = rest.get(..usize::from(u16::from_le_bytes(*length)))?;
             offset += length.len() + message.len();
@@ -113,9 +113,9 @@ mod tests {
         let (mut waves, at) = (Waves::default(), |ms| Time::START + Duration::from_millis(ms));
         (4..7).for_each(|slot| waves.record_slot(at(10), 4, slot));
         waves.record_slot(at(11), 4, 7);
-        let open =
-            [(10, 4), (11, 4), (11, 6), (11, 7)].map(|it| waves.blocks_new_entries(at(it.0), it.1));
-        assert_eq!(open, [false, true, true, false]);
+        let is_blocked = [(10, 4), (11, 4), (11, 6), (11, 7)]
+            .map(|(ms, committed)| waves.blocks_new_entries(at(ms), committed));
+        assert_eq!(is_blocked, [false, true, true, false]);
         for now in (10..5_000).step_by(250).map(at) {
             waves.record_slot(now, 4, 4);
             assert_eq!(

@@ -44,16 +44,18 @@ impl InputHandler<'_> {
                     }
                     self.receive_payload(peer, to, bytes);
                 }
-                if !self.hard_state.ledger.voter_set.contains_key(&from.0) {
-                    // The sender may be a removed voter, which learns of its removal only by handshake.
+                let (sender, _) = from;
+                if !self.hard_state.ledger.voter_set.contains_key(&sender) {
+                    // The sender may be a removed voter, which learns of its removal only from a handshake.
                     self.effects.push(Effect::RequestHandshake(peer));
                 }
             }
-            StrongMessage::Applied { from, slot, wall, primary }
-                if self.hard_state.node_of(from.0) == Some(peer) =>
+            // A voter's progress report.
+            StrongMessage::Applied { from: (voter, last_record), slot, wall, primary }
+                if self.hard_state.node_of(voter) == Some(peer) =>
             {
                 self.log.time.on_clock_report(self.state, self.hard_state, peer, wall);
-                self.log.record_progress(self.hard_state, from.0, from.1, slot);
+                self.log.record_progress(self.hard_state, voter, last_record, slot);
                 self.log.record_primary(primary);
             }
             // A report under another node's voter id, or a message that no release sends.
@@ -95,7 +97,10 @@ impl InputHandler<'_> {
             }
             StrongMessage::Forwarded { outcomes } => {
                 for (number, outcome) in outcomes {
-                    if self.with_requests(|it, cx| it.receive_outcome(cx, peer, number, outcome)) {
+                    let is_first_return = self.with_requests(|requests, cx| {
+                        requests.receive_outcome(cx, peer, number, outcome)
+                    });
+                    if is_first_return {
                         // The peer sends requests back, so it may know a newer voter set.
                         self.effects.push(Effect::RequestHandshake(peer));
                     }

@@ -34,9 +34,9 @@ impl InputHandler<'_> {
         let (mut relation, superseded_by) =
             (ours.compare_generations(&theirs), ours.superseded_by(&theirs));
         if relation == Relation::Join {
-            let theirs =
+            let their_lineage =
                 group_info.map(|group_info| group_info.lineage.clone()).unwrap_or_default();
-            self.join_generation(Lineage::new(theirs.generation, theirs.merging));
+            self.join_generation(Lineage::new(their_lineage.generation, their_lineage.merging));
             relation = Relation::Same;
         } else if let Some(successor) = superseded_by.filter(|_| !self.hard_state.is_superseded()) {
             self.hard_state.supersede(successor);
@@ -92,7 +92,9 @@ impl InputHandler<'_> {
     pub(super) fn enter_generation(&mut self) {
         let Lineage { generation, merging, .. } = self.hard_state.lineage.clone();
         if let Some(merging) = merging {
-            self.step(|_, cx| cx.fence(Epoch(generation.epoch.0 | 1), &merging.survivors));
+            // The generation begins in an eventual epoch, and the odd epoch after it is strong.
+            let next_strong_epoch = Epoch(generation.epoch.0 | 1);
+            self.step(|_, cx| cx.fence(next_strong_epoch, &merging.survivors));
             self.enter_epoch();
         }
         self.announce_hard_state();

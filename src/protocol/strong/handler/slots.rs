@@ -33,27 +33,28 @@ impl InputHandler<'_> {
         loop {
             todo.extend(self.log.take_actions());
             let Some(action) = todo.pop_front() else {
-                if !self.log.start_wave(self.now)
-                    && !self.log.truncate(
-                        self.state,
-                        self.gossip.peers(),
-                        self.hard_state,
-                        self.now,
-                    )
-                    && !self.with_requests(|requests, cx| requests.pad_until_reconfigured(cx))
-                    && !self.continue_takeover()
-                {
-                    return self.with_requests(|requests, cx| {
-                        requests.confirm_leases(cx);
-                        requests.try_finish_read_query(cx)
-                    });
+                if self.start_more_log_work() {
+                    continue;
                 }
-                continue;
+                return self.with_requests(|requests, cx| {
+                    requests.confirm_leases(cx);
+                    requests.try_finish_read_query(cx)
+                });
             };
             self.carry_out(action, &mut todo);
         }
     }
 
+    /// Starts the first piece of work that waited for the library to be idle. Returns whether there was any, in which
+    /// case the library may have new actions.
+    fn start_more_log_work(&mut self) -> bool {
+        self.log.start_wave(self.now)
+            || self.log.truncate(self.state, self.gossip.peers(), self.hard_state, self.now)
+            || self.with_requests(|requests, cx| requests.pad_until_reconfigured(cx))
+            || self.continue_takeover()
+    }
+
+    /// Fills more slots if this voter is replacing the primary. Returns whether it did.
     fn continue_takeover(&mut self) -> bool {
         self.log.is_taking_over()
             && self.log.take_over(self.state, self.gossip.peers(), self.hard_state, self.now)
@@ -206,10 +207,11 @@ impl InputHandler<'_> {
         // `captured` has the sender's version vector. It is present only if the chunk has all the missing cells.
         let Some(captured) = install.chunk.captured.take() else { return };
         let (writes, ledger) = (std::mem::take(&mut install.chunk.writes), &install.ledger);
-        if !self.log.accepts_install(self.state, self.hard_state, epoch, ledger, &captured.vector)
-            || self.state.validate_capture(&captured).is_err()
-            || captured.vector.marker() != self.state.vector().marker()
-        {
+        let is_acceptable =
+            self.log.accepts_install(self.state, self.hard_state, epoch, ledger, &captured.vector)
+                && self.state.validate_capture(&captured).is_ok();
+        let has_same_fold = captured.vector.marker() == self.state.vector().marker();
+        if !is_acceptable || !has_same_fold {
             return;
         }
         self.output.append.begin_unit();
@@ -218,7 +220,7 @@ impl InputHandler<'_> {
                 return self.output.append.end_unit();
             }
             self.state.raise_lamport(write.stamp.lamport);
-            self.write(|writer, output| writer.merge(write, output));
+            self.with_writer(|writer, output| writer.merge(write, output));
         }
         // Count all of the sender's dots as held, including those whose cells were overwritten.
         self.state.hold(&captured.vector, self.output);

@@ -17,7 +17,7 @@ use crate::protocol::command::operation::{Answer, Moment};
 use crate::protocol::model::cell::{CellWrite, Stamped, Write};
 use crate::protocol::model::level::LEVEL_25;
 use crate::protocol::model::role;
-use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
@@ -75,12 +75,15 @@ impl LateBatch {
         };
         let mut cells_by_origin: Vec<_> = late.iter().map(late_cells_of).collect();
         let mut batch = Self { seen: state.vector().to_send(), ..Self::default() };
-        let (mut settled, mut sent_end_markers, mut bytes) =
-            (VersionVector::default(), BTreeSet::new(), 0);
+        let mut settled = VersionVector::default();
+        let mut sent_end_markers = BTreeSet::new();
+        let mut bytes = 0;
         loop {
-            let heads =
+            // Merge the origins' cells by stamp: take the next cell of the origin whose next stamp is lowest.
+            let next_stamps =
                 cells_by_origin.iter_mut().filter_map(|cells| Some((cells.peek()?.0, cells)));
-            let next = heads.min_by_key(|(stamp, _)| *stamp).and_then(|(_, cells)| cells.next());
+            let next =
+                next_stamps.min_by_key(|(stamp, _)| *stamp).and_then(|(_, cells)| cells.next());
             let Some((stamp, dot, cell)) = next else {
                 batch.finish(state, ledger);
                 break;
@@ -93,13 +96,14 @@ impl LateBatch {
                 break;
             }
             // An expired cell is sent with the cell that marks its expiry, as in a delta.
-            if let Some(end) = store
-                .covering_end_marker(dot)
-                .filter(|end| late.contains(*end) && sent_end_markers.insert(*end))
-                && let Some((stamp, cell)) =
-                    store.cell(end).filter(|(of, it)| is_late(ledger, *of, it))
+            let is_unsent = |marker_dot: &Dot| {
+                late.contains(*marker_dot) && sent_end_markers.insert(*marker_dot)
+            };
+            if let Some(marker_dot) = store.covering_end_marker(dot).filter(is_unsent)
+                && let Some((marker_stamp, marker)) = store.cell(marker_dot)
+                && is_late(ledger, marker_stamp, &marker)
             {
-                batch.push((stamp, end, cell));
+                batch.push((marker_stamp, marker_dot, marker));
             }
             settled.insert_all(dot.origin, 1, dot.seq);
             batch.push((stamp, dot, cell));
@@ -135,7 +139,9 @@ impl LateBatch {
             vector.insert(fold.parameters.marker);
             superseded.iter().for_each(|(origin, _)| vector.merge(&fold.held(origin)));
         }
-        self.superseded = Some(Captured { vector: vector.to_send(), ..state.capture(false) });
+        let with_horizon = false;
+        self.superseded =
+            Some(Captured { vector: vector.to_send(), ..state.capture(with_horizon) });
     }
 
     /// Encodes the batch as a call for the log. It needs no random seed (`dice`).

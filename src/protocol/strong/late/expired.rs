@@ -66,7 +66,7 @@ fn end_marker_for(
     let content = Content::Tombstone;
     // The writer's origin does not matter for a tombstone.
     let (key, superseded_dots) = store.reader().prepare_for(&key, &field, &content, Origin(0), now);
-    let marker = CellWrite { key, field, content, seen };
+    let marker = CellWrite { key, field, content, seen: superseded_dots };
     (super::is_late(ledger, last_stamp, &marker) && ledger.can_merge(last_stamp, &marker))
         .then_some((last_stamp, marker))
 }

@@ -131,8 +131,10 @@ impl Log {
         origin: Origin,
         moment: Moment,
     ) -> (Outcome, Cells) {
+        // The memory limit was checked where the task arrived, because this voter's usage must not change the result.
+        let is_out_of_memory = false;
         let TaskResult { cells, answer, effects, work } =
-            task.execute(state.store(), moment, Mode::Strong, origin, false);
+            task.execute(state.store(), moment, Mode::Strong, origin, is_out_of_memory);
         // A long script's work fills the slot as a large write does, so that other voters' entries get their turn. A
         // read runs at only one voter, so counting it would make the voters end the slot at different calls.
         if task.step.is_write() {
@@ -212,7 +214,7 @@ impl Log {
         let (Phase::Preparing { without, .. }, true) = (&ledger.phase, is_next_epoch) else {
             return None;
         };
-        let without = without.clone();
+        let left_out = without.clone();
         let Some(initial_config) = &hard_state.initial_config else { return None };
         let origin = log_origin(&initial_config.id, epoch);
         let has_base = state.vector().covers(&base.0) && state.may(Duty::Consensus);

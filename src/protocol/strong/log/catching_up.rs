@@ -94,16 +94,18 @@ impl Log {
         writes: &mut Vec<Write>,
     ) -> VersionVector {
         let (ledger, mut refused) = (&hard_state.ledger, VersionVector::default());
-        let log = Self::origin(hard_state).filter(|_| Self::takes_writes_from_log_only(hard_state));
-        let refuses_late =
-            hard_state.is_strong_mode() && (log.is_some() || !ledger.merges_late_writes());
+        let refused_origin =
+            Self::origin(hard_state).filter(|_| Self::takes_writes_from_log_only(hard_state));
+        let refuses_late = hard_state.is_strong_mode()
+            && (refused_origin.is_some() || !ledger.merges_late_writes());
         let is_late = |write: &Write| {
             !ledger.admits(write.stamp, write.last_dot())
                 && write.cells.iter().any(|cell| !cell.key.is_reserved())
         };
-        for write in
-            writes.extract_if(.., |it| Some(it.stamp.origin) == log || refuses_late && is_late(it))
-        {
+        let is_refused = |write: &mut Write| {
+            Some(write.stamp.origin) == refused_origin || refuses_late && is_late(write)
+        };
+        for write in writes.extract_if(.., is_refused) {
             if write.is_well_formed() {
                 refused.insert_all(write.stamp.origin, write.seq, write.last_dot().seq);
             }
@@ -122,7 +124,8 @@ impl Log {
         if let Some(log_origin) =
             Self::origin(hard_state).filter(|_| Self::takes_writes_from_log_only(hard_state))
         {
-            let last = |vector: &VersionVector| vector.origin(log_origin).map_or(0, |it| it.last());
+            let last_seq =
+                |vector: &VersionVector| vector.origin(log_origin).map_or(0, |held| held.last());
             if last_seq(theirs) > last_seq(state.vector()) {
                 missing.insert_all(log_origin, 1, last_seq(theirs));
             }
@@ -149,30 +152,33 @@ impl Log {
             catch_up.lags_since = None;
             return false;
         }
-        if hard_state.ledger.opened.is_none()
-            && hard_state.ledger.slot == 0
-            && is_alone_in_group(state, hard_state)
-        {
+        // The sole voter of a log that has not begun has nobody to ask.
+        let is_log_empty = hard_state.ledger.opened.is_none() && hard_state.ledger.slot == 0;
+        if is_log_empty && is_alone_in_group(state, hard_state) {
             return false;
         }
         let lags_since = *catch_up.lags_since.get_or_insert(now);
+        // `slack` is the extra time per round trip on slow links.
         let timeout = STATE_TRANSFER_TIMEOUT + gossip.peers().slack.times(2, now);
-        if now.since(since) >= timeout && matches_ledger_slot {
+        if now.since(lags_since) >= timeout && matches_ledger_slot {
             catch_up.lags_since = None;
             self.follow_again(state, hard_state, output);
             return true;
         }
-        let others = hard_state.ledger.voter_set.values().copied();
-        let others: Vec<_> = others
+        let voters = hard_state.ledger.voter_set.values().copied();
+        let donors: Vec<_> = voters
             .filter(|node| *node != state.config().node)
             .filter(|node| {
-                gossip.peers().live(*node).is_some_and(|it| it.accepts_writes && !it.withholds)
+                gossip
+                    .peers()
+                    .live(*node)
+                    .is_some_and(|link| link.accepts_writes && !link.withholds)
             })
             .collect();
-        let Some(donor) = state.rng().choice(others) else { return false };
-        let round_trip = gossip.peers().live(donor).map(|it| it.round_trip).unwrap_or_default();
-        let pause = POLL_INTERVAL.max(4 * round_trip);
-        if catch_up.requested_at.is_some_and(|at| now.since(at) < pause)
+        let Some(donor) = state.rng().choice(donors) else { return false };
+        let round_trip = gossip.peers().live(donor).map(|link| link.round_trip).unwrap_or_default();
+        let request_interval = POLL_INTERVAL.max(4 * round_trip);
+        if catch_up.requested_at.is_some_and(|at| now.since(at) < request_interval)
             || state.transfers().is_receiving(&[Kind::Delta], now)
         {
             return false;
@@ -182,7 +188,7 @@ impl Log {
             gossip.open_round(state, now, donor, output);
         }
         // Delay the request while gossip rounds are fetching the same cells.
-        let is_fetching = gossip.progress().is_some() || now.since(since) < timeout / 2;
+        let is_fetching = gossip.progress().is_some() || now.since(lags_since) < timeout / 2;
         if !is_fetching || gossip.missing_dots(state) == 0 {
             let held = Digest(state.vector().to_send());
             self.send_message(state, donor, StrongMessage::Catch { held }, output);
@@ -193,19 +199,22 @@ impl Log {
     /// Whether the cells exactly match the log at the ledger's slot, and no later slot has been missed.
     fn matches_ledger_slot(&self, state: &Replicated, hard_state: &HardState) -> bool {
         let Ledger { opened, slot, .. } = &hard_state.ledger;
-        let is_exact = opened.as_ref().is_none_or(|opened| {
-            let log = state.vector().origin(opened.origin);
-            let held = log.map_or((0, 0), |log| (log.dense(), log.last()));
-            // Slot 0 means that the ledger's position was forgotten.
-            let is_known = *slot > 0;
-            is_known
-                && held == (opened.count, opened.count)
+        let holds_exactly_the_logs_writes = opened.as_ref().is_none_or(|opened| {
+            let log_dots = state.vector().origin(opened.origin);
+            let (last_without_gap, last) =
+                log_dots.map_or((0, 0), |dots| (dots.dense(), dots.last()));
+            // Slot 0 means that the ledger's position was forgotten after damage to the journal.
+            let is_position_known = *slot > 0;
+            is_position_known
+                && last_without_gap == opened.count
+                && last == opened.count
                 && state.vector().covers_across_folds(&opened.base.0)
         });
-        // A joining voter has its ledger from a handshake. Its log may know none of the current voters, and would
-        // ignore them.
-        let has_log = self.group().is_some_and(|it| it.is_needed() || it.decided() >= *slot);
-        is_exact && has_log && self.can_resume_at(*slot)
+        // A joining voter has its ledger from a handshake, and its library may know none of the current voters and
+        // ignore them. So it resumes only if the library has been in a configuration or has reached the slot.
+        let is_library_current =
+            self.group().is_some_and(|group| group.is_needed() || group.decided() >= *slot);
+        holds_exactly_the_logs_writes && is_library_current && self.can_resume_at(*slot)
     }
 
     /// Whether this voter can still get the entries of `slot`: they are buffered, or the library has yet to deliver
@@ -254,14 +263,16 @@ impl Log {
         if group.decided() != ledger.slot {
             return;
         }
-        let count_of = |vector: &VersionVector| {
-            let log = Self::origin(hard_state);
-            log.and_then(|log| vector.origin(log)).map_or(0, |log| log.last())
+        let log_cells_in = |vector: &VersionVector| {
+            let log_origin = Self::origin(hard_state);
+            log_origin.and_then(|origin| vector.origin(origin)).map_or(0, |dots| dots.last())
         };
-        if count_of(held) > count_of(state.vector()) {
+        if log_cells_in(held) > log_cells_in(state.vector()) {
             return;
         }
-        let captured = state.capture(false);
+        // Collect the missing cells as a gossip delta would. `Outgoing::new` returns `None` if none are missing.
+        let with_horizon = false;
+        let captured = state.capture(with_horizon);
         let id = ExchangeId(0);
         let exchange = Outgoing::new(RoundId(0), id, captured.clone(), held, Time::START);
         let chunk = match exchange {
@@ -305,14 +316,14 @@ impl Log {
         {
             return false;
         }
-        let ahead = ledger.opened.as_ref().is_some_and(|log| {
-            state.vector().origin(log.origin).is_some_and(|held| held.last() > log.count)
+        let is_ahead_of_sender = ledger.opened.as_ref().is_some_and(|opened| {
+            state.vector().origin(opened.origin).is_some_and(|held| held.last() > opened.count)
         });
-        // Gossip may have brought late writes of a later slot.
-        let extra = state.vector().without(theirs);
-        let has_extra = hard_state.is_strong_mode()
-            && state.store().cells_among(&extra).any(|(_, cell)| !cell.key.is_reserved());
-        !ahead && !has_extra && self.can_resume_at(ledger.slot)
+        // Gossip may have brought late writes of a later slot. With them this voter would differ from the sender.
+        let extra_dots = state.vector().without(theirs);
+        let has_extra_writes = hard_state.is_strong_mode()
+            && state.store().cells_among(&extra_dots).any(|(_, cell)| !cell.key.is_reserved());
+        !is_ahead_of_sender && !has_extra_writes && self.can_resume_at(ledger.slot)
     }
 
     /// Takes over another voter's ledger and consensus state, once its cells have been merged.

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use super::role::Unanswered;
 use super::{Log, time};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_26;
@@ -32,7 +33,8 @@ impl Log {
         output: &mut Output,
     ) {
         let probes = self.take_probes(state, to, &strong_message);
-        let bundles = probes.iter().any(Option::is_some)
+        // Bundles exist from wire level 26. Probes wait for a consensus message only at levels that have them.
+        let may_bundle = probes.iter().any(Option::is_some)
             || state.level().get() >= LEVEL_26 && self.group().is_some_and(Group::is_pipelined);
         let delayed = probes.into_iter().flatten().chain(self.batching.take_decisions(to));
         for strong_message in delayed.chain([strong_message]) {
@@ -142,23 +144,25 @@ impl Log {
     ) {
         let purpose = Purpose::of(&bytes);
         self.batching.on_message(now, peer, purpose);
-        if matches!(purpose, Purpose::SlowRequest(_))
-            && hard_state.ledger.voter_of(peer).is_some_and(|it| it < to)
-        {
+        // A slow request means that its sender proposes without the primary.
+        let has_lower_id = || hard_state.ledger.voter_of(peer).is_some_and(|sender| sender < to);
+        if matches!(purpose, Purpose::SlowRequest(_)) && has_lower_id() {
             self.defer_takeover(now);
         }
         let is_overfull = !self.follows(hard_state) && self.is_overfull(state);
+        let is_from_former_voter = |group: &Group| {
+            Head::of(&bytes).is_some_and(|head| {
+                group
+                    .configurations(hard_state.ledger.slot)
+                    .all(|voters| !voters.contains(&head.from))
+            })
+        };
         match self.role.group_mut() {
-            // Dropped, as if by the network: the others wait for this voter or continue without it.
+            // This voter can store no more records, so it drops the message as the network might. The others wait for this
+            // voter or continue without it.
             Some(_) if is_overfull => {}
-            // A former voter may still hold a reconfiguration, which would restore the old voters.
-            Some(group)
-                if purpose == Purpose::Forward
-                    && Head::of(&bytes).is_some_and(|head| {
-                        group
-                            .configurations(hard_state.ledger.slot)
-                            .all(|it| !it.contains(&head.from))
-                    }) => {}
+            // Drop a former voter's entries. They may include a reconfiguration, which would restore the old voters.
+            Some(group) if purpose == Purpose::Forward && is_from_former_voter(group) => {}
             Some(group) if group.voter() == to => group.receive(now, bytes),
             _ => {}
         }
@@ -201,7 +205,12 @@ impl Log {
         {
             voting.group.on_slow_request_sent(now, slot);
             if self.progress.primary == Some(to) {
-                voting.unanswered.get_or_insert((to, now, voting.group.committed()));
+                let first_undecided_slot = voting.group.committed();
+                voting.unanswered.get_or_insert(Unanswered {
+                    primary: to,
+                    since: now,
+                    first_undecided_slot,
+                });
                 self.poll_later(now);
             }
         }
@@ -270,13 +279,13 @@ fn append_to_bundle(
     output: &mut Output,
 ) -> Option<()> {
     let StrongMessage::Core { to, from, applied, bytes } = next else { return None };
-    let last = output.send.iter_mut().rfind(|it| it.to.contains(&peer))?;
-    let is_current =
-        (last.envelope.epoch, last.envelope.origin) == (state.epoch(), state.config().origin);
-    let Message::Strong(last) = &mut last.envelope.message else { return None };
+    let last_send = output.send.iter_mut().rfind(|send| send.to.contains(&peer))?;
+    let is_same_epoch_and_origin = (last_send.envelope.epoch, last_send.envelope.origin)
+        == (state.epoch(), state.config().origin);
+    let Message::Strong(last) = &mut last_send.envelope.message else { return None };
     match &**last {
-        StrongMessage::Core { to: same_to, from: (voter, _), bytes: earlier, .. }
-            if is_current && (same_to, voter) == (to, &from.0) =>
+        StrongMessage::Core { to: last_to, from: (last_sender, _), bytes: earlier, .. }
+            if is_same_epoch_and_origin && (last_to, last_sender) == (to, &from.0) =>
         {
             let bytes = Bundle::join(earlier, bytes)?;
             **last = StrongMessage::Core { to: *to, from: *from, applied: *applied, bytes };

@@ -178,13 +178,20 @@ impl Log {
             && !hard_state.is_superseded()
     }
 
+    /// Sets how many voters a data shard needs.
+    ///
+    /// That number rises when a node joins, and the shard must not stop serving for that. So in a running shard,
+    /// `voters_to_serve` rises only as the voters are really added.
     pub(crate) fn require_voters(&mut self, hard_state: &HardState, voters_min: usize) {
-        // The ledger has a removal before the library does.
-        let present =
-            self.fewest_voters(hard_state).map(|it| it.min(hard_state.ledger.voter_set.len()));
-        let present = present.filter(|_| hard_state.is_strong_mode() && self.voters_min > 0);
-        self.voters_to_serve =
-            present.map_or(voters_min, |it| it.max(self.voters_to_serve).min(voters_min));
+        // A removed voter leaves the ledger before it leaves the library's configuration, so take the smaller set.
+        let present = self
+            .fewest_voters(hard_state)
+            .map(|count| count.min(hard_state.ledger.voter_set.len()));
+        let is_running = hard_state.is_strong_mode() && self.voters_min > 0;
+        self.voters_to_serve = match present {
+            Some(present) if is_running => present.max(self.voters_to_serve).min(voters_min),
+            _ => voters_min,
+        };
         self.voters_min = voters_min;
     }
 
@@ -193,7 +200,8 @@ impl Log {
     /// is the number of copies that a data shard promises.
     pub(crate) fn voters_among(&self, wanted: usize, members: usize) -> usize {
         let count = wanted.min(members).clamp(1, VOTERS_MAX);
-        if count == self.voters_min { count } else { (count - 1) | 1 }
+        let rounded_down_to_odd = (count - 1) | 1;
+        if count == self.voters_min { count } else { rounded_down_to_odd }
     }
 
     /// The size of the smallest voter set that has slots to decide.
@@ -248,7 +256,8 @@ impl Log {
         self.pending.clear();
         self.syncs.persisting.clear();
         if state.keeps_records() {
-            output.append.group(number + 1, true, &[]);
+            let replaces_earlier_records = true;
+            output.append.group(number + 1, replaces_earlier_records, &[]);
         }
         state.record_hard_state(hard_state, output);
         output.emit_strong(why);
@@ -349,14 +358,22 @@ impl Log {
 
     /// Whether anything in the log needs polling.
     pub(crate) fn needs_poll(&self, state: &Replicated, hard_state: &HardState) -> bool {
-        hard_state.votes() && (!hard_state.following || hard_state.ledger.phase != Phase::Settled)
-            || !hard_state.ledger.is_ready(state.vector())
-            || hard_state.ledger.voter_of(state.config().node) != hard_state.voter
+        let is_lagging_or_switching =
+            !hard_state.following || hard_state.ledger.phase != Phase::Settled;
+        let lacks_strong_writes = !hard_state.ledger.is_ready(state.vector());
+        let is_own_vote_unsettled =
+            hard_state.ledger.voter_of(state.config().node) != hard_state.voter;
+        let (last_reported_slot, _) = self.progress.last_sent;
+        let has_progress_to_report =
+            self.group().is_some() && last_reported_slot != hard_state.ledger.slot;
+        hard_state.votes() && is_lagging_or_switching
+            || lacks_strong_writes
+            || is_own_vote_unsettled
             || self.is_behind(hard_state)
             || self.time.needs_poll()
             || self.syncs.needs_sync
             || self.is_aging(state.now())
-            || self.group().is_some() && self.progress.last_sent.0 != hard_state.ledger.slot
+            || has_progress_to_report
     }
 
     /// When the next poll is due.

@@ -93,8 +93,8 @@ impl Log {
 
     /// Records the epoch in which a peer has sent a message.
     pub(crate) fn record_peer_epoch(&mut self, peer: NodeId, epoch: Epoch) {
-        self.progress.latest.take_if(|(latest, _)| *latest <= epoch);
-        self.progress.latest.get_or_insert((epoch, peer));
+        self.progress.latest_epoch.take_if(|(latest, _)| *latest <= epoch);
+        self.progress.latest_epoch.get_or_insert((epoch, peer));
     }
 
     /// Whether this voter is replaying an epoch that a linked peer has left.
@@ -120,7 +120,8 @@ impl Log {
         applied: u64,
     ) {
         if let Some(voting) = self.role.voting_mut() {
-            voting.unanswered.take_if(|(primary, ..)| *primary == voter);
+            // The primary is not silent if this report is its own.
+            voting.unanswered.take_if(|request| request.primary == voter);
         }
         let reported = &mut self.progress.reported;
         if reported.len() >= TRACKED_VOTERS_MAX && !reported.contains_key(&voter) {
@@ -128,8 +129,9 @@ impl Log {
             reported.retain(|voter, _| hard_state.ledger.voter_set.contains_key(voter));
         }
         if reported.len() < TRACKED_VOTERS_MAX || reported.contains_key(&voter) {
-            let reported = reported.entry(voter).or_default();
-            *reported = (records.max(reported.0), applied.max(reported.1));
+            let (known_records, known_applied) = reported.entry(voter).or_default();
+            *known_records = records.max(*known_records);
+            *known_applied = applied.max(*known_applied);
         }
         let followers = &mut self.progress.followers;
         // A voter that does not follow reports 0. When a follower is added, former voters are dropped.
@@ -151,11 +153,16 @@ impl Log {
         peer: NodeId,
         theirs: &VersionVector,
     ) -> bool {
-        let skipped =
-            hard_state.ledger.voter_of(peer).and_then(|it| self.progress.followers.get(&it));
-        hard_state.is_strong_mode()
-            && skipped.is_some_and(|since| since.is_none_or(|it| now.since(it) < SKIP_MAX))
-            && matches!(state.vector().minus(theirs)[..], [(origin, _)] if Some(origin) == Self::origin(hard_state))
+        let follower =
+            hard_state.ledger.voter_of(peer).and_then(|voter| self.progress.followers.get(&voter));
+        let is_following = follower.is_some_and(|skipped_since| {
+            skipped_since.is_none_or(|since| now.since(since) < SKIP_MAX)
+        });
+        let lacks_only_log_writes = || match state.vector().minus(theirs)[..] {
+            [(origin, _)] => Some(origin) == Self::origin(hard_state),
+            _ => false,
+        };
+        hard_state.is_strong_mode() && is_following && lacks_only_log_writes()
     }
 
     /// Sends a lagging voter a progress report in place of a delta.
@@ -236,12 +243,13 @@ impl Log {
     ) {
         let slot = self.slots_applied(hard_state);
         let Some(group) = self.group() else { return };
-        let (last_sent, at) = self.progress.last_sent;
+        let (last_sent_slot, last_sent_at) = self.progress.last_sent;
         // A joining voter repeats its report: the voter that adds it needs one, and may have restarted.
-        let awaits_vote =
+        let is_joining =
             hard_state.is_voter_in(&hard_state.ledger) && !group.votes_on(hard_state.ledger.slot);
-        if last_sent == slot && !awaits_vote || at.is_some_and(|at| now.since(at) < REPORT_INTERVAL)
-        {
+        let has_news = last_sent_slot != slot || is_joining;
+        let is_too_soon = last_sent_at.is_some_and(|at| now.since(at) < REPORT_INTERVAL);
+        if !has_news || is_too_soon {
             return;
         }
         self.progress.last_sent = (slot, Some(now));

@@ -38,10 +38,13 @@ impl LogRecords {
         let parts = parts(records);
         let count = parts.len() as u64;
         if count > *number {
-            return append.group(*number, true, records);
+            // There are too few numbers for these parts, so write the records as one.
+            let replaces_earlier = true;
+            return append.group(*number, replaces_earlier, records);
         }
-        for (at, part) in (1..).zip(parts) {
-            append.group(number - count + at, at == 1, part);
+        for (position, part) in (1..).zip(parts) {
+            let replaces_earlier = position == 1;
+            append.group(number - count + position, replaces_earlier, part);
             append.allow_split();
         }
     }

@@ -92,8 +92,11 @@ impl Log {
             return true;
         };
         let admits = match &replay.last_request {
+            // Send the chosen voter no request twice.
             Some((source, last)) if *source == to => last != request,
+            // Ask no other voter until the replay is done.
             Some(_) => is_replay_done,
+            // Choose the first voter that is known to be far ahead.
             None => is_replay_done || replay.sources.contains(&to),
         };
         if admits && !is_replay_done {

@@ -31,7 +31,8 @@ impl RestartCheck {
     /// Returns whether a voter whose records end at `last_record` may vote. If so, notes the missing handshakes.
     pub(super) fn try_resume(&mut self, ledger: &Ledger, last_record: u64) -> bool {
         let is_restart = last_record > 0;
-        if is_restart && self.handshaken.len() + 1 < ledger.majority() {
+        let voters_checked = self.handshaken.len() + 1; // This voter counts too.
+        if is_restart && voters_checked < ledger.majority() {
             return false;
         }
         let without_handshake =

@@ -29,8 +29,16 @@ pub(super) struct Voting {
     pub(super) catch_up: CatchUp,
     /// This voter's attempt to replace the primary, if one is running.
     pub(super) takeover: Option<Takeover>,
-    /// The primary, with the time and slot of this voter's first request since which the primary has sent nothing.
-    pub(super) unanswered: Option<(Voter, Time, u64)>,
+    pub(super) unanswered: Option<Unanswered>,
+}
+
+/// This voter's first request to the primary since the primary last sent anything.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Unanswered {
+    pub(super) primary: Voter,
+    pub(super) since: Time,
+    /// The log's position when the request was sent.
+    pub(super) first_undecided_slot: u64,
 }
 
 impl Default for Role {

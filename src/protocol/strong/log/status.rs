@@ -136,9 +136,10 @@ impl Log {
     /// The node of the primary, as far as this member knows.
     pub(crate) fn primary_node(&self, hard_state: &HardState) -> Option<NodeId> {
         let voter_set = &hard_state.ledger.voter_set;
-        let only = || voter_set.keys().next().copied().filter(|_| voter_set.len() == 1);
-        hard_state
-            .node_of(self.group().and_then(Group::primary).or(self.progress.primary).or_else(only)?)
+        let sole_voter = || voter_set.keys().next().copied().filter(|_| voter_set.len() == 1);
+        let primary =
+            self.group().and_then(Group::primary).or(self.progress.primary).or_else(sole_voter)?;
+        hard_state.node_of(primary)
     }
 
     /// How many slots this member knows to be decided. A non-voter takes that from the voters' reports.

@@ -67,16 +67,17 @@ impl Log {
         hard_state: &HardState,
         now: Time,
     ) -> bool {
-        let is_up_to_date = self.is_up_to_date(hard_state) && self.pending.is_empty();
+        let is_up_to_date = self.follows(hard_state) && self.pending.is_empty();
         let is_large = self.tail_bytes() >= AGED_BYTES_MIN;
         self.tail_aged_at = is_large.then(|| self.tail_aged_at.unwrap_or(now + AGE_MAX));
         let (slot, voter_set) = (hard_state.ledger.slot, &hard_state.ledger.voter_set);
         let is_up = |node: &NodeId| *node == state.config().node || peers.live(*node).is_some();
-        let bytes_max = long_tail_bytes(state).min(match self.tail_aged_at {
+        let bytes_max_by_age = match self.tail_aged_at {
             Some(at) if at <= now && voter_set.values().all(is_up) => AGED_BYTES_MIN,
             Some(at) if at <= now => AGED_BYTES_MIN_FOR_ABSENT,
             _ => usize::MAX,
-        });
+        };
+        let bytes_max = long_tail_bytes(state).min(bytes_max_by_age);
         let Some(group) = self.role.group_mut() else { return false };
         if !is_up_to_date
             || !group.is_tail_at_least(LONG_TAIL_SLOTS, bytes_max)
@@ -127,6 +128,6 @@ fn long_tail_bytes(state: &Replicated) -> usize {
 /// How many whole times the node's tails fill `FULL_TAIL_SHARE`.
 fn full_shares_used(state: &Replicated, group: &Group) -> usize {
     let share = FULL_TAIL_SHARE.of(state.config().memory_bytes_max);
-    (group.records_bytes() + state.other_logs().bytes)
-        / share.max(KEPT_RECORDS_MIN * group.largest_record_bytes())
+    let node_bytes = group.records_bytes() + state.other_logs().bytes;
+    node_bytes / share.max(KEPT_RECORDS_MIN * group.largest_record_bytes())
 }

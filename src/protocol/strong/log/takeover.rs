@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use super::Log;
+use super::role::Unanswered;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
@@ -32,13 +33,16 @@ pub(super) struct Takeover {
 }
 
 impl Log {
-    /// Whether the primary has left this voter's request unanswered for too long. A dead node's links last for seconds.
+    /// Whether the primary has left this voter's request unanswered for too long. This notices a dead primary early,
+    /// because its link stays up for seconds. If it is too early to tell, schedules a poll.
     fn is_primary_silent(&mut self, now: Time) -> bool {
         let Some(voting) = self.role.voting_mut() else { return false };
-        voting.unanswered.take_if(|(voter, ..)| Some(*voter) != self.progress.primary);
-        let Some((_, since, slot)) = voting.unanswered else { return false };
-        // Until the others have decided a slot without it, the network may merely be slow.
-        if voting.group.committed() == slot {
+        voting.unanswered.take_if(|request| Some(request.primary) != self.progress.primary);
+        let Some(Unanswered { since, first_undecided_slot, .. }) = voting.unanswered else {
+            return false;
+        };
+        // Until the others have decided a slot without the primary, the network may merely be slow.
+        if voting.group.committed() == first_undecided_slot {
             return false;
         }
         let due = voting.group.silent_at(since);
@@ -51,8 +55,9 @@ impl Log {
     /// Postpones this voter's takeover, because a voter with a lower id is already proposing without the primary. Two
     /// of them would contest every slot.
     pub(super) fn defer_takeover(&mut self, now: Time) {
-        if let Some((_, since, _)) = self.role.voting_mut().and_then(|it| it.unanswered.as_mut()) {
-            *since = now;
+        if let Some(request) = self.role.voting_mut().and_then(|voting| voting.unanswered.as_mut())
+        {
+            request.since = now;
         }
     }
 
@@ -75,20 +80,20 @@ impl Log {
         let is_up = |node: &NodeId| *node == own || peers.live(*node).is_some();
         let mut configurations =
             self.group().into_iter().flat_map(|group| group.configurations(ledger.slot));
-        let (voting, is_changing) =
-            (configurations.next().unwrap_or_default(), configurations.next().is_some());
+        let current_voters = configurations.next().unwrap_or_default();
+        let is_voter_set_changing = configurations.next().is_some();
         drop(configurations);
-        // A joining voter cannot propose.
-        let first_up =
-            ledger.voter_set.iter().find(|(voter, node)| voting.contains(voter) && is_up(node));
-        let is_due = (hard_state.is_strong_mode() || is_changing)
-            && self.primary_node(hard_state).is_some_and(|primary| {
-                if is_up(&primary) {
-                    is_silent
-                } else {
-                    first_up.is_some_and(|(_, node)| *node == own)
-                }
-            })
+        // A voter that is still joining cannot propose, so it does not count.
+        let first_up = ledger
+            .voter_set
+            .iter()
+            .find(|(voter, node)| current_voters.contains(voter) && is_up(node));
+        let must_replace = |primary: NodeId| {
+            if is_up(&primary) { is_silent } else { first_up.is_some_and(|(_, node)| *node == own) }
+        };
+        let is_log_needed = hard_state.is_strong_mode() || is_voter_set_changing;
+        let is_due = is_log_needed
+            && self.primary_node(hard_state).is_some_and(must_replace)
             && self.follows(hard_state)
             && self.learns_own_outcomes(hard_state)
             && self.has_quorum(state, peers, hard_state);

@@ -62,9 +62,9 @@ impl Requests {
             Requester::GivenUp => {}
             // Evictions are forwarded, as a non-voter has a memory limit too. Other internal calls are left to voters.
             Requester::Internal => {
-                if Task::decode(&call.operation)
-                    .is_ok_and(|it| matches!(it.step, Step::Evict { .. }))
-                {
+                let is_eviction = Task::decode(&call.operation)
+                    .is_ok_and(|task| matches!(task.step, Step::Evict { .. }));
+                if is_eviction {
                     self.to_forward.push((requester, call));
                 }
             }
@@ -100,9 +100,12 @@ impl Requests {
             return Some(call);
         };
         match requester {
+            // The log has applied the write, or its sender has abandoned the ticket.
             _ if !ended.extension.sessions.is_unused(ticket) => {
-                self.answer(requester, self.replies.recall(ticket).0)
+                let (outcome, _) = self.replies.cached_reply(ticket);
+                self.answer(requester, outcome)
             }
+            // No copy can be applied any more, so the write may be sent as a new one.
             Requester::Peer(..) => self.forward_or_return(requester, Call { ticket: None, ..call }),
             _ => self.answer(requester, Outcome::failed(Failure::TicketExpired)),
         }
@@ -117,39 +120,41 @@ impl Requests {
         hard_state: &HardState,
         log: &Log,
     ) -> Vec<NodeId> {
-        let links = hard_state.ledger.voter_set.values().filter_map(|it| peers.live(*it));
-        let nearest = links.map(|it| it.round_trip).min().unwrap_or_default();
+        let links = hard_state.ledger.voter_set.values().filter_map(|node| peers.live(*node));
+        let nearest = links.map(|link| link.round_trip).min().unwrap_or_default();
         let rank = |(voter, node): (&Voter, &NodeId)| {
+            // A voter that withholds its data is resyncing or has late writes.
             let link = peers.live(*node).filter(|link| !link.withholds)?;
+            // A voter drops requests from an origin that it has not seen in a handshake.
             let may_drop = !peers.knows(*node, state.config().origin);
-            // A batch of late writes is not resent to a second voter if the first one drops it.
+            // A batch of late writes is not resent to a second voter, so it must not go to one that may drop it.
             if hard_state.has_late_writes && may_drop {
                 return None;
             }
             let is_avoided = self.avoided.contains(*node, state.now());
-            // Requests to another voter could overtake those in flight.
-            let is_other = is_avoided || self.forwarded.target() != Some(*node);
-            // A voter that never reported progress may not follow yet.
+            // Prefer the voter that has our requests in flight, because requests to another could overtake them.
+            let is_not_current = is_avoided || self.forwarded.target() != Some(*node);
+            // A voter that has never reported progress may not follow the log yet.
             let has_not_reported = log.progress_of(*voter).is_none();
             let is_far = is_clearly_longer(link.round_trip, nearest);
-            Some((
-                (
-                    may_drop,
-                    is_avoided,
-                    is_other,
-                    !link.accepts_writes,
-                    !link.sends_writes,
-                    has_not_reported,
-                    is_far,
-                ),
-                *node,
-            ))
+            // The worst drawback comes first. `false` sorts before `true`.
+            let drawbacks = (
+                may_drop,
+                is_avoided,
+                is_not_current,
+                !link.accepts_writes,
+                !link.sends_writes,
+                has_not_reported,
+                is_far,
+            );
+            Some((drawbacks, *node))
         };
         let mut voters = Vec::from_iter(hard_state.ledger.voter_set.iter().filter_map(rank));
         voters.sort_by_key(|(rank, _)| *rank);
         // Spread the members over the equally good voters, with a stable choice for each member.
-        let best = voters.iter().take_while(|(rank, _)| *rank == voters[0].0).count();
-        voters[..best].rotate_left((state.config().node.0 % best.max(1) as u128) as usize);
+        let best_count = voters.iter().take_while(|(rank, _)| *rank == voters[0].0).count();
+        let own_choice = (state.config().node.0 % best_count.max(1) as u128) as usize;
+        voters[..best_count].rotate_left(own_choice);
         voters.into_iter().map(|(_, node)| node).collect()
     }
 
@@ -162,15 +167,11 @@ impl Requests {
             }
             return true;
         }
-        let is_avoided = |to| self.avoided.needs_backoff(to, cx.state.now());
-        if !self.forwarded.is_empty()
-            || cx.hard_state.is_strong_mode()
-                && self
-                    .ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log)
-                    .first()
-                    .copied()
-                    .is_some_and(is_avoided)
-        {
+        let is_best_voter_avoided = || {
+            let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
+            voters.first().is_some_and(|best| self.avoided.needs_backoff(*best, cx.state.now()))
+        };
+        if !self.forwarded.is_empty() || cx.hard_state.is_strong_mode() && is_best_voter_avoided() {
             return false;
         }
         let returned = std::mem::take(&mut self.returned).into_values();
@@ -183,7 +184,6 @@ impl Requests {
     pub(crate) fn forward_queued(
         &mut self,
         cx: &mut RequestContext<'_>,
-
         service: ServiceState,
     ) -> Waiting {
         self.end_run();
@@ -204,7 +204,8 @@ impl Requests {
             return Vec::new();
         };
         let number = self.forwarded.next_number(cx.state);
-        let mut large = self.to_forward.take_large(number, |it| self.forwarded.has_message(it));
+        let mut large =
+            self.to_forward.take_large(number, |message| self.forwarded.has_message(message));
         while let Some(batch) = large.take().or_else(|| self.to_forward.take_small()) {
             let author = self.terms.author(cx);
             let calls = self.forwarded.send(cx.state, cx.now, to, author, batch);
@@ -223,7 +224,6 @@ impl Requests {
     pub(crate) fn receive_outcome(
         &mut self,
         cx: &mut RequestContext<'_>,
-
         peer: NodeId,
         number: u64,
         outcome: Relayed,
@@ -270,9 +270,9 @@ impl Requests {
         // The voter has no disk space for this write.
         if matches!(&outcome, Relayed::Returned(call) if call.lacks_space) {
             let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
-            // The record must last until the write has tried the other voters, however long it takes to send.
-            let tour = cx.now.since(request.sent) * voters.len() as u32;
-            self.avoided.record_lack_of_space(peer, avoid_until + tour);
+            // Avoid this voter until the write has tried all the others, however long it takes to send.
+            let time_to_try_all = cx.now.since(request.sent) * voters.len() as u32;
+            self.avoided.record_lack_of_space(peer, avoid_until + time_to_try_all);
             // If even the best voter has refused, no other is left to try.
             if voters.first().is_none_or(|best| self.avoided.contains(*best, cx.now)) {
                 self.returned_since = None;
@@ -312,14 +312,15 @@ impl Requests {
         // needs this node's sync before its reply.
         let awaits_sync =
             cx.output.append.awaited && cx.state.config().durability == Durability::Always;
+        // From wire level 29, tell the sender which calls were returned for lack of space.
         if self.disk == Disk::LowSpace && cx.state.level().get() >= LEVEL_29 {
-            for (_, outcome) in self.outcomes.values_mut().flatten() {
+            for (_, outcome) in self.peer_outcomes.values_mut().flatten() {
                 if let Relayed::Returned(call) = outcome {
                     call.lacks_space = Task::needs_space(&call.operation);
                 }
             }
         }
-        for (peer, mut outcomes) in std::mem::take(&mut self.outcomes) {
+        for (peer, mut outcomes) in std::mem::take(&mut self.peer_outcomes) {
             while !outcomes.is_empty() {
                 let sizes = outcomes.iter().map(|(_, outcome)| outcome.bytes());
                 let rest = outcomes.split_off(count_fitting(sizes));
@@ -370,9 +371,11 @@ impl Requests {
         if cx.state.transfers().is_receiving(&[Kind::Reply], cx.now) {
             self.forwarded.reset_silence(cx.now);
         }
-        let is_silent = self.forwarded.silent_at(cx).is_some_and(|at| at <= cx.now);
-        let silent = self.forwarded.target().filter(|_| is_silent);
-        let mut is_due = is_silent || self.forwarded.is_oldest_stalled_elsewhere(cx);
+        let is_target_silent = self.forwarded.silent_at(cx).is_some_and(|at| at <= cx.now);
+        let silent_voter = self.forwarded.target().filter(|_| is_target_silent);
+        let mut is_resend_due = is_target_silent || self.forwarded.is_oldest_stalled_elsewhere(cx);
+        // Resend once for a slow voter, and then for as long as a request is *stranded*: no voter could still answer
+        // it.
         while std::mem::take(&mut is_resend_due) || self.forwarded.has_stranded() {
             let mut voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
             // Each voter gets a request only once. So one that would drop it, for lack of a handshake, is asked only as
@@ -392,9 +395,10 @@ impl Requests {
         let failed = self.forwarded.take_failed(cx, self.held_progress_at);
         // A write in doubt may still be applied, and the rest of its pipeline must not overtake it. So refuse the
         // requests that were returned from the same message, or did not fit into it.
-        let in_doubt = failed.iter().filter(|it| it.may_have_written());
-        for (message, sent) in BTreeSet::from_iter(in_doubt.map(|it| (it.message, it.sent))) {
-            let returned = self.returned.extract_if(.., |_, (at, _)| *at == sent);
+        let in_doubt = failed.iter().filter(|request| request.may_have_written());
+        let messages = BTreeSet::from_iter(in_doubt.map(|request| (request.message, request.sent)));
+        for (message, sent) in messages {
+            let returned = self.returned.extract_if(.., |_, (sent_at, _)| *sent_at == sent);
             let mut behind: Waiting = returned.map(|(_, (_, request))| request).collect();
             behind.extend(self.to_forward.take_overflow(message));
             self.refuse_all(behind, Refusal::Busy);

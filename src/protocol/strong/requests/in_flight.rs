@@ -84,7 +84,8 @@ impl Forwarded {
 
     /// When a voter was last known to be working on this request, which has `number`.
     fn pending_at(&self, cx: &RequestContext<'_>, number: u64) -> Option<Time> {
-        let times = self.attempts.iter().map(|it| cx.state.transfers().pending_at(it.0, number));
+        let times =
+            self.attempts.iter().map(|(voter, _)| cx.state.transfers().pending_at(*voter, number));
         times.max().flatten()
     }
 
@@ -104,11 +105,19 @@ impl Forwarded {
         !self.is_write && !self.call.in_order
     }
 
-    /// Stops waiting for other voters' replies to a query. Returns whether any was awaited.
+    /// If this is a query, stops waiting for the replies of all voters but `voter`. Returns whether any was awaited.
     fn await_only(&mut self, voter: NodeId) -> bool {
-        let is_query = self.is_query();
-        let others = self.attempts.iter_mut().filter(|it| it.0 != voter && it.1 == Attempt::Open);
-        others.filter(|_| is_query).map(|it| it.1 = Attempt::Refused).count() > 0
+        if !self.is_query() {
+            return false;
+        }
+        let mut was_awaited = false;
+        for (asked, attempt) in &mut self.attempts {
+            if *asked != voter && *attempt == Attempt::Open {
+                *attempt = Attempt::Refused;
+                was_awaited = true;
+            }
+        }
+        was_awaited
     }
 
     /// Whether the request is safe to repeat and `voter` has not had it. Late writes have no ticket, and are retried by
@@ -120,19 +129,20 @@ impl Forwarded {
 
     /// Like `can_repeat_at`, but false for a large request that is still being transferred.
     fn can_repeat_now_at(&self, cx: &RequestContext<'_>, voter: NodeId) -> bool {
-        self.can_repeat_at(voter)
-            && !(self.is_large
+        let is_in_transit = || {
+            self.is_large
                 && self.has_attempt(Attempt::Open)
-                && cx.state.transfers().is_likely_in_transit(self.sent, cx.now))
+                && cx.state.transfers().is_likely_in_transit(self.sent, cx.now)
+        };
+        self.can_repeat_at(voter) && !is_in_transit()
     }
 
-    /// Returns false if no reply of this voter is awaited.
+    /// Ends the open attempt at `voter` in the state `end`. Returns false if no reply of this voter is awaited.
     fn end_attempt(&mut self, voter: NodeId, end: Attempt) -> bool {
-        self.attempts
-            .iter_mut()
-            .find(|it| **it == (voter, Attempt::Open))
-            .map(|it| it.1 = end)
-            .is_some()
+        let open = self.attempts.iter_mut().find(|attempt| **attempt == (voter, Attempt::Open));
+        let Some((_, state)) = open else { return false };
+        *state = end;
+        true
     }
 }
 
@@ -180,8 +190,8 @@ impl InFlight {
         author: Option<Author>,
         requests: Vec<(Requester, Call)>,
     ) -> Vec<(u64, Call)> {
-        let (message, is_large) =
-            (self.next_number(state), requests.iter().map(size).sum::<usize>() > LARGE_BYTES);
+        let message = self.next_number(state);
+        let is_large = requests.iter().map(size).sum::<usize>() > LARGE_BYTES;
         if self.target() != Some(voter) {
             self.target = Some((voter, now));
         }
@@ -195,11 +205,11 @@ impl InFlight {
         // Tickets exist from wire level 24.
         let has_tickets = state.level().get() >= LEVEL_24 && state.epoch().is_strong();
         let numbered = (message..).zip(requests).map(|(number, (requester, mut call))| {
-            let writes = writes(&call);
+            let is_write = may_write(&call);
             // A read between two writes needs a ticket too, because it must not run again after the second write.
             let needs_ticket =
                 has_tickets && (is_write || call.in_order) && !matches!(requester, Requester::Late);
-            call.ticket = needs_ticket.then(&mut ticket);
+            call.ticket = needs_ticket.then(&mut next_ticket);
             let is_routed = call.author.is_some();
             // Late writes get no author, because they must apply even after this node's term has ended.
             call.author = call.author.or(author.filter(|_| !matches!(requester, Requester::Late)));
@@ -252,7 +262,7 @@ impl InFlight {
         // All open requests of a message go together, or later ones would overtake.
         let due_requests =
             self.requests.values().filter(|request| request.can_repeat_now_at(cx, voter));
-        let due = BTreeSet::from_iter(due.map(|request| request.message));
+        let due_messages = BTreeSet::from_iter(due_requests.map(|request| request.message));
         let mut messages = BTreeMap::<_, Vec<_>>::new();
         let has_ages = cx.state.level().get() >= LEVEL_29;
         let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
@@ -305,10 +315,14 @@ impl InFlight {
         let may_apply = request.has_attempt(Attempt::Open)
             || request.is_write && request.has_attempt(Attempt::Lost);
         let is_settled = match reply {
+            // A query's result counts only from a voter that is still awaited; see `pin_run`.
             Relayed::Executed { .. } if request.is_query() => was_open,
-            Relayed::Executed { .. } => request.attempts.iter().any(|(it, _)| *it == voter),
-            // A voter removes the ticket from a returned call if no copy can use it any more.
+            // The log applies a write once, so its result counts from any voter that was asked.
+            Relayed::Executed { .. } => request.attempts.iter().any(|(asked, _)| *asked == voter),
+            // A voter removes the ticket from a returned call if no copy can use it any more, so the other attempts do not
+            // matter.
             Relayed::Returned(call) if call.ticket != request.call.ticket => was_open,
+            // A refusal is final only if no other voter may still apply the request.
             _ => was_open && !may_apply,
         };
         if !is_settled {
@@ -316,9 +330,10 @@ impl InFlight {
         }
         if let Some((_, since)) = self.target.as_mut().filter(|(_, since)| *since < now) {
             // A reply from the first voter shows that it was merely slow, so the whole wait counts.
-            let was_slow = request.attempts.len() > 1 && request.attempts[0].0 == voter;
-            let silence = if was_slow { now.since(request.sent) } else { now.since(*since) };
-            self.silence.observe(silence);
+            let was_slow =
+                matches!(request.attempts[..], [(first_voter, _), _, ..] if first_voter == voter);
+            let waited = if was_slow { now.since(request.sent) } else { now.since(*since) };
+            self.reply_time.observe(waited);
             *since = now;
         }
         self.bytes -= request.call.operation.len();
@@ -332,14 +347,17 @@ impl InFlight {
     /// Pins the rest of a run to the voter that has answered its read `number`: only that voter's replies still count.
     /// Both loops stop at requests that an earlier reply has already pinned.
     fn pin_run(&mut self, voter: NodeId, number: u64, read: &Forwarded) {
-        let is_of_run = |it: &Forwarded| (it.message, it.call.run) == (read.message, read.call.run);
-        let earlier = self.requests.range_mut(..number).rev().map(|(_, it)| it);
-        for request in earlier.take_while(|it| is_of_run(it) && !it.is_overtaken) {
+        let is_of_run = |request: &Forwarded| {
+            (request.message, request.call.run) == (read.message, read.call.run)
+        };
+        let earlier = self.requests.range_mut(..number).rev().map(|(_, request)| request);
+        for request in earlier.take_while(|request| is_of_run(request) && !request.is_overtaken) {
             request.is_overtaken = true;
             request.await_only(voter);
         }
-        let later = self.requests.range_mut(number..).map(|(_, it)| it);
-        for request in later.take_while(|it| is_of_run(it) && read.attempts.len() > 1) {
+        let was_resent = read.attempts.len() > 1;
+        let later = self.requests.range_mut(number..).map(|(_, request)| request);
+        for request in later.take_while(|request| is_of_run(request) && was_resent) {
             if request.is_query() && !request.await_only(voter) {
                 break;
             }
@@ -350,17 +368,20 @@ impl InFlight {
     /// that refused it, as they may have a quorum by now. It gets a new number, because a voter accepts each number
     /// only once.
     pub(super) fn on_voter_lost(&mut self, voter: NodeId) {
-        let is_in_doubt = |_: &u64, it: &mut Forwarded| {
-            it.end_attempt(voter, Attempt::Lost)
-                && !it.is_large
-                && !it.has_attempt(Attempt::Open)
-                && it.has_attempt(Attempt::Refused)
+        let end_attempt_and_select = |_: &u64, request: &mut Forwarded| {
+            request.end_attempt(voter, Attempt::Lost)
+                && !request.is_large
+                && !request.has_attempt(Attempt::Open)
+                && request.has_attempt(Attempt::Refused)
         };
-        let mut messages = BTreeMap::new();
-        for (_, mut request) in Vec::from_iter(self.requests.extract_if(.., is_in_doubt)) {
+        // Requests that shared a message still share one, under the first of their new numbers.
+        let mut new_messages = BTreeMap::new();
+        for (_, mut request) in Vec::from_iter(self.requests.extract_if(.., end_attempt_and_select))
+        {
             self.last_number += 1;
-            request.message = *messages.entry(request.message).or_insert(self.last_number);
-            request.attempts.retain(|(_, it)| *it == Attempt::Lost);
+            request.message = *new_messages.entry(request.message).or_insert(self.last_number);
+            // Forget the refusals, so that those voters can be asked again.
+            request.attempts.retain(|(_, attempt)| *attempt == Attempt::Lost);
             self.requests.insert(self.last_number, request);
         }
     }

@@ -68,19 +68,22 @@ impl Requests {
                 self.answer(requester, reply.outcome);
                 continue;
             };
-            // The calls of one entry share the readings.
-            let entry = (lease.proposed, applied);
-            cached.take_if(|(cached_entry, _)| *cached_entry != entry);
-            let (_, time) = *cached.get_or_insert_with(|| {
-                (entry, cx.log.time.majority_time_after(cx.state, cx.peers, cx.hard_state, entry))
+            // The calls of one entry share the readings, so compute the voters' time once per entry.
+            let entry_times = (lease.proposed, applied);
+            cached.take_if(|(cached_times, _)| *cached_times != entry_times);
+            let (_, voters_time) = *cached.get_or_insert_with(|| {
+                (
+                    entry_times,
+                    cx.log.time.majority_time_after(cx.state, cx.peers, cx.hard_state, entry_times),
+                )
             });
             // A first copy's age counts from its proposal. If it counted from its arrival, a wait in the queue would
-            // hide most of a pause, and the rest would pass as skew.
-            let is_confirmed = time.is_some_and(|it| {
+            // hide most of a pause, and the rest would pass as clock skew.
+            let is_confirmed = voters_time.is_some_and(|time| {
                 if lease.is_repeat {
-                    it.confirms_repeat(lease.start, now.since(arrived_at))
+                    time.confirms_repeat(lease.start, now.since(arrived_at))
                 } else {
-                    it.confirms(lease.start, now.since(lease.proposed))
+                    time.confirms(lease.start, now.since(lease.proposed))
                 }
             });
             if is_confirmed {
@@ -90,7 +93,8 @@ impl Requests {
             let deadline = doubt::deadline(arrived_at, applied)
                 .unwrap_or(applied + REQUEST_TIMEOUT)
                 + cx.peers.slack.times(ROUND_TRIPS_MAX, now);
-            if time.is_none_or(|it| it.expects_more) && now < deadline {
+            let may_get_more_readings = voters_time.is_none_or(|time| time.expects_more);
+            if may_get_more_readings && now < deadline {
                 self.unconfirmed.push_front(reply);
                 return cx.log.repeat_reading_requests(
                     cx.state,

@@ -15,8 +15,9 @@ const LINKING_TIME: Duration = Duration::from_secs(1);
 impl RequestContext<'_> {
     /// Whether a link has come up so recently that more are expected.
     pub(super) fn is_linking(&self) -> bool {
-        let time = || LINKING_TIME + self.peers.slack.times(2, self.now);
-        self.peers.last_up.is_some_and(|at| self.now.since(at) < time())
+        // On slow links, allow for two more round trips.
+        let linking_time = || LINKING_TIME + self.peers.slack.times(2, self.now);
+        self.peers.last_up.is_some_and(|at| self.now.since(at) < linking_time())
     }
 
     /// Whether clients must wait for more handshakes. To propose, this node needs them with a majority of the voters,

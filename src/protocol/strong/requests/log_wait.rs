@@ -30,17 +30,25 @@ pub(super) struct LogDelay {
 impl LogDelay {
     pub(super) fn of(cx: &RequestContext<'_>) -> Self {
         let (transfers, ledger) = (cx.state.transfers(), &cx.hard_state.ledger);
-        let applied = ledger.voter_set.keys().filter_map(|voter| cx.log.progress_of(*voter));
-        let applied = applied.map(|(_, slots)| slots).max().unwrap_or(0);
-        let is_stalled_everywhere = applied <= ledger.slot
+        let reports = ledger.voter_set.keys().filter_map(|voter| cx.log.progress_of(*voter));
+        let most_applied = reports.map(|(_, slots)| slots).max().unwrap_or(0);
+        let is_stalled_everywhere = most_applied <= ledger.slot
             && cx.log.follows(cx.hard_state)
             && cx.log.has_quorum(cx.state, cx.peers, cx.hard_state);
-        let bytes =
+        // If no voter is ahead, any transfer of the shard may be what the next slot waits for. Otherwise only what this
+        // node is fetching counts.
+        let bytes_moved_at =
             if is_stalled_everywhere { transfers.progressed_at() } else { transfers.fetched_at() };
-        let command = ledger.voter_set.values().filter_map(|it| transfers.busy_at(*it)).max();
-        let begun = applied.max(cx.log.group().map_or(ledger.slot, |it| it.recorded_end()));
-        let queued = LARGE_ENTRIES_MAX * ledger.voter_set.len();
-        Self { end: begun.saturating_add(queued as u64), held_up_at: bytes.max(command) }
+        let long_command_at =
+            ledger.voter_set.values().filter_map(|node| transfers.busy_at(*node)).max();
+        let started_slots =
+            most_applied.max(cx.log.group().map_or(ledger.slot, |group| group.recorded_end()));
+        // Each voter may have large entries that have no slot yet.
+        let queued_slots = LARGE_ENTRIES_MAX * ledger.voter_set.len();
+        Self {
+            end: started_slots.saturating_add(queued_slots as u64),
+            held_up_at: bytes_moved_at.max(long_command_at),
+        }
     }
 }
 

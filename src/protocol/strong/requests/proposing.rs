@@ -31,6 +31,13 @@ const SMALL_ENTRIES_MAX: usize = 16;
 /// The limit for large entries: one can travel while the other is decided.
 pub(super) const LARGE_ENTRIES_MAX: usize = 2;
 
+/// Which of the two limits on undecided entries an entry counts against.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum SizeClass {
+    Small,
+    Large,
+}
+
 /// An undecided entry of this voter.
 #[derive(Debug)]
 pub(super) struct Proposed {
@@ -43,7 +50,7 @@ pub(super) struct Proposed {
     /// The slot that decided the entry, if this voter has learned that without applying it.
     slot: Option<u64>,
     bytes: usize,
-    is_large: bool,
+    size_class: SizeClass,
     pub(super) requesters: Vec<Requester>,
     /// The start of its relative TTLs, if the voters' clocks must confirm that before the replies (`leases`).
     lease: Option<Lease>,
@@ -83,12 +90,15 @@ impl Requests {
 
     /// Whether the voters' clocks are known well enough for the queued writes. Asks for readings as needed.
     fn has_clock_readings(&mut self, cx: &mut RequestContext<'_>) -> bool {
+        let lacks_proposal_time =
+            || cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now).is_none();
+        // A program may drive a shard without giving it a clock.
+        let has_clock = cx.state.wall().0 > 0;
         let needs_readings = !self.writes.is_empty()
             && cx.state.level().get() >= LEVEL_28
             && cx.log.group().is_some()
-            // A program may drive a shard without giving it a clock.
-            && cx.state.wall().0 > 0
-            && (self.has_ttls || cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now).is_none());
+            && has_clock
+            && (self.has_ttls || lacks_proposal_time());
         let since = self.awaits_clocks_since.unwrap_or(cx.now);
         let is_known = !needs_readings
             || cx.log.read_clocks(cx.state, cx.peers, cx.hard_state, since, cx.output);
@@ -96,57 +106,64 @@ impl Requests {
         is_known
     }
 
-    /// Proposes the cutoffs that are due, one entry at a time.
+    /// Proposes an entry without calls that raises the cutoffs that are due (`terms`), unless one is still undecided.
     pub(crate) fn propose_cutoffs(&mut self, cx: &mut RequestContext<'_>) {
-        if self.terms.entry.is_some_and(|it| self.proposed.contains_key(&it)) {
+        if self.terms.last_cutoff_entry.is_some_and(|number| self.proposed.contains_key(&number)) {
             return;
         }
-        let cutoffs = self.terms.due(cx);
+        let cutoffs = self.terms.cutoffs_to_propose(cx);
         if !cutoffs.is_empty() {
-            self.terms.entry = Some(self.next_entry);
-            self.propose_entry(cx, Vec::new(), false, cutoffs);
+            self.terms.last_cutoff_entry = Some(self.next_entry);
+            self.propose_entry(cx, Vec::new(), SizeClass::Small, cutoffs);
         }
     }
 
+    /// Proposes at most one small and one large batch of the queued writes, as far as the limits allow.
     fn propose_writes(&mut self, cx: &mut RequestContext<'_>) {
-        let large = self.proposed.values().filter(|it| it.is_large).count();
-        let small_max = match self.small_bytes() {
-            ..BATCH_BYTES => {
-                cx.log.pipeline_depth(cx.peers, cx.hard_state).unwrap_or(SMALL_ENTRIES_MAX)
-            }
-            _ => LARGE_ENTRIES_MAX,
+        let large_count =
+            self.proposed.values().filter(|entry| entry.size_class == SizeClass::Large).count();
+        let small_count = self.proposed.len() - large_count;
+        // Small entries that add up to a full batch get the limit of large ones.
+        let small_max = if self.small_bytes() < BATCH_BYTES {
+            cx.log.pipeline_depth(cx.peers, cx.hard_state).unwrap_or(SMALL_ENTRIES_MAX)
+        } else {
+            LARGE_ENTRIES_MAX
         };
-        if self.proposed.len() - large < small_max
-            && !cx.log.group().is_some_and(|it| it.awaits_wave(cx.now))
+        // A primary may hold new entries until its last group of slots, a *wave*, is decided.
+        if small_count < small_max
+            && !cx.log.group().is_some_and(|group| group.awaits_wave(cx.now))
             && let Some(batch) = self.writes.take_small()
         {
-            self.propose_batch(cx, batch, false);
+            self.propose_batch(cx, batch, SizeClass::Small);
         }
-        if large < LARGE_ENTRIES_MAX
-            && let Some(batch) =
-                self.writes.take_large(self.next_entry, |it| self.proposed.contains_key(&it))
+        if large_count < LARGE_ENTRIES_MAX
+            && let Some(batch) = self
+                .writes
+                .take_large(self.next_entry, |number| self.proposed.contains_key(&number))
         {
-            self.propose_batch(cx, batch, true);
+            self.propose_batch(cx, batch, SizeClass::Large);
         }
         self.has_ttls &= !self.writes.is_empty();
     }
 
-    /// Fills half of the pipeline with empty entries until a reconfiguration takes effect. Returns whether it added one.
+    /// A new voter set takes effect only some slots after its decision. So the primary keeps half of the pipeline
+    /// filled with empty entries until then. Returns whether it added one.
     pub(crate) fn pad_until_reconfigured(&mut self, cx: &mut RequestContext<'_>) -> bool {
-        let before = self.proposed.len();
-        if cx.log.awaits_reconfiguration(cx.hard_state)
-            && 2 * (before - self.staged.len())
-                < cx.log.pipeline_depth(cx.peers, cx.hard_state).unwrap_or(1)
-        {
-            self.propose_batch(cx, Vec::new(), false);
+        let count_before = self.proposed.len();
+        if cx.log.awaits_reconfiguration(cx.hard_state) {
+            let in_log = count_before - self.staged.len();
+            let pipeline_depth = cx.log.pipeline_depth(cx.peers, cx.hard_state).unwrap_or(1);
+            if 2 * in_log < pipeline_depth {
+                self.propose_batch(cx, Vec::new(), SizeClass::Small);
+            }
         }
-        self.proposed.len() > before
+        self.proposed.len() > count_before
     }
 
     /// Proposes an empty entry if other voters are ahead and no more slots arrive. The replies bring the missing slots.
     pub(crate) fn propose_if_stuck(&mut self, cx: &mut RequestContext<'_>) {
         if cx.log.is_stuck(cx.peers, cx.hard_state, cx.now, self.has_no_proposals()) {
-            self.propose_batch(cx, Vec::new(), false);
+            self.propose_batch(cx, Vec::new(), SizeClass::Small);
         }
     }
 
@@ -214,44 +231,54 @@ impl Requests {
         delay: &LogDelay,
         refused: &mut Vec<(Requester, Refusal)>,
     ) {
-        for (number, _) in self.staged.iter().filter(|(_, (it, _))| it.is_moving(cx)) {
-            self.proposed.entry(*number).and_modify(|it| it.wait.record_progress(cx.now));
+        for (number, _) in self.staged.iter().filter(|(_, (staging, _))| staging.is_moving(cx)) {
+            self.proposed.entry(*number).and_modify(|entry| entry.wait.record_progress(cx.now));
         }
-        let primary = cx.log.primary().and_then(|it| cx.hard_state.node_of(it));
-        self.proposed.retain(|number, it| {
-            if let Some((outline, primary)) = it.outline.as_ref().zip(primary)
+        let primary = cx.log.primary().and_then(|voter| cx.hard_state.node_of(voter));
+        self.proposed.retain(|number, entry| {
+            if let Some((outline, primary)) = entry.outline.as_ref().zip(primary)
                 && cx.state.transfers().is_sending_parts(outline, primary, cx.now)
             {
-                it.wait.record_progress(cx.now);
+                entry.wait.record_progress(cx.now);
             }
-            let is_over = it.slot.is_some_and(|slot| slot < cx.hard_state.ledger.slot)
-                || it.wait.has_timed_out(cx, delay);
-            let requesters = if is_over {
-                std::mem::take(&mut it.requesters)
+            let was_skipped = entry.slot.is_some_and(|slot| slot < cx.hard_state.ledger.slot);
+            let has_failed = was_skipped || entry.wait.has_timed_out(cx, delay);
+            let given_up = if has_failed {
+                std::mem::take(&mut entry.requesters)
             } else {
-                it.take_overdue(cx, self.held_progress_at)
+                entry.take_overdue(cx, self.held_progress_at)
             };
-            if !is_over && requesters.is_empty() {
+            if !has_failed && given_up.is_empty() {
                 return true;
             }
             let overflow = self.writes.take_overflow(*number);
             refused.extend(overflow.into_iter().map(|(requester, _)| (requester, Refusal::Busy)));
-            let refusal =
-                self.staged.remove(number).map_or(Refusal::Unknown, |_| Refusal::NoQuorum);
-            if refusal == Refusal::Unknown && !requesters.is_empty() {
-                self.terms.give_up(it.proposer);
+            // The log has not seen a staged entry, so that one has certainly had no effect. Any other may still be decided,
+            // so this node ends the term in which it was proposed.
+            let was_staged = self.staged.remove(number).is_some();
+            let refusal = if was_staged { Refusal::NoQuorum } else { Refusal::Unknown };
+            if !was_staged && !given_up.is_empty() {
+                self.terms.give_up(entry.proposer);
             }
-            refused.extend(requesters.into_iter().map(|requester| (requester, refusal)));
-            it.requesters.iter().any(|requester| *requester != Requester::GivenUp)
+            refused.extend(given_up.into_iter().map(|requester| (requester, refusal)));
+            // Keep the entry while anyone still waits for it.
+            entry.requesters.iter().any(|requester| *requester != Requester::GivenUp)
         });
     }
 
+    /// The bytes of this voter's undecided small entries.
     fn small_bytes(&self) -> usize {
-        self.proposed.values().filter(|it| !it.is_large).map(|it| it.bytes).sum()
+        let small = self.proposed.values().filter(|entry| entry.size_class == SizeClass::Small);
+        small.map(|entry| entry.bytes).sum()
     }
 
-    fn propose_batch(&mut self, cx: &mut RequestContext<'_>, batch: Waiting, is_large: bool) {
-        self.propose_entry(cx, batch, is_large, Vec::new());
+    fn propose_batch(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        batch: Waiting,
+        size_class: SizeClass,
+    ) {
+        self.propose_entry(cx, batch, size_class, Vec::new());
     }
 
     /// Encodes a batch of calls and any `cutoffs` as this voter's next entry. Stages the entry if it is large, and
@@ -260,7 +287,7 @@ impl Requests {
         &mut self,
         cx: &mut RequestContext<'_>,
         batch: Waiting,
-        is_large: bool,
+        size_class: SizeClass,
         cutoffs: Vec<Author>,
     ) {
         let (requesters, calls): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
@@ -301,7 +328,7 @@ impl Requests {
             proposal: None,
             slot: None,
             bytes: draft.entry.len(),
-            is_large,
+            size_class,
             requesters,
             lease,
             undecided_entry: None,
@@ -328,9 +355,10 @@ impl Requests {
             Err(Refused::Stopped)
         };
         let Err(why) = result else {
-            self.proposed.entry(number).and_modify(|it| {
-                (it.wait, it.proposal, it.undecided_entry) =
-                    (LogWait::new(cx.now), result.ok(), Some(entry))
+            self.proposed.entry(number).and_modify(|proposed| {
+                proposed.wait = LogWait::new(cx.now);
+                proposed.proposal = result.ok();
+                proposed.undecided_entry = Some(entry);
             });
             return;
         };

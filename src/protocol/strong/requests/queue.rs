@@ -27,9 +27,14 @@ pub(super) struct Queue {
     overflowed_batch: Option<u64>,
 }
 
+/// About how many bytes a call's encoding adds to its operation, without and with a ticket.
+const CALL_BYTES_EXTRA: usize = 32;
+const TICKETED_CALL_BYTES_EXTRA: usize = 72;
+
 /// The approximate encoded size of a request.
 pub(super) fn size((_, call): &(Requester, Call)) -> usize {
-    call.operation.len() + if call.ticket.is_some() { 72 } else { 32 }
+    let extra = if call.ticket.is_some() { TICKETED_CALL_BYTES_EXTRA } else { CALL_BYTES_EXTRA };
+    call.operation.len() + extra
 }
 
 /// How many leading items fit into one batch; at least 1.

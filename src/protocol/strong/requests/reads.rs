@@ -91,8 +91,8 @@ impl Requests {
         }
         self.reads.push((requester, call));
         if moves_run_to_log {
-            let before = self.reads.iter().rposition(|(_, it)| it.run != self.run);
-            let run = self.reads.split_off(before.map_or(0, |at| at + 1));
+            let last_of_other_run = self.reads.iter().rposition(|(_, call)| call.run != self.run);
+            let run = self.reads.split_off(last_of_other_run.map_or(0, |index| index + 1));
             self.is_run_logged = true;
             self.log_reads(run);
         }
@@ -136,8 +136,8 @@ impl Requests {
     pub(crate) fn retry_read_query(&mut self, cx: &mut RequestContext<'_>) {
         let Some(query) = &self.read_query else { return };
         query.marks.values().for_each(|mark| cx.log.record_peer_slots(cx.hard_state, *mark));
-        if cx.now.since(query.sent_at) >= QUERY_RETRY_INTERVAL + cx.peers.slack.times(1, cx.now) / 2
-        {
+        let retry_interval = QUERY_RETRY_INTERVAL + cx.peers.slack.times(1, cx.now) / 2;
+        if cx.now.since(query.sent_at) >= retry_interval {
             self.send_read_query(cx);
         }
     }
@@ -215,13 +215,13 @@ impl Requests {
     /// Serves reads from the local store, each run from one state. A run that has come to depend on the time goes to
     /// the log instead.
     pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: Waiting) {
-        let (wall, safe_after, store) =
-            (cx.hard_state.ledger.wall, OnceCell::new(), cx.state.store());
+        let (wall, store) = (cx.hard_state.ledger.wall, cx.state.store());
+        let safe_after = OnceCell::new();
         let tasks =
             Vec::from_iter(reads.iter().map(|(_, call)| Task::decode(&call.operation).ok()));
-        let (mut first, mut prefetched) = (0, 0);
-        for run in reads.chunk_by(|one, next| one.1.run == next.1.run) {
-            let of_run = &tasks[first..first + run.len()];
+        let (mut run_start, mut prefetched_end) = (0, 0);
+        for run in reads.chunk_by(|(_, one), (_, next)| one.run == next.run) {
+            let run_tasks = &tasks[run_start..run_start + run.len()];
             // Check again: time has passed since the run arrived, and a slot may have given one of its keys a TTL.
             if run_tasks.iter().flatten().any(|task| depends_on_time(cx, task, &safe_after)) {
                 self.log_reads(run.iter().cloned());
@@ -263,7 +263,10 @@ fn depends_on_time(
     };
     let depends_on_ttl = || {
         let mut deadlines = task.stored_keys().filter_map(|key| store.reader().deadline(&key));
-        deadlines.any(|it| it > wall && (task.step.reads_ttl() || may_be_reached(it)))
+        // A deadline up to `wall` has passed for good. A later one matters if the read reports it or it may have
+        // passed.
+        deadlines
+            .any(|deadline| deadline > wall && (task.step.reads_ttl() || may_be_reached(deadline)))
     };
     // `needs_store` means that the read may touch keys that it does not name, and any of those could have a TTL.
     task.step.reads_clock()

@@ -21,12 +21,13 @@ impl Replies {
     /// Keeps a reply, and drops those that its sender no longer waits for.
     pub(crate) fn keep(&mut self, ticket: Ticket, outcome: &Outcome, ttl_start: Option<WallTime>) {
         let Ticket { sender, incarnation, number, oldest, .. } = ticket;
-        let received =
+        // These are from the sender's earlier incarnations, or below the oldest ticket that it still waits for.
+        let obsolete =
             self.kept.extract_if((sender, 0, 0)..(sender, incarnation, oldest), |_, _| true);
-        self.bytes -= received.map(|(_, (it, _))| size(&it)).sum::<usize>();
-        self.bytes += size(outcome);
+        self.bytes -= obsolete.map(|(_, (outcome, _))| memory_bytes(&outcome)).sum::<usize>();
+        self.bytes += memory_bytes(outcome);
         if self.bytes <= BYTES_MAX {
-            _ = self.kept.insert((sender, incarnation, number), (outcome.clone(), ttl_start))
+            self.kept.insert((sender, incarnation, number), (outcome.clone(), ttl_start));
         } else {
             *self = Self::default();
         }

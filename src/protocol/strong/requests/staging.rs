@@ -71,7 +71,8 @@ impl Staging {
     /// Whether the entry is on its way to a voter, or a majority has it.
     pub(super) fn is_moving(&self, cx: &RequestContext<'_>) -> bool {
         let is_sent = |voter| cx.state.transfers().is_sending_to(voter, cx.now);
-        self.ready_at.is_some() || self.receipts.iter().any(|(to, it)| it.is_open() && is_sent(*to))
+        self.ready_at.is_some()
+            || self.receipts.iter().any(|(voter, receipt)| receipt.is_open() && is_sent(*voter))
     }
 
     /// Offers the entry to the voters that lack it. Returns whether it is time to propose it.
@@ -90,8 +91,9 @@ impl Staging {
             self.retry_at = cx.now + RETRY_INTERVAL + cx.peers.slack.times(2, cx.now);
         }
         let voters = Vec::from_iter(linked_voters(cx.peers, cx.hard_state));
-        self.receipts.retain(|voter, it| {
-            voters.contains(voter) && (it.is_open() && !is_stalled || it.is_confirmed())
+        // Drop the offers that have failed or stalled, so that they are made again below.
+        self.receipts.retain(|voter, receipt| {
+            voters.contains(voter) && (receipt.is_open() && !is_stalled || receipt.is_confirmed())
         });
         for voter in voters {
             if !self.receipts.contains_key(&voter)
@@ -100,19 +102,17 @@ impl Staging {
                 self.receipts.insert(voter, receipt);
             }
         }
-        if 1 + self.receipts.values().filter(|it| it.is_confirmed()).count()
-            < cx.hard_state.ledger.majority()
-        {
+        let voters_with_entry =
+            1 + self.receipts.values().filter(|receipt| receipt.is_confirmed()).count();
+        if voters_with_entry < cx.hard_state.ledger.majority() {
             return false;
         }
         let ready_at = *self.ready_at.get_or_insert(cx.now + cx.now.since(self.began));
-        stragglers.retain(|_, it| it.is_open());
-        if cx.now < ready_at
-            && self
-                .receipts
-                .iter()
-                .any(|(voter, it)| it.is_open() && !stragglers.contains_key(voter))
-        {
+        stragglers.retain(|_, receipt| receipt.is_open());
+        let is_awaited = |(voter, receipt): (&NodeId, &Receipt)| {
+            receipt.is_open() && !stragglers.contains_key(voter)
+        };
+        if cx.now < ready_at && self.receipts.iter().any(is_awaited) {
             cx.log.poll_by(cx.now, ready_at);
             return false;
         }

@@ -40,7 +40,11 @@ const DOWN_MAX: usize = 16 * CUTOFFS_MAX;
 /// How long reads wait for a cutoff before the other voters are asked, and between repeats: many commits on a LAN.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Distinguishes a `CutoffRequest` from the consensus library's messages.
 const PREFIX: &[u8] = b"QC\x01";
+
+/// A node's id in 64 bits, as `Ticket::sender_of` computes it.
+type SenderId = u64;
 
 /// Asks a voter to propose the cutoffs that the sender's reads wait for. It is repeated until they are applied. Level 29.
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,22 +56,25 @@ impl CutoffRequest {
     }
 }
 
+/// This node's own term, and the terms that the ledger's cutoffs have yet to reach.
 #[derive(Debug, Default)]
 pub(crate) struct Terms {
+    /// The term of the requests that this node sends now.
     own: Term,
-    /// The terms of waiting reads that are ahead of the ledger, by node.
-    awaited: BTreeMap<u64, Term>,
+    /// The terms of the reads that wait at this voter, where they are above their node's cutoff.
+    awaited: BTreeMap<SenderId, Term>,
     /// When those reads began to wait, or when their cutoffs were last requested from the other voters.
     awaited_since: Option<Time>,
     /// The terms that other voters' reads wait for.
-    requested: BTreeMap<u64, Term>,
+    requested: BTreeMap<SenderId, Term>,
     /// The nodes that are down, each with the term that cuts it off.
-    down: BTreeMap<u64, Term>,
+    down: BTreeMap<SenderId, Term>,
+    /// When this node last restarted, or learned that the voters had counted it as down.
     returned_at: Option<Time>,
     /// Whether this voter has restarted, and has yet to find out who is down.
     has_restarted: bool,
-    /// The number of the last entry with cutoffs.
-    pub(super) entry: Option<u64>,
+    /// This voter's number for the last entry with cutoffs that it has proposed.
+    pub(super) last_cutoff_entry: Option<u64>,
 }
 
 impl Terms {
@@ -100,7 +107,9 @@ impl Terms {
     /// Moves this node's term past that of a write that was answered with `UNKNOWN`. `author` is the write's, if it had
     /// one.
     pub(super) fn give_up(&mut self, author: Option<Author>) {
-        author.into_iter().for_each(|it| self.own.give_up(it.term));
+        if let Some(author) = author {
+            self.own.give_up(author.term);
+        }
     }
 
     /// If a read's node has given up writes that the log could still apply, delays all reads of this voter until that
@@ -171,9 +180,10 @@ impl Terms {
             return;
         }
         let (node, ledger) = (Ticket::sender_of(peer), &cx.hard_state.ledger);
-        // The node may know of a cutoff in a slot that this voter has recorded and not yet applied.
-        let recorded = cx.log.group().map_or(0, |it| it.recorded_end()).max(ledger.slot);
-        let (epoch, slot) = ledger.cutoff(node).down.max((ledger.epoch, recorded));
+        // The new term must be above any that the node may have. The node may know of a cutoff in a slot that this
+        // voter has recorded and not yet applied, so place the term after all recorded slots.
+        let recorded_end = cx.log.group().map_or(0, |group| group.recorded_end()).max(ledger.slot);
+        let (epoch, slot) = ledger.cutoff(node).down.max((ledger.epoch, recorded_end));
         if cx.hard_state.has_group() && self.down.len() < DOWN_MAX {
             self.down.insert(node, Term { down: (epoch, slot.saturating_add(1)), give_ups: 0 });
         }
@@ -201,9 +211,10 @@ impl Terms {
     pub(crate) fn has_cutoffs_to_propose(&mut self, cx: &RequestContext<'_>) -> bool {
         drop_reached(&mut self.down, cx.hard_state);
         drop_reached(&mut self.requested, cx.hard_state);
-        (self.are_reads_blocked(cx.hard_state)
-            || !self.requested.is_empty()
-            || !self.down.is_empty() && cx.state.level().get() >= LEVEL_28)
+        let has_down_nodes = !self.down.is_empty() && cx.state.level().get() >= LEVEL_28;
+        let has_cutoffs =
+            self.are_reads_blocked(cx.hard_state) || !self.requested.is_empty() || has_down_nodes;
+        has_cutoffs
             && cx.log.follows(cx.hard_state)
             && cx.log.learns_own_outcomes(cx.hard_state)
             && cx.log.has_quorum(cx.state, cx.peers, cx.hard_state)
@@ -224,7 +235,7 @@ impl Terms {
 }
 
 /// Converts as many terms into authors as fit into one entry.
-fn authors<'a>(terms: impl Iterator<Item = (&'a u64, &'a Term)>) -> Vec<Author> {
+fn to_authors<'a>(terms: impl Iterator<Item = (&'a SenderId, &'a Term)>) -> Vec<Author> {
     terms.map(|(node, term)| Author { node: *node, term: *term }).take(CUTOFFS_MAX).collect()
 }
 

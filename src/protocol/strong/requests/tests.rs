@@ -30,7 +30,8 @@ fn held_requests_time_out_in_order() {
         cx.now = at;
         assert!(requests.enqueue(cx, service, requester, call(1)).is_none());
     }
-    requests.fail_overdue(cx, service, true);
+    let awaits_strong_start = true;
+    requests.fail_overdue(cx, service, awaits_strong_start);
     let failure = Failure::Waited(Refusal::NotBegun, Wait::StrongStart);
     assert_eq!(requests.answered, [(Token(0), Outcome::failed(failure))]);
     assert!(
@@ -85,7 +86,9 @@ fn a_large_message_goes_to_the_next_voter_whole() {
     let sent = forwarded.send(state, Time::START, voters[0], None, requests);
     let small =
         forwarded.send(state, Time::START, voters[1], None, vec![(Requester::Internal, call(10))]);
-    let [large, small] = [&sent, &small].map(|it| it[0].1.ticket.unwrap());
+    let [large, small] = [&sent, &small].map(|calls| calls[0].1.ticket.unwrap());
+    // Large and small writes use separate sender ids. Otherwise the log's session would have to list every small write
+    // that overtakes the large one.
     assert!(
         small.oldest == small.number && small.sender != large.sender,
         "a session would list the small write"

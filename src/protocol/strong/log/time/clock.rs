@@ -107,10 +107,11 @@ impl Timekeeper {
         now: Time,
     ) -> Option<WallTime> {
         let majority_time = self.voters_time(state, hard_state, now)?;
-        let limit = hard_state.ledger.wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
-        Some(
-            self.log_time.running(now).filter(|_| majority_time.0 < limit).unwrap_or(majority_time),
-        )
+        // While the clocks are well behind the log, their time would stop all TTLs. So the log's own time keeps running
+        // until a rewind.
+        let behind_below = hard_state.ledger.wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
+        let are_clocks_behind = majority_time.0 < behind_below;
+        Some(self.log_time.extrapolated(now).filter(|_| are_clocks_behind).unwrap_or(majority_time))
     }
 }
 

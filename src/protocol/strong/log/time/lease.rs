@@ -80,14 +80,16 @@ impl Timekeeper {
         if state.has_injected_bug(crate::protocol::state::InjectedBug::StartsTtlsEarly) {
             return None;
         }
-        let bound = |_, it: &Reading| it.upper_bound(state, peers);
+        let bound = |_, reading: &Reading| reading.upper_bound(state, peers);
         let time = self.majority_time(state, peers, hard_state, state.now(), bound)?;
         // An estimate may have drifted by the allowed skew. So use the estimates only if they lower the time by more
         // than that, which means that they outvote a fast clock.
         let is_outvoted = time.without_estimates.0 - time.wall.0 > SKEW_MILLISECONDS_MAX;
-        let latest = if is_outvoted { time.wall } else { time.without_estimates };
+        let start = if is_outvoted { time.wall } else { time.without_estimates };
         let limit = self.latest_allowed_start(state, hard_state)?;
-        if !std::mem::replace(&mut self.has_warned_of_clocks, latest > limit) && latest > limit {
+        let is_capped = start > limit;
+        let had_warned = std::mem::replace(&mut self.has_warned_of_clocks, is_capped);
+        if is_capped && !had_warned {
             state.notify(Notice::Warning(
                 "the voters' clocks differ by over 60 s, and too few are known to tell which is right. If one is slow, \
                  TTLs and locks can end early: correct the clocks (NTP), and start the missing voters".to_owned(),
@@ -137,7 +139,7 @@ impl Timekeeper {
         bound: impl Fn(NodeId, &Reading) -> Option<WallTime>,
     ) -> Option<MajorityTime> {
         let (now, own, ledger) = (state.now(), state.wall(), &hard_state.ledger);
-        let bound = |node: NodeId| {
+        let clock_of = |node: NodeId| {
             if node == state.config().node {
                 Some(own)
             } else {
@@ -151,8 +153,10 @@ impl Timekeeper {
                 None => estimates.extend(self.readings.estimate(*node, own)),
             }
         }
-        let expects_more = clocks.len() <= linked_voters(peers, hard_state).count()
-            && now.since(since) < STRAGGLER_TIME + peers.slack.times(1, now);
+        // `clocks` includes this node's, and `linked_voters` does not.
+        let is_reading_missing = clocks.len() <= linked_voters(peers, hard_state).count();
+        let expects_more =
+            is_reading_missing && now.since(since) < STRAGGLER_TIME + peers.slack.times(1, now);
         clocks.sort_unstable();
         let without_estimates = *clocks.get(ledger.majority() - 1)?;
         clocks.append(&mut estimates);
@@ -173,12 +177,12 @@ impl Log {
         since: Time,
         output: &mut Output,
     ) -> bool {
-        let is_known = self
-            .time
-            .majority_time(state, peers, hard_state, since, |_, it| it.upper_bound(state, peers))
-            .is_some_and(|it| {
-                !it.expects_more || it.wall.0 - it.earliest.0 <= SKEW_MILLISECONDS_MAX
-            });
+        let upper_bound = |_, reading: &Reading| reading.upper_bound(state, peers);
+        let time = self.time.majority_time(state, peers, hard_state, since, upper_bound);
+        // If the clocks disagree, wait for the remaining voters, which may outvote a fast one.
+        let is_known = time.is_some_and(|time| {
+            !time.expects_more || time.wall.0 - time.earliest.0 <= SKEW_MILLISECONDS_MAX
+        });
         let interval = if is_known { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         self.request_readings(state, peers, hard_state, interval, output);
         is_known

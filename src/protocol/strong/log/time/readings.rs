@@ -106,9 +106,11 @@ impl Reading {
     pub(super) fn upper_bound(&self, state: &Replicated, peers: &Peers) -> Option<WallTime> {
         let (now, own) = (state.now(), state.wall());
         let extrapolated = |wall| extrapolate((wall, self.requested_at), now);
-        let is_valid = self.is_current
-            && now.since(self.requested_at) <= READING_LIFETIME + peers.slack.times(1, now)
-            && own.0.abs_diff(extrapolated(self.requester_wall).0) <= SKEW_MILLISECONDS_MAX;
+        let is_recent =
+            now.since(self.requested_at) <= READING_LIFETIME + peers.slack.times(1, now);
+        let is_own_clock_steady =
+            own.0.abs_diff(extrapolated(self.requester_wall).0) <= SKEW_MILLISECONDS_MAX;
+        let is_valid = self.is_current && is_recent && is_own_clock_steady;
         is_valid.then(|| if self.agrees_with_own_clock() { own } else { extrapolated(self.wall) })
     }
 
@@ -178,31 +180,39 @@ impl Readings {
         incarnation: Option<u64>,
         to: NodeId,
     ) -> [Option<ClockProbe>; 2] {
-        let by = self.waiting_requests.take(&to).and(incarnation);
+        let requester = self.waiting_requests.take(&to).and(incarnation);
         let reply = self.waiting_replies.remove(&to);
         [
-            by.map(|by| ClockProbe::request(by, state, Some(Duration::ZERO))),
-            reply.map(|(it, at)| ClockProbe { held: Some(state.now().since(at)), ..it }),
+            requester.map(|by| ClockProbe::request(by, state, Some(Duration::ZERO))),
+            reply.map(|(probe, read_at)| ClockProbe {
+                held: Some(state.now().since(read_at)),
+                ..probe
+            }),
         ]
     }
 
+    /// Stores a reading, unless a later one has overtaken it. If it shows that the voter's offset has changed, all
+    /// clocks must be read again.
     fn insert(&mut self, now: Time, node: NodeId, mut reading: Reading) {
-        let last = self.of(node);
-        if last.is_some_and(|it| it.requested_at > reading.requested_at) {
+        let previous = self.of(node);
+        if previous.is_some_and(|previous| previous.requested_at > reading.requested_at) {
             return;
         }
-        let (known, offset_max) =
-            (last.map_or(0, |it| it.offset), difference(reading.wall, reading.requester_wall));
-        let nearest = known
-            .clamp(offset_max.saturating_sub(reading.round_trip.as_millis() as i64), offset_max);
-        reading.offset = known;
-        if nearest.abs_diff(known) > SKEW_MILLISECONDS_MAX {
-            // It may be this node's clocks that stood still, which makes the earlier readings too low.
-            let earlier =
-                self.by_voter.values_mut().filter(|it| it.requested_at < reading.requested_at);
-            earlier.for_each(|it| it.is_current = false);
-            (reading.offset, self.steady_since, self.recheck_since) =
-                (nearest, Some(now), Some(now));
+        let known_offset = previous.map_or(0, |previous| previous.offset);
+        // The voter read its clock at some point of the round trip, so the reading allows a range of offsets.
+        let offset_max = difference(reading.wall, reading.requester_wall);
+        let offset_min = offset_max.saturating_sub(reading.round_trip.as_millis() as i64);
+        let nearest_offset = known_offset.clamp(offset_min, offset_max);
+        reading.offset = known_offset;
+        if nearest_offset.abs_diff(known_offset) > SKEW_MILLISECONDS_MAX {
+            // The cause may be that this node's clocks stood still. That makes all earlier readings too low.
+            let earlier = self
+                .by_voter
+                .values_mut()
+                .filter(|other| other.requested_at < reading.requested_at);
+            earlier.for_each(|other| other.is_current = false);
+            reading.offset = nearest_offset;
+            (self.steady_since, self.recheck_since) = (Some(now), Some(now));
         }
         self.by_voter.insert(node, reading);
     }
@@ -248,8 +258,9 @@ impl Log {
         output: &mut Output,
     ) {
         self.time.readings.waiting_requests.extend(linked_voters(peers, hard_state));
-        let lacking = hard_state.ledger.majority().saturating_sub(2);
-        if lacking == 0 || self.is_primary(hard_state) {
+        // This voter and the primary are two of the majority.
+        let further_voters_needed = hard_state.ledger.majority().saturating_sub(2);
+        if further_voters_needed == 0 || self.is_primary(hard_state) {
             return;
         }
         // A backup exchanges consensus messages only with the primary, so it also queries the voters with the most
@@ -310,8 +321,9 @@ impl Log {
                 }
             };
         };
-        let since = now.since(Time::START).checked_sub(probe.requested_at);
-        if let Some(since) = since
+        // Ignore a reply to an earlier run of this node, and one from a voter without a clock.
+        let elapsed = now.since(Time::START).checked_sub(probe.requested_at);
+        if let Some(elapsed) = elapsed
             && Some(probe.by) == self.incarnation()
             && wall > WallTime(0)
         {

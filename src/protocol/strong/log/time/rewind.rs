@@ -146,6 +146,8 @@ impl Log {
         self.mark_hard_state_changed();
         self.time.reset_log_time();
         self.time.clocks.cap(now, new_time);
+        // Returns the cell that deletes an expired key, or that moves a deadline from the wrong time. A `Slot` is a
+        // key's index in the store.
         let adjust = |(deadline, slot): (u64, Slot)| {
             let key = state.store().key_at(slot)?;
             let stamp = state.store().deadline_stamp(&key)?;
