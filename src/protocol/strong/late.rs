@@ -295,8 +295,8 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
     let dots_peer_lacks = beyond_base(cx.state, ledger).without(theirs);
     let peer_has_our_log_writes =
         || cx.state.vector().without(theirs).origin(opened.origin).is_none();
-    // This member may know of the slot that merged the late writes only from the ledger, without holding that slot's dots.
-    // So the peer must also have reached the ledger's count of the log's writes.
+    // This member may know of the slot that merged the late writes only from the ledger, without holding that slot's
+    // dots. So the peer must also have reached the ledger's count of the log's writes.
     let peer_has_reached_ledger =
         || theirs.origin(opened.origin).map_or(0, |held| held.last()) >= opened.count;
     cx.hard_state.is_strong_mode()

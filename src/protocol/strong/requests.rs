@@ -1,7 +1,6 @@
 //! Client requests that wait for the log, for a voter, or for the replica to serve again.
 //!
-//! Here a request is a *call*, an encoded task, together with its [`Requester`]. [`Requests::enqueue`] picks its way:
-//!
+//! Here a request is a *call*, an encoded task, together with its `Requester`. `Requests::enqueue` picks its way:
 //! - **A voter proposes a write** (`proposing`). Unless the voter is the primary, the consensus library forwards the
 //!   entry there. The writes of one `Output` share a log entry, and the reads share one query to a majority (`reads`).
 //! - **A non-voter forwards a request** to any voter (`forwarding`, `in_flight`, `replies`). A receiver that cannot

@@ -59,8 +59,8 @@ impl Batch {
             }
             taken += of_key.clone().count();
             for BackedUp(kept) in of_key.filter(|_| !key.is_internal()) {
-                // The log writes the cell anew, so drop what refers to its old history: the dots that its writer had seen, and
-                // the stamp at which a counter began.
+                // The log writes the cell anew, so drop what refers to its old history: the dots that its writer had
+                // seen, and the stamp at which a counter began.
                 let mut cell = CellWrite { seen: Seen::default(), ..kept.cell.clone() };
                 role::restart_count(&mut cell);
                 match cell.content.value() {

@@ -158,8 +158,8 @@ impl Log {
             })
         };
         match self.role.group_mut() {
-            // This voter can store no more records, so it drops the message as the network might. The others wait for this
-            // voter or continue without it.
+            // This voter can store no more records, so it drops the message as the network might. The others wait for
+            // this voter or continue without it.
             Some(_) if is_overfull => {}
             // Drop a former voter's entries. They may include a reconfiguration, which would restore the old voters.
             Some(group) if purpose == Purpose::Forward && is_from_former_voter(group) => {}

@@ -17,7 +17,8 @@ use crate::protocol::model::time::Time;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
 
-/// How many slots or written cells count as far behind: twice the deepest pipeline. Under load, few slots hold many cells.
+/// How many slots or written cells count as far behind: twice the deepest pipeline. Under load, few slots hold many
+/// cells.
 const BEHIND_MIN: u64 = 128;
 
 /// How long a replay relies on one voter, on a LAN. After that all are asked, because that voter may have failed.

@@ -319,8 +319,8 @@ impl InFlight {
             Relayed::Executed { .. } if request.is_query() => was_open,
             // The log applies a write once, so its result counts from any voter that was asked.
             Relayed::Executed { .. } => request.attempts.iter().any(|(asked, _)| *asked == voter),
-            // A voter removes the ticket from a returned call if no copy can use it any more, so the other attempts do not
-            // matter.
+            // A voter removes the ticket from a returned call if no copy can use it any more, so the other attempts do
+            // not matter.
             Relayed::Returned(call) if call.ticket != request.call.ticket => was_open,
             // A refusal is final only if no other voter may still apply the request.
             _ => was_open && !may_apply,

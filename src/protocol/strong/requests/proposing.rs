@@ -253,8 +253,8 @@ impl Requests {
             }
             let overflow = self.writes.take_overflow(*number);
             refused.extend(overflow.into_iter().map(|(requester, _)| (requester, Refusal::Busy)));
-            // The log has not seen a staged entry, so that one has certainly had no effect. Any other may still be decided,
-            // so this node ends the term in which it was proposed.
+            // The log has not seen a staged entry, so that one has certainly had no effect. Any other may still be
+            // decided, so this node ends the term in which it was proposed.
             let was_staged = self.staged.remove(number).is_some();
             let refusal = if was_staged { Refusal::NoQuorum } else { Refusal::Unknown };
             if !was_staged && !given_up.is_empty() {

@@ -46,7 +46,8 @@ const PREFIX: &[u8] = b"QC\x01";
 /// A node's id in 64 bits, as `Ticket::sender_of` computes it.
 type SenderId = u64;
 
-/// Asks a voter to propose the cutoffs that the sender's reads wait for. It is repeated until they are applied. Level 29.
+/// Asks a voter to propose the cutoffs that the sender's reads wait for. It is repeated until they are applied. Level
+/// 29.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CutoffRequest(Vec<Author>);
 
