@@ -1,4 +1,4 @@
-//! Records when writes arrived at this node, to about a second.
+//! Records when writes arrived at this node, to about a second, so that `why` can report the age of a key's value.
 //!
 //! A timestamp in every cell would cost too much. Instead the version vector is sampled every second, and one entry
 //! covers all of an origin's new writes. The entries are kept in a bounded ring buffer, in memory only.
@@ -17,9 +17,10 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How many entries are kept: over an hour with one writer, a minute with seventy.
 const ARRIVALS_MAX: usize = 4_096;
 
-/// The latest arrivals.
+/// The arrival times of the most recent writes.
 #[derive(Debug)]
 pub(crate) struct Arrivals {
+    /// When the next sample is due.
     next_sample: Time,
     /// Each origin's highest gap-free sequence number at the last sample.
     seen: BTreeMap<Origin, u64>,
@@ -27,7 +28,8 @@ pub(crate) struct Arrivals {
     ring: VecDeque<Arrival>,
 }
 
-/// The sample at `at` was the first to contain the origin's writes after `before`, up to `last`.
+/// The writes of one origin that were new in the sample at `sampled_at`: those after `previous_seq`, up to and
+/// including `last_seq`.
 #[derive(Debug)]
 struct Arrival {
     at: Time,
@@ -43,7 +45,7 @@ impl Arrivals {
         Self { next_sample: Time::START, seen, ring: VecDeque::new() }
     }
 
-    /// Samples the vector, if a sample is due.
+    /// If a sample is due, adds an entry for each origin that has new dots in `vector` since the last sample.
     pub(crate) fn sample(&mut self, now: Time, vector: &VersionVector) {
         if now < self.next_sample {
             return;
@@ -59,6 +61,7 @@ impl Arrivals {
                 self.ring.push_back(Arrival { at: now, origin, before, last });
             }
         }
+        // Forget the origins that have left the vector, as after a fold.
         if self.seen.len() > vector.len() {
             self.seen.retain(|origin, _| vector.origin(*origin).is_some());
         }

@@ -1,4 +1,7 @@
-//! Emits an event for each key that a merge changes, and tracks those keys for watches.
+//! Reports which keys the merges have changed, in two forms that are switched on separately.
+//!
+//! - A *change event* (`Event::Changed`) names a key and what happened to it, like a Redis keyspace notification.
+//! - The list of *touched* keys has every key that a cell was merged into. A watch that mirrors keys reads them again.
 
 use super::Replicated;
 use crate::protocol::command::change::Change;
@@ -18,11 +21,13 @@ impl Replicated {
         !std::mem::replace(&mut self.emits_changes, enabled) && enabled
     }
 
+    /// Starts or stops listing the touched keys. If listing is already on, the keys listed so far are kept.
     pub(crate) fn track_touched(&mut self, tracks: bool) {
         self.touched = tracks.then(|| self.take_touched());
     }
 
-    /// Records that a key's value may change. Not every change has an event: the end marker of an expired key has none.
+    /// Lists `key` as touched, unless listing is off or it is the last key in the list. Events cannot replace this
+    /// list, because some changes have none, such as the end marker that records a key's expiry.
     #[inline]
     pub(crate) fn touch(&mut self, key: &Key) {
         if let Some(touched) = self.touched.as_mut().filter(|it| it.last() != Some(key)) {
@@ -30,13 +35,14 @@ impl Replicated {
         }
     }
 
+    /// Returns the keys that were touched since the last call.
     #[inline]
     pub(crate) fn take_touched(&mut self) -> Vec<Key> {
         self.touched.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Emits the events for a change of `key` by the write with `stamp`, unless the key existed neither before nor
-    /// after.
+    /// Emits the events for a write to `key`: `change` if there is one, and then `del` if the key is gone and `change`
+    /// does not already say so. `existed` is whether the key had a value before the write.
     pub(crate) fn emit_change(
         &mut self,
         stamp: Stamp,
@@ -46,7 +52,8 @@ impl Replicated {
         output: &mut Output,
     ) {
         let exists = self.store.reader().has_stored_value(key);
-        // Writes that arrive during a resync are old to the rest of the cluster, so they have no events.
+        // Emit nothing during a resync, whose writes are old to the rest of the cluster. Nor for a silent change, a key
+        // that existed neither before nor after, or a probe key of `compare --attach`.
         if self.integrity.is_resyncing()
             || change == Some(Change::SILENT)
             || !existed && !exists
@@ -55,7 +62,8 @@ impl Replicated {
             return;
         }
         let mut emit = |change| {
-            // A write of many fields is one change, also if a repair brings its cells one by one.
+            // A write of many fields is one change, even if a repair brings its cells one by one. So skip an event that
+            // repeats the last one.
             let current = Some((stamp, key.clone(), change));
             if self.last_change != current {
                 self.last_change = current;

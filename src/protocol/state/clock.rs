@@ -4,8 +4,8 @@
 //! concurrent writes the later wins. Stamps keep their format and order, and the counter never decreases.
 //! Hence nodes may switch clocks at any restart, and a cluster may mix them.
 //!
-//! Drift is bounded at the writer, which stays within [`DRIFT_MAX`] of the median of the members' clocks.
-//! A receiver could only reject a write that has already been acknowledged.
+//! The writer bounds the drift: its physical time stays within `DRIFT_MAX` of the median of the members' clocks.
+//! Receivers do not check this bound, because they would have to reject a write that has already been acknowledged.
 //!
 //! Source: Kulkarni et al. 2014, "Logical Physical Clocks and Consistent Snapshots in Globally Distributed
 //! Databases".
@@ -25,8 +25,8 @@ use crate::protocol::wire::notice::Notice;
 /// How far a node's physical time may be from the cluster's: far more than NTP leaves on a LAN.
 pub const DRIFT_MAX: Duration = Duration::from_millis(500);
 
-/// Hybrid counters are microseconds since 1970, counted from the start of this range. It lies above any
-/// plain counter, lasts beyond the year 2100, and is exact in a JSON number.
+/// The range of hybrid counters. A hybrid counter is the start of this range plus the microseconds since 1970. The
+/// range lies above any plain counter, lasts beyond the year 2100, and is exact in a JSON number.
 const HYBRID_COUNTERS: Range<u64> = 1 << 52..1 << 53;
 
 /// The greatest physical time in microseconds; the rest of the range is left for counting.
@@ -54,22 +54,24 @@ pub struct ParseClockError(String);
 /// The physical part of a hybrid clock.
 #[derive(Debug, Default)]
 pub(crate) struct Hybrid {
-    /// The bounded physical time, and when it was read.
+    /// This node's wall-clock time, limited to `DRIFT_MAX` around the cluster's median, and when it was read.
     reading: (WallTime, Time),
-    /// Whether the bound overrides this node's own clock.
+    /// Whether this node's wall clock is beyond that limit, so that `reading` differs from it.
     pub(crate) is_skewed: bool,
     /// Whether the counter was last seen far ahead of the physical time.
     is_counter_ahead: bool,
 }
 
 impl Hybrid {
+    /// Returns the physical time at `now` as a hybrid counter.
     fn counter(&self, now: Time) -> Lamport {
         let (wall, at) = self.reading;
         let time = Duration::from_millis(wall.0).saturating_add(now.since(at));
         Lamport(HYBRID_COUNTERS.start + time.as_micros().min(MICROSECONDS_MAX.into()) as u64)
     }
 
-    /// Reads the clocks, and warns once when something is wrong with them.
+    /// Updates the physical time from this node's wall clock and the other members' `clocks`. Returns a warning if this
+    /// node's clock has just become skewed, or `counter` has just got far ahead of the physical time.
     fn update(
         &mut self,
         now: Time,
@@ -85,7 +87,6 @@ impl Hybrid {
         self.reading = (WallTime(bounded), now);
         let ahead = Duration::from_micros(counter.0.saturating_sub(self.counter(now).0));
         let was_skewed = std::mem::replace(&mut self.is_skewed, bounded != own.0);
-        // Two clocks may be twice the drift apart, and a restart skips about a second of counters.
         let was_counter_ahead =
             std::mem::replace(&mut self.is_counter_ahead, ahead > 10 * DRIFT_MAX);
         let text = if self.is_skewed && !was_skewed {
@@ -141,15 +142,15 @@ impl Replicated {
         }
     }
 
-    /// Raises the counter to the physical time, before a client's request runs.
+    /// With a hybrid clock, raises the Lamport counter to the physical time. Call it before a client's request runs.
     pub(crate) fn tick(&mut self, now: Time) {
         if let Some(hybrid) = &self.hybrid {
             self.raise_lamport(hybrid.counter(now));
         }
     }
 
-    /// Whether a peer's counter is implausibly far ahead. Hybrid counters are always accepted, so that empty nodes and
-    /// nodes with a Lamport clock can join.
+    /// Whether a peer's counter is implausibly far ahead of this node's. A hybrid counter never is, because an empty
+    /// node or one with a Lamport clock starts far below all hybrid counters, and must still be able to join.
     pub(crate) fn is_runaway(&self, theirs: Lamport) -> bool {
         theirs.0.saturating_sub(self.lamport.0) > self.config.lamport_jump_max
             && !HYBRID_COUNTERS.contains(&theirs.0)

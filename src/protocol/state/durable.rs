@@ -1,4 +1,10 @@
-//! Tracks which dots are durable, reserves Lamport counters in the journal, and exports the state for a snapshot.
+//! The replicated state's side of the journal.
+//!
+//! - It tracks which dots are durable, because a node may promise its peers only those. The shard asks for a sync with
+//!   a *sync token*, a number that the server passes back once the records are on disk.
+//! - It reserves Lamport counters ahead in the journal, up to a *ceiling*. After a crash the node continues above the
+//!   ceiling, so it reuses no stamp even if its last writes were lost.
+//! - It exports the state for a snapshot.
 
 use super::Replicated;
 use crate::protocol::model::fold::Fold;
@@ -15,7 +21,8 @@ impl Replicated {
         if self.keeps_records() { &self.durable.vector } else { &self.vector }
     }
 
-    /// Requests a notification when the current vector is durable, unless it already is or a request is pending.
+    /// Requests a sync token, so that `reportable` returns the current vector once the token comes back. Does nothing
+    /// if that vector is already durable, or if an earlier request is pending.
     pub(crate) fn make_reportable(&mut self, output: &mut Output) {
         let known = self.durable.vector == self.vector || self.durable.pending.is_some();
         if self.keeps_records() && !known {
@@ -27,6 +34,7 @@ impl Replicated {
     /// Returns the sync token that `Input::Durable` will carry once this output's records, and all earlier ones, are
     /// durable.
     pub(crate) fn request_sync_token(&mut self, output: &mut Output) -> u64 {
+        // `tell` is the output's sync token. All requests within one output share it.
         *output.append.tell.get_or_insert_with(|| {
             self.durable.token += 1;
             self.durable.token
@@ -39,7 +47,7 @@ impl Replicated {
         self.durable.pending = None;
     }
 
-    /// Reports that all records up to the sync token `token` are durable.
+    /// Handles a returned sync token: all records up to `token` are durable, and so is the vector that waited for it.
     pub(crate) fn on_durable(&mut self, token: u64) {
         if let Some((_, vector)) = self.durable.pending.take_if(|(pending, _)| *pending <= token) {
             self.durable.vector = vector;
@@ -62,7 +70,8 @@ impl Replicated {
         }
     }
 
-    /// Writes this node's incarnation and reserved Lamport counters, for its own snapshot or journal.
+    /// Writes this node's incarnation and the ceiling of its reserved Lamport counters, for its own snapshot or
+    /// journal.
     pub(crate) fn export_incarnation(&self, append: &mut Append) {
         append.begin(Begin { incarnation: self.config.incarnation });
         append.ceiling(self.reservation.ceiling());
@@ -100,6 +109,7 @@ pub(crate) struct Durable {
     vector: VersionVector,
     /// A pending sync token, and the vector that is durable once that token is confirmed.
     pending: Option<(u64, VersionVector)>,
+    /// The last sync token that was issued.
     token: u64,
 }
 
@@ -109,6 +119,7 @@ impl Durable {
         Self { vector, pending: None, token: 0 }
     }
 
+    /// Removes the origins that `fold` has dropped. The pending vector still lists them, so it is discarded.
     pub(super) fn strip(&mut self, fold: &Fold) {
         fold.strip(&mut self.vector);
         self.pending = None;
@@ -131,8 +142,8 @@ impl LamportReservation {
         self.ceiling
     }
 
-    /// Renews the reservation once half of it is used. The other half is many times what is written before the next
-    /// sync.
+    /// Journals a higher ceiling once `lamport` has used half of the reservation. The other half is many times what is
+    /// written before the next sync, so the new ceiling is durable before the old one is reached.
     pub(crate) fn reserve(&mut self, lamport: Lamport, append: &mut Append) {
         if lamport.0.saturating_add(LAMPORT_RESERVED / 2) > self.ceiling.0 {
             self.ceiling = Lamport(lamport.0.saturating_add(LAMPORT_RESERVED));
@@ -142,7 +153,7 @@ impl LamportReservation {
 }
 
 impl Replicated {
-    /// Makes sure that the durable ceiling stays above the Lamport counter.
+    /// Renews the reservation if needed, so that the durable ceiling stays above the Lamport counter.
     pub(crate) fn reserve_stamps(&mut self, output: &mut Output) {
         self.reservation.reserve(self.lamport, &mut output.append);
     }

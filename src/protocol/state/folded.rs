@@ -1,4 +1,11 @@
 //! Applies folds to the replicated state, and handles writes from the origins that they dropped.
+//!
+//! A fold *drops* finished origins from the version vector, and puts one *marker* dot in their place, which identifies
+//! the fold. The fold's record remembers which dots of the dropped origins all members had: the fold *holds* those
+//! dots. Its *cut* is the vector of dots that all members had of the remaining origins.
+//!
+//! A returning member may bring a dot of a dropped origin that the fold does not hold. That *reopens* the origin: it is
+//! back in the vector until the next fold.
 
 use super::Replicated;
 use crate::protocol::model::cell::{CellWrite, Write};
@@ -10,11 +17,12 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::boundary::Output;
 
 impl Replicated {
-    /// The fold whose marker is in the vector.
+    /// Returns the latest fold that this replica has applied. Its marker is in the vector.
     pub(crate) fn fold(&self) -> Option<&Fold> {
         self.fold.as_ref()
     }
 
+    /// Whether a fold has dropped `origin`, and no write has reopened it since.
     pub(crate) fn has_dropped(&self, origin: Origin) -> bool {
         #[cfg(test)]
         if self.has_injected_bug(super::InjectedBug::ForgetsFolds) {
@@ -23,12 +31,14 @@ impl Replicated {
         self.fold().is_some_and(|it| self.vector.origin(origin).is_none() && it.drops(origin))
     }
 
-    /// All dots that this replica has seen.
+    /// Returns all dots that this replica has seen: those in its vector, and those that its fold holds.
     pub(crate) fn context(&self) -> Context<'_> {
         Context { vector: &self.vector, fold: self.fold() }
     }
 
-    /// Whether the fold held all dots of a write. If it did not, their dropped origin returns to the vector.
+    /// Whether the write's origin is dropped and the fold holds all the write's dots, so that the write is old. If the
+    /// origin is dropped but the write has a new dot, this reopens the origin, with all the dots that the fold holds of
+    /// it.
     #[inline]
     pub(crate) fn is_folded_or_reopens(&mut self, write: &Write) -> bool {
         let origin = write.stamp.origin;
@@ -41,13 +51,14 @@ impl Replicated {
         is_folded
     }
 
-    /// Whether a dot was held when its origin was dropped: its cell is here, or was replaced or merged.
+    /// Whether the dot's origin is dropped and the fold holds the dot. Its cell is then stored here, or was replaced,
+    /// or was merged by the fold.
     pub(crate) fn fold_holds(&self, dot: Dot) -> bool {
         self.has_dropped(dot.origin) && self.fold().is_some_and(|it| it.holds(dot))
     }
 
-    /// Whether an incoming counter cell, which is not held, may include increments that a fold has already merged into
-    /// a sum here.
+    /// Whether `cell`, which this replica does not hold, is a dropped origin's share of a counter that a fold has
+    /// summed up here. Its increments may then be part of that sum already.
     pub(crate) fn may_have_counted(&self, cell: &CellWrite) -> bool {
         role::is_count(cell)
             && role::owner(&cell.key, &cell.field)
@@ -61,7 +72,8 @@ impl Replicated {
         self.context().covers(theirs)
     }
 
-    /// Applies a fold. This node must hold all dots of its `cut`. The merged cells and the marker are journaled
+    /// Applies a fold: merges the dropped origins' counts and set adds, adds the marker to the vector and drops those
+    /// origins. This node must hold all dots of the fold's cut. The merged cells and the marker are journaled
     /// atomically.
     pub(crate) fn apply_fold(&mut self, fold: Fold, output: &mut Output) {
         let keeps_records = self.keeps_records();
@@ -94,6 +106,8 @@ impl Replicated {
         }
     }
 
+    /// Removes the fold's dropped origins from all vectors, deletes the metadata that the fold makes obsolete, and
+    /// makes it the current fold.
     fn adopt_fold(&mut self, fold: Fold) {
         fold.strip(&mut self.vector);
         fold.strip(&mut self.horizon);

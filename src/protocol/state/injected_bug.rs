@@ -1,4 +1,4 @@
-//! Deliberate faults, which tests switch on to show that the checkers catch them.
+//! Deliberate bugs, which tests switch on to show that the checkers catch them.
 
 use super::Replicated;
 use crate::protocol::model::config::Config;
@@ -6,15 +6,17 @@ use crate::protocol::model::config::Config;
 /// A rule that a shard breaks on purpose, to show that it is needed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum InjectedBug {
+    /// The shard breaks no rule.
     #[default]
     No,
     /// The shard admits every peer, whatever its handshake shows.
     AdmitsAllPeers,
-    /// Damage is not repaired.
+    /// The shard does not repair damaged data.
     LeavesDamage,
     /// The shard relays writes that lost to a version that it holds.
     RelaysLosers,
-    /// A collection report from a member's earlier incarnation counts for its current one.
+    /// For tombstone collection, the shard accepts a report from a member's earlier incarnation as one from its current
+    /// incarnation.
     KeepsOldReports,
     /// The shard collects tombstones without holding all the dots that the members report.
     IgnoresReports,
@@ -26,15 +28,15 @@ pub(crate) enum InjectedBug {
     PurgesEarly,
     /// A voter answers reads without asking a majority.
     ReadsAlone,
-    /// A voter sends only some reads of a run through the log.
+    /// Of the reads that one connection has started together (a *run*), a voter sends only some through the log.
     SplitsReads,
     /// The log applies writes whose term has ended.
     IgnoresCutoffs,
-    /// Voters do not cut off a node that goes down.
+    /// Voters do not end the term of a node that goes down, so the log can still apply its writes.
     SkipsCutoffs,
     /// A new TTL counts from the clock that decides expiry, so it starts too early.
     StartsTtlsEarly,
-    /// A voter acknowledges a TTL without clock readings from after its command arrived.
+    /// A voter acknowledges a TTL without waiting for clock readings that were taken after the command arrived.
     TrustsOwnClocks,
     /// A voter answers writes before they are decided.
     AnswersEarly,

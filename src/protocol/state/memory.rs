@@ -1,17 +1,21 @@
-//! This replica's memory use, measured against the node's limit.
+//! This replica's memory use, measured against the node's limit (`--max-memory`).
+//!
+//! All replicas of a node share that limit, so the node tells each replica how much the others use.
 
 use super::Replicated;
 
-/// The logs of a node's other data replicas.
+/// The strong-mode logs of the node's other data replicas, with which this replica's log shares its part of the limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OtherLogs {
+    /// How many logs there are.
     pub(crate) count: usize,
-    /// The bytes of their tails.
+    /// The bytes of their *tails*, the records that they still keep.
     pub(crate) bytes: usize,
 }
 
 impl Replicated {
-    /// Sets the node's limit and the other replicas' usage in one call, so that the two are consistent.
+    /// Sets the node's limit, the bytes that its other replicas use, and whether eviction can still free memory. One
+    /// call sets them all, so that they are consistent.
     pub(crate) fn apply_budget(
         &mut self,
         limit: Option<usize>,
@@ -59,14 +63,17 @@ impl Replicated {
     }
 
     /// Whether the node's cells and orphans have reached the memory limit. Peers' writes are still accepted, or this
-    /// node would never converge with them. While eviction keeps up, its tombstones may take usage up to twice the
-    /// limit.
+    /// node would never converge with them.
+    ///
+    /// Eviction leaves tombstones, which take memory until they are collected. So while eviction can still free memory,
+    /// the node counts as full only at twice the limit.
     pub(crate) fn is_full(&self) -> bool {
         self.config
             .memory_bytes_max
             .is_some_and(|limit| self.node_bytes() >> u8::from(self.can_evict) >= limit)
     }
 
+    /// Returns the memory that all replicas of the node use.
     fn node_bytes(&self) -> usize {
         self.memory_bytes() + self.other_bytes
     }

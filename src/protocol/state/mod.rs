@@ -3,9 +3,12 @@
 //! [`Replicated`] is what the components above work on. It validates writes, and knows which of them are durable. It
 //! knows nothing of peers.
 //!
-//! Its fields are private. Each transition is a method that states the invariant it keeps: `origin` has this node's
-//! counters and incarnations, `resync` the horizon and the steps of a resync, `folded` the latest fold, and `memory`
-//! the limit. The store, the counters and the random source are exposed by mutable reference.
+//! A replica *holds* a dot if the dot is in its version vector. The dot's cell is then stored here, or has been
+//! superseded, so the replica never asks for it again.
+//!
+//! The fields are private. Each transition is a method that states the invariant it keeps. The module `origin` has this
+//! node's counters and incarnations, `resync` the horizon and the steps of a resync, `folded` the latest fold, and
+//! `memory` the limit. The store, the counters and the random source are exposed by mutable reference.
 
 mod arrivals;
 mod changes;
@@ -54,31 +57,37 @@ pub(crate) struct Replicated {
     config: Config,
     /// The cluster's wire level.
     level: ClusterLevel,
+    /// This shard's handle on the node's transfers of large values.
     transfers: ShardTransfers,
     epoch: Epoch,
     lamport: Lamport,
-    /// How many cells this origin has written here.
+    /// The sequence number of this node's latest dot, which is how many cells its current origin has written.
     seq: u64,
     store: Store,
     vector: VersionVector,
     /// The dots up to which tombstones have been collected. It never exceeds `vector`.
     horizon: VersionVector,
+    /// The latest fold that this replica has applied.
     fold: Option<Fold>,
     integrity: Integrity,
-    /// Whether a peer has shown dots of this node's origin that this node has lost.
+    /// Whether a peer holds dots of this node's origin that this node lacks, which shows that it has lost its own
+    /// writes.
     has_amnesia: bool,
     /// The memory of the orphans, which counts towards the limit.
     orphan_bytes: usize,
     /// The memory of the node's other replicas, which counts as well.
     other_bytes: usize,
+    /// The size of the other replicas' strong-mode logs.
     other_logs: OtherLogs,
     /// Whether eviction can still free memory in any of the node's replicas.
     can_evict: bool,
+    /// Whether a merge that changes a key emits an event.
     emits_changes: bool,
     /// The last change event, with its write's stamp and its key, to suppress duplicates.
     last_change: Option<(Stamp, Key, Change)>,
     /// The keys that cells were merged into, while a mirroring watch needs them.
     touched: Option<Vec<Key>>,
+    /// Statistics for status reports and metrics.
     counters: Counters,
     rng: fastrand::Rng,
     /// The time of the current input.
@@ -86,11 +95,13 @@ pub(crate) struct Replicated {
     /// The last wall-clock reading. The next field says when it was taken.
     wall: WallTime,
     wall_read_at: Time,
+    /// The physical part of the clock, or `None` with a plain Lamport clock.
     hybrid: Option<Hybrid>,
     reservation: LamportReservation,
     durable: Durable,
     conflicts: Conflicts,
     arrivals: Arrivals,
+    /// Messages for the operator, until the server takes and logs them.
     notices: Vec<Notice>,
     #[cfg(test)]
     injected_bug: InjectedBug,
@@ -102,12 +113,13 @@ pub(crate) struct Recovered {
     pub(crate) vector: VersionVector,
     pub(crate) horizon: VersionVector,
     pub(crate) lamport: Lamport,
+    /// Whether part of the journal was lost.
     pub(crate) is_damaged: bool,
     pub(crate) reservation: LamportReservation,
 }
 
 impl Replicated {
-    /// Builds the state from a journal replay. New writes continue after the last dot of its origin.
+    /// Builds the state from a journal replay. New writes continue after the last dot of `config.origin`.
     pub(crate) fn recovered(config: Config, mut store: Store, recovered: Recovered) -> Self {
         store.set_own_origin(config.origin);
         let Recovered { vector, horizon, lamport, is_damaged, reservation } = recovered;
@@ -163,7 +175,7 @@ impl Replicated {
         }
     }
 
-    /// Stamps and messages carry `epoch` from now on. The Lamport counter and the dots go on, so none is reused.
+    /// Makes stamps and messages carry `epoch` from now on. The Lamport counter and the dots go on, so none is reused.
     pub(crate) fn begin_epoch(&mut self, epoch: Epoch) {
         self.epoch = epoch;
     }
@@ -171,6 +183,7 @@ impl Replicated {
     /// Changes how writes spread and whether they are traced. No stored data depends on these settings.
     pub(crate) fn retune(&mut self, tuning: Tuning) {
         let Config { strategy, eager, interval, fanout, trace, .. } = &mut self.config;
+        // This destructuring assignment copies each field of `tuning` into the configuration.
         Tuning {
             strategy: *strategy,
             eager: *eager,
@@ -207,7 +220,8 @@ impl Replicated {
         self.wall
     }
 
-    /// Counts the dots that a write covers as held: its writer has overwritten their cells.
+    /// Adds to the vector the dots that `write` stands in for (`Write::covers`). They were its origin's preceding
+    /// writes to the same cell, so they are superseded and will not be sent.
     #[inline]
     pub(crate) fn hold_covered(&mut self, write: &Write) {
         if write.first_seq() < write.seq {
@@ -215,19 +229,22 @@ impl Replicated {
         }
     }
 
-    /// Counts a dot as held, and returns whether it is new. Only then may its cell be merged, so none is merged twice.
+    /// Adds a dot to the vector, and returns whether it is new. Only then may its cell be merged, so none is merged
+    /// twice.
     #[inline]
     pub(crate) fn hold_dot(&mut self, dot: Dot) -> bool {
         self.vector.insert(dot)
     }
 
-    /// Counts the dots of a complete delta as held, unless a fold has come in between.
+    /// Merges the vector that a peer sent at the end of a complete delta. Does nothing if that vector belongs to
+    /// another fold than this replica's, as when a fold was applied during the delta.
     pub(crate) fn hold(&mut self, captured: &VersionVector, output: &mut Output) {
         if captured.marker() == self.vector.marker() {
             self.hold_exactly(captured, output);
         }
     }
 
+    /// Adds dots to the vector, and journals those that are new.
     fn hold_exactly(&mut self, captured: &VersionVector, output: &mut Output) {
         if self.keeps_records() {
             output.append.held(&captured.without(&self.vector));
@@ -235,8 +252,8 @@ impl Replicated {
         self.vector.merge(captured);
     }
 
-    /// Returns the trailer of a delta: the vector, a Lamport counter that bounds its dots, and the horizon if the peer
-    /// resyncs.
+    /// Returns the trailer of a delta: the vector, and a Lamport counter that bounds its dots. `with_horizon` adds the
+    /// horizon, which a resyncing peer needs.
     pub(crate) fn capture(&self, with_horizon: bool) -> Captured {
         let horizon = with_horizon.then(|| self.horizon.to_send());
         Captured { vector: self.vector.to_send(), lamport: self.lamport, horizon }
@@ -276,12 +293,14 @@ impl Replicated {
         &mut self.transfers
     }
 
-    /// Withdraws the waiting pushes whose cells have all been replaced. Returns whether others still wait.
+    /// Withdraws the unsent pushes of large values whose cells have all been overwritten since. Returns whether other
+    /// unsent pushes remain.
     pub(crate) fn withdraw_pushes(&mut self) -> bool {
         self.transfers.withdraw_pushes(|dot| self.store.stamp(dot).is_some())
     }
 
-    /// Whether large values travel as transfers between all members.
+    /// Whether large values travel as transfers. That needs the node's `Transfers`, and wire level 25, from which all
+    /// members understand them.
     pub(crate) fn uses_transfers(&self) -> bool {
         self.transfers.is_attached() && self.level.get() >= LEVEL_25
     }
@@ -334,10 +353,12 @@ impl Replicated {
         self.now
     }
 
+    /// Whether this replica has a journal.
     pub(crate) fn keeps_records(&self) -> bool {
         self.config.durability != Durability::None
     }
 
+    /// Returns the shard, epoch and origin with which this replica's messages are labelled.
     pub(crate) fn sender(&self) -> Sender {
         Sender { shard: self.config.shard, epoch: self.epoch, origin: self.config.origin }
     }
@@ -347,7 +368,8 @@ impl Replicated {
         self.lamport = self.lamport.max(lamport);
     }
 
-    /// The wall-clock time, or zero before the first reading.
+    /// Returns the wall-clock time of the current input, extrapolated from the last reading. It is zero before the
+    /// first reading.
     pub(crate) fn wall(&self) -> WallTime {
         let since = self.now().since(self.wall_read_at);
         let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
@@ -369,8 +391,8 @@ impl Replicated {
         std::mem::take(&mut self.notices)
     }
 
-    /// Makes a stamp comparable with this cluster's. A stamp from an unknown origin or a later epoch gets the lowest
-    /// epoch and counter.
+    /// Makes a backup's stamp comparable with this cluster's stamps. A stamp from an unknown origin or a later epoch
+    /// belongs to another history, so it gets the lowest epoch and counter.
     pub(crate) fn comparable(&self, stamp: Stamp) -> Stamp {
         match self.vector.origin(stamp.origin).is_some() || self.has_dropped(stamp.origin) {
             true if stamp.epoch <= self.epoch => stamp,
@@ -378,9 +400,11 @@ impl Replicated {
         }
     }
 
-    /// Adds to the vector the versions that a collected tombstone had superseded. They may never have arrived here, and
-    /// if the nodes that held them are gone, only the tombstone names them. A node that returns with one would
-    /// otherwise consider it unseen, and keep it.
+    /// Adds to the vector the dots of the versions that a collected tombstone had superseded.
+    ///
+    /// Such a version may never have arrived here, and if the nodes that held it are gone, only the tombstone names it.
+    /// A node that returns with the version would find it missing from our vector, take it for a new write, and keep
+    /// it.
     ///
     /// This is safe because every active member has the tombstone, so none stores any of these versions or ever will.
     pub(crate) fn hold_superseded(&mut self, superseded: &Seen, output: &mut Output) {
@@ -397,8 +421,10 @@ impl Replicated {
     }
 }
 
-/// Adds to `vector` the dots that a collected tombstone had superseded, except impossible ones and those of `origin`.
-/// Returns the new dots.
+/// Adds to `vector` the dots that a collected tombstone had superseded, and returns those that were new.
+///
+/// It skips the dots of this node's own `origin`, dots above the counter `lamport`, which no node can have issued, and
+/// dots that would fragment the vector too much.
 pub(crate) fn hold_superseded(
     superseded: &Seen,
     origin: Origin,
@@ -416,5 +442,6 @@ pub(crate) fn hold_superseded(
     held
 }
 
-/// How many notices may wait. The server drains them after every input; other callers never do.
+/// How many notices may wait. The server takes them after every input. Other callers never do, so the queue needs a
+/// bound.
 const NOTICES_MAX: usize = 64;

@@ -1,4 +1,4 @@
-//! This node as a writer: its origin, and the counters that its writes use up.
+//! This node as a writer: its origin, and the Lamport counters and sequence numbers that its writes use up.
 
 use super::Replicated;
 use crate::protocol::model::cell::{CellWrite, Content, Field, Write};
@@ -15,7 +15,7 @@ impl Replicated {
         Written { shard: self.config.shard, stamp, dot }
     }
 
-    /// A cell that replaces a whole key, with the versions that its writer has seen.
+    /// Builds this node's write of a string or a delete to `key`, with the versions of the key that this node has seen.
     pub(crate) fn cell_write(&self, key: &[u8], content: Content, wall: WallTime) -> CellWrite {
         let field = Field::whole_key();
         let reader = self.store.reader();
@@ -24,17 +24,19 @@ impl Replicated {
         CellWrite { key, field, content, seen }
     }
 
-    /// Advances the counters past a new write of this node. The journal reserves counters ahead, so a crash reuses none.
+    /// Uses up the Lamport counter and the dots of a new write of this node. The journal reserves counters ahead, so a
+    /// crash reuses none.
     pub(crate) fn issue(&mut self, write: &Write, output: &mut Output) {
         (self.lamport, self.seq) = (write.stamp.lamport, write.last_dot().seq);
         if self.keeps_records() {
             self.reserve_stamps(output);
+            // The client's reply may have to wait until these records are durable.
             output.append.awaited = true;
         }
         self.counters.writes_local += write.request_count() as u64;
     }
 
-    /// The dot of this origin's latest cell; its number is 0 before the first.
+    /// Returns the dot of this origin's latest cell. Its sequence number is 0 before the first write.
     pub(crate) fn last_dot(&self) -> Dot {
         Dot { origin: self.config.origin, seq: self.seq }
     }
@@ -43,6 +45,7 @@ impl Replicated {
     /// directory would choose.
     pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
         let before = self.config.incarnation;
+        // Mixing in the current incarnation separates copies even if their random sources agree.
         let random = self.rng.u32(..) ^ before as u32;
         self.config.incarnation = incarnation_after(before.max(after), random);
         self.config.origin = Origin::of(self.config.node, self.config.incarnation);

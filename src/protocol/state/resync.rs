@@ -1,4 +1,7 @@
-//! The horizon, and the changes that a join makes to the cells and the vector.
+//! The horizon, and the changes that a resync makes to the cells, the vector and the journal.
+//!
+//! `lifecycle::join` decides what to keep when this replica joins a peer's full copy with its own data. The methods
+//! here carry that out. Records between `begin_unit` and `end_unit` form a *unit*, which becomes durable atomically.
 
 use super::Replicated;
 use crate::protocol::model::cell::{Key, Write};
@@ -20,12 +23,13 @@ impl Replicated {
         self.integrity
     }
 
+    /// Whether this replica may perform a background duty now.
     pub(crate) fn may(&self, duty: Duty) -> bool {
         // A voter must hold exactly what the log has applied, so late writes keep a replica out of consensus.
         self.integrity.permits(duty) && (duty != Duty::Consensus || self.store.late().is_none())
     }
 
-    /// Raises the horizon over `held` dots, before their cells are removed. Every increase is journaled.
+    /// Adds `held` to the horizon, and journals that. Call it before removing the tombstones with those dots.
     pub(crate) fn advance_horizon(&mut self, held: &VersionVector, output: &mut Output) {
         self.horizon.merge(held);
         if self.keeps_records() {
@@ -37,8 +41,11 @@ impl Replicated {
         self.integrity.begin_resync();
     }
 
-    /// Collects the tombstones that would supersede a peer's new cells and that the peer has `seen`. The peer has
-    /// collected them already, so the cells survived there and must survive here too. Returns whether there were any.
+    /// Collects the tombstones that a peer has collected already and that would supersede its new cells in `writes`.
+    /// Returns whether that added any dots to the horizon.
+    ///
+    /// If `peer_vector` has a tombstone's dot and the peer still sends a cell that the tombstone covers, the peer has
+    /// collected the tombstone. The cell has survived there, so it must survive here too.
     pub(crate) fn forget_deletes(
         &mut self,
         writes: &[Write],
@@ -58,7 +65,7 @@ impl Replicated {
                         self.store.collect(dot);
                         collected.insert(dot);
                     } else if self.fold_holds(dot) {
-                        // The horizon has the fold's marker already.
+                        // The fold's marker, which is in the horizon already, stands for this dot, so it is not added.
                         self.store.collect(dot);
                     }
                 }
@@ -70,7 +77,9 @@ impl Replicated {
         !collected.is_empty()
     }
 
-    /// Removes cells from a key without leaving tombstones. The key's remaining cells are journaled again.
+    /// Removes the cells with these `dots` from a key, without leaving tombstones. The journal can only record the
+    /// purge of a key's cells up to a stamp, so this purges the whole key and then merges and journals its other cells
+    /// again.
     pub(crate) fn remove_cells(&mut self, key: &Key, dots: &VersionVector, output: &mut Output) {
         let cells = self.store.cells_of(key);
         let Some(last) = cells.iter().map(|(stamp, ..)| *stamp).max() else { return };
@@ -90,8 +99,10 @@ impl Replicated {
         self.store.clear_displaced();
     }
 
-    /// Ends a join with the new vector and horizon. Journal records can only add to those, so if either `shrinks`, the
-    /// whole state is rewritten. Call it within an atomic unit of records.
+    /// Ends a join by adopting the new vector and horizon. Call it within a unit of records.
+    ///
+    /// Journal records can only add to the vector and the horizon. So if either has lost dots, the caller must set
+    /// `must_rewrite`, and the whole state is written again.
     pub(crate) fn end_join(
         &mut self,
         vector: VersionVector,

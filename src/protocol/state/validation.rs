@@ -1,4 +1,12 @@
-//! Checks on the writes and version vectors that peers send.
+//! Checks the writes and version vectors that peers send, before they are merged.
+//!
+//! A failed check returns a `ProtocolViolation`, for which the caller quarantines the peer:
+//! - `Malformed`: a size, number or epoch is out of bounds.
+//! - `Runaway`: the peer's Lamport counter is implausibly far ahead.
+//! - `Crowd`: the version vector would have too many origins.
+//! - `Overclaim`: the peer's vector has a dot that no node can have issued yet.
+//! - `Impostor`: the peer has a dot of this node's origin that this node has not issued. That can also mean *amnesia*:
+//!   this node did issue the dot, and has lost the write.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +33,8 @@ impl Replicated {
 
     /// Checks that the vector has room for all origins of these writes.
     pub(crate) fn validate_origin_count(&self, writes: &[Write]) -> Result<(), ProtocolViolation> {
-        // A full sync brings the cells of dropped origins too, which leave the vector when it ends.
+        // Count no writes during a resync, and none that the fold holds. A full copy also brings the cells of origins
+        // that a fold has dropped, and those leave the vector when the resync ends.
         let writes = writes
             .iter()
             .filter(|write| !self.integrity.is_resyncing() && !self.fold_holds(write.dot()));
@@ -49,8 +58,9 @@ impl Replicated {
         }
     }
 
-    /// Returns whether `violation` is this node's fault: a member has dots of this origin that were lost here.
-    /// That is remembered until [`Self::take_amnesia`], and the peer is not to be quarantined.
+    /// Returns whether `violation` shows amnesia, in which case the caller must not quarantine the peer. That is so for
+    /// an `Impostor` in a cluster with a roster. The finding is kept until `take_amnesia`, whose caller starts a
+    /// resync.
     pub(crate) fn record_amnesia(&mut self, violation: &ProtocolViolation) -> bool {
         let is_amnesia =
             self.config.roster && matches!(violation, ProtocolViolation::Impostor { .. });
@@ -58,7 +68,7 @@ impl Replicated {
         is_amnesia
     }
 
-    /// Whether this node has been shown, since the last call, to have lost its own writes.
+    /// Returns whether amnesia was recorded since the last call.
     pub(crate) fn take_amnesia(&mut self) -> bool {
         std::mem::take(&mut self.has_amnesia)
     }
@@ -73,11 +83,12 @@ impl Replicated {
         self.validate_own_dot(Dot { origin, seq })
     }
 
-    /// Checks that the vector at the end of a delta may be merged. After the merge, this node never requests those
-    /// dots.
+    /// Checks the trailer of a delta, and raises this node's Lamport counter to the sender's. The trailer's vector must
+    /// be plausible, because once it is merged, this node never requests its dots.
     ///
-    /// No dot's sequence number exceeds the Lamport counter of its stamp. The sender includes its counter with the
-    /// vector, because the cell with the greatest stamp may have been a tombstone that has been collected.
+    /// No dot's sequence number exceeds the Lamport counter of its stamp, so a dot above this node's counter is
+    /// impossible. The delta's cells alone may not raise that counter far enough, because the cell with the greatest
+    /// stamp may have been a collected tombstone. That is why the trailer has the sender's counter.
     pub(crate) fn validate_capture(
         &mut self,
         captured: &Captured,

@@ -1,10 +1,12 @@
 //! Clients of blocking commands, parked until a write makes their command worth trying again.
 //!
-//! A waiter is local to this replica and changes nothing. It is answered as soon as its command would succeed on
-//! this replica's cells, whichever node the write came from; its client then sends the command again. A waiter
-//! that is not woken is answered when its lease ends, so a client that has gone leaves nothing behind.
+//! A *waiter* is one parked client. It is local to this replica and changes no data. It is woken as soon as its command
+//! would succeed on this replica's cells, whichever node the write came from; its client then sends the command again.
+//! A waiter has a *lease*, the longest time that it stays parked. The client renews it by waiting again, so a client
+//! that has gone leaves nothing behind.
 //!
-//! Waiters are tried oldest first on one scratch copy, so one pushed element wakes one client.
+//! Waiters are tried oldest first in one *dry run*, which executes their commands on a scratch copy. A later waiter
+//! thus finds an element gone that an earlier one would pop, and one pushed element wakes one client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,10 +21,10 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::store::Store;
 use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
 
-/// The longest wait: well below the time after which a route gives up on a replica.
+/// The longest lease: well below the time after which a route gives up on a replica.
 const LEASE_MAX: Duration = Duration::from_secs(3);
 
-/// When the remaining waiters of a key are tried again, in case a woken client never came for its element.
+/// The delay after which a key's remaining waiters are tried again, in case a woken client never came for its element.
 const RECHECK_TIME: Duration = Duration::from_millis(50);
 
 /// The most bytes of commands that wait at one replica.
@@ -31,11 +33,13 @@ const BYTES_MAX: usize = 64 << 20;
 /// A waiter's position in the wait queue: the time at which the client began to wait, then a serial number.
 type ArrivalOrder = (u64, u64);
 
+/// A parked client.
 #[derive(Debug)]
 struct Waiter {
     token: Token,
     database: Database,
     command: OwnedArguments,
+    /// The stored names of the command's keys.
     keys: Vec<Key>,
     lease_end: Time,
 }
@@ -50,13 +54,15 @@ pub(crate) struct Waiters {
     changed: BTreeSet<Key>,
     /// When to retry the remaining waiters, and of which keys.
     recheck: Option<(Time, BTreeSet<Key>)>,
+    /// The serial number of the latest waiter.
     serial: u64,
+    /// The memory of all waiters, which `BYTES_MAX` limits.
     bytes: usize,
 }
 
 impl Waiters {
     /// Parks a client, whose command is tried at the next [`Self::poll`]. A lease of zero cancels the client's
-    /// earlier wait instead.
+    /// earlier wait instead, which is identified by its start time and its command.
     pub(crate) fn add(
         &mut self,
         now: Time,
@@ -105,12 +111,13 @@ impl Waiters {
         !self.changed.is_empty()
     }
 
+    /// Returns when `poll` is next due: at the end of a lease, or for a recheck.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let lease = self.by_lease.first().map(|(lease_end, _)| *lease_end);
         lease.into_iter().chain(self.recheck.as_ref().map(|(at, _)| *at)).min()
     }
 
-    /// Answers 1 to the waiters whose commands would now succeed, and 0 to those whose lease has ended.
+    /// Wakes the waiters whose commands would now succeed, and answers those whose lease has ended.
     pub(crate) fn poll(
         &mut self,
         store: &Store,
@@ -147,13 +154,16 @@ impl Waiters {
                 let waiter = &self.all[arrival];
                 match dry_run.attempt(waiter.database, &waiter.command) {
                     Readiness::Ready => ready.push(*arrival),
+                    // A stream read has nothing new, but a later waiter may read from another position.
                     Readiness::Blocked => {}
+                    // The key is gone, so it cannot satisfy any later waiter.
                     Readiness::Empty if dry_run.is_absent(&key) => break,
                     Readiness::Empty => {}
                 }
             }
             ready.into_iter().for_each(|arrival| self.answer(arrival, true, answered));
-            // The dry run may have given this key's element to a waiter of another key.
+            // The dry run may have given this key's element to a woken client, even to a waiter of another key. That
+            // client may never take it, so try the remaining waiters again later.
             if dry_run.has_written() && self.by_key.contains_key(&key) {
                 self.recheck
                     .get_or_insert_with(|| (now + RECHECK_TIME, BTreeSet::new()))
@@ -163,6 +173,7 @@ impl Waiters {
         }
     }
 
+    /// Removes a waiter, and answers it with `RETRY` or `LEASE_ENDED`.
     fn answer(&mut self, arrival: ArrivalOrder, is_ready: bool, answered: &mut Answered) {
         let Some(waiter) = self.all.remove(&arrival) else { return };
         self.by_lease.remove(&(waiter.lease_end, arrival));

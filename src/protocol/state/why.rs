@@ -101,8 +101,8 @@ pub struct Why {
     pub losers: Vec<Loser>,
 }
 
-/// Whether `field` stores the hash field or member `name`. The whole-key cell matches every name. Without a name, all
-/// cells match except the deadline and the end markers.
+/// Whether the cell at `field` is relevant to a question about the hash field or member `name`. The whole-key cell is
+/// relevant to every name. Without a name, all cells are relevant except the deadline and the markers of past expiries.
 fn matches_name(field: &Field, name: Option<&[u8]>) -> bool {
     let bytes = field.as_bytes();
     let Some(name) = name else {
@@ -127,7 +127,8 @@ impl Replicated {
         output: &mut Output,
     ) {
         let conflict = Conflict { key, winner, loser };
-        // Conflicts on probe keys are counted only by the comparison that wrote them.
+        // The only internal keys that get here are the probes of `compare --attach`, which counts their conflicts
+        // itself, from the events.
         if !conflict.key.is_internal() {
             self.counters.conflicts += 1;
             self.conflicts.remember(self.now, field, conflict.clone());
@@ -135,9 +136,11 @@ impl Replicated {
         output.events.push(Event::Conflict(conflict));
     }
 
-    /// Records a conflict for each key whose only live cells after a join are in `kept`, the dots that the peer had not
-    /// seen. Those writes were concurrent with a delete or an expiry that the peer has since purged. `removed` has the
-    /// highest stamp that the join removed from each key.
+    /// Records a conflict for each key that has survived a join only through writes that the peer had not seen. Those
+    /// writes were concurrent with a delete or an expiry that the peer has since purged.
+    ///
+    /// `kept` has the dots that the peer had not seen. `removed` lists the keys from which the join removed cells, each
+    /// with the highest stamp removed, which is reported as the loser.
     pub(crate) fn count_survivors(
         &mut self,
         removed: Vec<(Key, Stamp)>,
@@ -159,7 +162,8 @@ impl Replicated {
         self.conflicts.iter()
     }
 
-    /// Explains the current value of `key`, or of its hash field or member `name`.
+    /// Explains the current value of `key`, or of its hash field or member `name`. `writer` looks up the node of an
+    /// origin.
     pub(crate) fn why(
         &self,
         now: Time,
@@ -249,7 +253,7 @@ mod tests {
         assert!(one.holds(winner.dot) && !one.holds(Dot { seq: 4, ..winner.dot }));
     }
 
-    /// Story: the ring forgets the oldest conflicts, and nothing else grows.
+    /// The ring keeps only the latest conflicts.
     #[test]
     fn the_ring_is_bounded() {
         let stamp = |number| Stamp {
