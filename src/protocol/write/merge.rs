@@ -1,7 +1,10 @@
 //! Merges writes into the store, wherever they come from.
 //!
 //! For each cell, a merge adds its dot to the version vector, journals it and hands it to the store, which keeps the
-//! version with the higher stamp. A cell whose dot is already known is skipped, so a write may arrive any number of times.
+//! version with the higher stamp. A cell whose dot is already known is skipped, so a write may arrive any number of
+//! times. The merge then reports the change or conflict, and notifies blocked clients and watches.
+//!
+//! Each step is in `WritePath::merge_cells` or `WritePath::merge_cell`.
 
 use super::WritePath;
 use crate::protocol::command::change::Change;
@@ -25,23 +28,27 @@ use crate::protocol::wire::record::{Append, Mark};
 /// How many writes of a message are prefetched at a time: few enough to stay in the cache.
 const PREFETCHED_WRITES: usize = 64;
 
-/// Where a cell stands in its write, and how that write is merged.
+/// What `merge_cell` needs to know about the write that a cell belongs to.
 #[derive(Clone, Copy)]
 struct CellContext {
     stamp: Stamp,
     dot: Dot,
-    /// See [`Write::covers`].
+    /// How many dots directly before this one the write stands in for, because it has overwritten their cells.
     covers: u32,
-    /// The writer's hint for the keyspace notification.
+    /// The writer's code for the keyspace notification, such as `rename_from`, if the cell alone does not imply it.
     hint: Option<u64>,
-    /// Whether the write's next cell, if any, has another key.
+    /// Whether this is the last cell of its key in a row, so that the store may pack the key afterwards.
     is_last: bool,
+    /// Whether the cell comes from a peer's full copy, so that this replica may have seen it before.
     is_join: bool,
 }
 
-/// A cell's journal record, which is written before the merge because the store consumes the cell.
+/// A cell's journal record, which is written before the merge because the store consumes the cell. If the cell does not
+/// win, `correct` replaces the record.
 struct TentativeRecord {
+    /// Where the record begins in the output.
     start: Mark,
+    /// The cell's causal context, for the replacement record.
     seen: Seen,
 }
 
@@ -56,8 +63,8 @@ impl WritePath<'_> {
         }
     }
 
-    /// Adds a write's dots to the vector, and journals and merges its cells. With `is_join`, known dots are merged too,
-    /// and the caller keeps readers out.
+    /// Adds a write's dots to the vector, and journals and merges its cells. With `is_join`, cells whose dots are
+    /// already in the vector are merged too, and the caller must keep readers out until the join is complete.
     pub(crate) fn merge_cells(
         &mut self,
         write: Write,
@@ -68,10 +75,12 @@ impl WritePath<'_> {
         self.state.hold_covered(&write);
         let Write { stamp, seq: first_seq, cells, covers, apart } = write;
         let (mut has_new_cell, mut all_won) = (false, true);
-        // Readers must not see half of an atomic write or of a flush.
+        // Readers must not see half of an atomic write or of a flush. A write is not atomic if it is `apart`: each of
+        // its cells came from a separate request.
         let is_atomic =
             cells.len() > 1 && !apart || cells.first().is_some_and(|cell| is_marks_key(&cell.key));
         let atomic_write = is_atomic.then(|| self.state.store().reader().begin_multi_cell_write());
+        // The records of all cells form one unit, which becomes durable atomically.
         output.append.begin_unit();
         let mut cells = (0..).zip(cells).peekable();
         while let Some((offset, mut cell)) = cells.next() {
@@ -83,6 +92,7 @@ impl WritePath<'_> {
                 continue;
             }
             has_new_cell = true;
+            // A filler only uses up a dot. It is never stored, so it is journaled like a cell that has lost.
             if role::is_filler(&cell) {
                 if self.state.keeps_records() {
                     output.append.lost(stamp, dot.seq, covers, &cell.key, &cell.field, &cell.seen);
@@ -95,6 +105,7 @@ impl WritePath<'_> {
         }
         output.append.end_unit();
         drop(atomic_write);
+        // Tell the deltas that are being sent which cells this write has overwritten.
         self.gossip.on_displaced(self.state, dots);
         match (has_new_cell, all_won) {
             (true, true) => Merge::Applied,
@@ -107,6 +118,7 @@ impl WritePath<'_> {
     #[inline]
     fn merge_cell(&mut self, context: CellContext, cell: CellWrite, output: &mut Output) -> bool {
         let CellContext { stamp, dot, hint, is_last, is_join, .. } = context;
+        // If the key has expired and may be purged, drop its old cells first.
         self.expiry.clear(self.state, self.gossip, &cell.key, output);
         let keeps_records = self.state.keeps_records();
         let record =
@@ -121,7 +133,7 @@ impl WritePath<'_> {
         self.waiters.record_write(&key);
         self.state.touch(&key);
         let reserved = key.is_reserved().then(|| content.clone());
-        // A join may bring a cell that this replica has had before.
+        // A join may bring a cell that this replica has had before, so a join's cell never counts as new.
         let is_new_value = !is_join && content.value().is_some();
         let store = self.state.store_mut();
         let new = NewCell { stamp, seq: dot.seq, content, seen };
@@ -159,7 +171,8 @@ impl WritePath<'_> {
         has_won
     }
 
-    /// Passes a winning cell of a reserved key to expiry or the roster. The store itself applies flush marks.
+    /// Passes a winning cell of a reserved key to its component: a member's expiry watermarks to `expiry`, and a roster
+    /// entry to the roster. The store itself applies the cells that record a flush.
     fn apply_reserved(&mut self, key: &Key, field: &Field, stamp: Stamp, content: &Content) {
         if is_claims_key(key) {
             self.expiry.on_claim(self.state, content);
@@ -179,14 +192,15 @@ impl WritePath<'_> {
         output: &mut Output,
     ) {
         for loser in lost {
+            // A writer that has collected a tombstone cannot list it as seen, so that is no conflict.
             let was_seen =
                 loser.is_deletion && self.collection.had_collected(self.state, dot, loser.dot);
             if !was_seen {
                 let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
                 self.state.conflict(key.clone(), field.clone(), high, low, output);
             }
-            // Only the first replica to get both the write and the delete knows whether the writer had
-            // collected the delete.
+            // Only the first replica to get both the write and the delete knows whether the writer had collected the
+            // delete. So also withdraw the store's conflict record if a peer had both earlier.
             if was_seen || loser.is_deletion && self.gossip.peers().held_both(dot, loser.dot) {
                 self.state.store_mut().withdraw_loss(loser.dot);
             }
@@ -228,7 +242,8 @@ impl WritePath<'_> {
         Some(merged)
     }
 
-    /// Like [`Self::apply`], and forwards the writes if an experiment's topology asks for that.
+    /// Like `apply`, but also forwards the writes if an experimental overlay asks for that and `may_forward` is set.
+    /// `carrier` says whether they came by a push or a round.
     pub(crate) fn receive(
         &mut self,
         peer: NodeId,
@@ -243,7 +258,7 @@ impl WritePath<'_> {
         Some(merged)
     }
 
-    /// Merges the roster entry in a peer's handshake.
+    /// Merges the roster entry in a peer's handshake, unless it is invalid or not the peer's own.
     pub(crate) fn merge_roster_entry(
         &mut self,
         peer: NodeId,
@@ -258,8 +273,8 @@ impl WritePath<'_> {
         self.merge(entry, output);
     }
 
-    /// Drops the tombstones that a delta's sender has already collected, where its cells have outlived them. Returns
-    /// whether there were any.
+    /// Before a delta's `writes` are merged, collects the tombstones that would supersede them and that the sender has
+    /// collected already. Returns whether that added any dots to the horizon.
     pub(crate) fn forget_deletes(
         &mut self,
         peer: NodeId,
@@ -272,11 +287,13 @@ impl WritePath<'_> {
             return false;
         }
         let Some(link) = self.gossip.peers().live(peer) else { return false };
+        // Only a delta's last chunk has the sender's vector. For the others, use its vector from when the link opened.
         let seen = chunk.captured.as_ref().map_or(&link.held, |it| &it.vector);
         self.state.forget_deletes(writes, seen, output)
     }
 
-    /// Merges a peer's push, and relays it to the nodes in `relay`.
+    /// Merges a peer's push, and relays it to the range of nodes in `relay`. `has_log` is whether the shard is in
+    /// strong mode.
     pub(crate) fn receive_push(
         &mut self,
         now: Time,
@@ -323,8 +340,8 @@ impl TentativeRecord {
             Merged::Won { .. } => {}
             Merged::Ended { .. } => {
                 append.roll_back(start);
-                // Journal the cell as a tombstone: the expiry that covers it may be collected before the journal is
-                // replayed.
+                // The marker of an expiry has turned the cell into a tombstone. That marker may be collected before the
+                // journal is replayed, so journal the tombstone and not the value.
                 let (key, field) = (key.clone(), field.clone());
                 let cell = CellWrite { key, field, content: Content::Tombstone, seen };
                 append.cell(stamp, dot.seq, covers, &cell);

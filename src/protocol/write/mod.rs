@@ -27,13 +27,15 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::outcome::{Failure, Outcome, Written};
 
-/// The components that a write touches.
+/// The components that a write touches, borrowed from the shard for one input.
 pub(crate) struct WritePath<'a> {
     pub(crate) state: &'a mut Replicated,
     pub(crate) gossip: &'a mut Gossip,
     pub(crate) roster: &'a mut Roster,
     pub(crate) expiry: &'a mut Expiry,
+    /// Tombstone collection, which knows whether a writer had seen a tombstone that it no longer lists.
     pub(crate) collection: &'a Collection,
+    /// The clients of blocking commands, whom a write may wake.
     pub(crate) waiters: &'a mut Waiters,
 }
 
@@ -54,7 +56,8 @@ impl WritePath<'_> {
         let written = if task.step.may_grow() {
             self.write_if_room(now, cells, output)
         } else if cells.len() > flush::AT_ONCE_MAX && task.flush().is_some() {
-            // One write has a size limit, and a flush has none.
+            // One write has a size limit, and a flush has none. So a large flush becomes several writes, which readers
+            // see as one. If a later write fails, the client learns that the flush was interrupted.
             let _atomic_write = self.state.store().reader().begin_multi_cell_write();
             cells.chunks(flush::AT_ONCE_MAX).try_fold(None, |last, slice| {
                 let written = self.write(now, slice.into(), output);
@@ -121,8 +124,8 @@ impl WritePath<'_> {
         Some(self.commit(now, write, self.gossip.pushes_upkeep(self.state.config()), output))
     }
 
-    /// Advances the counters, pushes the write and merges it here. Unless it `is_pushed`, only rounds carry it.
-    /// Returns its stamp and its last dot.
+    /// Advances the counters, pushes the write to the peers if `is_pushed` is set, and merges it here. Rounds deliver a
+    /// write that is not pushed. Returns the write's stamp and its last dot.
     fn commit(
         &mut self,
         now: Time,
@@ -139,7 +142,8 @@ impl WritePath<'_> {
         (stamp, dot)
     }
 
-    /// Writes this node's expiry watermark, the time up to which it treats TTLs as expired (`lifecycle::expiry`).
+    /// Publishes this node's expiry watermarks, its *claim*: the times up to which it treats TTLs as expired
+    /// (`lifecycle::expiry`). Writes nothing if the claim is too large for a cell.
     pub(crate) fn write_watermark(
         &mut self,
         now: Time,
@@ -162,8 +166,8 @@ impl WritePath<'_> {
     }
 }
 
-/// Gives cells a Lamport stamp above every stamp that this node has seen, and its next dots, one per cell. Returns `None`
-/// if a counter would overflow.
+/// Makes a write of `cells`, with a Lamport stamp above every stamp that this node has seen, and with the node's next
+/// dots, one per cell. Returns `None` if a counter would overflow.
 fn stamp(state: &Replicated, cells: Cells) -> Option<Write> {
     let (count, Dot { origin, seq }) = (cells.len() as u64, state.last_dot());
     let lamport = state.lamport().after(count)?;
@@ -174,6 +178,7 @@ fn stamp(state: &Replicated, cells: Cells) -> Option<Write> {
 /// The result of a client's write; `None` if it had no cells.
 type WriteResult = Result<Option<Written>, Failure>;
 
+/// Returns the task's `answer` if its write has succeeded, and otherwise the write's failure.
 #[inline]
 fn outcome(written: WriteResult, answer: Answer) -> Outcome {
     written.map_or_else(Outcome::failed, |written| Outcome::answered(answer).with(written))

@@ -10,8 +10,10 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::outcome::Failure;
 
 impl WritePath<'_> {
-    /// Restores the cells of one key. All are compared with the store before any is written, because a rewritten
-    /// whole-key cell would hide fields that were newer than it.
+    /// Restores the backed-up cells of one key that this replica lacks, and adds them to `counts`.
+    ///
+    /// All cells are compared with the store before any is written. A rewritten whole-key cell has a new stamp, so in a
+    /// later comparison it would outrank fields that were newer than it in the backup.
     pub(crate) fn restore_key(
         &mut self,
         now: Time,
@@ -19,6 +21,8 @@ impl WritePath<'_> {
         counts: &mut Restored,
         output: &mut Output,
     ) -> Result<(), RestoreRefused> {
+        // If the key has expired here, `reset_cells` delete what is left of it. They go at the start of the first
+        // write.
         let (mut leading_cells, mut missing) = missing(
             self.state,
             self.expiry.evaluation_time(self.state, self.state.wall()),
@@ -34,7 +38,8 @@ impl WritePath<'_> {
         Ok(())
     }
 
-    /// Writes `leading_cells` and then `cells` under a new stamp. Returns the number of `cells`.
+    /// Writes `reset_cells` and then `cells` under a new stamp, which is above all stamps that `cells` had in the
+    /// backup. Returns the number of `cells`.
     fn rewrite(
         &mut self,
         now: Time,
@@ -50,6 +55,7 @@ impl WritePath<'_> {
         }
         self.state.raise_lamport(greatest.lamport);
         let count = cells.len() as u64;
+        // Each cell gets this replica's causal context in place of the backup's.
         let rewritten = cells.into_iter().map(|KeptCell { cell, .. }| {
             let CellWrite { key, field, content, .. } = cell;
             let (key, seen) = self.state.store().prepare(&key, &field, self.state.config().origin);
