@@ -1,9 +1,12 @@
 //! The cells of one key, other than its whole-key cell, with lookup by name, by dot and in sorted order.
 //!
-//! Most keys have *few* cells, which are stored in one sorted vector. In a key with *many* cells, each cell has a
-//! stable position, its *place*. A hash table maps names to places, and the dot index (`index`) maps dots to places. A
-//! write therefore updates no sort order, unless a read has built one (`orders`). List elements are indexed by a sorted
-//! list of names instead of the hash table, because they are read in order and rarely overwritten.
+//! Most keys have *few* cells, which are stored in one sorted vector. In a *large* key, with *many* cells, each cell
+//! has a stable position, its *place*. A hash table maps names to places, and the store's dot index (`index`) maps dots
+//! to places. A write therefore updates no sort order, unless a read has built one (`orders`). List elements are
+//! indexed by a sorted list of names instead of the hash table, because they are read in order and rarely overwritten.
+//!
+//! A cell's *name* is its field. A set member has one cell, an *add*, for each origin that added it, and the names of
+//! these cells share a *prefix*. A cell is *live* unless it is a tombstone.
 //!
 //! Invariants: every cell can be found by its name, and at the place that the dot index has for it. Nothing depends on
 //! the hash table's order, and no reply depends on the order of the places.
@@ -28,10 +31,12 @@ use crate::protocol::model::stamp::Dot;
 /// linear. It is small in tests, so that the property tests exercise both forms.
 const FEW_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
-/// A key is compacted when it has more than this many places per cell.
+/// A large key is compacted when it has more than this many places per cell, because removals have left most places
+/// vacant.
 const PLACES_PER_CELL_MAX: usize = 4;
 
-/// The source of unique layout IDs. A layout is one assignment of cells to places.
+/// The source of unique layout IDs. A layout is one assignment of cells to places, and its ID tells whether a
+/// `Bookmark` is still valid.
 static LAYOUTS: AtomicU64 = AtomicU64::new(0);
 
 /// The cells of one key that have a field.
@@ -47,10 +52,11 @@ enum Form {
     Many(Box<Many>),
 }
 
+/// The cells of a large key.
 #[derive(Clone)]
 struct Many {
     places: NamedPlaces,
-    /// The sum of [`Cell::version`].
+    /// The sum of the cells' `Cell::version` hashes, kept so that `WATCH` need not read all cells.
     version: u64,
     /// The layout ID, which changes when cells move to other places.
     layout: u64,
@@ -58,10 +64,12 @@ struct Many {
     list: SortedNames,
     /// The places of all other cells. All adds of one set member have the same hash.
     by_name: NameIndex,
+    /// The sort orders that reads have built.
     orders: Orders,
 }
 
-/// The position of a cell. It is valid until a cell is added or removed.
+/// The position of a cell: its index in the sorted vector, or its place in a large key. It is valid until a cell is
+/// added or removed.
 #[derive(Clone, Copy)]
 pub(super) struct CellPosition(usize);
 
@@ -76,7 +84,9 @@ impl CellPosition {
 /// The last cell of a key that an iteration has returned, from which it can resume.
 #[derive(Clone, Debug)]
 pub(super) enum Bookmark {
+    /// A position in the sorted vector.
     Name(Field),
+    /// A position in a large key.
     Place { layout: u64, place: u32 },
 }
 
@@ -158,7 +168,8 @@ impl Cells {
         }
     }
 
-    /// Returns the place that the next inserted cell will get, unless that insert moves all cells.
+    /// Returns the place to record in the dot index for the next inserted cell. It is 0 in a small key, whose cells
+    /// have no stable places. If that insert makes the key large, the caller must reindex all cells.
     pub(super) fn next_place(&self) -> u32 {
         match &self.0 {
             Form::Few(_) => 0,
@@ -188,7 +199,7 @@ impl Cells {
         self.iter_with_places().map(|(_, field, cell)| (field, cell))
     }
 
-    /// The sum of [`Cell::version`].
+    /// Returns the sum of the cells' `Cell::version` hashes, which changes whenever the live cells do.
     pub(super) fn version(&self) -> u64 {
         match &self.0 {
             Form::Few(few) => few.iter().fold(0, |sum, (_, cell)| sum.wrapping_add(cell.version())),
@@ -202,6 +213,7 @@ impl Cells {
         &self,
         bookmark: Option<&Bookmark>,
     ) -> impl Iterator<Item = (Bookmark, &[u8], &Cell)> {
+        // Only one of the two is not empty: the rest of the sorted vector, or a large key with the place to start at.
         let (few, many) = match (&self.0, bookmark) {
             (Form::Few(few), Some(Bookmark::Name(name))) => {
                 (&few[few.partition_point(|(field, _)| field <= name)..], None)
@@ -224,13 +236,14 @@ impl Cells {
             .chain(many)
     }
 
-    /// The adds and removals of the member of a set that has this prefix, in the order of their names.
+    /// Returns the adds and removals of the set member with this prefix, in the order of their names.
     pub(super) fn of_member(&self, prefix: &[u8]) -> SmallVec<[(&[u8], &Cell); 2]> {
         let is_of_member = |field: &[u8]| role::has_set_prefix(field, prefix);
         match &self.0 {
             Form::Few(few) => {
                 let from = few[search(few, prefix).unwrap_or_else(|at| at)..].iter();
-                // A peer may have written a malformed field that sorts between the member's fields.
+                // Filter again, because a peer may have written a malformed field that sorts between the member's
+                // fields.
                 let near = from.take_while(|(field, _)| field.starts_with(prefix));
                 near.map(borrowed).filter(|(field, _)| is_of_member(field)).collect()
             }
@@ -274,11 +287,12 @@ impl Cells {
     /// Whether a read can use this order without building it first. `elements` is the number of live list elements.
     pub(super) fn has_order(&self, by: Order, elements: usize) -> bool {
         let Form::Many(many) = &self.0 else { return true };
+        // `Order::Place` is the order of list elements. If none is a tombstone, `list` already has that order.
         by == Order::Place && many.list.len() == elements || many.orders.has(by)
     }
 
-    /// Iterates over the live list elements, whose number is `live`. Returns `None` for a small key that has other
-    /// cells too.
+    /// Iterates in order over the live list elements. `live_count` is their number, which shows whether there are
+    /// tombstones to skip. Returns `None` for a small key that has tombstones or other cells too.
     pub(super) fn elements(&self, live: usize) -> Option<Range<'_>> {
         let (order, places) = match &self.0 {
             Form::Few(few) => return (few.len() == live).then(|| Range::Few(few.iter())),
@@ -292,7 +306,8 @@ impl Cells {
 
     /// Inserts a cell under a new name, and returns whether all cells have moved to new places.
     ///
-    /// `hasher` protects large keys against hash flooding. If `may_pack` is set, a sorted vector keeps its form.
+    /// `hasher` protects large keys against hash flooding. `may_pack` says that the key is still small enough for a
+    /// packed record (`record`). That needs the sorted-vector form, so the key keeps this form even above `FEW_MAX`.
     pub(super) fn insert(
         &mut self,
         field: Field,
@@ -303,6 +318,7 @@ impl Cells {
         match &mut self.0 {
             Form::Few(few) => {
                 let at = search(few, &field).unwrap_or_else(|at| at);
+                // Grow by a quarter instead of doubling, to waste little memory in each of many small keys.
                 if few.len() == few.capacity() {
                     few.reserve_exact(1 + few.len() / 4);
                 }
@@ -389,8 +405,9 @@ impl Cells {
         }
     }
 
-    /// Frees memory after removals. Returns whether the cells have moved, so that the dot index needs their new places.
-    /// If `may_pack` is set, the cells return to the sorted-vector form.
+    /// Frees memory after removals. Returns whether the cells have new places, which the caller must write to the dot
+    /// index. A large key returns to the sorted-vector form if it has few cells left, or if `may_pack` says that it is
+    /// small enough for a packed record.
     pub(super) fn compact(&mut self, may_pack: bool) -> bool {
         let cells = self.len();
         let Form::Many(many) = &mut self.0 else { return false };
@@ -409,7 +426,7 @@ impl Cells {
     }
 }
 
-/// Where the name is in a sorted vector, or where it would go.
+/// Returns the index of the name in a sorted vector, or else the index at which to insert it.
 #[inline]
 fn search(few: &[FieldAndCell], name: &[u8]) -> Result<usize, usize> {
     few.binary_search_by(|(field, _)| field.as_bytes().cmp(name))
@@ -421,6 +438,7 @@ fn borrowed((field, cell): &FieldAndCell) -> (&[u8], &Cell) {
 }
 
 impl Many {
+    /// Builds a large key, with a new layout.
     fn of(cells: Vec<FieldAndCell>, hasher: FixedState) -> Self {
         let layout = LAYOUTS.fetch_add(1, Ordering::Relaxed);
         let (places, list) = (NamedPlaces::default(), SortedNames::default());
@@ -466,6 +484,7 @@ impl Many {
     /// Removes and returns all cells. List elements come in order, which makes them cheap to insert again.
     fn take(&mut self) -> Vec<FieldAndCell> {
         let (list, count) = (std::mem::take(&mut self.list), self.places.len() as u32);
+        // The second pass over all places finds those of the list vacant, so it adds only the other cells.
         let places = list.range(Bound::Unbounded, Bound::Unbounded).chain(0..count);
         places
             .filter_map(|place| {
@@ -584,7 +603,8 @@ mod tests {
         }
     }
 
-    /// Builds a field that has the length of a list element's field.
+    /// Builds a field from a role's first byte and a one-byte name. It is padded to 21 bytes, the length of a list
+    /// element's field.
     fn named(role: u8, name: u8) -> Field {
         Field::new(&[&[role][..], &[0; 19], &[name]].concat())
     }
@@ -601,6 +621,7 @@ mod tests {
             let (mut indexed, mut model) = (IndexedCells::default(), BTreeMap::<Field, u64>::new());
             for (seq, (name, action)) in (1..).zip(steps) {
                 let field = named(role, name);
+                // Six steps in ten write a cell, three remove one, and one removes a third of all names.
                 match action {
                     0..6 => {
                         indexed.put(&field, cell(seq));

@@ -1,8 +1,11 @@
 //! Lets a reader without the shard's lock check that it has read a consistent snapshot, much as a seqlock does.
 //!
-//! The writer counts its writes, and *marks* each partition with the count at which its last change is complete. A
-//! reader loads the count first. If no partition that it has read has a later mark, it has seen exactly the writes up
-//! to that count.
+//! The writer keeps a *count* that grows by two with each write, and is odd while a write of several cells is in
+//! progress. With each change it *marks* the key's partition of the map with the count at which that write will be
+//! complete.
+//!
+//! A reader loads the count first, and then reads. If no partition that it has read has a greater mark, it has seen
+//! exactly the writes up to that count.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -19,18 +22,23 @@ pub(super) struct Changes {
     last_global_change: AtomicU64,
 }
 
-/// A guard that makes all changes count as one write until it is dropped.
+/// A guard that makes all changes count as one write until it is dropped. A guard that is nested in another holds
+/// `None`.
 pub(in crate::protocol) struct MultiCellWrite(Option<Arc<Changes>>);
 
 impl Changes {
-    /// Counts a change, and returns its mark. The caller holds the partition's lock.
+    /// Counts a change, and returns the mark for its partition, whose lock the caller holds. `affects_all` is set for a
+    /// change that may affect the keys of other partitions too.
     #[inline]
     pub(super) fn mark(&self, affects_all: bool) -> u64 {
         let count = self.count.load(Relaxed);
+        // The next even count.
         let mark = (count | 1) + 1;
         if affects_all {
             self.last_global_change.store(mark, Release);
         }
+        // Outside a write of several cells, the change is a write of its own. It can be counted at once, because the
+        // partition's lock keeps readers out until it is complete.
         if count.is_multiple_of(2) {
             self.count.store(mark, Release);
         }
@@ -53,10 +61,12 @@ impl Changes {
         self.count.load(Acquire)
     }
 
+    /// Whether a write of several cells was in progress at `count`, or has begun since.
     pub(super) fn has_multi_cell_write_after(&self, count: u64) -> bool {
         self.last_multi_cell_write.load(Acquire) > count
     }
 
+    /// Whether a change that may affect every key is newer than `count`.
     pub(super) fn has_global_change_after(&self, count: u64) -> bool {
         self.last_global_change.load(Acquire) > count
     }

@@ -1,7 +1,13 @@
 //! Expiry claims and their encoding.
 //!
-//! Each member publishes a *claim* in a reserved key: a set of watermarks from which the members work out when expired
-//! keys may be purged. `lifecycle::expiry` explains the protocol.
+//! An expired key may be *purged*, that is, its cells dropped, only when no write can arrive from a node that still saw
+//! the key as live. To establish that, each member publishes a *claim* in a reserved key: a set of watermarks that only
+//! advance. They build on each other:
+//! 1. `clock_floor` and `held`: the member's clock has reached this time, and all members have these dots.
+//! 2. `purgeable`: the member has step 1 from all members, so all of them know that these keys have expired.
+//! 3. `agreed`: the member has step 2 from all members. Keys are purged once every member lists them here.
+//!
+//! `lifecycle::expiry` has the protocol.
 
 use std::time::Duration;
 
@@ -12,7 +18,8 @@ use crate::msgpack;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 
-/// A set of expired keys that will get no more writes from a node that considers them live.
+/// A set of expired keys that will get no more writes from a node that considers them live. A key is in the set if it
+/// meets both conditions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Purgeable {
     /// The keys expire at or before this time.
@@ -36,7 +43,8 @@ pub(crate) struct ExpiryClaim {
     pub(crate) urgent: bool,
 }
 
-/// The three vectors of a claim, and whether it is urgent, which version 0.1.0 did not store.
+/// The variable-length part of an encoded claim: `held`, the dots of `purgeable`, the dots of `agreed`, and `urgent`.
+/// Claims of release 0.1.0 lack `urgent`.
 #[derive(Serialize, Deserialize)]
 struct Tail(VersionVector, VersionVector, VersionVector, #[serde(default)] bool);
 
@@ -75,15 +83,17 @@ impl ExpiryClaim {
             && self.agreed.covers(&other.agreed)
     }
 
-    /// Reads `purgeable.until` from an encoded claim, rounded down to a bucket boundary of the TTL index.
+    /// Reads only `purgeable.until` from an encoded claim: the time up to which all members know that keys have
+    /// expired. It is rounded down to a bucket boundary of the TTL index (`deadlines`).
     pub(crate) fn decode_watermark(bytes: &[u8]) -> Option<WallTime> {
+        // It is the second of the three timestamps.
         let until = bytes.get(8..16)?.try_into().ok()?;
         Some(bucket_floor(WallTime(u64::from_be_bytes(until))))
     }
 }
 
 impl Purgeable {
-    /// Returns the intersection of the sets, or `None` if there are none.
+    /// Returns the intersection of the sets, or `None` if `all` is empty.
     pub(crate) fn intersection(all: impl Iterator<Item = Self>) -> Option<Self> {
         all.reduce(|one, other| Self {
             until: one.until.min(other.until),
@@ -96,8 +106,8 @@ impl Purgeable {
         self.until >= other.until && self.dots.covers_across_folds(&other.dots)
     }
 
-    /// Extends this set by `other`, unless `other` has a much earlier time. That means that a clock was set back, so
-    /// its dots may belong to live keys.
+    /// Extends this set by `other`, unless the time of `other` is much earlier. In that case a clock was set back, so
+    /// the dots of `other` may belong to live keys.
     pub(crate) fn merge(&mut self, other: &Self) {
         if self.until.0.saturating_sub(other.until.0) > 2 * GRACE.as_millis() as u64 {
             return;

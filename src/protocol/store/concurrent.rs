@@ -8,7 +8,8 @@
 //! reports a pair only if it can prove that the writes were concurrent:
 //! - The replica wrote one cell itself before the other arrived, and the other has the lower stamp. Of two concurrent
 //!   writers, the one with the higher stamp detects this.
-//! - One cell is a late write, and the other comes from the cluster that lacks it.
+//! - One cell is a late write, which missed a switch to strong mode. The other was written in a later epoch, by a
+//!   cluster that still lacks the late write.
 //! - The cells are values of different types, and the lower stamp arrives last. A writer that had seen that value would
 //!   not have added another type, or incremented a non-numeric string.
 //!
@@ -24,55 +25,63 @@ use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::version::VersionVector;
 
-/// How many of its origins a replica remembers. It gets one with each start.
+/// How many of its own origins a replica remembers. It gets a new origin with each start.
 const OWN_ORIGINS_MAX: usize = 16;
 
-/// The roles that represent a value type.
+/// The roles of the cells that hold a Redis value. `Count` is a counter's cell, and `Other` a stream's.
 pub(super) const TYPES: [Role; 6] =
     [Role::Count, Role::Hash, Role::Set, Role::List, Role::Sorted, Role::Other];
 
 /// A replica's local evidence that writes were concurrent, beyond the causal contexts of the cells.
 #[derive(Default)]
 pub(super) struct LocalCausality {
-    /// For each origin of this replica, the last dot that it wrote and has held ever since. The present origin is last.
+    /// For each of this replica's origins, the last dot that it wrote, provided that it has lost no data since. The
+    /// current origin comes last.
     own: Vec<Dot>,
-    /// Whether the cells that arrive are late.
+    /// Whether the cells that are being merged are late writes.
     is_merging_late: bool,
 }
 
 /// The result of a search for a cell that conflicts with a new one.
 pub(super) enum ConflictSearch {
+    /// The search is complete, and has found this conflicting cell, if any.
     Done(Option<Loser>),
-    /// The key is large, and only this replica's own writes could conflict.
+    /// The key is too large to search, and only this replica's own writes could conflict. The caller must unlock the
+    /// key and then call `Store::find_own_conflict`.
     AmongOwn,
 }
 
 impl LocalCausality {
+    /// Whether this replica wrote the cell with this dot.
     pub(super) fn wrote(&self, dot: Dot) -> bool {
         self.own.iter().any(|last| last.origin == dot.origin && last.seq >= dot.seq)
     }
 
-    /// Whether the writer of a `stored` cell had certainly not seen the one that arrives now.
+    /// Whether the writer of the `stored` cell had certainly not seen the `new` cell, which arrives only now. That is
+    /// so if this replica wrote `stored`, or if `new` is a late write from an earlier epoch.
     pub(super) fn has_missed(&self, stored: &Cell, new: &Cell) -> bool {
         self.wrote(stored.dot()) || self.is_merging_late && stored.stamp().epoch > new.stamp().epoch
     }
 }
 
 impl Indexes {
-    /// Returns the stored late dots, which a write of a later epoch may not have seen.
+    /// Returns the dots of this replica's late writes, which a write of a later epoch may not have seen.
     pub(super) fn late_dots(&self) -> Option<&VersionVector> {
         self.late.as_ref().or(self.released.as_ref())
     }
 
-    /// Whether a new cell with this stamp could be proven concurrent with a stored cell. That never applies to the
-    /// replica's own write.
+    /// Whether a new cell with this stamp could be proven concurrent with a stored cell. That takes a stored cell with
+    /// a greater stamp, or late writes. So the replica's own new writes skip the search.
     #[inline]
     pub(super) fn may_conflict(&self, stamp: Stamp) -> bool {
         Some(stamp) < self.newest || self.late.is_some()
     }
 
+    /// Whether two cells of one key are provably concurrent, by one of the first two rules in the module's
+    /// documentation.
     pub(super) fn are_concurrent(&self, stored: &Cell, new: &Cell) -> bool {
         let (stored_stamp, new_stamp) = (stored.stamp(), new.stamp());
+        // Whether the writer with the higher stamp is known to have missed the other cell.
         let is_known = if stored_stamp > new_stamp {
             self.causality.has_missed(stored, new)
         } else {
@@ -89,19 +98,23 @@ impl Indexes {
 fn affects((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) -> bool {
     let (of_role, other_role) = (Role::of(field), Role::of(other_field));
     match of_role {
+        // The whole-key cell and the deadline affect all cells.
         _ if field.is_empty() => true,
         Role::Deadline => true,
-        // Writers that recreate a key at the same time lose nothing.
+        // An end marker, which records an expiry, affects a cell whose writer did not know of that expiry. Writers that
+        // recreate the key concurrently do know of it, so they lose nothing.
         Role::EndMarker => {
             other_role != Role::EndMarker
                 && other.seen().expired_until() < role::end_marker_deadline(field)
         }
+        // Of two live values of different types, one hides the other.
         _ => of_role != other_role && cell.is_live() && other.is_live(),
     }
 }
 
 impl Fields {
-    /// Whether the key has exactly one live cell of this role, and also has values of another type.
+    /// Whether a cell of this role has just added a second type to the key: it is the only live cell of its role, and
+    /// the key has values of another type.
     fn is_new_type(&self, of_role: Role) -> bool {
         self.live(of_role) == 1 && TYPES.iter().any(|it| *it != of_role && self.live(*it) > 0)
     }
@@ -177,7 +190,8 @@ impl Store {
         own.drain(..own.len().saturating_sub(OWN_ORIGINS_MAX));
     }
 
-    /// Records the origin under which this replica writes from now on.
+    /// Records the origin under which this replica writes from now on. All its dots, also future ones, count as this
+    /// replica's.
     pub(in crate::protocol) fn set_own_origin(&mut self, origin: Origin) {
         self.record_own_writes(Dot { origin, seq: u64::MAX });
     }
@@ -187,9 +201,12 @@ impl Store {
         self.indexes.causality.is_merging_late = is_merging_late;
     }
 
-    /// Returns the stamp of this replica's own whole-key write, if that covers an element that arrives only now. The
-    /// write's context may appear to include the element, because it lists only the last dot of each origin. But if the
-    /// write was a `RENAME`, it has not moved the element.
+    /// For an element with `stamp` that arrives only now and has lost: returns the stamp of the key's whole-key cell,
+    /// if this replica wrote that cell and it supersedes the element.
+    ///
+    /// The two writes are concurrent, although the whole-key cell's causal context may appear to include the element,
+    /// because it lists only the last dot of each origin. The conflict matters: a `RENAME`, for example, has not moved
+    /// the element.
     pub(in crate::protocol) fn own_replacement(
         &self,
         key: &Key,
@@ -204,8 +221,9 @@ impl Store {
         (own > stamp && own.origin != stamp.origin).then_some(own)
     }
 
-    /// Finishes [`ConflictSearch::AmongOwn`]. It reads this replica's cells above `stamp` or those of the key, whichever are
-    /// fewer, so that an `EXPIRE` of a large key stays cheap.
+    /// Finishes a search that returned `ConflictSearch::AmongOwn`, for the new cell at `field` with `stamp`. It reads
+    /// either this replica's cells with greater stamps or all cells of the key, whichever are fewer, so that an
+    /// `EXPIRE` of a large key stays cheap.
     pub(super) fn find_own_conflict(&self, key: &Key, field: &[u8], stamp: Stamp) -> Option<Loser> {
         let own = self.own_dots_above(key, stamp);
         let entry = self.map.get(key)?;
@@ -220,7 +238,8 @@ impl Store {
         oldest_conflict(own.into_iter().filter_map(in_key), new, &self.indexes)
     }
 
-    /// The dots of this replica's cells above `stamp`, in any key. `None` unless they are fewer than the cells of `key`.
+    /// Returns the dots of this replica's cells with stamps above `stamp`, in any key. Returns `None` if there are at
+    /// least as many as `key` has cells, because reading the key is then cheaper.
     pub(super) fn own_dots_above(&self, key: &Key, stamp: Stamp) -> Option<Vec<Dot>> {
         let size = self.map.get(key)?.view().field_count();
         let above = |last: &Dot| {

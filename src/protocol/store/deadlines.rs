@@ -5,6 +5,9 @@
 //! expired at all members (see [`Deadlines::set_watermark`]) is excluded from the fingerprint, because one node may still store
 //! its keys while another has purged them.
 //!
+//! A key is identified by its `Slot`, the number that the store has given it. That is neither a hash slot nor a log
+//! slot.
+//!
 //! Invariant: the index depends only on the stored cells. So does the excluded part of the fingerprint, because the
 //! members' expiry watermarks are cells too.
 
@@ -74,7 +77,7 @@ impl Deadlines {
         if before == after {
             return;
         }
-        // Most writes to a key change only its sum.
+        // Most writes to a key change only its sum, and leave `keys` as it is.
         let listing = |it: TtlEntry| (it.deadline, it.is_live, it.database);
         let moves = before.map(listing) != after.map(listing);
         if let Some(TtlEntry { deadline, is_live, sum, database }) = before {
@@ -153,6 +156,7 @@ impl Deadlines {
         }
     }
 
+    /// Counts the keys that have a value but have expired at `now`, in the database `only` or else in all databases.
     fn expired_in(&self, only: Option<Database>, now: WallTime) -> usize {
         let number = bucket_of(now.0);
         let live = |bucket: &TtlBucket| {

@@ -1,4 +1,6 @@
-//! A private copy of a small key, from which a transaction or script reads its own writes.
+//! A private copy of a small key, from which a transaction or script reads its own writes before they are committed.
+//!
+//! To *stage* a write is to apply it to this copy. A large key is too expensive to copy, and uses `loan` instead.
 
 use super::entry::Entry;
 use super::index::Slot;
@@ -16,6 +18,7 @@ use crate::protocol::model::time::WallTime;
 pub(in crate::protocol) struct Draft(Form);
 
 enum Form {
+    /// The packed record of a key with fields, and a scratch buffer for editing it.
     Table(Vec<u8>, Packer),
     Unpacked(Entry),
 }
@@ -27,9 +30,11 @@ impl Default for Draft {
 }
 
 impl Reader {
+    /// Copies a key. The copy is empty if the key is not stored, or if a flush hides it.
     pub(in crate::protocol) fn copy(&self, key: &[u8]) -> Draft {
         let Some(guard) = self.map.unflushed(key) else { return Draft::default() };
         Draft(match guard.stored() {
+            // A record with a single whole-key cell cannot be edited in place, so it is unpacked too.
             Stored::Packed(raw, _) if raw.single().is_none() => {
                 Form::Table(raw.0.to_vec(), Packer::default())
             }
@@ -39,7 +44,7 @@ impl Reader {
 }
 
 impl Draft {
-    /// Overwrites a cell.
+    /// Stages a write by `origin`, which overwrites the cell at `field`.
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
         if let Form::Table(bytes, scratch) = &mut self.0 {
             let (mut table, name) = (Editor::open(bytes, scratch), SplitField::of(&field));

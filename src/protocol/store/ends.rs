@@ -1,9 +1,12 @@
 //! End markers: cells that record that a key has expired, and supersede (*cover*) its old cells.
 //!
-//! The first write to an expired key includes an end marker, whose field holds the deadline (`role`). Several peers may
-//! recreate the key concurrently, and all their writes must survive. So a marker covers older cells, as a deletion of
-//! the whole key does, but spares writes that were made after the key was recreated. To tell them apart, each write
-//! carries the time of the last recreation that its writer had seen ([`Seen::expired_until`]).
+//! The first write to an expired key includes an end marker, whose field holds the deadline at which the key expired.
+//! Several peers may recreate the key concurrently, and all their writes must survive. So a marker covers older cells,
+//! as a deletion of the whole key does, but spares writes that were made after the key was recreated. To tell them
+//! apart, each write carries the time up to which its writer knew of the key's expiries (`Seen::expired_until`).
+//!
+//! A cell is *older* than a marker if its *floor* is below the marker's stamp. The floor is the cell's stamp, except
+//! for a count (one origin's increments to a counter), where it is the stamp of the first increment.
 //!
 //! Invariant: the surviving cells do not depend on the order of arrival. A cell may therefore be dropped only in favor
 //! of a cell that covers at least as much.
@@ -22,8 +25,6 @@
 //!
 //! Markers are collected like tombstones. They are no longer needed then, because all further writes have greater
 //! stamps.
-//!
-//! [`Seen::expired_until`]: crate::protocol::model::cell::Seen::ends
 
 use std::ops::Bound;
 
@@ -37,7 +38,8 @@ use crate::protocol::model::role::{Role, role_of};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 
-/// Whether an end marker with the deadline `end` and this stamp covers the cell `old`.
+/// Whether an end marker with this deadline and stamp covers the cell `old`: the cell is older, and its writer did not
+/// know of this expiry.
 fn covers((end, stamp): (WallTime, Stamp), of_role: Role, field: &[u8], old: &Cell) -> bool {
     old.last_known_expiry(of_role, field) < end && old.floor(of_role) < stamp
 }
@@ -57,7 +59,7 @@ impl Fields {
         markers.map(|(field, cell)| (role::end_marker_deadline(field), field, cell))
     }
 
-    /// Turns a cell into a tombstone with the same stamp and dot.
+    /// Turns a cell into a tombstone with the same stamp and dot, and updates the indexes.
     fn delete(&mut self, key: &Key, slot: Slot, field: &[u8], indexes: &mut Indexes) {
         let Some(at) = self.cells.place(field) else { return };
         let Some(mut cell) = self.cells.at_mut(at).map(|cell| cell.clone()) else { return };
@@ -69,7 +71,8 @@ impl Fields {
 }
 
 impl Cell {
-    /// Returns the time up to which this version's writer knew of the key's expiries.
+    /// Returns the time up to which this version's writer knew of the key's expiries. For an end marker, that is its
+    /// own deadline.
     pub(super) fn last_known_expiry(&self, of_role: Role, field: &[u8]) -> WallTime {
         match of_role {
             Role::EndMarker => role::end_marker_deadline(field),
@@ -90,7 +93,7 @@ impl Entry {
         self.fields.iter().flat_map(|fields| fields.end_markers()).map(|(.., cell)| cell)
     }
 
-    /// Finds an end marker that covers a cell with this `floor` stamp, whose writer knew of expiries up to `known`.
+    /// Finds an end marker that covers a cell with this `floor`, whose writer knew of expiries up to `known_until`.
     pub(super) fn covering_end_marker_mut(
         &mut self,
         known: WallTime,
@@ -131,7 +134,7 @@ impl Entry {
         mut incoming: IncomingCell<'_>,
     ) -> Merged {
         let end = (role::end_marker_deadline(field), incoming.new.stamp());
-        // No correct peer sends a value.
+        // A marker has no value. No correct peer sends one, so drop any that is there.
         incoming.new.content = Content::Tombstone;
         let fields = self.fields.get_or_insert_default();
         if let Some(stored) = fields.cells.get_mut(field)
@@ -144,6 +147,8 @@ impl Entry {
         {
             return result;
         }
+        // The marker has won. Drop the fields that it covers and its own earlier version, and note the covered fields
+        // that must remain as tombstones.
         let mut to_tombstone = Vec::new();
         fields.remove_where(|other, old| {
             let of_role = role_of(incoming.key, other);
@@ -167,6 +172,7 @@ impl Entry {
         for other in to_tombstone {
             fields.delete(incoming.key, incoming.slot, &other, incoming.indexes);
         }
+        // A covered string becomes a tombstone too.
         let whole_key = Field::whole_key();
         if let Some(whole) = &mut self.whole
             && whole.is_live()
@@ -182,6 +188,7 @@ impl Entry {
                 incoming.slot.location(0),
             );
         }
+        // Store the marker itself.
         incoming.indexes.add_cell(
             incoming.key,
             field,
@@ -211,6 +218,9 @@ mod tests {
 
     /// One generated cell: its origin, its kind, one of two names, whether it has a value, the jump of its Lamport
     /// counter, and the time up to which its writer knows of expiries.
+    ///
+    /// The kinds are: 0 and 1 an end marker, 2 the whole-key cell, 3 the deadline, 4 a count, 5 a set member, 6 a list
+    /// element, and above that a hash field.
     type Step = (u8, u8, u8, bool, u64, u64);
 
     /// Builds the writes of three origins. An origin never forgets an expiry that it knew of. A set removal targets

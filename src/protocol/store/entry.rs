@@ -1,10 +1,15 @@
 //! The unpacked form of a key, and the general merge of a new cell version into it.
 //!
 //! A new version competes with the stored version of its field, and with the cells that can supersede (*cover*) it: the
-//! whole-key cell and the end markers of past expiries.
+//! whole-key cell, which holds a string or a delete, and the *end markers* that record past expiries (`ends`). Those
+//! cover a cell if their stamp is above its *floor*. That is the cell's own stamp, except for a *count* (one origin's
+//! increments to a counter), where it is the stamp of the first increment.
 //!
-//! Invariant: which of two competing cells survives depends only on those two cells. `role` lists the roles that have
-//! special rules, and `expired_until` explains end markers.
+//! A cell's *role* says what it is for, such as a hash field or the deadline. A cell is *live* unless it is a
+//! tombstone. Its *place* is its position in a large key, which the store's dot index records.
+//!
+//! Invariant: which of two competing cells survives depends only on those two cells. `model::role` lists the roles that
+//! have special rules.
 
 use foldhash::fast::FixedState;
 
@@ -24,7 +29,9 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 #[derive(Clone)]
 pub(super) struct Entry {
     pub(super) key: Key,
+    /// The number that the store has given the key.
     pub(super) slot: Slot,
+    /// The whole-key cell.
     pub(super) whole: Option<Cell>,
     pub(super) fields: Option<Box<Fields>>,
 }
@@ -38,13 +45,13 @@ pub(super) struct Fields {
     duplicate_adds: u32,
     /// The bytes of all names and values.
     pub(super) bytes: usize,
-    /// No cell's name and value together have exceeded 2 to the power of this many bytes.
+    /// The bit length of the largest size that any cell's name and value have had together. It never decreases.
     longest_bits: u8,
 
     /// Whether the store lists the key among those that a fold could shrink.
     pub(super) is_fold_candidate: bool,
-    /// The sum of the hashes of all live cells of the key, including the whole-key cell. `Indexes::reindex_key` keeps it up to
-    /// date.
+    /// The sum of the hashes of all live cells of the key, including the whole-key cell: the key's share of the
+    /// fingerprint. `Indexes::reindex_key` keeps it up to date.
     pub(super) sum: Fingerprint,
 }
 
@@ -53,7 +60,7 @@ fn bytes_of(field: &[u8], cell: &Cell) -> usize {
 }
 
 impl Fields {
-    /// Builds the fields from cells that are sorted by name, as [`Cells::sorted`] does.
+    /// Builds the fields from cells that are already sorted by name.
     pub(super) fn sorted(all: Vec<(Field, Cell)>) -> Self {
         let (mut fields, mut last_add) = (Self::default(), None);
         for (field, cell) in &all {
@@ -61,6 +68,7 @@ impl Fields {
             fields.live[of_role.index()] += u32::from(Self::is_counted(field, cell));
             fields.add_bytes(bytes_of(field, cell));
             if of_role == Role::Set && cell.is_live() {
+                // The adds of one member are adjacent, because their names share a prefix.
                 let member = role::set_prefix_of(field);
                 fields.duplicate_adds += u32::from(last_add.replace(member) == Some(member));
             }
@@ -68,14 +76,14 @@ impl Fields {
         Self { cells: Cells::sorted(all), ..fields }
     }
 
-    /// Counts the name and value of one cell.
+    /// Adds the size of one cell's name and value to the totals.
     #[inline]
     pub(super) fn add_bytes(&mut self, bytes: usize) {
         self.bytes += bytes;
         self.longest_bits = self.longest_bits.max((usize::BITS - bytes.leading_zeros()) as u8);
     }
 
-    /// An upper bound for the name and value of any one cell.
+    /// Returns an upper bound for the size of any one cell's name and value.
     pub(super) fn cell_bytes_max(&self) -> usize {
         self.bytes.min(1 << self.longest_bits)
     }
@@ -127,7 +135,8 @@ impl Fields {
         }
         let live = &mut self.live[of_role.index()];
         *live = *live + u32::from(is_counted) - u32::from(was_counted);
-        // A removal can skip the search if no member has several adds.
+        // An add is a duplicate if its member has another live add. A removal can skip the search for one if no member
+        // has several adds.
         if of_role == Role::Set && (is_counted || self.duplicate_adds > 0) {
             let mut adds = self.adds(role::set_prefix_of(field));
             let has_another = adds.any(|(other, _)| other != field);
@@ -154,7 +163,7 @@ impl Fields {
 
     /// Frees memory after removals, and updates the dot index if cells have moved.
     pub(super) fn compact(&mut self, index: &mut Index) {
-        // The margin keeps a key near the limit from changing its form back and forth.
+        // Overstate the size, so that a key near the limit for packing does not change its form back and forth.
         let (cells, bytes) = (self.cells.len() * 4 / 3, self.bytes * 2);
         if self.cells.compact(record::is_small(cells, bytes)) {
             self.reindex(index);
@@ -178,7 +187,8 @@ impl Fields {
         Some(old)
     }
 
-    /// Whether the cells can be dropped in bulk: there are several, and `is_old` accepts all their stamps.
+    /// Whether all cells can be dropped in one step, without hashing each: there are several, and `is_old` accepts all
+    /// their stamps.
     pub(super) fn can_drop_in_bulk(
         &self,
         key: &Key,
@@ -186,7 +196,8 @@ impl Fields {
         is_old: impl Fn(Stamp) -> bool,
     ) -> bool {
         // Checking stamps suffices for counts too, because a count's floor is never above its stamp. The bulk path
-        // needs the hash sum, which reserved keys do not keep.
+        // needs the hash sum, which reserved keys do not keep. If even the store's newest stamp is old, no cell has to
+        // be read.
         self.cells.len() > 2
             && !key.is_reserved()
             && (indexes.newest.is_none_or(&is_old)
@@ -228,6 +239,7 @@ impl Entry {
         View::Unpacked(self)
     }
 
+    /// Merges a new version of the cell at `field`, and updates the store's `indexes` for each cell that comes or goes.
     pub(super) fn merge(
         &mut self,
         key: &Key,
@@ -245,8 +257,8 @@ impl Entry {
         }
     }
 
-    /// Merges a field. It competes with its stored version, with the whole key's cell, and with expiries that its writer had
-    /// not seen.
+    /// Merges a cell that has a field. It competes with the whole-key cell, then with the end markers of expiries that
+    /// its writer had not seen, and then with its stored version.
     fn merge_field(&mut self, field: &Field, mut incoming: IncomingCell<'_>) -> Merged {
         let IncomingCell { of_role, ref new, .. } = incoming;
         if let Some(whole) = &mut self.whole
@@ -263,6 +275,7 @@ impl Entry {
             if !ends::remains_as_tombstone(of_role) {
                 return Merged::Lost { concurrent_with };
             }
+            // The covered cell must still beat older versions of its field, so merge it as a tombstone.
             if new.is_live() {
                 incoming.new.content = Content::Tombstone;
                 return match self.merge_field(field, incoming) {
@@ -304,7 +317,8 @@ impl Entry {
         Merged::Won { lost }
     }
 
-    /// Merges a string or the delete of a key. It competes with the stored version, and if it wins, replaces older fields.
+    /// Merges a string or the delete of a key. It competes with the stored whole-key cell, and if it wins, drops the
+    /// fields that it covers.
     fn merge_whole(&mut self, field: &[u8], mut incoming: IncomingCell<'_>) -> Merged {
         if let Some(stored) = &mut self.whole
             && let Some(result) = stored.try_reject(
@@ -385,6 +399,7 @@ impl Entry {
         let of_role = role_of(key, field);
         let mut whole = self.whole.iter().filter(|whole| is_eligible(whole.dot()));
         let floor = new.floor(of_role);
+        // A field can also lose to the whole-key cell or to an end marker.
         if !field.is_empty()
             && (whole.any(|whole| whole.stamp() > floor)
                 || self.has_covering_end_marker(
@@ -461,7 +476,7 @@ impl Entry {
     }
 }
 
-/// The state of one merge: the incoming version, and the concurrent versions that it has replaced so far.
+/// The state of one merge: the incoming version, and the concurrent versions that it has replaced so far (`lost`).
 pub(super) struct IncomingCell<'a> {
     pub(super) key: &'a Key,
     field: &'a [u8],
@@ -473,14 +488,16 @@ pub(super) struct IncomingCell<'a> {
 }
 
 impl IncomingCell<'_> {
-    /// Accounts for the replacement of `old`: records any conflict, updates the indexes and absorbs its causal context.
+    /// Accounts for the new version replacing `old`: records any conflict, removes `old` from the indexes, and adds it
+    /// to the new version's causal context. The caller removes the cell itself.
     pub(super) fn replaces(&mut self, field: &[u8], old: &Cell) {
         self.record_if_concurrent(field, old);
         self.indexes.displace(self.key, field, old.as_cell_ref());
         self.new.absorb(old);
     }
 
-    /// As [`IncomingCell::replaces`] for each of many cells, without reading their names and values or freeing them.
+    /// Like `supersede` for all of `fields`, but without hashing their names and values, and without freeing a large
+    /// key's cells yet. `whole` is the key's whole-key cell, which stays.
     fn replaces_all(&mut self, fields: Fields, whole: Option<&Cell>) {
         let Self { key, field, new, indexes, lost, .. } = self;
         let late = indexes.late_dots().cloned();
@@ -493,7 +510,8 @@ impl IncomingCell<'_> {
         });
     }
 
-    /// Passes on the result of a merge in which `kept` prevails, and records a conflict.
+    /// Ends a merge in which the stored cell `kept` prevails, and returns `merged`. If the two were concurrent, it
+    /// first captures them for a conflict record.
     fn loses(self, merged: Merged, kept: (&[u8], &Cell)) -> Merged {
         if matches!(merged, Merged::Lost { concurrent_with: Some(_) }) {
             self.indexes.losses.record_replaced(self.key, kept, (self.field, &self.new));
@@ -501,11 +519,12 @@ impl IncomingCell<'_> {
         merged
     }
 
-    /// Reports a replaced version as a loser, unless the new one's writer had seen it.
+    /// Reports a replaced version as the loser of a conflict, unless the new version's writer had seen it.
     pub(super) fn record_if_concurrent(&mut self, field: &[u8], old: &Cell) {
-        // A set removal that loses to an add has still removed the adds that it had seen, so nothing is lost.
+        // Skip sets: a removal that loses to an add has still removed the adds that it had seen, so nothing is lost.
         if self.of_role != Role::Set {
-            // Only a writer that has seen an element knows its position.
+            // A writer can overwrite a list element only if it has seen it, because it needs the element's position. So
+            // it makes no difference whether that element was a late write.
             let late = self.indexes.late_dots().filter(|_| self.of_role != Role::List);
             if let Some(loser) = self.new.concurrent_loser(old, late) {
                 self.lost.push(loser);
@@ -536,6 +555,7 @@ mod tests {
     fn malformed_member_fields_do_not_affect_a_set() {
         let (first, second) = (role::set_field(b"m", Origin(1)), role::set_field(b"m", Origin(3)));
         let prefix = role::set_prefix(b"m");
+        // A field with the member's prefix that sorts between its two adds, and is one byte too long.
         let between =
             |last: u8| Field::new(&[&prefix[..], &[0, 0, 0, 0, 0, 0, 0, 2, last]].concat());
         let removed = role::set_field(b"n", Origin(1));

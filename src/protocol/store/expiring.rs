@@ -1,7 +1,12 @@
 //! Maintains the TTL index and the other per-key totals, and purges expired keys.
 //!
-//! Code that changes a key's cells must capture the key's state first, and call `reindex_key` afterwards to update the
-//! indexes. `expiry` decides when a key may be purged, from the watermarks that the members publish as *claims*.
+//! Code that changes a key's cells must first capture a `KeyStateBefore`, and call `reindex_key` afterwards to update
+//! the indexes. One of the totals is the key's *hash sum*, the sum of the hashes of its live cells. It is the key's
+//! share of the fingerprint, which is left out once the key has expired at all members.
+//!
+//! To *purge* an expired key is to drop its cells without leaving tombstones. `lifecycle::expiry` decides when that is
+//! safe, from the watermarks that the members publish as *claims*. A *slot* here is the number that the store has given
+//! a key.
 
 use super::claim::{CLAIMS_KEY, ExpiryClaim, Purgeable, is_claims_key};
 use super::deadlines::TtlEntry;
@@ -24,10 +29,11 @@ use crate::protocol::model::version::VersionVector;
 pub(super) struct KeyStateBefore {
     is_live: bool,
     ttl_entry: Option<TtlEntry>,
-    /// The sum of the hashes of its live cells, or `None` if the key stores no sum, as when it has only the whole-key
-    /// cell.
+    /// The key's hash sum, or `None` if it is not known. A key with only a whole-key cell stores none, for example.
     sum: Option<Fingerprint>,
+    /// The whole store's fingerprint.
     fingerprint: Fingerprint,
+    /// What the key contributes to the key counts that are kept while a flush is in progress.
     post_flush: Option<PostFlushKey>,
 }
 
@@ -37,13 +43,15 @@ impl KeyStateBefore {
         Self {
             is_live: view.is_live(),
             ttl_entry: view.ttl_entry(),
+            // A key with neither a stored sum nor a whole-key cell is new, so its sum is zero.
             sum: view.sum().or_else(|| view.whole().is_none().then(Fingerprint::default)),
             fingerprint: indexes.fingerprint,
             post_flush: indexes.flush_marks.post_flush(view, slot),
         }
     }
 
-    /// Returns the key's new hash sum, derived from the store's new fingerprint `fingerprint`.
+    /// Returns the key's new hash sum. Only this key has changed, so its sum has changed by as much as the store's
+    /// fingerprint, which is now `fingerprint`.
     #[inline]
     fn sum_after(&self, fingerprint: Fingerprint) -> Option<Fingerprint> {
         Some(self.sum?.plus(Fingerprint(fingerprint.0.wrapping_sub(self.fingerprint.0))))
@@ -55,6 +63,7 @@ impl KeyStateBefore {
 }
 
 impl View<'_> {
+    /// Returns the key's entry for the TTL index, or `None` if it has no deadline or is a reserved key.
     #[inline]
     fn ttl_entry(&self) -> Option<TtlEntry> {
         Some(TtlEntry {
@@ -71,6 +80,7 @@ impl View<'_> {
         if all { self.cells().map(|cell| cell.stamp()).max() } else { None }
     }
 
+    /// Whether `dots` includes all cells of the key.
     fn is_within(&self, dots: &VersionVector) -> bool {
         self.cells().map(|cell| cell.as_cell_ref()).all(|it| dots.includes(it.stamp, it.dot()))
     }
@@ -120,12 +130,13 @@ impl Indexes {
         }
     }
 
-    /// Adds the key to the fold candidates if a fold could shrink it, and returns whether it did.
+    /// Lists the key for the next fold if that could merge some of its cells. Returns whether it did.
     #[inline]
     fn register_if_foldable(&mut self, view: &View<'_>, slot: Slot) -> bool {
         view.is_foldable().then(|| self.foldable_keys.insert(slot)).is_some()
     }
 
+    /// Updates the number of live keys, the TTL index and the key counts of a flush in progress.
     #[inline]
     fn recount(&mut self, view: &View<'_>, slot: Slot, before: KeyStateBefore) {
         if view.is_live() != before.is_live {
@@ -151,6 +162,8 @@ impl Indexes {
         self.deadlines.set_watermark(expiry_watermark);
     }
 
+    /// Returns the time up to which keys have expired at all members. Each member's watermark asserts that for all of
+    /// them, so the greatest counts.
     #[inline]
     pub(super) fn expiry_watermark(&self) -> WallTime {
         self.expiry_watermarks.values().max().copied().unwrap_or_default()
@@ -222,7 +235,7 @@ impl Store {
         self.entry_in(slot.0 as usize).map(|entry| Key::from(entry.stored().key()))
     }
 
-    /// The greatest stamp of a key's cells, if it is purgeable.
+    /// Returns the greatest stamp of a key's cells, or `None` unless the key is in the set `purgeable`.
     pub(in crate::protocol) fn purgeable(
         &self,
         key: &[u8],
@@ -231,8 +244,8 @@ impl Store {
         self.map.get(key)?.view().purgeable(purgeable)
     }
 
-    /// Whether `member` has declared the key purgeable. It then drops the key's cells before it merges a write to the
-    /// key.
+    /// Whether `member` has declared the key purgeable. If so, that member drops the key's old cells before it merges a
+    /// write to the key.
     pub(crate) fn is_purgeable_at(&self, key: &[u8], member: NodeId) -> bool {
         self.claims().iter().any(|(node, .., claim)| {
             *node == member && self.purgeable(key, &claim.purgeable).is_some()
@@ -265,7 +278,7 @@ impl Store {
         self.map.get(key).is_some()
     }
 
-    /// Purges the key's cells with stamps up to `last`, and records their dots as displaced.
+    /// Purges the key's cells with stamps up to `last`, and adds their dots to the list of displaced dots.
     pub(in crate::protocol) fn purge(&mut self, key: &Key, last: Stamp) {
         let mut entry = self.map.open(&mut self.slots, key);
         let before = KeyStateBefore::of(&entry.view(), entry.slot, &self.indexes);
@@ -284,6 +297,7 @@ impl Store {
         }
         self.indexes.reindex_key(&mut entry, before);
         drop(entry);
+        // The store caches the contents of two reserved keys, so rebuild the cache of the one that was purged.
         if is_claims_key(key) {
             self.indexes.expiry_watermarks.clear();
             for (.., cell) in self.cells_of(key) {

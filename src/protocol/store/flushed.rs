@@ -1,8 +1,12 @@
 //! Keys that a flush has hidden and that are not deleted yet.
 //!
-//! Deleting a million keys takes seconds. An asynchronous flush in strong mode therefore writes one *mark* for each
-//! database, a cell of [`MARKS_KEY`]. From then on, a key of that database whose cells are older than the mark is
-//! invisible and is not counted. `lifecycle::sweep` deletes those keys in slices, and then the mark.
+//! Deleting a million keys takes seconds. An asynchronous flush in strong mode therefore writes only one *mark* for
+//! each database, a cell of the reserved key `MARKS_KEY`. From then on, a key of that database whose cells are older
+//! than the mark is *hidden*: it is invisible and is not counted. The *sweep* (`lifecycle::sweep`) deletes those keys a
+//! few at a time, and then the mark.
+//!
+//! The store's own key counts include hidden keys. So each mark counts the keys that were written after it, for
+//! `DBSIZE` and the like. A *slot* here is the number that the store has given a key.
 //!
 //! The first write to a hidden key replaces all its cells, so any one cell shows whether a key is older than the mark.
 //! Marks do not outlast strong mode: a switch or a recovery deletes the remaining keys at once.
@@ -53,6 +57,7 @@ pub(super) struct PostFlushKey {
 }
 
 impl View<'_> {
+    /// Whether this is a client's key that was last written before the mark with this stamp.
     fn is_older_than(&self, mark: Stamp) -> bool {
         !is_reserved(self.key()) && self.cells().next().is_some_and(|cell| cell.stamp() < mark)
     }
@@ -66,6 +71,7 @@ impl Map {
         self.get(key).filter(|entry| mark.is_none_or(|mark| !entry.view().is_older_than(mark)))
     }
 
+    /// Reads the stamp of a database's mark from its cell.
     #[cold]
     fn mark(&self, database: Database) -> Option<Stamp> {
         self.get(MARKS_KEY)?
@@ -81,6 +87,7 @@ impl FlushMarks {
         self.all.as_ref()?[database.index()].as_ref()
     }
 
+    /// Whether a flush hides this key.
     #[inline]
     pub(super) fn hides(&self, entry: &View<'_>) -> bool {
         self.all.is_some()
@@ -99,7 +106,7 @@ impl FlushMarks {
             .then(|| PostFlushKey { database, deadline: entry.deadline().map(|at| (at, slot)) })
     }
 
-    /// Updates the mark's totals after a key has changed.
+    /// Updates the mark's totals after a key has changed. `before` is the key's contribution before the change.
     #[inline]
     pub(super) fn recount(&mut self, before: Option<PostFlushKey>, entry: &View<'_>, slot: Slot) {
         let after = self.post_flush(entry, slot);
@@ -118,6 +125,7 @@ impl FlushMarks {
         }
     }
 
+    /// Sets a database's mark, with empty totals, or removes it if `stamp` is `None`.
     fn set(&mut self, database: Database, stamp: Option<Stamp>) {
         let mark = stamp.map(|stamp| FlushMark { stamp, live: 0, deadlines: BTreeSet::new() });
         self.all.get_or_insert_default()[database.index()] = mark;
@@ -126,7 +134,7 @@ impl FlushMarks {
 }
 
 impl Indexes {
-    /// How many keys of a database are not past their deadline at `now`, hidden ones too, and how many of those have
+    /// Returns how many keys of a database have not expired at `now`, hidden ones included, and how many of those have
     /// a deadline.
     fn unexpired_in(&self, database: Database, now: WallTime) -> (usize, usize) {
         let (with_deadline, expired) = self.deadlines.count_in(database, now);
@@ -135,7 +143,7 @@ impl Indexes {
 }
 
 impl Store {
-    /// Reloads the marks from their cells, after one of those has changed.
+    /// Reloads the marks from the cells of `MARKS_KEY`, after one of these cells has changed.
     pub(super) fn reload_marks(&mut self) {
         for database in Database::all() {
             let stamp = self.map.mark(database);
@@ -143,7 +151,8 @@ impl Store {
                 continue;
             }
             self.indexes.flush_marks.set(database, stamp);
-            // In the log's order a mark is newer than every key. In a snapshot or a full sync it is not.
+            // A mark that comes from the log is newer than every key, so its totals start at zero. One from a snapshot
+            // or a full copy may arrive after newer keys, which must then be counted.
             if stamp.is_some_and(|stamp| Some(stamp) <= self.indexes.newest) {
                 let entries = (0..self.slots()).filter_map(|slot| self.map.at(&self.slots, slot));
                 for entry in entries.filter(|entry| Database::of(entry.stored().key()) == database)
@@ -180,7 +189,7 @@ impl Store {
         })
     }
 
-    /// The key in a slot and the number of its cells, if it awaits the sweep.
+    /// Returns the key in a slot and about how many cells it has, if it awaits the sweep.
     pub(in crate::protocol) fn unswept_in(
         &self,
         slot: usize,

@@ -1,7 +1,13 @@
 //! Applies a fold to the stored cells.
 //!
-//! A fold drops finished origins. Their counts and set adds are merged, and their dots leave the causal contexts. Every
-//! replica has the same cells of those origins, so all replicas compute the same result.
+//! A counter has one cell, a *count*, for each origin that has incremented it, and a set member has one *add* for each
+//! origin that added it. That origin is the cell's *owner*. Every node start adds an origin, so these cells would pile
+//! up.
+//!
+//! A fold *drops* finished origins. Their counts and adds are merged, and their dots leave the causal contexts. Every
+//! replica has the same cells of those origins, so all replicas compute the same result. The fold *holds* the dots that
+//! all members had of the dropped origins, and its *cut* has those of the remaining origins. A *slot* here is the
+//! number that the store has given a key.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,7 +26,7 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::version::{Intervals, VersionVector};
 
 impl Store {
-    /// The record of the fold with this marker.
+    /// Returns the stored record of the fold that this marker dot identifies.
     pub(in crate::protocol) fn fold_record(&self, marker: Option<Dot>) -> Option<Fold> {
         let marker = marker?;
         let entry = self.map.get(FOLD_KEY)?;
@@ -31,7 +37,8 @@ impl Store {
         entry.unpacked().cells().filter_map(decode).find(|fold| fold.parameters.marker == marker)
     }
 
-    /// Every dot of the origins that have cells here and are not in `vector`.
+    /// Returns all possible dots of each origin that has cells here but is missing from `vector`. For the replica's own
+    /// vector, these are the dropped origins.
     pub(in crate::protocol) fn folded_dots(&self, vector: &VersionVector) -> VersionVector {
         let mut dots = VersionVector::default();
         let origins = self.indexes.index.origins().filter(|it| vector.origin(*it).is_none());
@@ -74,7 +81,7 @@ impl Store {
         fold: &Fold,
         mut record: impl FnMut(Stamp, u64, &CellWrite),
     ) {
-        // These merges are not client writes, so they must not be recorded as conflicts.
+        // These merges are not client writes, so turn off conflict records meanwhile.
         let records_losses = std::mem::take(&mut self.indexes.losses.is_on);
         for slot in std::mem::take(&mut self.indexes.foldable_keys) {
             let Some(key) = self.key_at(slot) else { continue };
@@ -84,13 +91,15 @@ impl Store {
             for (stamp, dot, cell) in
                 mergeable_groups.into_iter().flat_map(|it| merge_group(it, fold))
             {
-                // This stamp is above the old versions, and below every future write.
+                // The fold's floor is a Lamport counter above the old versions, and below every future write.
                 let stamp = Stamp { epoch: fold.parameters.epoch, lamport: fold.floor(), ..stamp };
                 record(stamp, dot.seq, &cell);
                 self.merge(stamp, dot.seq, cell);
+                // If the new version is a tombstone, no peer needs it, because each applies the fold itself.
                 self.collect(dot);
             }
             self.clear_displaced();
+            // The key stays a candidate for the next fold if it still has cells of several origins.
             let mut entry = self.map.open(&mut self.slots, &key);
             let is_foldable = entry.view().is_foldable();
             if let Some(fields) = &mut entry.fields {
@@ -110,6 +119,7 @@ impl Store {
         for (field, cell) in entry.cells() {
             let is_dropped = |owner| fold.drops(owner) && fold.drops(cell.dot().origin);
             if cell.is_live() && role::owner(key, field).is_some_and(is_dropped) {
+                // Without its origin, a field names the set member, or is the same for all counts.
                 let group = (role::set_prefix_of(field), cell.seen().expired_until());
                 mergeable_groups.entry(group).or_default().push((field, cell));
             }
@@ -126,12 +136,14 @@ impl Store {
         mergeable.map(|group| group.into_iter().map(version).collect()).collect()
     }
 
-    /// Removes the roster entries and expiry claims of former members, and the records of earlier folds.
+    /// Removes the roster entries and expiry claims of former members, and the records of earlier folds: all cells of
+    /// these three reserved keys that the fold has seen, unless it lists them as `kept`.
     pub(in crate::protocol) fn drop_obsolete_metadata(&mut self, fold: &Fold) {
         let is_obsolete = |dot: &Dot| {
             (fold.parameters.cut.contains(*dot) || fold.holds(*dot))
                 && fold.parameters.kept.binary_search(dot).is_err()
         };
+        // The roster's key is the reserved prefix itself.
         for key in [RESERVED_PREFIX, CLAIMS_KEY, FOLD_KEY] {
             for (_, _, cell) in
                 self.cells_of(key).into_iter().filter(|(_, dot, _)| is_obsolete(dot))
@@ -145,6 +157,7 @@ impl Store {
                 }
             }
         }
+        // Clear the cache of shared writer data, so that it keeps nothing of the dropped origins.
         self.provenances = Provenances::default();
     }
 
@@ -165,11 +178,12 @@ impl Store {
                 .cells()
                 .filter(|(_, cell)| cell.is_live() && is_held(cell.dot()))
                 .filter_map(|(field, cell)| {
-                    // The rank of a set add depends on its owner's dot in the context, so that dot must stay.
+                    // Which version of a set add wins depends on its owner's dot in the context, so that dot must stay.
                     let owner = role::owner(&key, field);
                     let is_dropped = |origin: Origin| Some(origin) != owner && fold.drops(origin);
                     let (seen, known) =
                         (cell.seen().without(is_dropped), cell.known().without(is_dropped));
+                    // Skip the cell if neither part of its context has changed.
                     seen.as_ref().or(known.as_ref())?;
                     let seen = seen.unwrap_or_else(|| cell.seen().clone());
                     let mut new =
@@ -181,6 +195,7 @@ impl Store {
                     Some((Field::new(field), new))
                 });
             let pruned: Vec<_> = pruned.collect();
+            // Release the read lock before taking the write lock.
             drop(entry);
             drop(guard);
             if pruned.is_empty() {
@@ -201,8 +216,8 @@ impl Store {
         self.map.get(key).is_some_and(|it| it.view().elements(Role::Count).any(is_merged))
     }
 
-    /// Finds the next key at or after `from` that several origins have written. Returns its slot, and about how much
-    /// memory a fold would free in it if `writers` origins remain.
+    /// Finds the next key at or after the slot `from` whose cells a fold could merge. Returns its slot, and about how
+    /// much memory a fold would free in it if `writers` origins remain.
     pub(in crate::protocol) fn next_foldable(
         &self,
         from: Slot,
@@ -218,8 +233,9 @@ impl Store {
     }
 }
 
-/// Returns the cell versions that merge a group. The latest cell survives, with the total if it is a count, and the
-/// others become tombstones.
+/// Returns the new cell versions that merge a group. All cells but the latest become tombstones. The latest gets the
+/// total if it is a count, and needs no new version if it is a set add. Counts whose total would overflow stay as they
+/// are.
 fn merge_group(mut group: Vec<Stamped>, fold: &Fold) -> Vec<Stamped> {
     group.sort_unstable_by_key(|(stamp, dot, _)| (*stamp, *dot));
     let Some(mut latest) = group.pop() else { return group };

@@ -1,6 +1,8 @@
 //! An estimate of the memory that keys take, for `--max-memory` and the backlog.
 //!
-//! The figures are measured resident bytes on x86-64 with mimalloc, indexes included.
+//! The figures are measured resident bytes on x86-64 with mimalloc, indexes included. They depend on the key's form: a
+//! small key is *packed* into one record, and any other is *unpacked*. A key's memory is its `content`, the names and
+//! values of its live cells, plus its `structure`. Tombstones are counted separately.
 
 use super::record::Record;
 use super::version::CellRef;
@@ -12,7 +14,8 @@ const PACKED_KEY: usize = 54;
 const PACKED_FIELD: usize = 14;
 /// The extra overhead of a packed key that has fields.
 const TABLE: usize = 28;
-/// The bytes that a packed count, set member or list element saves by omitting the origin from its name.
+/// The bytes that a packed counter cell, set member or list element saves, because the record omits the origin from its
+/// name.
 const OWNER: usize = 12;
 
 /// The overhead of an unpacked key, and of each of its fields.
@@ -30,7 +33,7 @@ const DEADLINE: usize = 48;
 /// The overhead of a tombstone, beyond its key and field.
 const TOMBSTONE: usize = 88;
 
-/// The approximate size of one origin's count or set add.
+/// The approximate size of one origin's cell in a counter or a set member, which is what a fold frees by merging it.
 pub(super) const PER_ORIGIN_CELL: usize = 112;
 
 /// The minimum size of a key with a deadline.
@@ -46,7 +49,7 @@ pub(super) fn content(field: &[u8], cell: CellRef<'_>) -> usize {
     cell.value.map_or(0, |value| field.len() + value.len())
 }
 
-/// The [`structure`] of a packed string.
+/// Returns the `structure` of a packed key that holds only a string.
 #[inline]
 pub(super) fn plain(key: &[u8]) -> usize {
     PACKED_KEY + key.len()
@@ -74,6 +77,7 @@ pub(super) fn structure(view: &View<'_>) -> usize {
 /// Like `structure`, for a packed key.
 #[inline(always)]
 pub(super) fn packed(record: &Record<'_>) -> usize {
+    // The *controls* are the cells that apply to the whole key. The one with `Role::Other` holds the string.
     let has = |role| record.control(role).is_some_and(|it| it.value.is_some());
     let (elements, deadlines) = (usize::from(record.header.live), usize::from(has(Role::Deadline)));
     if elements + deadlines == 0 {
@@ -103,6 +107,7 @@ mod tests {
         let (mut rng, mut store) = (fastrand::Rng::with_seed(1), Store::new(1));
         for seq in 1..4_000 {
             let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(seq), origin: Origin(1) };
+            // Four keys, which have up to `size` cells each, so that all forms occur.
             let size = rng.choice([1, 3, 20, 300]).unwrap();
             let field = match rng.u16(..size) {
                 0 => Field::whole_key(),

@@ -1,12 +1,16 @@
 //! Conflict records for values that remain stored but are hidden by a concurrent value of another type.
 //!
-//! `concurrent` finds one pair of cells per conflict, which is enough to count it but not to record every lost value: one
-//! type hides all elements of another, and a cell that wins its own merge may be hidden by a different cell. So every
-//! merge also lists the cells that it may have hidden, as *candidates*. After the input, one read of the key decides
-//! which of them are hidden. Only keys that hold several types pay for this.
+//! If concurrent writes leave values of several types in a key, reads show only one type, and the others are *hidden*.
+//! Each hidden value needs a conflict record.
 //!
-//! A value is hidden either on arrival or by a later merge. The node that wrote the winner always sees the first case,
-//! so the second needs no search, except when a removal makes another type visible.
+//! The search in `concurrent` finds one pair of cells per conflict. That is enough to count the conflict, but not to
+//! record every lost value: one type hides all elements of another, and a cell that wins its own merge may be hidden by
+//! a different cell. So every merge also lists the cells that it may have hidden, as *candidates*. After the shard has
+//! processed its input, one read of the key decides which candidates are hidden. Only keys that hold several types pay
+//! for this.
+//!
+//! A value is hidden either when it arrives, or by a later merge. The node that wrote the visible value always sees the
+//! first case, and records it. So the second case needs no search, except when a removal makes another type visible.
 //!
 //! Limitation: that exception is not handled in large keys, where every removal would have to read the whole key.
 
@@ -29,6 +33,7 @@ const SMALL_CELLS_MAX: usize = 64;
 #[derive(Default)]
 pub(super) struct Candidates(BTreeMap<Key, Vec<Candidate>>);
 
+/// A cell version that may be hidden.
 pub(super) struct Candidate {
     pub(super) field: Field,
     pub(super) stamp: Stamp,
@@ -48,7 +53,8 @@ impl Candidates {
         self.0.entry(key.clone()).or_default().push(candidate);
     }
 
-    /// Adds the values of the type `visible_kind`, which was visible before a removal, if another type is visible now.
+    /// After a removal, adds all values of the type that was visible before it, `visible_kind`, unless that type is
+    /// still visible.
     #[cold]
     pub(super) fn add_hidden_by_removal(&mut self, entry: &Entry, visible_kind: Kind) {
         let view = entry.view();
@@ -64,8 +70,8 @@ impl Candidates {
 }
 
 impl Entry {
-    /// Whether the key holds values of another type than the cell at `field`. A string and counts are one type only if
-    /// the string is a number, which the later read checks.
+    /// Whether the key holds values of another type than the cell at `field`. A string that arrives beside a counter's
+    /// cells counts as another type here. The later read checks whether it is a number, which makes them one type.
     #[inline]
     pub(super) fn has_other_type(&self, field: &[u8]) -> bool {
         let Some(fields) = &self.fields else { return false };
@@ -89,8 +95,8 @@ impl Entry {
 }
 
 impl Store {
-    /// Whether a record's loser is still stored, though hidden, in a small key. The rest of the same delta may make it
-    /// visible again.
+    /// Whether a record's loser may become visible again, so that the caller should wait for the rest of the delta
+    /// before it keeps the record. That is so if the loser is still stored, though hidden, in a small key.
     pub(crate) fn may_uncover(&self, record: &Record) -> bool {
         self.stamp(record.loser.dot()).is_some() && self.is_small(&record.key)
     }
@@ -120,9 +126,9 @@ impl Store {
         self.map.get(key).is_none_or(|it| it.view().field_count() <= SMALL_CELLS_MAX)
     }
 
-    /// Whether this replica must read a large key to check its candidates. It must for a late write, or if it has
-    /// itself written another type with a greater stamp than a candidate. The key's later writes, which all have one
-    /// type, thus cause no read.
+    /// Whether this replica must read a large key to check its candidates. It must if a candidate is from an earlier
+    /// epoch, as a late write is, or if this replica has itself written another type with a greater stamp than a
+    /// candidate. The key's later writes, which all have one type, thus cause no read.
     fn must_read(&self, key: &Key, candidates: &[Candidate]) -> bool {
         let Some(lowest) = candidates.iter().map(|it| it.stamp).min() else { return false };
         if self.indexes.newest.is_some_and(|it| it.epoch > lowest.epoch) {

@@ -3,6 +3,10 @@
 //!
 //! Nearly all merges are of this kind. The result equals that of the general merge in `entry`, which has to unpack the
 //! key. Each merge function here returns false, and changes nothing, if the general merge is needed.
+//!
+//! There are three cases: a small string, a cell of a small key that is packed into a *table* (`record`), and a new
+//! value for a cell of a large key. A version is *plain* if it has a value and an empty causal context, as it has when
+//! only one origin writes the cell.
 
 use super::entry::Entry;
 use super::expiring::KeyStateBefore;
@@ -18,7 +22,8 @@ use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Dot;
 
 impl Indexes {
-    /// Merges a cell of a client's key. `known` has the dots that a snapshot adds to its causal context.
+    /// Merges a cell of a client's key. `known` has the dots that a snapshot adds to its causal context. `is_last` is
+    /// false if another cell of the same key follows at once.
     #[inline]
     pub(super) fn merge_in_place(
         &mut self,
@@ -43,8 +48,8 @@ impl Indexes {
         }
     }
 
-    /// Updates the indexes for a small string that creates a key, or that replaces an earlier string of the same
-    /// origin.
+    /// Updates the indexes for a plain string that creates a key, or that replaces an earlier string of the same
+    /// origin. Returns false for any other `old` string.
     #[inline]
     fn replace_plain(
         &mut self,
@@ -66,7 +71,8 @@ impl Indexes {
         true
     }
 
-    /// Updates the indexes for a live value that replaces another. Returns the change of the fingerprint.
+    /// Updates the indexes for a live value that replaces another. Returns the change of the fingerprint, which the
+    /// caller adds to the key's hash sum.
     #[inline]
     fn account_overwrite(
         &mut self,
@@ -83,6 +89,7 @@ impl Indexes {
         self.displaced.push(old.dot());
         self.index.remove(old.dot());
         self.index.insert(new.dot(), location);
+        // Like every write, free a little of any deleted large key.
         self.free_garbage(1);
         change
     }
@@ -135,11 +142,15 @@ impl Indexes {
     }
 
     /// Whether no cell of another field can cover `new` or conflict with it. That holds if `new` has the higher stamp
-    /// in every pair that involves a control cell: the whole-key cell, the deadline or an end marker.
+    /// in every pair that involves a *control* cell, which applies to the whole key: the whole-key cell, the deadline
+    /// or the end marker of an expiry.
+    ///
+    /// A new end marker always takes the general merge, and so does any cell while this replica has late writes.
     #[inline]
     fn is_conflict_free(&self, record: &Record<'_>, of_role: Role, new: &NewCell) -> bool {
         let is_older = |it: PackedCell<'_>| match Role::of(it.stem) {
             Role::Deadline => it.as_cell_ref().stamp <= new.stamp,
+            // A counter's cell is covered by the stamp of its first increment, its floor, and not by its own.
             _ => it.as_cell_ref().stamp <= role::floor(of_role, new.stamp, &new.content),
         };
         let is_newest = || {
@@ -152,7 +163,8 @@ impl Indexes {
             && (of_role != Role::Deadline || is_newest())
     }
 
-    /// Returns the cell to store, if `new` wins over `old` and its writer had seen `old`.
+    /// Returns the cell to store, if `new` wins over `old` and its writer had seen `old`. Its causal context then
+    /// includes that of `old`.
     fn successor(&self, old: &Cell, new: &NewCell, field: &[u8]) -> Option<Cell> {
         let mut new = Cell::new(new.stamp, new.seq, new.content.clone(), new.seen.clone());
         let wins = old.stamp() != new.stamp() && !old.wins_over(&new, Role::of(field), field);
@@ -162,9 +174,10 @@ impl Indexes {
         })
     }
 
-    /// Merges the next value of a large key's cell that only one origin has written.
+    /// Merges a plain value into a large key, if it overwrites a plain value of the same origin.
     #[inline]
     fn overwrite_in_large_key(&mut self, entry: &mut Entry, field: &[u8], new: &NewCell) -> bool {
+        // A concurrent value of another type may hide the new one, which needs a conflict record.
         let may_be_hidden = self.may_conflict(new.stamp) && entry.has_other_type(field);
         let Entry { key, slot, whole, fields: Some(fields) } = entry else { return false };
         let of_role = Role::of(field);
@@ -196,7 +209,8 @@ impl Indexes {
         true
     }
 
-    /// Removes the tombstone of an element, unless the key would be left without fields.
+    /// Collects the tombstone at `dot` in a packed key. Returns false, and changes nothing, unless it is an element's
+    /// tombstone and at least two cells remain, so that the key still has a field.
     pub(super) fn collect_packed(&mut self, table: &mut Editor<'_>, key: &Key, dot: Dot) -> bool {
         let record = table.record();
         let at = record.position(dot).expect("the index names only cells that are kept");

@@ -1,5 +1,6 @@
-//! The dot index: an ordered map from each stored cell's dot to its *location*, which is the slot of its key and its
-//! place within the key.
+//! The dot index: an ordered map from each stored cell's dot to its *location*. A location is the *slot* of the cell's
+//! key, a number that the store gives each key, and the cell's *place*, its position within a large key. In a small key
+//! the place is 0.
 //!
 //! A merge removes one dot and inserts another, usually at the end, and a delta iterates over a range of dots. So each
 //! origin's sequence numbers are divided into blocks of [`BLOCK`]. A block has two bits per number, plus 4 or 8 bytes
@@ -32,7 +33,7 @@ const WORD: u64 = 64;
 /// Blocks with fewer locations are not compacted, because the next writes to a hot key would grow them again.
 const COMPACT_MIN: usize = if cfg!(test) { 2 } else { 8 };
 
-/// The number of a key, given when it first appears.
+/// The number that the store gives a key when it first appears. It is unrelated to hash slots and log slots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(crate) struct Slot(pub(crate) u32);
 
@@ -54,8 +55,9 @@ pub(crate) struct CellLocation {
 /// Maps the dots of all stored cells to their locations.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
+    /// The IDs of all blocks in order, for iterating over dots.
     block_ids: BTreeSet<BlockId>,
-    /// Overwriting a key looks up a random block, which in a tree would take several cache misses.
+    /// The blocks. Overwriting a key looks up a random block, which in a tree would take several cache misses.
     blocks: HashTable<(BlockId, Block)>,
 }
 
@@ -71,6 +73,7 @@ struct Block {
     location_starts: Bits,
     /// One location for each set bit of `location_starts`, in order. Both are empty while `run` gives all locations.
     locations: CellLocations,
+    /// Gives the locations while `locations` is empty.
     run: Run,
     /// The number of set bits in `occupied`, cached because baseline x86-64 has no instruction that counts bits.
     len: usize,
@@ -86,6 +89,7 @@ struct Run {
 }
 
 impl Run {
+    /// Computes the location of a sequence number from its distance to the anchor.
     fn location(self, seq: u64) -> CellLocation {
         let (number, CellLocation { slot, place }) = self.anchor;
         let step = ((seq % BLOCK) as u32).wrapping_sub(number);
@@ -97,6 +101,7 @@ impl Run {
     }
 }
 
+/// One bit for each number of a block.
 type Bits = [u64; (BLOCK / WORD) as usize];
 
 /// Iterates over the set bits of a word, as single-bit masks.
@@ -108,7 +113,7 @@ fn ones(mut word: u64) -> impl Iterator<Item = u64> {
     })
 }
 
-/// The first set bit at or after `from`.
+/// Returns the number of the first set bit at or after `from`.
 fn first_from(bits: &Bits, from: u64) -> Option<u64> {
     let (first, at_or_after) = ((from / WORD) as usize, !0 << (from % WORD));
     let words = (first..).zip(&bits[first..]);
@@ -189,6 +194,7 @@ impl Block {
     /// explicitly.
     fn continues_run(&mut self, seq: u64, location: CellLocation) -> bool {
         let (number, first) = self.run.anchor;
+        // The first number anchors the run, and the second decides whether the slot or the place increases.
         match self.len {
             0 => self.run.anchor = ((seq % BLOCK) as u32, location),
             1 if self.contains(number.into()) => self.run.is_one_key = location.slot == first.slot,
@@ -208,6 +214,7 @@ impl Block {
         false
     }
 
+    /// Removes dots of this block, and compacts it once at least half of its locations must be unused.
     #[inline(always)]
     fn remove(&mut self, dots: &[Dot]) {
         for (word, bit) in dots.iter().map(|dot| Self::bit(dot.seq)) {
@@ -307,7 +314,7 @@ impl Index {
         self.remove_all(&[dot]);
     }
 
-    /// Removes many dots; those that follow each other in one block share a lookup.
+    /// Removes many dots. Adjacent dots of one block share a lookup.
     #[inline(always)]
     pub(super) fn remove_all(&mut self, dots: &[Dot]) {
         for dots in dots.chunk_by(|one, next| block_id(*one) == block_id(*next)) {
@@ -327,7 +334,7 @@ impl Index {
         }
     }
 
-    /// The origins that have a kept cell.
+    /// Iterates in order over the origins that have a stored cell.
     pub(super) fn origins(&self) -> impl Iterator<Item = Origin> {
         let next =
             |origin: &Origin| self.block_ids.range((*origin, u64::MAX)..).next().map(|it| it.0);
@@ -380,6 +387,7 @@ mod tests {
 
     #[test]
     fn a_run_stores_no_locations() {
+        // One run over consecutive keys, and one over the cells of a single key.
         for location in [|it| Slot(it).location(0), |it| Slot(3).location(it)] {
             let (mut index, dot) =
                 (Index::default(), |it| Dot { origin: Origin(1), seq: u64::from(it) + 9 });

@@ -1,4 +1,6 @@
 //! Tests of large keys: iterating over them while they change, and replacing or purging them in bulk.
+//!
+//! A bulk removal updates the indexes at once, and leaves the cells as *garbage*, which is freed in small steps.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +11,7 @@ use super::*;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Epoch, Lamport};
 
+/// A store with a single key, `k`. Each write gets the next Lamport counter and sequence number.
 struct Writer {
     store: Store,
     seq: u64,
@@ -35,6 +38,7 @@ fn field(number: u32) -> Field {
 fn a_large_key_is_replaced_at_once_and_freed_in_slices() {
     let mut writer = Writer::new();
     writer.put(1, Field::whole_key(), Some(b"before"));
+    // Fields from three origins. Every seventh is a tombstone.
     (0..20_000).for_each(|at| writer.put((at % 3).into(), field(at), (at % 7 > 0).then_some(b"v")));
     writer.store.clear_displaced();
     writer.put(1, Field::whole_key(), Some(b"after"));
@@ -97,6 +101,7 @@ proptest! {
     #[ignore = "needs the optimised build of tests/run"]
     fn an_export_includes_every_unchanged_cell(
         size in 1..200u32,
+        // Each change adds or removes a range of fields between two pages: (is_add, first, count).
         changes in proptest::collection::vec((any::<bool>(), 0..200u32, 0..200u32), 0..30),
     ) {
         let mut writer = Writer::new();
@@ -117,6 +122,8 @@ proptest! {
     }
 }
 
+/// `HSCAN` sorts a very large key by hash one *slice* at a time, and caches each slice. Whatever is written between two
+/// scans, the slices together list exactly the live fields from the cursor on.
 #[test]
 fn the_slices_of_a_scan_follow_changes() {
     let (mut writer, mut live, mut rng) =

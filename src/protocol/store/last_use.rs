@@ -1,27 +1,31 @@
 //! A key's last-use time for eviction, in 32 bits.
 //!
-//! A read that is reported to the peers takes a *lease*: it counts as a use slightly in the future (see `usage`).
+//! A read that is reported to the peers takes a *lease*: it counts as a use `LEASE_MILLISECONDS` in the future, so that
+//! the key's next reads need no report for a while (see `usage`).
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// When a key was last read or written, in the low bits of the clock. Zero if that is unknown.
+/// When a key was last read or written, as the low 32 bits of a clock in milliseconds. Zero if that is unknown.
 #[derive(Default)]
 pub(super) struct LastUse(AtomicU32);
 
 impl LastUse {
-    /// Returns the sum of one lease and the milliseconds since the last use, as in [`Candidate::idle`].
+    /// Returns the milliseconds since the last use, plus one lease, so that the result is not negative while a lease
+    /// runs. An unknown last use gives `u32::MAX`.
     #[inline]
     pub(super) fn idle(&self, now: u32) -> u32 {
         match self.0.load(Relaxed) {
             0 => u32::MAX,
             last => match now.wrapping_add(LEASE_MILLISECONDS).wrapping_sub(last) {
+                // The difference is slightly negative: another thread has stored a later clock reading.
                 idle if idle > u32::MAX - AHEAD_MILLISECONDS_MAX => 0,
                 idle => idle,
             },
         }
     }
 
+    /// Records a use at `now`, unless a later time is stored already, as during a lease.
     #[inline]
     pub(super) fn touch(&self, now: u32) {
         if self.idle(now) > LEASE_MILLISECONDS {
@@ -29,6 +33,7 @@ impl LastUse {
         }
     }
 
+    /// Records a use one lease after `now`.
     pub(super) fn lease(&self, now: u32) {
         self.0.store(now.wrapping_add(LEASE_MILLISECONDS), Relaxed);
     }

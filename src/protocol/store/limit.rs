@@ -1,7 +1,8 @@
 //! Keeps slow reads out of the map unless they hold the shard's lock.
 //!
-//! A read locks its key's partition, and a writer of that partition would block its whole thread. So a read without the
-//! shard's lock has a [`Limit`]. Where it would exceed that, it finds nothing, and its caller repeats it under the lock.
+//! A read locks its key's partition of the map, and a writer of that partition would block its whole thread until the
+//! read ends. So a read without the shard's lock has a `Limit`. A read that would exceed the limit finds nothing and
+//! sets a flag, and its caller then repeats it under the shard's lock.
 
 use std::cell::Cell;
 
@@ -24,13 +25,14 @@ pub(crate) struct Limit {
 /// How much of a key a read touches at most.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::protocol) enum Extent {
-    /// This many bytes of a string. With 0, only data that is cheap for any key: its type, size, TTL and single names.
+    /// This many bytes of a string. `Text(0)` stands for data that is cheap in any key: its type, size, TTL and single
+    /// names.
     Text(usize),
     /// This many cells, found by name.
     Named(usize),
     /// This many cells, found in a sort order that the first such read has to build.
     Ordered(Order, usize),
-    /// The whole key, or this many cells if repetitions make that more.
+    /// The whole key, or this many cells if that is more, as when a command may return members repeatedly.
     Whole(usize),
 }
 
@@ -51,10 +53,12 @@ impl Limit {
         self.is_exceeded.get()
     }
 
+    /// Whether a read of this extent may go ahead. If not, records that the limit was exceeded.
     #[inline]
     pub(super) fn admits(&self, key: Stored<'_>, extent: Extent) -> bool {
         let is_slow = self.is_on
             && match key {
+                // A packed key is small, so only a read that repeats cells can be slow. A sorted range repeats none.
                 Stored::Packed(..) => {
                     !matches!(extent, Extent::Ordered(..)) && extent.cells() > CELLS_MAX
                 }
@@ -68,7 +72,9 @@ impl Limit {
 }
 
 impl Extent {
+    /// A read of only the data that is cheap in any key.
     pub(in crate::protocol) const HEADER: Self = Self::Text(0);
+    /// A read of a whole string.
     pub(in crate::protocol) const STRING: Self = Self::Text(usize::MAX);
 
     #[inline]
@@ -79,6 +85,7 @@ impl Extent {
         }
     }
 
+    /// Whether a read of this extent in an unpacked key may exceed `CELLS_MAX` or `BYTES_MAX`.
     fn is_slow(self, entry: &Entry) -> bool {
         let string = entry.view().string().map_or(0, <[u8]>::len);
         let string_read = match self {

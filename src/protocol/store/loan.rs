@@ -1,7 +1,8 @@
 //! Uncommitted changes made in place to a large key, and undone before anything is merged.
 //!
 //! A transaction or script reads its own writes. For a small key it reads a copy, but copying a queue of a million jobs
-//! for every script would make each job cost as much as the whole queue.
+//! for every script would make each job cost as much as the whole queue. So the store *lends* it the key instead: the
+//! script's writes are *staged* in the stored key, and undone when the `Loan` is dropped.
 //!
 //! While a [`Loan`] exists, the store's indexes and totals do not reflect the key's changes, nothing may be merged, and
 //! [`Reader::snapshot`] makes other threads retry their reads.
@@ -21,8 +22,8 @@ pub(in crate::protocol) struct Loan<'a> {
 }
 
 impl Reader {
-    /// Borrows a key for temporary changes, if it is too large to copy. The caller must hold the guard from
-    /// [`Reader::begin_multi_cell_write`] until they are undone.
+    /// Lends a key for temporary changes, or returns `None` if it is small enough to copy. The caller must hold the
+    /// guard from `begin_multi_cell_write` until the loan is dropped.
     pub(in crate::protocol) fn lend(&self, key: &[u8]) -> Option<Loan<'_>> {
         let entry = self.map.unflushed(key)?;
         let is_large = entry.view().fields().is_some_and(|fields| fields.cells.is_large());
@@ -31,7 +32,7 @@ impl Reader {
 }
 
 impl Loan<'_> {
-    /// Changes a field, which must not be the whole-key field.
+    /// Stages a write by `origin` to a field, which must not be the whole-key field.
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
         let Some(mut entry) = self.reader.map.large_mut(&self.key) else { return };
         self.undo.push((field.clone(), entry.cell(&field).cloned()));
@@ -43,7 +44,7 @@ impl Drop for Loan<'_> {
     fn drop(&mut self) {
         let Some(mut entry) = self.reader.map.large_mut(&self.key) else { return };
         let Some(fields) = entry.fields.as_mut() else { return };
-        // Cells of a large key keep their places, so the index of dots stays right.
+        // The cells of a large key keep their positions, so the dot index needs no update.
         for (field, before) in self.undo.drain(..).rev() {
             match before.zip(fields.cells.place(field.as_bytes())) {
                 Some((cell, at)) => fields.replace(&field, at, cell),

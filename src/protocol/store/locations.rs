@@ -1,10 +1,11 @@
 //! A compact list of the cell locations in one block of the dot index.
 //!
-//! A location is a key's slot and the cell's place within that key. Only cells of large keys have a place, so most
-//! blocks store just slots.
+//! A location is a key's number (its *slot*) and the cell's position within that key (its *place*). Only cells of large
+//! keys have a place other than 0, so most blocks store just slots.
 
 use super::index::{CellLocation, Slot};
 
+/// A list of locations, at 4 bytes each, or 8 once any of them has a place.
 #[derive(Debug, Default)]
 pub(super) struct CellLocations {
     /// The slot of each location, followed by its place if `has_places` is set.
@@ -23,7 +24,7 @@ impl CellLocations {
         self.encoded.is_empty()
     }
 
-    /// Returns the location at index `count - 1`, if there is one.
+    /// Returns the last of the first `count` locations, or `None` if `count` is 0 or exceeds the length.
     #[inline]
     pub(super) fn last_of(&self, count: usize) -> Option<CellLocation> {
         let at = self.start(count.checked_sub(1)?);
@@ -49,6 +50,7 @@ impl CellLocations {
         self.encoded.drain(self.start(at)..self.start(at + 1));
     }
 
+    /// Copies the location at index `from` over the one at `to`.
     #[inline]
     pub(super) fn copy(&mut self, from: usize, to: usize) {
         let (from, to, last) = (self.start(from), self.start(to), usize::from(self.has_places));
@@ -62,6 +64,7 @@ impl CellLocations {
         self.encoded.shrink_to(self.start(capacity_min));
     }
 
+    /// Returns where the location with this index begins in `encoded`.
     #[inline]
     fn start(&self, at: usize) -> usize {
         at << u8::from(self.has_places)

@@ -1,7 +1,11 @@
 //! Write access to one locked key.
 //!
-//! A key is stored as a short packed record, as a long packed record or unpacked (see `partition`). After a change,
-//! this module moves it to the form that fits its new size.
+//! A small key is *packed* into one byte string, its *record*. A short record lies in a slab, and a long one has its
+//! own allocation. Any other key is *unpacked*, as an `Entry`. After a change, this module moves the key to the form
+//! that fits its new size.
+//!
+//! `Locked` edits a record in place, and `GuardMut` unpacks it for the general case. Both keep `Slots` up to date,
+//! which finds a key by its number.
 
 use std::ops::{Deref, DerefMut};
 
@@ -21,16 +25,19 @@ use super::version::CellRef;
 use crate::protocol::model::cell::{Key, Seen};
 use crate::protocol::model::packed::Packer;
 
-/// Maps each slot, which is a key's number, to the key's entry. Only the store's writer uses it.
+/// Maps each slot, which is a key's number, to where the key is stored. Only the store's writer uses it, so it also
+/// holds the writer's buffers.
 #[derive(Default)]
 pub(super) struct Slots {
     locations: Places<Location>,
     /// Reusable buffers: `record` for a record that is being built, and `scratch` for one of its cells.
     record: Packer,
     scratch: Packer,
+    /// The estimated memory of all keys beyond their names and values: the sum of `footprint::structure`.
     structure_bytes: usize,
 }
 
+/// A key's partition of the map, and its address there.
 #[derive(Clone, Copy)]
 #[repr(Rust, packed)]
 struct Location {
@@ -45,14 +52,15 @@ pub(super) struct Locked<'a> {
     key: &'a [u8],
 }
 
-/// Where a key is stored.
+/// The part of `Locked` that says where the key is stored. It is separate so that it can be borrowed beside `Slots`.
 struct Site<'a> {
     partition: RefMut<'a, u8, Partition>,
+    /// The key's hash, and the hasher, with which the partition rehashes other keys.
     hash: (u64, &'a FixedState),
     /// `None` for a new key.
     handle: Option<Handle>,
     slot: Slot,
-    /// The last use of a new key.
+    /// The last-use time of a new key, until the key is stored.
     first_use: LastUse,
 }
 
@@ -61,12 +69,12 @@ pub(super) struct GuardMut<'a> {
     locked: Locked<'a>,
     /// The entry, or `None` if the partition already stores it unpacked.
     unpacked: Option<Entry>,
-    /// Whether another change follows at once, so that packing can wait for that.
+    /// Whether another change follows at once, so that the drop need not pack the key.
     pub(super) stays_unpacked: bool,
 }
 
 impl Slots {
-    /// The sum of [`footprint::structure`].
+    /// Returns the estimated memory of all keys beyond their names and values.
     pub(super) fn structure_bytes(&self) -> usize {
         self.structure_bytes
     }
@@ -108,7 +116,7 @@ impl<'a> Locked<'a> {
         self.site.slot
     }
 
-    /// `None` for a new key.
+    /// Returns the key in its stored form, or `None` for a new key.
     #[inline]
     pub(super) fn stored(&self) -> Option<Stored<'_>> {
         self.site.stored()
@@ -119,14 +127,15 @@ impl<'a> Locked<'a> {
         self.stored().map_or(&self.site.first_use, Stored::last_use)
     }
 
-    /// The entry, unless it is packed. A change must leave its [`footprint::structure`] as it is.
+    /// Returns the entry, unless it is packed. This bypasses the memory estimate, so a change must not affect
+    /// `footprint::structure`.
     #[inline]
     pub(super) fn unpacked_mut(&mut self) -> Option<&mut Entry> {
         self.site.unpacked_mut()
     }
 
-    /// Stores a string under a new key, or over a [plain](RawRecord::plain) string. `admit` gets the old string, if any, and
-    /// may refuse. Returns whether the new string was stored.
+    /// Stores a string under a new key, or over a *plain* string: a packed one with an empty causal context. `admit`
+    /// gets the old string, if any, and may refuse. Returns whether the new string was stored.
     #[inline]
     pub(super) fn put_plain(
         &mut self,
@@ -145,8 +154,9 @@ impl<'a> Locked<'a> {
         is_admitted
     }
 
-    /// Calls `change` to edit the key in place, if the key is new or a packed table. Returns false if it is neither, or
-    /// if `change` returns false. Unless `is_last` is set, the table gets spare capacity for further edits.
+    /// Calls `change` to edit the key in place, if the key is new or a *table*: the record of a key with fields.
+    /// Returns false if it is neither, or if `change` returns false. `is_last` is false if another edit follows at
+    /// once, for which the table then gets spare capacity.
     #[inline]
     pub(super) fn edit(
         &mut self,
@@ -154,6 +164,8 @@ impl<'a> Locked<'a> {
         change: impl FnOnce(&mut Editor<'_>) -> bool,
     ) -> bool {
         let Self { site, slots: Slots { locations, record, scratch, structure_bytes }, key } = self;
+        // A long record is edited where it lies. A short or new one is edited in the buffer `record`, and stored
+        // afterwards.
         let mut table = match site.long_mut() {
             Some(bytes) => Editor::open(bytes, scratch),
             None => match site.stored() {
@@ -173,6 +185,7 @@ impl<'a> Locked<'a> {
         *structure_bytes -= before;
         match site.long_mut() {
             None => site.store_record(locations, &record.0, is_last),
+            // Store a long record anew if it now fits a slab, or leaves a third of its allocation unused.
             Some(bytes)
                 if is_last && bytes.len() <= SHORT_BYTES_MAX.max(bytes.capacity() * 2 / 3) =>
             {
@@ -184,13 +197,14 @@ impl<'a> Locked<'a> {
         true
     }
 
-    /// Unpacks the key. A new one is empty.
+    /// Unpacks the key. A new key gets an empty entry.
     pub(super) fn unpack(self) -> GuardMut<'a> {
         let unpacked = match self.stored() {
             None => Some(Entry::new(Key::from(self.key), self.slot())),
             Some(Stored::Packed(raw, head)) => Some(raw.open().unpack(head.slot)),
             Some(Stored::Unpacked(..)) => None,
         };
+        // The guard adds the key's estimate again when it is dropped.
         self.slots.structure_bytes -=
             self.stored().map_or(0, |it| footprint::structure(&it.view()));
         GuardMut { locked: self, unpacked, stays_unpacked: false }
@@ -208,11 +222,14 @@ impl Site<'_> {
         self.partition.unpacked_mut(self.handle?)
     }
 
+    /// Returns the key's record, if it has its own allocation.
     #[inline]
     fn long_mut(&mut self) -> Option<&mut Vec<u8>> {
         self.partition.long_mut(self.handle?).map(|(bytes, _)| bytes)
     }
 
+    /// Stores the key's new record: over the old one if it fits there, or else in a slab if it is short. If it is long,
+    /// or `is_last` is false because another edit follows, it gets its own allocation with room to grow.
     #[inline]
     fn store_record(&mut self, locations: &mut Places<Location>, record: &[u8], is_last: bool) {
         if let Some(handle) = self.handle.filter(|it| self.partition.fits(*it, record)) {
@@ -230,6 +247,7 @@ impl Site<'_> {
     fn replace(&mut self, locations: &mut Places<Location>, form: Option<Form<'_>>) {
         let mut last_use = std::mem::take(&mut self.first_use);
         if let Some(handle) = self.handle.take() {
+            // A slab fills the hole with another key's record, which then has this key's old handle.
             let moved;
             (last_use, moved) = self.partition.remove(self.hash, handle);
             if let Some(location) = moved.and_then(|moved| locations.get_mut(moved.0)) {

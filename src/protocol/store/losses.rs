@@ -1,4 +1,7 @@
-//! Builds conflict records, by capturing the two cells of a conflict while a merge still has both.
+//! Builds conflict records, which tell an operator about lost writes and their values.
+//!
+//! A merge captures the two cells of a conflict as a *pair*, while it still has both. After the shard has processed its
+//! input, `Store::take_losses` turns the pairs into records.
 //!
 //! A record means that readers have lost the effect of a write. It requires all of the following, so more conflicts are
 //! counted than recorded:
@@ -27,28 +30,34 @@ type FieldWithCell<'a> = (&'a [u8], &'a Cell);
 /// The concurrent writes that merges have found since they were last taken.
 #[derive(Default)]
 pub(super) struct Losses {
+    /// Whether conflicts are captured.
     pub(super) is_on: bool,
+    /// The captured pairs, which are not yet checked against a read.
     pub(super) records: Vec<Record>,
+    /// How many pairs were left out because of `PAIRS_PER_WRITE_MAX`.
     skipped: u64,
+    /// The cells that a value of another type may have hidden.
     pub(super) hidden: Candidates,
 }
 
 /// What [`Store::take_losses`] returns.
 #[derive(Default)]
 pub(crate) struct LossReport {
-    /// Each record, and whether this replica must report it. Normally the loser's writer reports. If the loser is only
-    /// hidden, this replica does too, because no other may detect the conflict.
+    /// Each record, and whether this replica must report it. Normally the node that wrote the loser reports. If the
+    /// loser is still stored but hidden, this replica reports too, because it may be the only one to detect the
+    /// conflict.
     pub(crate) records: Vec<(Record, bool)>,
     /// The number of unrecorded losers: those beyond [`PAIRS_PER_WRITE_MAX`] for one write, and hidden values beyond
     /// the limit per key.
     pub(crate) skipped: u64,
-    /// The key, stamp and deadline of each TTL that has lost, with or without a record. A TTL applies to the key's
-    /// earlier lost values.
+    /// The key, stamp and deadline of each TTL that has lost, with or without a record. The caller applies it to the
+    /// key's earlier lost values, so that these expire from the records too.
     pub(crate) ttls: Vec<(Key, Stamp, WallTime)>,
 }
 
 impl Losses {
-    /// Records that the concurrent `winner` has replaced `loser`. Nothing is lost if both are deletes.
+    /// Captures that `winner` has replaced the concurrent `loser`, unless both are deletes, in which case nothing is
+    /// lost.
     #[cold]
     pub(super) fn record_replaced(
         &mut self,
@@ -84,8 +93,9 @@ impl Losses {
     #[inline]
     pub(super) fn end_merge(&mut self, first: usize, new: Dot, deadline: Option<u64>) {
         for record in self.records.iter_mut().skip(first) {
+            // The loser was stored here, unless it is the cell that has just arrived.
             record.was_held = record.loser.dot() != new;
-            // A new string has its own TTL.
+            // The old deadline applies to both sides, except to a new write of the whole key, which has its own TTL.
             for side in record.sides_mut() {
                 if side.dot() != new || !side.field.is_whole_key() {
                     side.expires = deadline.map(WallTime);
@@ -95,6 +105,7 @@ impl Losses {
     }
 }
 
+/// Copies a cell as one side, winner or loser, of a conflict record.
 pub(super) fn side_of(cell: CellView<'_>) -> Side {
     side(&cell.field(), &cell.unpack())
 }
@@ -117,14 +128,15 @@ impl Store {
         self.indexes.losses.is_on = true;
     }
 
-    /// Withdraws the record of a cell that the last merge has replaced.
+    /// Withdraws the pair of a cell that the last merge has replaced, because the two turn out not to be concurrent.
     pub(in crate::protocol) fn withdraw_loss(&mut self, loser: Dot) {
         let records = &mut self.indexes.losses.records;
         let latest = records.len().saturating_sub(PAIRS_PER_WRITE_MAX)..;
         records.extract_if(latest, |it| it.loser.dot() == loser).for_each(drop);
     }
 
-    /// Records a conflict between two cells that both remain stored, if they are provably concurrent.
+    /// Captures the new cell at `field` and the cell at `conflicting`, which both remain stored, if they are provably
+    /// concurrent.
     pub(super) fn record_stored_pair(&mut self, key: &Key, field: &[u8], conflicting: Dot) {
         let (Some(entry), Some(location)) =
             (self.map.get(key), self.indexes.index.location(conflicting))
@@ -151,6 +163,7 @@ impl Store {
         (!records.is_empty() || !hidden.is_empty()).then(|| self.evaluate_pairs(now))
     }
 
+    /// Checks the captured pairs, and then the cells that may be hidden, against reads at `now`.
     #[cold]
     fn evaluate_pairs(&mut self, now: WallTime) -> LossReport {
         let Losses { records, skipped, .. } = &mut self.indexes.losses;

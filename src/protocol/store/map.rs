@@ -1,4 +1,5 @@
-//! The concurrent map of a store's entries. Any thread can look one up by key, and the writer also by slot.
+//! The concurrent map of a store's entries. Any thread can look up an entry by key. The writer can also do so by
+//! *slot*, the number that the store has given the key.
 //!
 //! Keys are spread by hash over 256 partitions, which a `DashMap` locks. A table that grows thus rehashes only 1/256 of
 //! the keys. The writer changes a key through a [`Locked`].
@@ -37,8 +38,9 @@ const TRIES_MAX: usize = 100;
 pub(super) struct Map {
     partitions: DashMap<u8, Partition, FixedState>,
     hasher: FixedState,
-    /// Whether a flush hides keys; see `flushed`.
+    /// Whether an asynchronous flush is in progress, so that a lookup must check whether it hides the key (`flushed`).
     has_marks: AtomicBool,
+    /// The write counters, with which readers detect concurrent changes.
     pub(super) changes: Arc<Changes>,
     /// The writer holds the gate and sets the flag while it waits for readers.
     gate: Mutex<()>,
@@ -75,7 +77,7 @@ impl Map {
         self.has_marks.store(has_marks, Ordering::Release);
     }
 
-    /// A key's partition, and its hash in that partition's table.
+    /// Returns the number of a key's partition, and the key's hash in that partition's table.
     #[inline]
     fn locate(&self, key: &[u8]) -> (u8, u64) {
         (Position::of(key).partition(), self.hasher.hash_one(key))
@@ -93,7 +95,8 @@ impl Map {
         Some(Guard { handle: partition.find(hash, key)?, partition })
     }
 
-    /// A key's partition, locked for reading, and its hash; `None` if that would wait or delay the writer.
+    /// Returns a key's partition, locked for reading, and the key's hash. Returns `None` if that would wait for the
+    /// writer or delay it.
     pub(super) fn partition(&self, key: &[u8]) -> Option<(Ref<'_, u8, Partition>, u64)> {
         if self.is_writer_waiting.load(Ordering::Relaxed) {
             return None;
@@ -108,21 +111,24 @@ impl Map {
         Some(Guard { partition: self.partitions.get(&partition)?, handle })
     }
 
-    /// The entry of a key that is not packed, such as one with many cells.
+    /// Locks the entry of an unpacked key, such as one with many cells, for writing. Returns `None` if the key is
+    /// packed or missing.
     pub(super) fn large_mut(&self, key: &[u8]) -> Option<MappedRefMut<'_, u8, Partition, Entry>> {
         let (number, hash) = self.locate(key);
         self.write(number, key).try_map(|it| it.unpacked_mut(it.find(hash, key)?)).ok()
     }
 
-    /// Locks a partition for a change of `key`.
+    /// Locks a partition for a change of `key`, and counts that change.
     #[inline]
     fn write(&self, number: u8, key: &[u8]) -> RefMut<'_, u8, Partition> {
         let entry = self.partitions.try_entry(number).unwrap_or_else(|| self.await_readers(number));
         let mut partition = entry.or_default();
+        // A change of the key that records flushes can hide keys in all partitions.
         partition.changed_at = self.changes.mark(is_marks_key(key));
         partition
     }
 
+    /// Locks a partition that readers hold: first by spinning, and then with the gate closed.
     #[cold]
     fn await_readers(&self, number: u8) -> MapEntry<'_, u8, Partition> {
         let try_again = |_| {
@@ -138,7 +144,8 @@ impl Map {
         })
     }
 
-    /// Returns the change mark of the key's partition (see `changes`). No change of `key` has a later mark.
+    /// Returns the write count at which the last change of the key's partition is complete (see `changes`). No change
+    /// of `key` is later.
     pub(super) fn changed_at(&self, key: &[u8]) -> u64 {
         self.partition_by_number(Position::of(key).partition()).map_or(0, |it| it.changed_at)
     }
@@ -188,8 +195,9 @@ mod tests {
     use crate::protocol::model::id::Origin;
 
     proptest! {
-        /// Keys of one partition grow, shrink and are removed, which moves them between multi-chunk slabs and the
-        /// unpacked form.
+        /// Keys of one partition grow, shrink and are removed, which moves them between slabs and the unpacked form.
+        /// Each step writes a value of some length to one of 60 keys, or removes the key if the length is 0. The long
+        /// values fill several chunks of a slab, or lie around the limit for packing.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
         fn a_key_keeps_its_slot_and_value_wherever_it_moves(

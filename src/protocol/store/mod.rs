@@ -10,18 +10,23 @@
 //! - A cell is *live* if it has a value, that is, if it is not a tombstone.
 //! - The *whole-key cell* has the empty field, and holds a string or the deletion of the key. It *covers*, that is,
 //!   supersedes, the key's older cells. So does an *end marker*, which records that the key expired (`ends`).
-//! - A *reserved* key ([`Key::is_reserved`]) holds the shard's own metadata. Its cells are like any others, but clients
+//! - A *reserved* key (`Key::is_reserved`) holds the shard's own metadata. Its cells are like any others, but clients
 //!   never see it: key counts and scans leave it out.
+//! - A version's *causal context* is the dots of the versions that its writer had `seen`, and of the losers that are
+//!   `known` here because they were merged into it. Two versions *conflict* if neither writer had seen the other.
+//! - A cell is *displaced* when a merge replaces or covers it. A tombstone is *collected* when it is removed for good.
+//! - A small key is *packed* into one byte string (`record`). Any other key is *unpacked* (`entry`).
 //!
 //! Invariants:
 //! - A cell with a field is stored only while its stamp is not below that of the whole-key cell.
 //! - The dot index lists exactly the stored cells, tombstones included.
 //! - The fingerprint is the sum of the hashes of the live cells, so it does not depend on their order of arrival. It
-//!   excludes keys that have expired at all members (`expiry`), because one node may have purged them before another.
+//!   excludes keys that have expired at all members, because one node may have purged them before another.
 //! - The tombstone index lists exactly the stored tombstones.
 //! - A key keeps its slot as long as any of its cells is stored. Afterwards the slot may be reused.
 //!
-//! `stability` decides when a tombstone may be collected.
+//! `lifecycle::stability` decides when a tombstone may be collected, and `lifecycle::expiry` when an expired key may be
+//! purged.
 
 mod cells;
 mod changes;
@@ -111,7 +116,8 @@ pub use visible::{Kind, Text};
 /// of a millisecond.
 const SKIPPED_SLOTS_MAX: usize = 1_000;
 
-/// How many blocks of a few dozen cells are freed in one go: a fraction of a millisecond.
+/// How many blocks of garbage, each of a few dozen cells, `Store::free_garbage` frees in one call: a fraction of a
+/// millisecond.
 const GARBAGE_SLICE: usize = 64;
 
 /// The capacity that the list of displaced dots keeps between writes.
@@ -173,6 +179,7 @@ pub struct Store {
     map: Arc<Map>,
     reader: Reader,
     slots: Slots,
+    /// A cache through which the cells of one writer share their origin and epoch.
     provenances: Provenances,
     indexes: Indexes,
     /// The expired keys that all members have declared purgeable.
@@ -192,31 +199,39 @@ struct Indexes {
     fingerprint: Fingerprint,
     /// The fingerprint of the reserved keys alone.
     reserved_fingerprint: Fingerprint,
+    /// The TTL index.
     deadlines: Deadlines,
-    /// For each member with an expiry claim, the time up to which it claims that keys have expired at all members.
+    /// For each member that has published expiry watermarks (a *claim*), the time up to which it says that keys have
+    /// expired at all members.
     expiry_watermarks: BTreeMap<Field, WallTime>,
+    /// The asynchronous flushes in progress.
     flush_marks: FlushMarks,
     /// The greatest stamp of a client's cell that was merged.
     newest: Option<Stamp>,
-    /// The dots that missed a switch and that the cluster still lacks. No write of a later epoch has seen them.
+    /// The dots of this replica's late writes that the cluster still lacks. No write of a later epoch has seen them.
     late: Option<VersionVector>,
-    /// The late dots that were left to gossip in this epoch. A write of this epoch has seen them only if its causal
-    /// context lists them.
+    /// The dots of late writes that this replica has released for gossip to spread, in this epoch. A write of this
+    /// epoch has seen them only if its causal context lists them.
     released: Option<VersionVector>,
+    /// What this replica knows about concurrency beyond the causal contexts, such as which cells it wrote itself.
     causality: LocalCausality,
+    /// The conflicting cells that merges have captured for conflict records.
     losses: Losses,
     /// The number of keys with a value, by database.
     keys_live: [usize; DATABASE_INDEXES],
+    /// The estimated memory of the tombstones.
     tombstone_bytes: usize,
-    /// The sum of [`footprint::content`].
+    /// The bytes of the live cells' fields and values.
     content_bytes: usize,
     cells: usize,
+    /// The bytes of the keys, fields and values of all cells. A key counts once for each of its cells.
     bytes: usize,
     /// The dots of the cells that recent merges have replaced or covered.
     displaced: Vec<Dot>,
     /// Keys that a fold could shrink: they may have counts from several origins, or several adds of one set member.
     foldable_keys: BTreeSet<Slot>,
-    /// The cells of large keys that were replaced, until they are freed slice by slice.
+    /// The cells of large keys that were replaced or deleted. Freeing them at once would block the shard, so they are
+    /// freed a little at a time.
     garbage: Vec<Cells>,
 }
 
@@ -283,7 +298,8 @@ impl Store {
         self.indexes.newest
     }
 
-    /// The dots that missed a switch and that the cluster still lacks; `None` unless this replica withholds such writes.
+    /// Returns the dots of this replica's late writes that the cluster still lacks, or `None` unless the replica is
+    /// withholding late writes from its peers.
     pub(super) fn late(&self) -> Option<&VersionVector> {
         self.indexes.late.as_ref()
     }
@@ -292,7 +308,7 @@ impl Store {
         (self.indexes.late, self.indexes.released) = (late, None);
     }
 
-    /// Leaves the late dots to gossip.
+    /// Stops withholding the late writes, so that gossip spreads them.
     pub(super) fn release_late(&mut self) {
         self.indexes.released = self.indexes.late.take();
     }
@@ -344,7 +360,7 @@ impl Store {
         self.slots.structure_bytes() + self.indexes.content_bytes + self.indexes.tombstone_bytes
     }
 
-    /// See [`Reader::prepare`].
+    /// Prepares a local write to a cell by `origin`. Returns the key, and the write's causal context.
     pub(super) fn prepare(&self, key: &[u8], field: &Field, origin: Origin) -> (Key, Seen) {
         self.reader.prepare(key, field, origin)
     }
@@ -391,11 +407,13 @@ impl Store {
         let Self { map, slots, indexes, reader, provenances, .. } = self;
         let mut locked = map.lock(slots, key);
         reader.usage.count_write(|| locked.last_use());
+        // The fast path.
         if in_place && indexes.merge_in_place(&mut locked, (key, field), (&new, known), is_last) {
             indexes.newest = indexes.newest.max(Some(new.stamp));
             return Merged::Won { lost: Vec::new() };
         }
 
+        // The general merge. First capture the state that the indexes and the conflict records need from before it.
         let NewCell { stamp, seq, content, seen } = new;
         let mut guard = locked.unpack();
         guard.stays_unpacked = !is_last;
@@ -449,7 +467,8 @@ impl Store {
         merged
     }
 
-    /// Merges a cell that is known to have lost, provided that its winner is still stored.
+    /// Replays a cell that the journal records as having lost, so that its winner's causal context lists it again. If
+    /// no stored cell beats it any more, it is skipped, because the journal does not have its value.
     pub(super) fn merge_loser(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) {
         if self.would_lose(stamp, seq, &cell) {
             self.merge(stamp, seq, cell);
@@ -596,6 +615,7 @@ impl Store {
         self.find(dot, |view, cell| (cell.stamp(), cell.to_write(view.owned_key())))
     }
 
+    /// Calls `read` with the cell at `dot` and the view of its key, if that cell is stored.
     fn find<T>(&self, dot: Dot, read: impl FnOnce(&View<'_>, CellView<'_>) -> T) -> Option<T> {
         let CellLocation { slot, place } = self.indexes.index.location(dot)?;
         let entry =
@@ -733,8 +753,8 @@ impl Indexes {
         self.displaced.push(old.dot());
     }
 
-    /// Displaces all `fields` of a client's key, but not its whole-key cell `whole`. The key's hash sum saves hashing
-    /// them again. Calls `on_displaced` for each displaced cell.
+    /// Displaces all `fields` of a client's key, but not its whole-key cell `whole`. Calls `on_displaced` for each
+    /// displaced cell.
     fn displace_all(
         &mut self,
         key: &Key,
@@ -742,6 +762,8 @@ impl Indexes {
         whole: Option<&Cell>,
         mut on_displaced: impl FnMut(&mut Losses, &[u8], &Cell),
     ) {
+        // Subtract the key's hash sum instead of hashing each cell again. That sum includes the whole-key cell, which
+        // stays, so add its hash back.
         self.fingerprint.remove(fields.sum.0);
         self.fingerprint.add(whole.map_or(0, |whole| hash_cell(key, &[], whole.as_cell_ref())));
         let first = self.displaced.len();
@@ -755,6 +777,7 @@ impl Indexes {
         self.garbage.extend(Some(fields.cells).filter(Cells::is_large));
     }
 
+    /// Removes a cell from the counts, the sizes and the tombstone index.
     #[inline]
     fn subtract_from_totals(&mut self, key: &Key, field: &[u8], old: CellRef<'_>) {
         if old.value.is_none() {
@@ -790,6 +813,7 @@ fn hash_cell(key: &[u8], field: &[u8], cell: CellRef<'_>) -> u128 {
     hash_version(hash_name(key, field), cell)
 }
 
+/// Hashes a cell's key and field: the part of `hash_cell` that all its versions share.
 #[inline]
 fn hash_name(key: &[u8], field: &[u8]) -> u64 {
     if field.is_empty() {
@@ -799,6 +823,7 @@ fn hash_name(key: &[u8], field: &[u8]) -> u64 {
     }
 }
 
+/// Finishes `hash_cell` for one version, from the result of `hash_name`.
 fn hash_version(name: u64, CellRef { stamp, seq, value }: CellRef<'_>) -> u128 {
     let Some(value) = value else { return 0 };
     let mut numbers = [0; 32];

@@ -1,9 +1,12 @@
-//! Stores the names and cells of a large key at stable positions, called *places*. The names in each block of places
-//! share one buffer.
+//! Stores the names and cells of a large key at stable positions, called *places*.
+//!
+//! Places are grouped into blocks of `BLOCK`. The names in a block share one buffer, which saves an allocation per
+//! name.
 
 use super::places::{BLOCK, Places};
 use super::version::Cell;
 
+/// An arena of cells, each with its name.
 #[derive(Clone, Default)]
 pub(super) struct NamedPlaces {
     cells: Places<Cell>,
@@ -20,6 +23,7 @@ struct Block {
 }
 
 impl Block {
+    /// Returns the byte range of the name with this index in the block.
     #[inline]
     fn span(&self, at: usize) -> std::ops::Range<usize> {
         self.starts[at] as usize..self.starts[at + 1] as usize
@@ -30,16 +34,18 @@ impl Block {
         &self.bytes[self.span(place as usize % BLOCK)]
     }
 
+    /// Adds a name at `index`, which must be the block's first unused index.
     fn append(&mut self, at: usize, name: &[u8]) {
         self.bytes.extend_from_slice(name);
         self.starts[at + 1] = self.bytes.len() as u32;
         if at + 1 == BLOCK {
-            // Clone to drop the spare capacity, because allocators keep an allocation that is shrunk by less than half.
+            // The block is full, so drop the spare capacity. That takes a clone, because allocators keep an allocation
+            // that is shrunk by less than half.
             self.bytes = self.bytes.clone();
         }
     }
 
-    /// Replaces the name at index `at`. `count` is the number of names in the block.
+    /// Replaces the name at `index`, and shifts the later names. `count` is the number of names in the block.
     fn replace(&mut self, at: usize, count: usize, name: &[u8]) {
         let span = self.span(at);
         let growth = name.len() as i32 - span.len() as i32;
@@ -57,7 +63,7 @@ impl NamedPlaces {
         self.cells.len()
     }
 
-    /// Where the next cell will be put.
+    /// Returns the place that the next cell will get.
     pub(super) fn next(&self) -> u32 {
         self.cells.next()
     }
@@ -72,6 +78,7 @@ impl NamedPlaces {
         self.cells.get_mut(place).map(|cell| (self.names[place as usize / BLOCK].name(place), cell))
     }
 
+    /// Stores a cell and its name at the place that `next` has announced.
     pub(super) fn put(&mut self, name: &[u8], cell: Cell) {
         let (before, place) = (self.len(), self.cells.put(cell) as usize);
         let (number, at) = (place / BLOCK, place % BLOCK);

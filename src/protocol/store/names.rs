@@ -1,9 +1,9 @@
 //! A sorted map from the names of a key's cells to their positions in the key (*places*).
 //!
-//! The names are stored in a sequence of sorted *runs*, each short enough that an insert in its middle is cheap. A name
-//! that sorts before or after all others, as in a list push, is compared once and added at the end of a run. A
-//! `BTreeMap` took a third of the time of such a push, because it descends from the root for each end that is read, and
-//! once more to insert.
+//! The names are stored in a sequence of short sorted vectors, called *runs*, so that an insert in the middle of one is
+//! cheap. A name that sorts before or after all others, as in a list push, is compared once and added at the end of a
+//! run. A `BTreeMap` would take a third of the time of such a push, because it descends from the root for each end that
+//! is read, and once more to insert.
 //!
 //! Invariant: no run is empty, and names ascend within runs and from run to run.
 
@@ -26,7 +26,7 @@ pub(super) struct SortedNames {
     count: usize,
 }
 
-/// A position between two names: the index of a run, and an offset within it.
+/// A position between two names: the index of a run, and the number of that run's names before the position.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Gap {
     run: usize,
@@ -62,7 +62,7 @@ impl SortedNames {
         }
     }
 
-    /// Where a name is, or the gap into which it belongs.
+    /// Returns the position just before `name`: as `Ok` if the name is stored, and otherwise as `Err`.
     fn search(&self, name: &[u8]) -> Result<Gap, Gap> {
         match self.compare_to_bounds(name) {
             Ordering::Less => return Err(Gap { run: 0, at: 0 }),
@@ -93,7 +93,7 @@ impl SortedNames {
         self.runs.get(run)?.get(at).map(|(_, place)| *place)
     }
 
-    /// Adds a name that is not there.
+    /// Adds a name that is not stored yet.
     pub(super) fn insert(&mut self, name: Field, place: u32) {
         self.count += 1;
         let gap = match self.compare_to_bounds(name.as_bytes()) {
@@ -157,7 +157,7 @@ impl SortedNames {
         }
     }
 
-    /// Returns the position after the first `number` names.
+    /// Returns the position after the first `number` names. It walks there from the nearer end.
     fn gap(&self, number: usize) -> Gap {
         let mut all = self.range(Bound::Unbounded, Bound::Unbounded);
         match self.count.checked_sub(number) {
@@ -199,7 +199,7 @@ impl SortedNames {
     }
 }
 
-/// Places of cells, in the order of their names.
+/// An iterator over the places of the cells between two positions, in the order of their names.
 #[derive(Clone)]
 pub(super) struct Range<'a> {
     runs: &'a VecDeque<Run>,
@@ -305,6 +305,7 @@ mod tests {
         ]
     }
 
+    /// Builds a bound on a one-byte name. `kind` is 0 for unbounded, 1 for inclusive and 2 for exclusive.
     fn bound(kind: u8, name: &[u8; 1]) -> Bound<&[u8]> {
         match kind {
             0 => Bound::Unbounded,

@@ -1,6 +1,8 @@
-//! A view of a key's members sorted by score or by hash, and indexed from 0.
+//! A view of a key's members sorted by score or by hash, and indexed from 0. The order by score serves `ZRANGE` and the
+//! like, and the order by hash serves scans and random picks.
 //!
-//! A large key caches these orders (`orders`). For a small key, only the part that a read asks for is sorted.
+//! A large key caches these orders (`orders`). For a small key, only the part that a read asks for is sorted. A
+//! member's *rank* is its sort key.
 
 use std::ops::Range;
 
@@ -20,18 +22,21 @@ type Member<'a> = (&'a [u8], &'a [u8]);
 pub(in crate::protocol) struct Ordered<'a>(Form<'a>);
 
 enum Form<'a> {
-    /// The members with their numeric sort keys, in the order of their fields, which breaks ties.
+    /// A small key: the members, not yet sorted, each with the numeric part of its rank. They are in the order of their
+    /// fields, which breaks ties.
     Few(Vec<(u64, Member<'a>)>),
-    /// `span` is the part of `names` that has the wanted role.
+    /// A large key: its cached order `names`, of which `span` is the part that has the wanted role.
     Many { names: &'a SortedNames, cells: &'a Cells, span: Range<usize> },
 }
 
 impl<'a> Ordered<'a> {
+    /// Orders the live cells of one role, such as the fields of a hash.
     pub(super) fn new(view: &View<'a>, by: Order, of_role: Role) -> Self {
         if let Some((names, cells)) =
             view.fields().and_then(|it| Some((it.cells.order(by)?, &it.cells)))
         {
             let (from, to) = of_role.range();
+            // An order by hash has the members of all types, grouped by role.
             let span = match by {
                 Order::Hash | Order::Slice(_) => names.count_before(&from)..names.count_before(&to),
                 Order::Place | Order::Score | Order::Name => 0..names.len(),
@@ -53,8 +58,8 @@ impl<'a> Ordered<'a> {
         }
     }
 
-    /// Counts the members before `point`, a sort key as `orders` encodes it. Its 8-byte number begins at offset
-    /// `start`, and a name may follow.
+    /// Counts the members before `point`, which is a rank as `orders` encodes it: `prefix_bytes` bytes for the role, an
+    /// 8-byte number and possibly a name.
     fn count_before(&self, point: &[u8], start: usize) -> usize {
         match &self.0 {
             Form::Few(few) => {
@@ -106,6 +111,7 @@ impl<'a> Ordered<'a> {
     /// Returns the members at these indexes, in the given order.
     pub(in crate::protocol) fn at_indexes(&self, indexes: &[usize]) -> Vec<Member<'a>> {
         // A single lookup gets slower as the key grows, so for many lookups it is cheaper to collect all members once.
+        // One index is always looked up by itself.
         let looks_up_singly = indexes.len() < (self.len() / 16).clamp(2, 1_024);
         let all: Vec<_> =
             if looks_up_singly { Vec::new() } else { self.part(0..self.len()).collect() };

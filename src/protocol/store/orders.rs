@@ -1,10 +1,12 @@
 //! Cached sort orders over the live cells of a large key: fields by name, list elements by position, sorted-set members
 //! by score, and scanned members by hash.
 //!
-//! Tombstones remain until every member of the cluster has received them, so pops from a list would have to skip more
-//! and more of them. And sorting all members to get the first ten, or hashing all for the next page, took milliseconds
-//! at 50,000 members. So a large key builds each order on the first read that needs it, and maintains it from then on.
-//! A cell's sort key in an order is called its *rank*.
+//! Two kinds of reads would be slow without them. Tombstones remain until every member of the cluster has received
+//! them, so pops from a list would have to skip more and more of them. And sorting all members to get the first ten, or
+//! hashing all for the next page of a scan, takes milliseconds at 50,000 members. So a large key builds each order on
+//! the first read that needs it, and maintains it from then on.
+//!
+//! An order maps each cell's sort key, its *rank*, to the cell's *place*, its position in the key's storage.
 //!
 //! Invariant: an order depends only on the live values, because all replicas must choose the same members from the same
 //! random seed.
@@ -25,7 +27,7 @@ use crate::protocol::model::role::Role;
 /// The criterion by which cells are sorted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::protocol) enum Order {
-    /// List elements, by their position in the list.
+    /// List elements, by their position in the list, not by their place in the key's storage.
     Place,
     /// Members of a sorted set, by their scores, and those of one score by name.
     Score,
@@ -34,17 +36,21 @@ pub(in crate::protocol) enum Order {
     /// One of [`SLICES`] consecutive parts of the order by hash. A scan of a large key sorts each part when it reaches
     /// it.
     Slice(u8),
-    /// All live cells except list elements, by name. It also includes the end markers of the key's past expiries.
+    /// All live cells except list elements, by name. It also includes the markers of the key's past expiries, although
+    /// they have no value.
     Name,
 }
 
+/// The orders other than slices, in the order of `Orders::whole`.
 const ALL: [Order; 4] = [Order::Place, Order::Score, Order::Hash, Order::Name];
 
+/// Into how many slices the order by hash is divided.
 const SLICES: u8 = 64;
 
-/// From this many cells on, sorting them all would block other clients for over 20 ms.
+/// From this many cells on, a scan uses slices, because sorting all cells would block other clients for over 20 ms.
 const SLICED_MIN: usize = if cfg!(test) { 100 } else { 65_536 };
 
+/// The width of the `hash` that orders a scan.
 const HASH_BITS: u32 = 53;
 
 impl Order {
@@ -54,18 +60,20 @@ impl Order {
         count: usize,
         cursor: u64,
     ) -> impl Iterator<Item = Self> {
-        // Each slice costs a pass over all cells, so the whole order is cheaper for a long page.
+        // Each slice costs a pass over all cells, so the whole order is cheaper for a page of an eighth of the key or
+        // more.
         let is_sliced = cells >= SLICED_MIN && count < cells / 8;
         let slices = (slice_of(cursor)..SLICES).take_while(move |_| is_sliced).map(Self::Slice);
         (!is_sliced).then_some(Self::Hash).into_iter().chain(slices)
     }
 }
 
+/// Returns the slice of a hash: its top bits. A cursor beyond all hashes gives `SLICES`.
 fn slice_of(hash: u64) -> u8 {
     (hash >> (HASH_BITS - SLICES.ilog2())).min(SLICES.into()) as u8
 }
 
-/// An order is dropped once the changes since its last read exceed its size by this number.
+/// An order is dropped once the changes since its last read exceed the cost of rebuilding it, in cells, by this number.
 const UNREAD_MAX: usize = 4_096;
 
 /// A built order, with the number of cell changes since it was last read.
@@ -131,7 +139,7 @@ impl Orders {
         ALL.into_iter().zip(&mut self.whole).chain(slice).filter_map(|(by, order)| {
             let cached = order.get_mut()?;
             let changes_since_read = cached.changes_since_read.get_mut();
-            // A slice sees only its share of the changes.
+            // A slice sees only its share of the key's changes, so each counts for all slices.
             *changes_since_read += if matches!(by, Order::Slice(_)) { SLICES.into() } else { 1 };
             if *changes_since_read > cached.names.len().max(cached.walked) + UNREAD_MAX {
                 order.take();
@@ -232,7 +240,7 @@ pub(in crate::protocol) fn hash(name: &[u8]) -> u64 {
     XxHash3_64::oneshot(name) >> (64 - HASH_BITS)
 }
 
-/// Returns the common prefix of the sort keys of cells with this role and hash.
+/// Returns the common prefix of the ranks of cells with this role and hash: the role's first byte, and then the hash.
 pub(super) fn hash_rank(of_role: Role, hash: u64) -> [u8; 9] {
     let mut rank = [0; 9];
     let ([first], _) = of_role.range();
@@ -241,9 +249,11 @@ pub(super) fn hash_rank(of_role: Role, hash: u64) -> [u8; 9] {
     rank
 }
 
-/// A number that sorts as the score does. The sign of zero is ignored.
+/// Returns an integer that sorts as the score does. The sign of zero is ignored.
 #[inline]
 pub(super) fn score_rank(score: f64) -> u64 {
+    // Adding zero turns -0.0 into 0.0. Setting the sign bit puts positive scores above negative ones, and inverting a
+    // negative score reverses its order.
     let bits = (score + 0.0).to_bits();
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
@@ -262,7 +272,7 @@ pub(in crate::protocol) enum Edge<'a> {
 }
 
 impl Edge<'_> {
-    /// Returns the sort key of this point in the order by score.
+    /// Returns the rank of this point in the order by score.
     pub(super) fn rank(self, score: f64) -> Vec<u8> {
         let bits = score_rank(score);
         match self {

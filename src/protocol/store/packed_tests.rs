@@ -1,4 +1,7 @@
 //! A differential test: a key stored as a packed record must merge and read exactly as an unpacked key does.
+//!
+//! Two stores get the same random cells. One packs the key and merges in place where it can, and the other never does.
+//! After each step, everything that can be observed must be equal.
 
 use fastrand::Rng;
 
@@ -8,8 +11,11 @@ use crate::protocol::model::role::{self, ListPosition};
 use crate::protocol::model::stamp::{Epoch, Lamport};
 
 const KINDS: [Kind; 6] = [Kind::Text, Kind::Hash, Kind::Set, Kind::List, Kind::Sorted, Kind::Other];
+/// The names of fields and members. The last is long enough to need two bytes for its length.
 const NAMES: [&[u8]; 5] = [b"", b"b", b"ab", b"c", &[b'a'; 130]];
 
+/// Draws a field, usually one for a value of `kind` with one of the first `names` names. Sometimes it is the whole-key
+/// field, the deadline, the marker of an expiry, or a hash field that makes a second type.
 fn field(rng: &mut Rng, kind: Kind, names: usize) -> Field {
     let (name, origin) = (NAMES[rng.usize(..names)], Origin(rng.u64(1..3)));
     match (rng.u8(..40), kind) {
@@ -31,6 +37,7 @@ fn field(rng: &mut Rng, kind: Kind, names: usize) -> Field {
     }
 }
 
+/// Draws a tombstone, a counter's cell, a score, or bytes of a length around the limits of the packed form.
 fn content(rng: &mut Rng, stamp: Stamp) -> Content {
     let earlier = Stamp { lamport: Lamport(stamp.lamport.0 - rng.u64(..9)), ..stamp };
     match rng.u8(..10) {
@@ -41,7 +48,7 @@ fn content(rng: &mut Rng, stamp: Stamp) -> Content {
     }
 }
 
-/// Everything that commands can read.
+/// Collects everything that commands can read from the key.
 fn reads(visible: VisibleKey<'_>, field: &Field) -> impl PartialEq + fmt::Debug + use<> {
     let to_owned = |(name, value): (&[u8], &[u8])| (name.to_vec(), value.to_vec());
     let ordered =
@@ -113,6 +120,7 @@ fn observable_state(
     )
 }
 
+/// Sorts the losers of a merge, whose order depends on the key's form.
 fn sorted(mut merged: Merged) -> Merged {
     if let Merged::Won { lost } = &mut merged {
         lost.sort_by_key(|it| it.dot);
@@ -126,15 +134,18 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
     for seed in 0..240 {
         let rng = &mut Rng::with_seed(seed);
         let (kind, names) = (KINDS[seed as usize % 6], rng.usize(1..=NAMES.len()));
+        // Large bases exercise the encodings of long counters and sequence numbers.
         let (origins, base) = (rng.u64(1..4), rng.choice([10, 1 << 32, u64::MAX / 2]).unwrap());
         let [mut packed, mut unpacked] = [(); 2].map(|()| Store::new(1));
         [&mut packed, &mut unpacked].into_iter().for_each(|it| it.set_own_origin(Origin(1)));
         for step in 0..40 {
             let (origin, seq) = (Origin(rng.u64(1..=origins)), base + step * 37);
             let lamport = Lamport(base + step + rng.u64(..3));
+            // A second epoch begins around step 30.
             let stamp = Stamp { epoch: Epoch((step + rng.u64(..3)) as u32 / 30), lamport, origin };
             let (field, content) = (field(rng, kind, names), content(rng, stamp));
             let seen = if rng.bool() { packed.seen(&key, &field, origin) } else { Seen::default() };
+            // Sometimes the cell comes from a snapshot that lists a loser for it.
             let known = Seen::from_entries(Vec::from_iter(
                 (rng.u8(..9) == 0).then_some(Dot { origin: Origin(7), seq }),
             ))
@@ -146,6 +157,7 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
                 content: content.clone(),
                 seen: seen.clone(),
             };
+            // Before the merge, both stores must agree on a staged copy of the write, and on what would beat it.
             let [one, other] = [&packed, &unpacked].map(|store| {
                 let mut draft = store.reader().copy(&key);
                 draft.stage(field.clone(), content.clone(), origin);

@@ -1,7 +1,8 @@
 //! One partition of the store's map, which holds the entries of 1/256 of the keys.
 //!
-//! A short packed record (see `record`) is stored in a slab, and a long one has its own allocation. Other keys are
-//! stored unpacked.
+//! A small key is *packed* into one byte string, its *record*. A short record is stored in a *slab*, an array of
+//! records of one size, and a long one has its own allocation. Other keys are stored unpacked. A hash table maps each
+//! key to a `Handle`, which says where its entry is.
 
 use std::hash::BuildHasher;
 use std::num::NonZeroU32;
@@ -23,11 +24,13 @@ const SIZE_STEP: usize = 8;
 
 /// The number of low bits of a handle that select the slab. There is at most one slab per record size.
 const SLAB_BITS: u32 = 7;
-// The two highest slab numbers mark entries that are stored outside the slabs.
+// The two highest slab numbers mark entries that are stored outside the slabs. `UNPACKED` has all slab bits set, so it
+// is also their mask.
 const UNPACKED: u32 = (1 << SLAB_BITS) - 1;
 const LONG: u32 = UNPACKED - 1;
 
-/// The address of an entry within its partition. It is valid until any entry of the partition changes.
+/// The address of an entry within its partition: its index plus one in the high bits, and its slab number in the low
+/// bits. It is valid until any entry of the partition changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Handle(NonZeroU32);
 
@@ -49,10 +52,12 @@ pub(super) enum Form<'a> {
 pub(super) struct Partition {
     by_key: HashTable<Handle>,
     entries: Entries,
-    /// The [mark](super::changes::Changes::mark) of its last change.
+    /// The store's write count at which this partition's last change is complete, for readers without the shard's lock
+    /// (`changes`).
     pub(super) changed_at: u64,
 }
 
+/// The entries of a partition, in their three forms.
 #[derive(Default)]
 struct Entries {
     slabs: Vec<Slab>,
@@ -66,7 +71,7 @@ impl Handle {
         Self(number.expect("4 billion keys in a shard") | slab)
     }
 
-    /// `None` for an entry that is in no slab.
+    /// Returns the slab number, or `None` for an entry that is in no slab.
     #[inline]
     fn slab(self) -> Option<usize> {
         Some(self.0.get() & UNPACKED).filter(|slab| *slab < LONG).map(|slab| slab as usize)
@@ -100,6 +105,7 @@ impl<'a> Stored<'a> {
         }
     }
 
+    /// Returns the key's only cell, if it is a packed string with an empty causal context.
     #[inline]
     pub(super) fn plain(self) -> Option<CellRef<'a>> {
         if let Self::Packed(record, _) = self { record.plain() } else { None }
@@ -147,6 +153,7 @@ impl Entries {
         packed.chain(long).chain(unpacked).map(|(slab, index)| Handle::new(slab, index))
     }
 
+    /// Appends a short record to the slab of its size, which is created if needed.
     fn put_record(&mut self, head: Head, record: &[u8]) -> Handle {
         let size = record.len().next_multiple_of(SIZE_STEP) as u32;
         let slab = self.slabs.iter().position(|slab| slab.size == size).unwrap_or_else(|| {
@@ -169,7 +176,7 @@ impl Partition {
         *self = Self { changed_at: self.changed_at, ..Self::default() };
     }
 
-    /// All entries, in an order that differs from node to node.
+    /// Iterates over the handles of all entries, in an order that differs from node to node.
     pub(super) fn handles(&self) -> impl Iterator<Item = Handle> {
         self.entries.handles()
     }
@@ -191,7 +198,7 @@ impl Partition {
         self.entries.long.get_mut(handle.index_if(LONG)?)
     }
 
-    /// The entry that a key with this hash probably has, found without comparing keys.
+    /// Returns the probable handle of a key with this hash, without comparing keys. It is for prefetching.
     #[inline]
     pub(super) fn guess(&self, hash: u64) -> Option<Handle> {
         self.by_key.find(hash, |_| true).copied()
@@ -205,7 +212,8 @@ impl Partition {
     /// Whether `record` can overwrite the record at `handle` in place.
     #[inline]
     pub(super) fn fits(&self, handle: Handle, record: &[u8]) -> bool {
-        // Some slack, or a record whose numbers vary in length would move back and forth.
+        // Accept a slab whose records are one size too large. Otherwise a record whose numbers vary in length would
+        // move back and forth between slabs.
         let sizes = record.len()..record.len() + 2 * SIZE_STEP;
         handle.slab().is_some_and(|slab| sizes.contains(&(self.entries.slabs[slab].size as usize)))
     }
@@ -219,7 +227,7 @@ impl Partition {
             .for_each(|slab| self.entries.slabs[slab].overwrite(handle.index(), record));
     }
 
-    /// Adds a key that is not here.
+    /// Adds a key that is not here yet, and returns its handle.
     pub(super) fn insert(
         &mut self,
         hash: (u64, &FixedState),
@@ -237,6 +245,7 @@ impl Partition {
         self.index_handle(hash, handle)
     }
 
+    /// Adds the handle of an entry that has just been stored to the hash table.
     #[inline]
     fn index_handle(&mut self, (hash, hasher): (u64, &FixedState), handle: Handle) -> Handle {
         let Self { by_key, entries, .. } = self;
@@ -244,14 +253,16 @@ impl Partition {
         if by_key.len() < by_key.capacity() {
             by_key.insert_unique(hash, handle, hash_of);
         } else {
-            // Rehash in slab order, because the table's own order would miss the cache for every key.
+            // The table is full. Rebuild it from the entries, which include the new one, in slab order, because the
+            // table's own order would miss the cache for every key.
             *by_key = HashTable::with_capacity(2 * by_key.len());
             entries.handles().for_each(|it| _ = by_key.insert_unique(hash_of(&it), it, hash_of));
         }
         handle
     }
 
-    /// Removes a key. Returns its last use, and the slot of the key that was moved to the freed handle, if any.
+    /// Removes a key. A slab fills the hole with its last record, whose key thus gets the freed handle. Returns the
+    /// removed key's last-use time, and the slot number of the moved key, if any.
     pub(super) fn remove(
         &mut self,
         (hash, hasher): (u64, &FixedState),

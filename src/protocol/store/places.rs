@@ -11,8 +11,9 @@ pub(super) const BLOCK: usize = 64;
 #[derive(Clone, Debug)]
 pub(super) struct Places<T> {
     blocks: Vec<Vec<Option<T>>>,
-    /// The vacant places.
+    /// The vacant places. The one that was freed last is reused first.
     free: Vec<u32>,
+    /// The number of places, vacant ones included.
     len: usize,
 }
 

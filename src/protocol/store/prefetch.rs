@@ -1,8 +1,8 @@
 //! Prefetches into the CPU cache the memory that the next merges or commands will touch.
 //!
 //! Finding a cell follows up to six pointers, and each is a cache miss that depends on the previous one. This module
-//! advances a group of lookups one step at a time, so that their misses overlap. It changes no data, and a wrong guess
-//! costs only time.
+//! advances a group of lookups one step at a time, so that their misses overlap. It prefetches by plain reads, which
+//! `black_box` keeps the compiler from removing. It changes no data, and a wrong guess costs only time.
 
 use std::hint::black_box;
 
@@ -27,7 +27,8 @@ pub(crate) const GROUP_MIN: usize = 4;
 
 type Group<T> = SmallVec<[T; GROUP]>;
 
-/// The arguments of a request that probably name a key and one of its cells.
+/// The arguments of a request that probably name a key and one of its cells. They are picked by position, whatever the
+/// command.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct PrefetchHint<'a> {
     pub(crate) key: &'a [u8],
@@ -66,7 +67,7 @@ impl PrefetchTarget for PrefetchHint<'_> {
         } else if fields.live(Role::Sorted) > 0 {
             role::sorted_name(self.last)
         } else {
-            // All adds of a member are found by one hash.
+            // All cells of a set member have one hash, so the origin in the name does not matter.
             role::set_name(self.next, Origin(0))
         };
         fields.cells.hash(name.as_bytes())
@@ -84,7 +85,7 @@ impl Store {
         self.prefetch_all(keys.map(|key| PrefetchHint { key, ..PrefetchHint::default() }));
     }
 
-    /// Prepares for reading the keys in the next [`GROUP`] slots.
+    /// Prepares for reading the `GROUP` keys whose numbers (slots) begin at `first`.
     pub(super) fn prefetch_slots(&self, first: usize) {
         let guards: Group<_> =
             (first..first + GROUP).filter_map(|slot| self.entry_in(slot)).collect();
@@ -96,6 +97,8 @@ impl Store {
         }
     }
 
+    /// Prefetches the targets one group at a time, and the entries of the dot index that overwriting their cells will
+    /// touch.
     fn prefetch_all(&self, mut all: impl Iterator<Item: PrefetchTarget>) {
         loop {
             let group: Group<_> = all.by_ref().take(GROUP).map(|it| (&self.reader, it)).collect();
@@ -117,11 +120,13 @@ pub(crate) fn prefetch<'a>(group: impl Iterator<Item = (&'a Reader, PrefetchHint
 
 /// Prefetches the cells that `group` identifies, and calls `on_dot` with the dot of each.
 fn load(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) {
-    // Taking a lock ends the overlap, so all locks are taken first. A partition that the writer holds is skipped.
+    // Step 1: lock the map's partitions. Taking a lock ends the overlap, so all locks are taken first. A partition that
+    // the writer holds is skipped.
     let locked: Group<_> = group
         .iter()
         .filter_map(|(reader, target)| Some((reader.map.partition(target.key())?, *target)))
         .collect();
+    // Step 2: probe the partitions' hash tables, and find the entries.
     let handles: Group<_> =
         locked.iter().map(|((partition, hash), _)| partition.guess(*hash)).collect();
     let entries: Group<_> = locked
@@ -129,6 +134,7 @@ fn load(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) 
         .zip(handles)
         .filter_map(|(((partition, _), target), handle)| Some((partition.get(handle?), *target)))
         .collect();
+    // Step 3: read the entries. A packed key is complete after this. An unpacked key may have a string, and fields.
     let (mut records, mut cells, mut keys) = (Group::new(), Group::new(), Group::new());
     for (entry, target) in entries {
         match entry {
@@ -144,10 +150,12 @@ fn load(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) 
             }
         }
     }
+    // Step 4: read the headers of the fields.
     for (fields, _) in &keys {
         black_box((fields.sum, fields.members(), fields.cells.is_large()));
     }
-    // The processor looks only some 200 instructions ahead, so a step that misses does no other work.
+    // Step 5: find the cells. The processor looks only some 200 instructions ahead, so the names are hashed in a pass
+    // of their own, and the pass that misses the cache does no other work.
     let hashes: Group<_> = keys
         .iter()
         .map(|(fields, target)| {
@@ -158,9 +166,11 @@ fn load(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) 
         .iter()
         .filter_map(|(fields, hash)| match hash {
             Some(hash) => Some((*fields, fields.cells.guess(*hash)?)),
+            // Without a hash, take the middle cell, where a small key's binary search begins.
             None => Some((*fields, fields.cells.len() as u32 / 2)),
         })
         .collect();
+    // Step 6: read the cells' names and values.
     let named: Group<(&[u8], &Cell)> =
         places.iter().filter_map(|(fields, place)| fields.cells.at_place(*place)).collect();
     for (field, cell) in named {
@@ -169,6 +179,7 @@ fn load(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) 
     }
     cells.iter().filter_map(|cell| cell.content.value()).for_each(touch);
     let Some(on_dot) = on_dot else { return };
+    // For a short packed key, take the dot of its first cell.
     let short = records.into_iter().filter(|it| it.0.len() <= SHORT_BYTES_MAX);
     let dots: Group<_> = short.map(|it| it.open().item(0).as_cell_ref().dot()).collect();
     dots.into_iter().chain(cells.into_iter().map(Cell::dot)).for_each(on_dot);

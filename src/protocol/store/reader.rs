@@ -1,6 +1,10 @@
 //! Reads a shard's map from any thread, without the shard's lock.
 //!
-//! The cells of a write are merged one by one. [`Reader::snapshot`] keeps other threads from seeing a partial write.
+//! The cells of a write are merged one by one, so a reader could see a partial write. `Reader::undivided` and
+//! `Reader::snapshot` detect that with the store's write count, which is odd during a write of several cells, and
+//! return `None` so that the caller can try again.
+//!
+//! A lookup with `get_unless_flushed` skips the keys that an asynchronous flush has hidden but not yet deleted.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,7 +27,9 @@ use crate::protocol::model::time::WallTime;
 #[derive(Clone)]
 pub struct Reader {
     pub(super) map: Arc<Map>,
+    /// Records the use of keys, for eviction.
     pub(super) usage: Recency,
+    /// How many reads have found an expired key.
     expired_reads: Arc<AtomicU64>,
 
     replica_state: SharedState,
@@ -60,8 +66,8 @@ impl Reader {
         found.filter(|_| !self.map.changes.has_multi_cell_write_after(before))
     }
 
-    /// Reads some keys as they all were at one instant. Returns `None` if another thread may have changed one of them
-    /// meanwhile. `keys` gives their stored names, and is called only if anything has changed.
+    /// Runs `read` so that it sees some keys as they all were at one instant. Returns `None` if another thread may have
+    /// changed one of them meanwhile. `keys` gives their stored names, and is called only if anything has changed.
     #[inline]
     pub(crate) fn snapshot<T, K>(
         &self,
@@ -102,6 +108,7 @@ impl Reader {
         match self.map.unflushed(key) {
             Some(entry) => {
                 self.usage.count_read(&entry);
+                // Fast path: a packed key with a single cell is a short string without a TTL.
                 if let Stored::Packed(record, _) = entry.stored()
                     && let Some(value) = record.single().and_then(|it| it.value)
                 {
@@ -180,6 +187,7 @@ impl Reader {
         read(self.visible(entry.as_ref().map(Guard::view).as_ref(), now))
     }
 
+    /// Interprets a key's cells at `now`, and counts the read if it finds the key expired.
     #[inline]
     fn visible<'a>(&self, view: Option<&'a View<'a>>, now: WallTime) -> VisibleKey<'a> {
         let visible = VisibleKey::of(view, now);
@@ -209,10 +217,11 @@ impl Reader {
         }
     }
 
-    /// Like `prepare`, for `content` that `writer` is about to write at `now`, which may be after the key has expired.
+    /// Like `prepare`, for `content` that `writer` is about to write at `now`. If the key has expired by then, the
+    /// causal context records that the writer knew it.
     ///
     /// The context of a deletion also includes the writer's own last version. Otherwise a replica that never received
-    /// that version would accept it as new once the tombstone has been collected (`stability`).
+    /// that version would accept it as new once the tombstone has been collected.
     pub(in crate::protocol) fn prepare_for(
         &self,
         key: &[u8],

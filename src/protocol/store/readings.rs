@@ -1,7 +1,11 @@
 //! Decides which of two concurrent writes, if any, is lost from a reader's point of view.
 //!
-//! A write is the *loser* if a read of the key lacks its effect. The *winner* is the write that the read returns
-//! instead. `losses` captures the pairs that are evaluated here.
+//! Merges capture pairs of conflicting cells (`losses`), and cells that a value of another type may hide (`hidden`).
+//! This module checks them against a read of the key, and turns the real losses into conflict records.
+//!
+//! A read *reflects* a write if it shows the write's effect, from whichever cell. A write that is not reflected is the
+//! *loser*, even if it has the higher stamp. The *winner* is the write that the read returns instead. Each is one
+//! `Side` of a `Record`, whose `was_held` says whether this node had stored the loser before it lost.
 
 use std::collections::BTreeMap;
 
@@ -30,18 +34,19 @@ struct KeyRead<'a> {
 }
 
 impl Store {
-    /// Turns a pair of concurrent writes into the record of a loss. `None` if a read shows the effects of both.
+    /// Turns a pair of concurrent writes into the record of a loss. Returns `None` if a read shows that nothing was
+    /// lost. If the key has no cells left, the pair stands as it was captured.
     pub(super) fn evaluate_conflict(&self, mut pair: Record, now: WallTime) -> Option<Record> {
         let Some(entry) = self.map.get(&pair.key) else { return Some(pair) };
         let entry = &entry.view();
-        // Expiry counts as a loss only if one of the two writes has set the TTL. Otherwise read at time 0, when nothing
-        // has expired.
+        // Expiry counts as a loss only if one of the two writes has set the TTL.
         let has_ttl = pair.winner.deadline().or(pair.loser.deadline()).is_some();
         let key_read = KeyRead {
             entry,
             visible: VisibleKey::of(Some(entry), if has_ttl { now } else { WallTime(0) }),
         };
-        // The lost TTL belongs to the replaced value, which gets its own record if it differs.
+        // A TTL that a whole-key write has replaced needs no record if the key has a TTL again. The old TTL belongs to
+        // the replaced value, which gets its own record if it differs.
         if pair.loser.deadline().is_some()
             && pair.winner.field.is_whole_key()
             && entry.deadline().is_some()
@@ -49,13 +54,17 @@ impl Store {
             return None;
         }
         if key_read.reflects(&pair.loser) {
+            // Nothing is lost if another cell has the loser's effect, or if both writes show.
             if !key_read.is_stored(&pair.loser) || key_read.reflects(&pair.winner) {
                 return None;
             }
+            // Otherwise the supposed loser hides the supposed winner, so they change roles.
             std::mem::swap(&mut pair.winner, &mut pair.loser);
             pair.was_held = !pair.was_held;
         }
         pair.winner = key_read.winner(pair.winner, &pair.loser)?;
+        // Give both sides their expiry times. The key's TTL applies to the loser too, unless the whole key was
+        // replaced.
         let deadline = entry.deadline().map(WallTime);
         pair.winner.expires = deadline.or(pair.winner.expires);
         if !pair.winner.field.is_whole_key() {
@@ -74,8 +83,9 @@ impl Store {
             return None;
         }
         let mut visible = key_read.winner(record.loser.clone(), &record.winner)?;
-        // No writer adds another type to a value that it has seen, so the two are concurrent. If the hidden write is a
-        // delete, only the node that wrote the visible value knows whether it had seen it.
+        // No writer adds another type to a value that it has seen, so a hidden value is concurrent with the visible
+        // one. A hidden delete provably is only if this node wrote the visible value, because no other node knows
+        // whether that writer had seen the delete.
         let is_concurrent =
             record.winner.has_value() || self.indexes.causality.wrote(visible.dot());
         if !is_concurrent || visible.stamp <= record.winner.stamp {
@@ -86,7 +96,8 @@ impl Store {
         Some(Record { loser, was_held: !record.was_held, ..record.clone() })
     }
 
-    /// The records of the candidates that a later, concurrent value of another type hides. It reads the key once.
+    /// Returns a record for each candidate that a concurrent value of another type, with a higher stamp, hides. It
+    /// reads the key once.
     pub(super) fn evaluate_hidden(&self, key: &Key, candidates: &[Candidate]) -> Vec<Record> {
         let Some(entry) = self.map.get(key).filter(|_| !key.is_internal()) else {
             return Vec::new();
@@ -99,6 +110,7 @@ impl Store {
             *kept = std::cmp::max_by_key(*kept, cell, |it| (it.stamp(), it.dot()));
         }
         let evaluate_conflict = |candidate: &Candidate| {
+            // Skip a candidate that has been overwritten since.
             let cell = entry.cell(&candidate.field).filter(|it| it.stamp() == candidate.stamp)?;
             let mut loser = side_of(cell);
             let follows = |it: &CellView<'_>| {
@@ -125,7 +137,7 @@ impl Store {
 }
 
 impl Reader {
-    /// Whether a read shows the effect of a record's loser by now.
+    /// Whether a read shows the effect of a record's loser by now, so that the write is no longer lost.
     pub(crate) fn reflects_loser(&self, record: &Record) -> bool {
         let Some(entry) = self.map.get(&record.key) else { return false };
         let entry = &entry.view();
@@ -142,15 +154,18 @@ impl KeyRead<'_> {
     /// Whether a cell is a value of the type that a read shows.
     fn is_of_visible_type(&self, cell: &CellView<'_>) -> bool {
         let field = cell.field();
+        // Strings and counters are one type, whose role is `Count`.
         let of_role = if field.is_whole_key() { Role::Count } else { Role::of(&field) };
         cell.is_live() && self.visible.kind().map(Kind::role) == Some(of_role)
     }
 
-    /// Whether a read shows the write's effect, whichever cell has it.
+    /// Whether a read shows the write's effect, whether from its own cell or from another with the same value.
     fn reflects(&self, Side { field, content, .. }: &Side) -> bool {
         let (entry, kind, value) = (self.entry, self.visible.kind(), content.value());
         if field.is_whole_key() {
+            // A delete shows if the key does not exist.
             let Some(value) = value else { return kind.is_none() };
+            // A string that is not a number is hidden by concurrent increments.
             let is_base = entry.live(Role::Count) == 0 || number::integer(value).is_some();
             return kind == Some(Kind::Text) && entry.string() == Some(value) && is_base;
         }
@@ -158,6 +173,7 @@ impl KeyRead<'_> {
         let is_of_type = kind.map(Kind::role) == Some(of_role);
         let stored = entry.cell(field).and_then(|it| it.value());
         match (of_role, value) {
+            // The marker of an expiry has no effect that a reader could miss.
             (Role::EndMarker, _) => true,
             (Role::Deadline, _) => {
                 let deadline_gap = stored
@@ -167,14 +183,17 @@ impl KeyRead<'_> {
                     || stored == value
                     || deadline_gap.is_some_and(|it| it < SAME_TTL_MILLISECONDS)
             }
+            // An add shows if the set has the member, and a removal if it does not.
             (Role::Set, _) => {
                 (is_of_type && self.visible.has_member(role::set_prefix_of(field)))
                     == value.is_some()
             }
+            // The removal of an element.
             (_, None) => !is_of_type || stored.is_none(),
             _ if !is_of_type => false,
+            // An origin's later count includes its earlier increments.
             (Role::Count, _) => stored.is_some(),
-            // A list that was deleted and written again has its elements at other positions.
+            // A list that was deleted and written again has its elements at other positions, so search by value.
             (Role::List, _) if entry.cell(field).is_none() => {
                 entry.live(Role::List) <= SEARCHED_ELEMENTS_MAX
                     && entry.elements(Role::List).any(|it| it.value() == value)
@@ -190,12 +209,15 @@ impl KeyRead<'_> {
         let is_concurrent = |cell: &CellView<'_>| {
             let ((seen, known), dot) = (cell.context(), loser.dot());
             let successor = Dot { seq: dot.seq.saturating_add(1), ..dot };
+            // If the cell has also beaten the write that followed a delete, the deleter had superseded that delete
+            // itself.
             let is_rewritten = loser.content.value().is_none() && known.contains(successor);
             cell.dot().origin != dot.origin && !seen.contains(dot) && !is_rewritten
         };
         let can_be_winner =
             |cell: &CellView<'_>| self.is_of_visible_type(cell) && is_concurrent(cell);
         if self.is_stored(loser) {
+            // The loser is stored but hidden. Find a cell that hides it, preferably the one at the other write's field.
             let other_cell = self.entry.cell(&other.field).filter(|it| !it.field().is_whole_key());
             let elements = std::iter::once_with(|| self.entry.elements(kind.role())).flatten();
             return other_cell
@@ -205,7 +227,8 @@ impl KeyRead<'_> {
                 .find(can_be_winner)
                 .map(side_of);
         }
-        // The other writer has deleted the key, and may have written the loser's element again.
+        // The loser is gone, so `other` has won. But if `other` deleted the key and its writer then wrote the loser's
+        // element again, that element is what a read shows.
         let is_delete = other.field.is_whole_key() && other.content.value().is_none();
         let rewritten = self.entry.cell(&loser.field).filter(|it| is_delete && can_be_winner(it));
         let rewritten = rewritten.filter(|it| it.dot().origin == other.stamp.origin);

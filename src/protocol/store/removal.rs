@@ -1,7 +1,8 @@
 //! Removes cells from the store: collected tombstones, and corrupt cells that a repair replaces. It also lists the
 //! stored cells.
 //!
-//! Removals update the indexes and totals as merges do; see the invariants in `store`.
+//! Removals update the indexes and totals as merges do; see the invariants in `store`. An *end marker* is a tombstone
+//! that records a key's expiry. Like the delete of a whole key, it supersedes the key's older cells.
 
 use twox_hash::XxHash3_64;
 
@@ -19,10 +20,12 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 impl Store {
     /// Removes the tombstone at `dot`, or returns `None` if it is not stored.
     ///
-    /// Returns the versions that the tombstone had beaten, as far as its causal context lists them. The result is empty
-    /// for a field other than an end marker, because its writer may have seen cells that it does not delete.
+    /// For the delete of a whole key or an end marker, returns the versions that the tombstone had beaten, as far as
+    /// its causal context lists them. For any other tombstone the result is empty, because its writer may have seen
+    /// cells that it does not delete.
     ///
-    /// The dot is not recorded as displaced: the caller guarantees that no peer still needs the tombstone.
+    /// The dot is not added to the displaced dots, which are for the deltas being sent: the caller guarantees that no
+    /// peer still needs the tombstone.
     pub(in crate::protocol) fn collect(&mut self, dot: Dot) -> Option<Seen> {
         if !self.indexes.tombstones.contains(&dot) {
             return None;
@@ -39,6 +42,7 @@ impl Store {
         let mut entry = locked.unpack();
         let field = entry.find(dot, location.place).map(|(field, _)| Field::new(field));
         let field = field.expect("the index names only cells that are kept");
+        // Removing a tombstone changes no value, so of the per-key totals only those of a flush in progress can change.
         let post_flush = self.indexes.flush_marks.post_flush(&entry.view(), entry.slot);
         if let Some(old) = entry.take(&field, &mut self.indexes.index) {
             self.indexes.remove_cell(&key, &field, old.as_cell_ref());
@@ -68,7 +72,8 @@ impl Store {
         tombstones.filter(beats).collect()
     }
 
-    /// The dots of the tombstones among `dots`, in order, from `from` on. Others are skipped a range at a time.
+    /// Iterates in order, from `from` on, over the dots of the tombstones within a set of dots. `ranges_of` gives that
+    /// set, as each origin's sorted, inclusive ranges of sequence numbers.
     pub(in crate::protocol) fn tombstones_among<'a>(
         &'a self,
         dots: impl Fn(Origin) -> &'a [(u64, u64)] + 'a,
@@ -84,15 +89,16 @@ impl Store {
                         from = Dot { seq: dot.seq.checked_add(1)?, ..dot };
                         return Some(dot);
                     }
+                    // The origin has no more ranges, so skip to the next origin.
                     None => from = Dot { origin: Origin(dot.origin.0.checked_add(1)?), seq: 0 },
                 }
             }
         })
     }
 
-    /// Merges a cell that the store should already have, and returns whether anything changed. The cell is stored if it
-    /// is missing, if the stored version is older, or if that has the same stamp but different bytes that lose the
-    /// tie-break.
+    /// Merges a peer's copy of a cell that the store should already have, and returns whether anything changed. The
+    /// cell is stored if it is missing, or if the stored version is older. If both have the same stamp but different
+    /// bytes, one of them is corrupt, and `wins_tie_break` decides.
     pub(in crate::protocol) fn repair(&mut self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         // A dot identifies one cell, so reject a cell whose dot is stored under another key or field.
         let dot = Dot { origin: stamp.origin, seq };
@@ -112,6 +118,7 @@ impl Store {
             if stored.content == cell.content || !wins_tie_break(theirs, ours) {
                 return false;
             }
+            // A merge would skip a version with the same stamp, so remove the stored one first.
             let before = KeyStateBefore::of(&entry.view(), entry.slot, &self.indexes);
             let Some(old) = entry.take(&cell.field, &mut self.indexes.index) else { return false };
             self.indexes.remove_cell(&cell.key, &cell.field, old.as_cell_ref());
@@ -121,7 +128,7 @@ impl Store {
         matches!(merged, Merged::Won { .. } | Merged::Ended { .. })
     }
 
-    /// Recomputes the fingerprint from the stored cells.
+    /// Recomputes the fingerprint, and each key's share of it, from the stored cells.
     pub(in crate::protocol) fn recompute_fingerprint(&mut self) {
         let (mut fingerprint, mut reserved) = (Fingerprint::default(), Fingerprint::default());
         for slot in 0..self.slots() {
@@ -168,7 +175,7 @@ impl Store {
         self.recompute_fingerprint();
     }
 
-    /// Removes all tombstones whose dots are stable, and returns the versions that each had beaten.
+    /// Removes all tombstones whose dots `is_stable` accepts, and returns the versions that each had beaten.
     pub(in crate::protocol) fn collect_all(
         &mut self,
         is_stable: impl Fn(Dot) -> bool,
@@ -199,7 +206,8 @@ impl Store {
     }
 }
 
-/// Whether the value `one` wins over `other` when both have the same stamp.
+/// Whether the value `one` wins over `other` when both have the same stamp. The rule is arbitrary but the same at every
+/// replica, so that they converge.
 pub(crate) fn wins_tie_break(one: &[u8], other: &[u8]) -> bool {
     (XxHash3_64::oneshot(one), one) > (XxHash3_64::oneshot(other), other)
 }

@@ -1,8 +1,9 @@
 //! The order in which `SCAN` returns keys, which is the same at every node.
 //!
-//! Keys are ordered by a fixed hash, and a cursor names a position in that order. It therefore stays valid at another
-//! replica, after a restart and after a resync. The hash's first byte is the key's partition in the map, so a page
-//! costs a pass over 1/256 of the keys, and no index has to be kept. Pages grow with the store to pay for that pass.
+//! Keys are ordered by a fixed hash, their *position*, and a cursor names a position. It therefore stays valid at
+//! another replica, after a restart and after a resync. The hash's first byte is the key's partition in the map, so a
+//! *page* of results costs a pass over 1/256 of the keys, and no index has to be kept. Pages grow with the store to pay
+//! for that pass.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -18,19 +19,22 @@ use crate::protocol::model::time::WallTime;
 /// The low bits of a cursor, which a partitioned cluster uses for the shard.
 pub(in crate::protocol) const CURSOR_SHARD_BITS: u32 = 8;
 
-/// With the marker bit and the shard, a cursor has the 53 bits that JavaScript clients can represent.
+/// The bits of a position. With the marker bit and the shard, a cursor has the 53 bits that JavaScript clients can
+/// represent.
 const POSITION_BITS: u32 = 44;
 
-/// A marker bit that is set in every cursor. A cursor without it is from 0.2.0, and restarts the scan of this store.
+/// A marker bit that is set in every cursor but 0. A cursor without it is from release 0.2.0, and restarts the scan of
+/// this store.
 const CURSOR_MARK: u64 = 1 << (POSITION_BITS + CURSOR_SHARD_BITS);
 
 /// The most pages per partition, so a full scan visits each key at most this often.
 const PAGES_PER_PARTITION: usize = 32;
 
-/// Skipping this many deleted keys costs as much as decoding one key to find that it is hidden.
+/// Skipping this many deleted keys costs as much as decoding one key to find that it is invisible, as when it has
+/// expired.
 const DELETED_PER_HIDDEN: usize = 16;
 
-/// A place in the order of keys.
+/// A point in the order of keys: the top bits of a key's hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::protocol) struct Position(u64);
 
@@ -48,6 +52,7 @@ impl Position {
         Self(XxHash3_64::oneshot(key) >> (64 - POSITION_BITS))
     }
 
+    /// Decodes a cursor. One whose highest bit is not the marker bit gives the start of the order.
     pub(in crate::protocol) fn from_cursor(cursor: u64) -> Self {
         Self(if cursor / CURSOR_MARK == 1 {
             (cursor % CURSOR_MARK) >> CURSOR_SHARD_BITS
@@ -66,14 +71,15 @@ impl Position {
         (self.0 >> (POSITION_BITS - 8)) as u8
     }
 
+    /// Returns the first position after the partition with this number.
     fn after_partition(number: u8) -> Self {
         Self((u64::from(number) + 1) << (POSITION_BITS - 8))
     }
 }
 
 impl Store {
-    /// Returns the next `count` keys from a position on. A large store returns more, up to `count_max`. A page has
-    /// fewer if many keys are hidden.
+    /// Returns the next `count` keys that are visible at `now`, from a position on. A large store returns more, up to
+    /// `count_max`. A page has fewer if it has to skip many deleted or invisible keys.
     pub(in crate::protocol) fn page(
         &self,
         from: Position,
@@ -142,6 +148,7 @@ mod tests {
     #[test]
     fn a_cursor_of_another_release_starts_over() {
         let position = Position::of(b"key");
+        // The shard bits do not affect the position.
         assert_eq!(Position::from_cursor(position.cursor() | 0xff), position);
         for cursor in [0, 1_000, 77 << 24 | 0x1234 << 8 | 3, u64::MAX] {
             assert_eq!(Position::from_cursor(cursor), Position(0));

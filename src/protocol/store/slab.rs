@@ -1,10 +1,12 @@
-//! A slab of packed records of one size. A removal moves the last record into the gap, so memory use follows the number
-//! of records.
+//! A *slab*: an array of records of one size, each of which is a small key packed into bytes. A removal moves the last
+//! record into the hole, so memory use follows the number of records.
+//!
+//! The records lie in *chunks*, separate allocations of a fixed size, so that a large slab grows without being copied.
 
 use super::index::Slot;
 use super::last_use::LastUse;
 
-/// The size of an allocation: one that allocators do not round up, and small, as a store has thousands of slabs.
+/// The size of a chunk: one that allocators do not round up, and small, as a store has thousands of slabs.
 const CHUNK_BYTES: usize = 8_192;
 
 /// A chunk is zeroed this many bytes at a time, so that the memory for the next records is in the cache.
@@ -12,15 +14,17 @@ const AHEAD_BYTES: usize = 2_048;
 
 /// The metadata that is stored with a record.
 pub(super) struct Head {
+    /// The number that the store has given the key.
     pub(super) slot: Slot,
     pub(super) last_use: LastUse,
 }
 
 pub(super) struct Slab {
-    /// The bytes of each record.
+    /// The bytes that each record takes, padding included.
     pub(super) size: u32,
     per_chunk: u32,
     chunks: Vec<Vec<u8>>,
+    /// The metadata of each record, by index.
     heads: Vec<Head>,
 }
 
@@ -33,7 +37,7 @@ impl Slab {
         self.heads.len() as u32
     }
 
-    /// The chunk of a record, and its bytes there.
+    /// Returns the index of a record's chunk, and the record's byte range there.
     #[inline]
     fn span(&self, index: u32) -> (usize, std::ops::Range<usize>) {
         let start = (index % self.per_chunk * self.size) as usize;
@@ -65,6 +69,8 @@ impl Slab {
         }
         let chunk = &mut self.chunks[chunk];
         if chunk.len() < span.end {
+            // Zero up to the next power of two, but at most to the next multiple of `AHEAD_BYTES`. The capacity
+            // doubles.
             let length = span.end.next_power_of_two().min(span.end.next_multiple_of(AHEAD_BYTES));
             chunk.reserve_exact(length.next_power_of_two() - chunk.len());
             chunk.resize(length, 0);
@@ -73,19 +79,21 @@ impl Slab {
         self.heads.push(head);
     }
 
-    /// Removes a record. The last one takes its index.
+    /// Removes a record, and returns its metadata. The last record takes its index.
     pub(super) fn swap_remove(&mut self, index: u32) -> Head {
         let ((chunk, span), (last_chunk, last)) = (self.span(index), self.span(self.len() - 1));
         match self.chunks.get_disjoint_mut([chunk, last_chunk]) {
             Ok([to, from]) => to[span].copy_from_slice(&from[last.clone()]),
+            // Both records are in the same chunk.
             Err(_) => self.chunks[chunk].copy_within(last.clone(), span.start),
         }
+        // Free the last chunk if it held only the last record.
         self.chunks.pop_if(|_| last.start == 0);
         if self.heads.len() < self.heads.capacity() / 4 {
             self.heads.shrink_to(2 * self.heads.len());
         }
         let head = self.heads.swap_remove(index as usize);
-        // Keys that grow leave many slabs empty.
+        // Keys that grow leave many slabs empty, so an empty slab frees all its memory.
         if self.heads.is_empty() {
             *self = Self::new(self.size);
         }

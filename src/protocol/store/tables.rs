@@ -1,6 +1,7 @@
 //! The hash index of a large key, which maps the name of each cell to its position in the key (its *place*).
 //!
-//! All adds of one set member have the same hash, so one probe finds them all.
+//! A set member has one cell, an *add*, for each origin that added it. Only the *prefix* of their names, without the
+//! origin, is hashed, so one probe finds them all.
 
 use std::hash::BuildHasher;
 
@@ -10,12 +11,15 @@ use hashbrown::HashTable;
 use super::named::NamedPlaces;
 use crate::protocol::model::role::{self, Role};
 
-/// At this many names the table is split, so that growth rehashes a small part at a time.
+/// At this many names the table is split into `PARTS` tables, so that growth rehashes a small part at a time.
 const SPLIT_AT: usize = if cfg!(test) { 8 } else { 7_168 };
+/// A power of two, so that a mask selects the part.
 const PARTS: usize = if cfg!(test) { 4 } else { 256 };
 
+/// A hash table of places. It stores no names: callers compare them through the places.
 #[derive(Clone)]
 pub(super) struct NameIndex {
+    /// One table, or `PARTS` after the split.
     parts: Vec<HashTable<u32>>,
     len: usize,
     pub(super) hasher: FixedState,
@@ -50,6 +54,7 @@ impl NameIndex {
         (hash >> 32) as usize & (self.parts.len() - 1)
     }
 
+    /// Returns the first place with this hash that `is_match` accepts.
     #[inline]
     pub(super) fn find(&self, hash: u64, mut is_match: impl FnMut(u32) -> bool) -> Option<u32> {
         self.parts[self.part(hash)].find(hash, |place| is_match(*place)).copied()

@@ -1,5 +1,8 @@
 //! Property tests of the store: merging cells in any order gives the same result, and the indexes and totals match the
 //! stored cells.
+//!
+//! The *whole-key cell* has the empty field, and supersedes the key's older cells. A merge *displaces* the cells that
+//! it replaces or supersedes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +26,7 @@ impl Store {
     }
 }
 
+/// The stored versions, by key and field.
 pub(in crate::protocol) type Cells = BTreeMap<(Key, Field), (Stamp, Dot, Content)>;
 
 /// A reference model of merging: keeps the greatest stamp for each field, and drops the cells that are older than their
@@ -49,6 +53,8 @@ pub(in crate::protocol) fn merged(
 /// The cells that three origins have written, each with its stamp and sequence number.
 type History = Vec<(Stamp, u64, CellWrite)>;
 
+/// Generates up to 40 writes, each of up to three cells, over three keys. The field 0 stands for the whole-key cell. A
+/// write's Lamport counter may `jump`, as if its origin had received other writes.
 fn histories() -> impl Strategy<Value = History> {
     let content = prop_oneof![
         1 => Just(Content::Tombstone),
@@ -78,6 +84,7 @@ fn histories() -> impl Strategy<Value = History> {
     })
 }
 
+/// Converts a cell of a history to an entry of `Cells`.
 fn name((stamp, seq, cell): &(Stamp, u64, CellWrite)) -> ((Key, Field), (Stamp, Dot, Content)) {
     let dot = Dot { origin: stamp.origin, seq: *seq };
     ((cell.key.clone(), cell.field.clone()), (*stamp, dot, cell.content.clone()))
@@ -112,6 +119,7 @@ fn the_greater_stamp_wins_when_two_cells_share_a_dot() {
     }
 }
 
+/// Returns the keys that have a value.
 fn live(cells: &Cells) -> BTreeSet<Key> {
     let live = cells.iter().filter(|(_, (_, _, content))| content.value().is_some());
     live.map(|((key, _), _)| key.clone()).collect()
@@ -293,6 +301,7 @@ proptest! {
         let mut nodes: Vec<Writer> = (0..3).map(Writer::new).collect();
         let mut writes = Vec::<(Stamp, u64, CellWrite, BTreeSet<Dot>)>::new();
         for (at, choice) in steps {
+            // About half of the steps deliver an earlier write to the node. The others make a new write there.
             let choice = choice.index(2 * writes.len() + 3);
             if let Some((stamp, seq, cell, past)) = writes.get(choice).cloned() {
                 nodes[at].receive(stamp, seq, cell, &past, with_fields)?;
@@ -321,6 +330,7 @@ struct Writer {
     origin: Origin,
     lamport: u64,
     seq: u64,
+    /// The field and the causal past of each merged write.
     received: BTreeMap<Dot, (Field, BTreeSet<Dot>)>,
 }
 
@@ -330,6 +340,7 @@ impl Writer {
         Self { store: Store::new(1), origin: Origin(at), lamport: 0, seq: 0, received }
     }
 
+    /// Writes `field` here. Returns the write, and its exact causal past.
     fn write(
         &mut self,
         field: Field,
@@ -351,7 +362,8 @@ impl Writer {
         Ok((stamp, self.seq, cell, past))
     }
 
-    /// Merges a write, and checks the reported conflicts against its exact causal `past`.
+    /// Merges a write, and checks the reported conflicts against its exact causal `past`. If the test writes fields, a
+    /// causal context may include too much, so the store may miss a conflict, but must not invent one.
     fn receive(
         &mut self,
         stamp: Stamp,

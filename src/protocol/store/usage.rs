@@ -1,8 +1,9 @@
 //! Tracks when each key was last used, queues reads to report to the peers, and samples keys for eviction.
 //!
-//! Every replica sees every write, but only one sees a read. A read is therefore queued for the peers, and then counts
-//! at all replicas as a use [`LEASE_MILLISECONDS`] in the future: a *lease*. The key is queued again when half of the
-//! lease has passed. So a popular key costs two reports a second, and never looks idle while a report is in flight.
+//! Every replica sees every write, but only one sees a read. A read is therefore queued to be reported to the peers. It
+//! then counts at all replicas as a use `LEASE_MILLISECONDS` in the future: a *lease*. Further reads queue the key
+//! again only when half of the lease has passed. So a popular key costs two reports a second, and never looks idle
+//! while a report is in flight.
 //!
 //! Recency affects only which keys a node proposes to evict. It is not persisted, and reports may be lost.
 
@@ -30,27 +31,32 @@ pub(super) struct Recency(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// The node's clock in milliseconds, so that keys of all its shards compare. Zero while nothing is tracked.
+    /// The node's clock in milliseconds, so that the keys of all its shards can be compared. Zero while nothing is
+    /// tracked.
     clock: AtomicU64,
-    /// The keys that were read since the last report. `bytes_left` is how many more bytes the queue accepts.
+    /// The keys that were read since the last report.
     reads: Mutex<Vec<Key>>,
+    /// How many more bytes `reads` accepts.
     bytes_left: AtomicUsize,
 }
 
 /// A key that could be evicted.
 pub(in crate::protocol) struct Candidate {
     pub(in crate::protocol) key: Key,
-    /// Milliseconds since its last use, plus one lease.
+    /// The milliseconds since its last use, plus one lease, so that the number is not negative while a lease runs.
     pub(in crate::protocol) idle: u32,
     pub(in crate::protocol) deadline: Option<u64>,
 }
 
 impl Recency {
+    /// Returns the low 32 bits of the clock, or `None` while nothing is tracked.
     #[inline]
     fn now(&self) -> Option<u32> {
         Some(self.0.clock.load(Relaxed)).filter(|now| *now != 0).map(|now| now as u32)
     }
 
+    /// Counts a read as a use. It also queues the key for a report, unless the queue is full or more than half of a
+    /// lease remains.
     #[inline]
     pub(super) fn count_read(&self, entry: &Guard<'_>) {
         let Some(now) = self.now() else { return };
@@ -62,7 +68,7 @@ impl Recency {
         }
     }
 
-    /// Counts a write.
+    /// Counts a write as a use. `last_use` is called only while usage is tracked.
     #[inline]
     pub(super) fn count_write<'a>(&self, last: impl FnOnce() -> &'a LastUse) {
         if let Some(now) = self.now() {
@@ -70,6 +76,8 @@ impl Recency {
         }
     }
 
+    /// Queues a key for the next report and gives it a lease. If another thread has filled the queue meanwhile, the
+    /// read counts only here.
     fn queue(&self, entry: Stored<'_>, now: u32) {
         let mut reads = self.0.reads.lock();
         let bytes_left = self.0.bytes_left.load(Relaxed);
@@ -85,10 +93,11 @@ impl Recency {
 }
 
 impl Reader {
-    /// Tracks when keys are used, and sets the clock for that. `None` stops it.
+    /// Turns on the tracking of key usage and advances its clock to `now`, or turns it off if `now` is `None`.
     pub(crate) fn track_usage(&self, now: Option<Time>) {
         let clock = &self.usage.0.clock;
         match now {
+            // Add one, because zero means that tracking is off.
             Some(now) => _ = clock.fetch_max(now.as_nanos() / 1_000_000 + 1, Relaxed),
             None => clock.store(0, Relaxed),
         }
@@ -106,12 +115,12 @@ impl Reader {
         self.usage.0.bytes_left.store(bytes_max, Relaxed);
         let mut keys = std::mem::take(&mut *reads);
         drop(reads);
-        // A delete reads its key too.
+        // A delete reads its key too, so leave out the keys that are gone.
         keys.retain(|key| self.has_stored_value(key));
         keys
     }
 
-    /// Counts the reads that a peer has reported.
+    /// Gives a lease to the keys that a peer has reported as read.
     pub(crate) fn count_reads(&self, keys: &[Key]) {
         if let Some(now) = self.usage.now() {
             keys.iter()
@@ -122,7 +131,7 @@ impl Reader {
 }
 
 impl Store {
-    /// The client's key in a slot, if it exists at `now`.
+    /// Returns the key with the number `slot` as a candidate for eviction, if clients can see it at `now`.
     pub(in crate::protocol) fn candidate(&self, slot: usize, now: WallTime) -> Option<Candidate> {
         let entry = self.entry_in(slot)?;
         let (key, _) = self.visible_key(&entry.view(), now)?;
@@ -130,7 +139,7 @@ impl Store {
         Some(Candidate { key, idle, deadline: entry.view().deadline() })
     }
 
-    /// The slots of the keys that expire after `now`, the next one first.
+    /// Iterates over the numbers (slots) of the keys that expire after `now`, the next to expire first.
     pub(in crate::protocol) fn expiring(&self, now: WallTime) -> impl Iterator<Item = usize> {
         let from = (now.0.saturating_add(1), Slot(0));
         self.expiring_from(from, WallTime(u64::MAX)).map(|(_, slot)| slot.0 as usize)
@@ -146,7 +155,7 @@ impl Store {
             .map_or(0, |it| footprint::key(&it))
     }
 
-    /// About how much memory the keys take that exist at `now`.
+    /// Estimates the memory of the keys that exist at `now`. Expired keys are assumed to have the average size.
     pub(in crate::protocol) fn live_bytes(&self, now: WallTime) -> usize {
         let bytes = self.memory_bytes().saturating_sub(self.indexes.tombstone_bytes);
         let expired = self.keys_live() - self.keys_shown(now);
@@ -161,7 +170,7 @@ mod tests {
     use crate::protocol::model::id::Origin;
     use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 
-    /// A store with the keys `0` to `99`, written at millisecond `at`.
+    /// Builds a store with the keys `0` to `99`, written at this time. Each key's slot is its number.
     fn store(at: u64) -> Store {
         let mut store = Store::new(1);
         set_clock(&store, at);
@@ -185,7 +194,7 @@ mod tests {
         store.candidate(slot, WallTime(0)).unwrap().idle
     }
 
-    /// This also holds when the 32 stored bits of the clock wrap around.
+    /// The second start time makes the 32 stored bits of the clock wrap around.
     #[test]
     fn a_popular_key_is_reported_twice_a_second_and_never_looks_idle_at_a_peer() {
         for start in [0, u64::from(u32::MAX) - 5_000] {
@@ -214,6 +223,7 @@ mod tests {
             (0..100).for_each(|n| read(&store, n));
             assert!((0..100).all(|slot| idle(&store, slot) <= LEASE_MILLISECONDS));
             let keys = store.reader().take_reads(100);
+            // A key counts at least 9 bytes, so the twelfth exhausts the 100.
             assert!(keys.len() <= 12);
             reported.extend(keys);
         }

@@ -1,7 +1,12 @@
 //! One stored version of a cell, and the rules for which of two versions wins.
 //!
 //! A version's *causal context* has two parts: the dots that its writer had `seen`, and the dots that are `known`
-//! because this node has merged them as losers.
+//! because this node has merged them as losers. To *absorb* a loser is to add it to `known`, so that the next local
+//! write supersedes it too.
+//!
+//! A version's *provenance* is the data that many cells have in common: its origin, its epoch, the high halves of its
+//! counters, and its causal context, which is usually empty. Cells share one allocation of it, which keeps each at 32
+//! bytes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +28,7 @@ const SHARED_MAX: usize = 1_024;
 /// A version of a cell. It takes 32 bytes, and so does an `Option<Cell>`.
 #[derive(Clone, Debug)]
 pub(super) struct Cell {
-    /// The low halves of its Lamport time and its sequence number.
+    /// The low halves of its Lamport counter and its sequence number.
     low: (u32, u32),
     pub(super) content: Content,
     provenance: Arc<Provenance>,
@@ -39,7 +44,8 @@ pub(super) struct CellRef<'a> {
 }
 
 impl<'a> CellRef<'a> {
-    /// Creates an uncommitted version, whose stamp is above all others.
+    /// Creates an uncommitted version, for a transaction or script that reads its own writes. Its stamp is above all
+    /// others.
     pub(super) fn staged(content: &'a Content, origin: Origin) -> Self {
         let stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(u64::MAX), origin };
         Self { stamp, seq: 1, value: content.value() }
@@ -61,8 +67,8 @@ impl<'a> CellRef<'a> {
         self.stamp.origin == new.stamp.origin && self.stamp < new.stamp && self.seq < new.seq
     }
 
-    /// Returns the cell's contribution to its key's version number, for `WATCH`. Voters of all releases compute the
-    /// same value.
+    /// Returns the cell's contribution to its key's version number, for `WATCH`: a hash of its dot, or 0 for a
+    /// tombstone. Voters of all releases must compute the same value.
     #[inline]
     pub(super) fn version(self) -> u64 {
         let numbers = [self.stamp.origin.0, self.seq].map(u64::to_le_bytes);
@@ -75,7 +81,7 @@ impl<'a> CellRef<'a> {
 struct Provenance {
     origin: Origin,
     epoch: Epoch,
-    /// The high halves of the Lamport time and the sequence number.
+    /// The high halves of the Lamport counter and the sequence number.
     high: (u32, u32),
     /// The dots that the version's writer had seen.
     seen: Seen,
@@ -83,10 +89,11 @@ struct Provenance {
     known: Seen,
 }
 
-/// Makes cells that share their provenance where they can.
+/// A cache of the provenances without a causal context, by origin, epoch and high halves.
 #[derive(Default)]
 pub(super) struct Provenances(BTreeMap<(Origin, Epoch, (u32, u32)), Arc<Provenance>>);
 
+/// Returns the high halves of the Lamport counter and the sequence number.
 fn high(stamp: Stamp, seq: u64) -> (u32, u32) {
     ((stamp.lamport.0 >> 32) as u32, (seq >> 32) as u32)
 }
@@ -96,6 +103,7 @@ fn joined(high: u32, low: u32) -> u64 {
 }
 
 impl Provenances {
+    /// Creates a version. It shares a cached provenance if `seen` is empty.
     #[inline]
     pub(super) fn cell(&mut self, stamp: Stamp, seq: u64, content: Content, seen: Seen) -> Cell {
         if !seen.entries().is_empty() {
@@ -141,7 +149,8 @@ impl Cell {
         Self { low: (stamp.lamport.0 as u32, seq as u32), content, provenance }
     }
 
-    /// Whether `new` is a later version by the same writer, and both have an empty causal context.
+    /// Whether `new` is a later version by the same writer that can share this version's provenance. Both must have an
+    /// empty causal context.
     #[inline]
     pub(super) fn is_followed_by(&self, new: &NewCell) -> bool {
         let Provenance { origin, epoch, high: own, seen, known } = &*self.provenance;
@@ -157,8 +166,9 @@ impl Cell {
         Self::of(new.stamp, new.seq, new.content.clone(), Arc::clone(&self.provenance))
     }
 
-    /// Moves the value into the buffer of `former`, if that has the same size and is unshared. The allocator then gets
-    /// back the block that it has just handed out, so its next block is still in the cache.
+    /// Copies the value into the buffer of the `former` value, if that has the same size and is unshared, and frees the
+    /// new buffer instead. The allocator then gets back the block that it has just handed out, so its next block is
+    /// still in the cache.
     #[inline]
     pub(super) fn reuse_buffer(&mut self, former: Content) {
         if let (Content::Value(own), Content::Value(mut former)) = (&mut self.content, former)
@@ -200,7 +210,7 @@ impl Cell {
         &self.provenance.known
     }
 
-    /// Adds to [`Cell::known`].
+    /// Adds dots of losers to the causal context.
     pub(super) fn add_known(&mut self, known: &Seen) {
         Arc::make_mut(&mut self.provenance).known.merge(known);
     }
@@ -210,7 +220,7 @@ impl Cell {
         self.content.value().is_some()
     }
 
-    /// [`CellRef::version`].
+    /// Returns the cell's contribution to its key's version number, for `WATCH`.
     #[inline]
     pub(super) fn version(&self) -> u64 {
         self.as_cell_ref().version()
@@ -221,18 +231,19 @@ impl Cell {
         CellRef { stamp: self.stamp(), seq: self.seq(), value: self.content.value() }
     }
 
-    /// [`Cell::seen`] and [`Cell::known`].
+    /// Returns both parts of the causal context: `seen` and `known`.
     pub(super) fn context(&self) -> [&Seen; 2] {
         [self.seen(), self.known()]
     }
 
-    /// Returns the stamp that a whole-key cell must exceed to cover this cell.
+    /// Returns the stamp that a whole-key cell must exceed to supersede this cell. That is the cell's own stamp, except
+    /// for one origin's cell of a counter, where it is the stamp of the first increment.
     pub(super) fn floor(&self, of_role: Role) -> Stamp {
         role::floor(of_role, self.stamp(), &self.content)
     }
 
-    /// Returns the merge result for `new` if this version [wins](Self::wins_over) or is the same. `None` means that
-    /// `new` wins.
+    /// Lets this stored version compete with `new`. Returns the result of the merge if this version is the same or
+    /// wins, in which case it absorbs `new`. Returns `None` if `new` wins.
     pub(super) fn try_reject(
         &mut self,
         new: &Self,
@@ -245,13 +256,14 @@ impl Cell {
         }
         self.wins_over(new, of_role, field).then(|| {
             let concurrent_with = self.absorb_loser(new, causality);
+            // The losing version of a set member or of an expiry's marker loses no data, so it is no conflict.
             let is_loss = !matches!(of_role, Role::Set | Role::EndMarker);
             Merged::Lost { concurrent_with: concurrent_with.filter(|_| is_loss) }
         })
     }
 
-    /// Whether this version of a cell wins over `other`: the higher stamp does. Only a set's member differs, where an add
-    /// survives a removal that had not seen it.
+    /// Whether this version of a cell wins over `other`. The higher stamp wins, except in a set, where an add survives
+    /// a removal that had not seen it. A set member has one cell for each origin that added it, its *owner*.
     pub(super) fn wins_over(&self, other: &Self, of_role: Role, field: &[u8]) -> bool {
         let owner = match of_role {
             Role::Set => role::member(field).map(|(_, owner)| owner),
@@ -278,8 +290,8 @@ impl Cell {
         }
     }
 
-    /// Whether the writer of this version had seen `other`. A writer has seen all writes of earlier epochs, except late
-    /// ones.
+    /// Whether the writer of this version had seen `other`. A writer has seen its own writes, and all writes of earlier
+    /// epochs except late ones. `is_late` says whether `other` is a late write.
     fn has_seen(&self, other: &Self, is_late: impl FnOnce() -> bool) -> bool {
         self.origin() == other.origin()
             || self.provenance.epoch > other.provenance.epoch && !is_late()
@@ -312,6 +324,7 @@ impl Cell {
         known.insert(dot);
         known.merge(other.seen());
         known.merge(other.known());
+        // Drop again what this version's own dot and `seen` imply.
         known.forget(own, seen);
     }
 

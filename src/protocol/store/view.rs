@@ -1,4 +1,9 @@
-//! Reads the cells of a key in the same way, whether it is packed or not.
+//! Reads the cells of a key in the same way, whether it is *packed* into one byte string (`record`) or not (`entry`).
+//!
+//! A key may have a *whole-key cell*, which holds a string or a delete, a deadline, and *end markers*, which record
+//! past expiries. Its other cells are *elements*: the parts of its value. An element's `Role` gives its type. A counter
+//! has one `Count` for each origin that incremented it, a set member one *add* for each origin that added it, and a
+//! stream's cells have the role `Other`. A cell is *live* unless it is a tombstone.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -108,7 +113,7 @@ impl<'a> View<'a> {
         self.live_elements() > 0 || self.string().is_some()
     }
 
-    /// Returns the hash sum of the live cells ([`Fields::sum`]), if the key stores one.
+    /// Returns the sum of the hashes of the live cells, the key's share of the fingerprint, if the key stores one.
     #[inline]
     pub(super) fn sum(&self) -> Option<Fingerprint> {
         match self {
@@ -117,7 +122,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The cell of the whole key.
+    /// Returns the whole-key cell.
     #[inline]
     pub(super) fn whole(&self) -> Option<CellView<'a>> {
         match self {
@@ -159,7 +164,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the cell with this dot. `place` comes from the dot index.
+    /// Returns the cell with this dot. `place` is its position in a large key, as the dot index has it.
     #[inline]
     pub(super) fn find(&self, dot: Dot, place: u32) -> Option<CellView<'a>> {
         match self {
@@ -194,6 +199,7 @@ impl<'a> View<'a> {
         if let Self::Packed(record) = self {
             return Left(record.live(role).map(|it| (it.stem, it.value.unwrap_or_default())));
         }
+        // The *stem* is the name as the client knows it, without the role's byte and the adding origin.
         let stem = move |field| {
             if role == Role::Set { SplitField::of(field).stem } else { role::name(field) }
         };
@@ -203,6 +209,7 @@ impl<'a> View<'a> {
         )
     }
 
+    /// Iterates in order over an unpacked key's cells of one role. The result may include tombstones.
     fn unpacked_range(&self, role: Role) -> Range<'a> {
         let (from, to) = role.range();
         let cells = self.fields().filter(|it| it.live(role) > 0).map(|fields| {
@@ -248,8 +255,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns the causal context for a write by `origin` to `field`: the stored version, and the cells that it covers
-    /// or is covered by.
+    /// Returns the causal context for a write by `origin` to `field`: the dots of the stored version, and of the cells
+    /// that the write supersedes or could be superseded by, together with their own contexts.
     pub(super) fn seen(&self, field: &Field, origin: Origin) -> Seen {
         let mut seen = Seen::default();
         if role::covers_older_cells(field) {
@@ -259,8 +266,8 @@ impl<'a> View<'a> {
             self.cell(field).inspect(|cell| cell.add_to(&mut seen, origin));
         }
         if self.has_end_markers() {
-            // Writes carry the time at which the key was recreated, so that their effect does not depend on whether the
-            // end marker has been collected.
+            // The context also records the time up to which the key's expiries are known. The write's effect then does
+            // not depend on whether the end marker has been collected.
             for (end, cell) in self.end_markers() {
                 let (of_writer, known) = cell.context();
                 seen.insert_expired_until(
@@ -268,7 +275,7 @@ impl<'a> View<'a> {
                 );
             }
         }
-        // The origin's own earlier writes are implied.
+        // A write implies its origin's earlier writes, so drop that origin's entry.
         seen.forget(Dot { origin, seq: 0 }, &Seen::default());
         seen
     }
@@ -340,7 +347,7 @@ impl<'a> CellView<'a> {
         }
     }
 
-    /// The cell as it is sent and journaled.
+    /// Returns the cell as it is sent and journaled, with only the context that its writer had seen.
     #[inline]
     pub(super) fn to_write(self, key: Key) -> CellWrite {
         let content = match self {

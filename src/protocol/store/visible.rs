@@ -1,8 +1,11 @@
 //! The visible value of a key: its cells interpreted as one Redis value.
 //!
-//! The value depends on the live cells and on the time, never on tombstones, so collecting a tombstone changes nothing.
-//! If concurrent writes have left live cells of several types, the type of the cell with the greatest stamp is visible,
-//! and the others stay hidden.
+//! The value depends on the *live* cells, those with a value, and on the time. It never depends on tombstones, so
+//! collecting a tombstone changes nothing. If concurrent writes have left live cells of several types, the type of the
+//! cell with the greatest stamp is visible, and the others stay hidden.
+//!
+//! A counter is an optional *base* string plus one *count* for each origin that has incremented it. A set member has
+//! one *add* for each origin that added it. `Kind::Text` is a string or a counter, and `Kind::Other` a stream.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -57,6 +60,7 @@ impl Kind {
         }
     }
 
+    /// Returns the role of this type's cells that have a field.
     pub(super) fn role(self) -> Role {
         match self {
             Self::Text => Role::Count,
@@ -94,7 +98,7 @@ pub(in crate::protocol) struct VisibleKey<'a> {
     /// The key's cells, if the key is visible. Commands never see expired cells.
     entry: Option<&'a View<'a>>,
     kind: Option<Kind>,
-    /// The key's remaining cells, if the key has expired or has no value.
+    /// The key's remaining cells, if it is not visible because it has expired or has no value.
     leftover: Option<&'a View<'a>>,
 }
 
@@ -111,6 +115,7 @@ impl View<'_> {
         let has_live_cells =
             |kind: &Kind| self.live(kind.role()) > 0 || *kind == Text && has_string;
         let mut live_kinds = KINDS.into_iter().filter(has_live_cells);
+        // A packed key never has several types.
         match live_kinds.next() {
             one if matches!(self, Self::Packed(_)) || live_kinds.next().is_none() => one,
             _ => KINDS
@@ -125,6 +130,7 @@ impl View<'_> {
         let stamps = self.cells().filter(CellView::is_live).filter_map(|cell| match cell.field() {
             field if field.is_whole_key() => (kind == Kind::Text).then(|| cell.stamp()),
             field if Role::of(&field) != kind.role() => None,
+            // A fold raises the stamp of a count that it merges, so use the stamp of the last increment.
             _ if kind == Kind::Text => Some(role::counted_at(&cell.unpack().content, cell.stamp())),
             _ => Some(cell.stamp()),
         });
@@ -161,10 +167,11 @@ impl<'a> VisibleKey<'a> {
         self.leftover?.deadline().map(WallTime)
     }
 
-    /// Returns the time for the end marker of a write that recreates this key.
+    /// Returns the time for the *end marker* of a write that recreates this key. That cell records the key's expiry,
+    /// and supersedes the cells whose writers did not know of an expiry at that time or later.
     ///
-    /// It is the key's deadline, raised above every expiry that the writers of the remaining cells knew of, because
-    /// their clocks may have been ahead. Tombstones do not count, as replicas collect them at different times.
+    /// The time is the key's deadline, raised above every expiry that the writers of the remaining cells knew of,
+    /// because their clocks may have been ahead. Tombstones do not count, as replicas collect them at different times.
     pub(in crate::protocol) fn end_marker_time(&self) -> WallTime {
         let cells = self.leftover.into_iter().flat_map(View::cells).filter(CellView::is_live);
         let known =
@@ -212,7 +219,8 @@ impl<'a> VisibleKey<'a> {
         self.entry.map_or(0, footprint::key)
     }
 
-    /// Returns an upper bound for the size of the live cells. Voters of all releases compute the same bound.
+    /// Returns an upper bound for the size of the live cells. Voters of all releases must compute the same bound, so it
+    /// allows a fixed overhead per cell and does not use `footprint`.
     pub(in crate::protocol) fn bytes_max(&self) -> usize {
         const CELL_BYTES_EXTRA: usize = 216;
         let cells = self.entry.into_iter().flat_map(View::cells);
@@ -263,7 +271,7 @@ impl<'a> VisibleKey<'a> {
         )
     }
 
-    /// Returns the sum of an origin's increments, and the stamp from which it counts.
+    /// Returns the sum of an origin's increments, and the stamp at which that count began.
     pub(in crate::protocol) fn count(&self, origin: Origin) -> Option<(i64, Stamp)> {
         let (value, stamp) = self.cell(&role::count_name(origin))?;
         Some((role::count_sum(value), role::count_start(value, stamp)))
@@ -285,8 +293,8 @@ impl<'a> VisibleKey<'a> {
         self.entry?.cell(field).filter(CellView::is_live).map(|cell| cell.dot())
     }
 
-    /// Returns the dot of the orphan from which the log has written a visible cell. Other values that the log writes
-    /// have no dots in their causal context.
+    /// If the log has written a visible cell on behalf of an orphan, returns the orphan's dot. It is the only dot in
+    /// the cell's causal context, which is empty for the log's other values.
     pub(in crate::protocol) fn source_orphan(&self, field: &[u8]) -> Option<Dot> {
         let is_logged = |cell: &CellView<'_>| cell.is_live() && cell.stamp().epoch.is_strong();
         self.entry?.cell(field).filter(is_logged)?.context().0.iter().next()
@@ -327,6 +335,7 @@ impl<'a> VisibleKey<'a> {
 
     /// The members of a set, each once.
     pub(in crate::protocol) fn members(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        // The adds of one member are adjacent, so skip repetitions.
         let mut last = None;
         let members = self.named(Kind::Set).map(|(member, _)| member);
         members.filter(move |member| last.replace(*member) != Some(*member))
@@ -383,7 +392,7 @@ impl<'a> VisibleKey<'a> {
         )
     }
 
-    /// Whether the key holds a value of another type, even a hidden one.
+    /// Whether the key holds a string, or elements of another type than `kind`, even hidden ones.
     pub(in crate::protocol) fn has_other_than(&self, kind: Kind) -> bool {
         self.entry
             .is_some_and(|it| it.string().is_some() || it.live_elements() > it.live(kind.role()))
@@ -418,6 +427,7 @@ impl<'a> VisibleKey<'a> {
 /// Like [`Iterator::map`], but it does not decode what it skips.
 struct Decoded<I, F>(I, F);
 
+/// Returns a cell's position and value, if it is a live list element.
 fn element<'a>((field, cell): (&'a [u8], &'a Cell)) -> Option<(ListPosition, &'a [u8])> {
     let value = cell.content.value()?;
     let is_element = Role::of(field) == Role::List;

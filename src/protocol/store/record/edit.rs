@@ -1,6 +1,14 @@
 //! Decides which keys are packed, and writes and edits their records.
 //!
-//! A *table* is the record of a key with fields. The parent module describes its layout.
+//! A small key is packed into one byte string, its *record*. A *table* is the record of a key with fields:
+//!
+//! ```text
+//! key | header | sum | cells | writers | directory
+//! ```
+//!
+//! The *directory* has one entry per cell, with its offset. First come the *controls*, which apply to the whole key,
+//! such as its deadline. The *elements* of the value follow, sorted by name. A *writer* entry holds the origin and the
+//! base counters that the cells of one origin share. The *sum* is the key's share of the fingerprint.
 
 use std::ops::Range;
 
@@ -12,15 +20,15 @@ use crate::protocol::store::Fingerprint;
 use crate::protocol::store::entry::Entry;
 use crate::protocol::store::version::CellRef;
 
-/// The longest record in a slab, and the longest that is not a table.
+/// The longest record that is stored in a slab. It is also the limit for the record of a key without fields.
 pub(in crate::protocol::store) const SHORT_BYTES_MAX: usize = 512;
 /// The most cells in a table: 128 elements, and room for controls and tombstones. It is smaller in unit tests, so that
 /// they exceed it.
 const CELLS_MAX: usize = if cfg!(test) { 6 } else { 144 };
-/// The allowance for the name and value of each further cell. Longer values gain little from packing, and are cheaper
-/// to share than to copy.
+/// The bytes of name and value that a packed key may have for each cell beyond the first. Longer values gain little
+/// from packing, and are cheaper to share than to copy.
 const CONTENT_BYTES_PER_CELL: usize = 96;
-/// The allowance for each cell, overhead included. It keeps offsets within 15 bits.
+/// The bytes that a table may take for each cell, overhead included. This limit keeps offsets within 15 bits.
 const BYTES_PER_CELL: usize = CONTENT_BYTES_PER_CELL + 48;
 /// The approximate size of an entry in the list of writers. A table with more writers than cells is repacked, which
 /// drops the unused ones.
@@ -29,9 +37,10 @@ const WRITER_BYTES: usize = 20;
 /// Edits a table in place. It maintains the counts in the header, and the caller maintains the hash sum.
 pub(in crate::protocol::store) struct Editor<'a> {
     bytes: &'a mut Vec<u8>,
+    /// A buffer in which a cell or a writer entry is encoded before it is spliced in.
     scratch: &'a mut Packer,
     header: Header,
-    /// Where the cells begin.
+    /// The offset in `bytes` at which the cells section begins.
     start: usize,
 }
 
@@ -63,6 +72,7 @@ pub(in crate::protocol::store) fn pack_single(
     }
     record.0.clear();
     record.string(key);
+    // The byte after the key is the length of the writer entry, and is filled in once that is written.
     record.0.push(0);
     let (start, writer) = (record.0.len(), Writer::of(cell, 0));
     writer.write(record);
@@ -71,7 +81,8 @@ pub(in crate::protocol::store) fn pack_single(
     record.0.len() <= SHORT_BYTES_MAX
 }
 
-/// Writes an entry's record. Returns false if the entry is to stay unpacked.
+/// Packs an entry into `record`. Returns false if the entry must stay unpacked, because it is reserved, too large or
+/// has several types.
 pub(in crate::protocol::store) fn pack(
     entry: &Entry,
     record: &mut Packer,
@@ -109,10 +120,12 @@ pub(in crate::protocol::store) fn pack(
     true
 }
 
+/// Returns the most bytes that a table with this many cells may take.
 fn bytes_max(cells: usize) -> usize {
     SHORT_BYTES_MAX + cells * BYTES_PER_CELL
 }
 
+/// Encodes the directory entry of a cell that begins at `offset` in the cells section.
 #[inline]
 fn directory_entry(offset: usize, cell: CellRef<'_>) -> DirectoryEntry {
     assert!(offset < LIVE.into(), "a table stays far below 32 KiB");
@@ -135,7 +148,7 @@ impl<'a> Editor<'a> {
         Self { start: record.0.len(), bytes: &mut record.0, scratch, header: Header::EMPTY }
     }
 
-    /// Opens a table, and drops its padding.
+    /// Opens a table for editing, and drops any padding after its directory.
     #[inline]
     pub(in crate::protocol::store) fn open(
         bytes: &'a mut Vec<u8>,
@@ -155,7 +168,8 @@ impl<'a> Editor<'a> {
         RawRecord(self.bytes).open()
     }
 
-    /// Whether the table can take a field. `at` is the result of [`Record::search`].
+    /// Whether the table can take this cell and stay within its limits. `found` is the result of `Record::search` for
+    /// the cell's name.
     #[inline]
     pub(in crate::protocol::store) fn admits(
         &self,
@@ -170,7 +184,8 @@ impl<'a> Editor<'a> {
             && self.keeps_single_type(name)
     }
 
-    /// Whether the key would still have a single type with this field. A string and counts are the same type.
+    /// Whether the key would still have a single type with this field. A string and the cells of a counter are the same
+    /// type.
     #[inline]
     fn keeps_single_type(&self, name: &SplitField<'_>) -> bool {
         let has_string = || self.record().control(Role::Other).is_some_and(|it| it.value.is_some());
@@ -184,7 +199,8 @@ impl<'a> Editor<'a> {
         }
     }
 
-    /// Replaces or adds a cell that the table [admits](Self::admits).
+    /// Replaces or adds a cell that the table admits. `found` is `Ok` with the directory index of the cell to replace,
+    /// or `Err` with the index at which to insert.
     pub(in crate::protocol::store) fn put(
         &mut self,
         at: Result<usize, usize>,
@@ -238,7 +254,7 @@ impl<'a> Editor<'a> {
         self.write_header();
     }
 
-    /// Removes a tombstone.
+    /// Removes the tombstone with this directory index.
     pub(in crate::protocol::store) fn remove(&mut self, at: usize) {
         let (span, directory_entry) =
             (self.record().bytes_of(at), self.entry_offset(at)..self.entry_offset(at + 1));
@@ -257,7 +273,8 @@ impl<'a> Editor<'a> {
         }
     }
 
-    /// Makes the table store its sum if a cell of this role needs that.
+    /// Makes room for the hash sum before a cell of this role is added. Only a table that holds nothing but a counter's
+    /// cells goes without a sum.
     #[inline]
     pub(in crate::protocol::store) fn prepare_for(&mut self, role: Role) {
         if !self.header.has_sum && role != Role::Count {
@@ -268,6 +285,7 @@ impl<'a> Editor<'a> {
         }
     }
 
+    /// Records that the store lists this key among those whose cells a fold could merge.
     pub(in crate::protocol::store) fn set_fold_candidate(&mut self) {
         self.header.is_fold_candidate = true;
         self.write_header();
@@ -280,6 +298,7 @@ impl<'a> Editor<'a> {
         self.start + usize::from(cell_bytes + writer_bytes) + number * size_of::<DirectoryEntry>()
     }
 
+    /// Appends a writer entry, with the counters of its `first` cell as bases.
     fn add_writer(&mut self, first: CellRef<'_>) -> Writer {
         let (writer, end) =
             (Writer::of(first, self.header.writer_bytes.into()), self.entry_offset(0));
@@ -290,9 +309,11 @@ impl<'a> Editor<'a> {
         writer
     }
 
-    /// Replaces a span of the cells by the scratch buffer.
+    /// Replaces a byte range of the cells section by the scratch buffer, and corrects the directory's offsets of the
+    /// cells after it.
     #[inline]
     fn replace_bytes(&mut self, span: Range<usize>) {
+        // A negative growth wraps around, and so do the additions below.
         let growth = self.scratch.0.len().wrapping_sub(span.len()) as u16;
         if growth != 0 && span.end < self.header.cell_bytes.into() {
             let directory = self.entry_offset(0);
@@ -323,7 +344,7 @@ impl Record<'_> {
         offset(self.directory[at])..self.cells.len() - self.item(at).bytes_after()
     }
 
-    /// Returns the header as it will be after a cell is replaced or added.
+    /// Returns the header as it will be after a cell is replaced or added. `found` is as in `Editor::put`.
     #[inline]
     fn header_after(
         &self,
@@ -354,6 +375,8 @@ impl Record<'_> {
     }
 }
 
+/// Replaces the range `old` of `bytes` by `new`. Unlike `Vec::splice`, it grows the vector only to `capacity_for` its
+/// new length.
 #[inline(always)]
 fn splice(bytes: &mut Vec<u8>, old: Range<usize>, new: &[u8]) {
     if old.len() != new.len() {

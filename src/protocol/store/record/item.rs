@@ -1,9 +1,16 @@
 //! The encoding of one cell within a packed record.
 //!
-//! A byte of flags says which of these follow: name, value, writer, owner, list index, Lamport step, sequence step, and
-//! causal context. A *writer* is an origin and an epoch, with a base Lamport counter and a base sequence number. A
-//! *step* is a cell's difference from that base. Cells refer to their writer by its offset, so each can be read and
-//! replaced without the others.
+//! A cell begins with a byte of flags. They say which of the following parts are present, in this order, and a part
+//! that is empty or zero is omitted:
+//! 1. The name, without its role and owner (its *stem*), and the value.
+//! 2. The offset of the cell's *writer*: an entry of the record with an origin and an epoch, and with a base Lamport
+//!    counter and a base sequence number. Cells refer to it by offset, so each can be read and replaced without the
+//!    others.
+//! 3. The *owner*, if it is not the writer. That is the origin in the name of a counter's cell, a set member or a list
+//!    element.
+//! 4. The index of a list element. It has no flag, because every list element has one.
+//! 5. The Lamport *step* and the sequence step: the cell's differences from the writer's bases.
+//! 6. The causal context.
 
 use std::cmp::Ordering;
 
@@ -15,6 +22,7 @@ use crate::protocol::model::role::{self, ListPosition, Role};
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 use crate::protocol::store::version::{Cell, CellRef};
 
+// The flags of a cell. `LIVE` is clear for a tombstone, and each other flag says that a part is present.
 const LIVE: u8 = 1;
 const NAME: u8 = 1 << 1;
 const VALUE: u8 = 1 << 2;
@@ -36,7 +44,7 @@ pub(in crate::protocol::store) struct SplitField<'a> {
     pub(in crate::protocol::store) stem: &'a [u8],
     /// The origin in the name of a count, a set member or a list element.
     owner: Option<Origin>,
-    /// [`ListPosition::index`].
+    /// For a list element, its index among the elements of one push. Otherwise 0.
     index: u32,
 }
 
@@ -47,13 +55,16 @@ pub(in crate::protocol::store) struct PackedCell<'a> {
     pub(super) role: Role,
     pub(in crate::protocol::store) stem: &'a [u8],
     pub(in crate::protocol::store) value: Option<&'a [u8]>,
+    /// The bytes after the value: the cell's remaining parts, and whatever follows the cell.
     rest: &'a [u8],
+    /// The record's list of writers.
     writers: &'a [u8],
 }
 
-/// An entry in a record's list of writers.
+/// An entry in a record's list of writers. `stamp` and `seq` are the bases for its cells.
 #[derive(Clone, Copy)]
 pub(super) struct Writer {
+    /// Where the entry begins in that list.
     pub(super) offset: usize,
     stamp: Stamp,
     seq: u64,
@@ -71,6 +82,7 @@ impl<'a> SplitField<'a> {
                 (role::member_of_prefix(role::set_prefix_of(field)), origin(field.last_chunk()), 0)
             }
             Role::List => {
+                // A list element's field is the role's byte, a number of 8 bytes, an origin of 8 and an index of 4.
                 let index = field.last_chunk().map_or(0, |it| u32::from_be_bytes(*it));
                 (&field[1..9], origin(field[9..].first_chunk()), index)
             }
@@ -84,16 +96,19 @@ impl<'a> SplitField<'a> {
         Self { role: Role::Set, stem: member, owner: None, index: 0 }
     }
 
-    /// Whether the cell is a part of the value, and does not apply to the whole key.
+    /// Whether the cell is a part of the value, as opposed to a *control* that applies to the whole key: the whole-key
+    /// cell, the deadline or the marker of an expiry.
     #[inline]
     pub(in crate::protocol::store) fn is_element(&self) -> bool {
         match self.role {
             Role::Deadline | Role::EndMarker => false,
+            // This is the role both of a stream's cells and of the whole-key cell, whose field is empty.
             Role::Other => !self.stem.is_empty(),
             _ => true,
         }
     }
 
+    /// Puts the field together again.
     pub(in crate::protocol::store) fn field(&self) -> Field {
         let owner = self.owner.unwrap_or(Origin(0));
         match self.role {
@@ -109,6 +124,7 @@ impl<'a> SplitField<'a> {
     /// The position of a list element.
     #[inline]
     pub(in crate::protocol::store) fn place(&self) -> ListPosition {
+        // The number is stored with its sign bit flipped, so that the bytes sort numerically.
         let number = self.stem.first_chunk().map_or(0, |it| i64::from_be_bytes(*it) ^ i64::MIN);
         ListPosition { number, origin: self.owner.unwrap_or(Origin(0)), index: self.index }
     }
@@ -204,9 +220,10 @@ impl<'a> PackedCell<'a> {
         }
     }
 
-    /// Compares this cell's field with another of its role.
+    /// Compares this cell's field with another of its role, in the order of the fields' bytes.
     #[inline(always)]
     pub(super) fn compare(&self, other: &SplitField<'_>) -> Ordering {
+        // A set member's field has the member's length before the member, so shorter members sort first.
         let length = |stem: &[u8]| if other.role == Role::Set { stem.len() } else { 0 };
         (length(self.stem), self.stem).cmp(&(length(other.stem), other.stem)).then_with(|| {
             let own = self.name();
@@ -229,7 +246,7 @@ impl<'a> PackedCell<'a> {
         self.flags & CONTEXT != 0
     }
 
-    /// An owned [`Context`].
+    /// Decodes the cell's causal context: the dots that its writer had seen, and those of the merged losers.
     #[inline]
     pub(in crate::protocol::store) fn context(&self) -> (Seen, Seen) {
         if !self.has_context() {
@@ -239,7 +256,7 @@ impl<'a> PackedCell<'a> {
         self.read_cell_ref(rest).and_then(|_| rest.seen().zip(rest.seen())).expect(INTACT)
     }
 
-    /// Unpacks the cell. It shares the provenance of `other` if it can.
+    /// Unpacks the cell. If the `neighbour` cell has the same writer and causal context, the two share that allocation.
     #[inline]
     pub(in crate::protocol::store) fn unpack(&self, other: Option<&Cell>) -> Cell {
         let CellRef { stamp, seq, value } = self.as_cell_ref();
@@ -247,7 +264,7 @@ impl<'a> PackedCell<'a> {
         Cell::with_context(other, (stamp, seq), content, self.context())
     }
 
-    /// How many bytes follow the cell.
+    /// Returns how many bytes of the cells section follow this cell, from which the caller finds its end.
     #[inline]
     pub(super) fn bytes_after(&self) -> usize {
         let rest = &mut Unpacker::new(self.rest);
@@ -258,17 +275,19 @@ impl<'a> PackedCell<'a> {
         rest.rest().len()
     }
 
+    /// Reads a number if its `flag` is set, and otherwise returns 0.
     #[inline(always)]
     fn number_if(&self, flag: u8, rest: &mut Unpacker<'_>) -> Option<u64> {
         if self.flags & flag == 0 { Some(0) } else { rest.number() }
     }
 
-    /// The name, and the offset of the writer.
+    /// Reads the writer's offset, the owner and the list index from `rest`. Returns the complete name, and that offset.
     #[inline(always)]
     fn read_name(&self, rest: &mut Unpacker<'_>) -> Option<(SplitField<'a>, usize)> {
         let writer = self.number_if(WRITER, rest)? as usize;
         let owner = match self.role {
             _ if self.flags & OWNER != 0 => rest.origin(),
+            // The owner is the writer, whose entry begins with its origin.
             Role::Count | Role::Set | Role::List => {
                 Unpacker::new(self.writers.get(writer..)?).origin()
             }
@@ -278,6 +297,7 @@ impl<'a> PackedCell<'a> {
         Some((SplitField { role: self.role, stem: self.stem, owner, index }, writer))
     }
 
+    /// Reads everything but the causal context from `rest`.
     #[inline(always)]
     fn read_cell_ref(&self, rest: &mut Unpacker<'_>) -> Option<CellRef<'a>> {
         let (_, offset) = self.read_name(rest)?;

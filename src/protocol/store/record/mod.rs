@@ -1,13 +1,18 @@
-//! A small key as one run of bytes, which is searched and changed in place. The format never leaves memory.
+//! The packed form of a small key: one byte string, its *record*, which is searched and changed in place. The format
+//! never leaves memory.
 //!
 //! ```text
 //! a string or a deleted key    key | writer | cell
 //! a table: any other key       key | header | sum | cells | writers | directory
 //! ```
 //!
-//! A table's cells lie in the order of their arrival, and its directory lists them by name. First come the *controls*, which
-//! apply to the whole key: its own cell, its deadline and its ends. The *elements* follow, and all have one role. A key
-//! with values of several types, which only concurrent writes produce, is not packed.
+//! A table's cells lie in the order of their arrival, and its *directory* lists them by name. First come the
+//! *controls*, which apply to the whole key: the whole-key cell, the deadline and the markers of past expiries. The
+//! *elements* follow, and all have one role, such as hash fields. A key with values of several types, which only
+//! concurrent writes produce, is not packed.
+//!
+//! A *writer* entry holds the origin and the base counters that the cells of one origin share. The *sum* is the sum of
+//! the hashes of the live cells, the key's share of the fingerprint.
 //!
 //! `item` has the format of a cell, and `edit` writes records.
 
@@ -29,13 +34,16 @@ use crate::protocol::model::packed::{Unpacker, flag};
 use crate::protocol::model::role::{ROLES, Role};
 use crate::protocol::model::stamp::Dot;
 
+/// The panic message for a record that cannot be decoded. Only this module writes records, so that is a bug.
 const INTACT: &str = "a record is read as it was written";
 
-/// Marks a table in the byte after the key. Otherwise that byte is the length of the writer.
+/// Marks a table in the byte after the key, which is then the header's first byte. Otherwise that byte is the length of
+/// the writer.
 const TABLE: u8 = 1 << 7;
+// Further flags in the header's first byte. Its low three bits are the role of the elements.
 const FOLD_CANDIDATE: u8 = 1 << 6;
 const SUM: u8 = 1 << 5;
-/// The roles by their [index](Role::index).
+/// The roles, in the order of `Role::index`.
 const BY_INDEX: [Role; ROLES] = {
     use Role::{Count, Deadline, EndMarker, Hash, List, Other, Set, Sorted};
     [Deadline, EndMarker, Count, Hash, Set, List, Sorted, Other]
@@ -43,6 +51,7 @@ const BY_INDEX: [Role; ROLES] = {
 
 /// A directory entry: 15 bits for the cell's offset, one bit that says whether it is live, and the [`tag`] of its dot.
 type DirectoryEntry = [u8; 3];
+/// The bit of a directory entry's first two bytes that marks a live cell.
 const LIVE: u16 = 1 << 15;
 
 /// The bytes of a record, possibly followed by padding.
@@ -54,7 +63,7 @@ pub(super) struct RawRecord<'a>(pub(super) &'a [u8]);
 pub(super) struct Record<'a> {
     pub(super) key: &'a [u8],
     pub(super) header: Header,
-    /// The hash sum of the live cells, as in [`Fields::sum`]. See [`Header::has_sum`].
+    /// The hash sum of the live cells, unless the record stores none.
     sum: Option<&'a [u8; 16]>,
     cells: &'a [u8],
     writers: &'a [u8],
@@ -66,15 +75,18 @@ pub(super) struct Record<'a> {
 pub(super) struct Header {
     /// The role of the elements.
     pub(super) role: Role,
-    /// Whether the key is listed as a fold candidate, as in [`Fields::is_fold_candidate`].
+    /// Whether the store lists the key among those whose cells a fold could merge.
     pub(super) is_fold_candidate: bool,
-    /// A table of nothing but counts stores no sum: it would be a fifth of the record, and only a TTL needs it.
+    /// Whether the table stores its sum. One with nothing but a counter's cells does not: the sum would be a fifth of
+    /// the record, and only a TTL needs it.
     has_sum: bool,
+    /// How many cells are controls.
     controls: u8,
+    /// How many cells there are, controls and tombstones included.
     count: u8,
     /// How many elements are live.
     pub(super) live: u8,
-    /// The number of live set adds beyond the first of each member.
+    /// A set member has one cell for each origin that added it. This counts the live cells beyond each member's first.
     pub(super) duplicate_adds: u8,
     cell_bytes: u16,
     writer_bytes: u16,
@@ -92,6 +104,7 @@ fn tag(seq: u64) -> u8 {
     (seq.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8
 }
 
+/// Returns the offset of an entry's cell within the cells section.
 #[inline]
 fn offset([low, high, _]: DirectoryEntry) -> usize {
     (u16::from_le_bytes([low, high]) & !LIVE).into()
@@ -165,7 +178,8 @@ impl<'a> RawRecord<'a> {
             .map(|it| it.as_cell_ref())
     }
 
-    /// The writer of a string or counter that is the record's only cell, and has no context.
+    /// Returns the origin that wrote the record's only cell, if that is a whole-key cell or a counter's cell, and has
+    /// no causal context.
     #[inline]
     pub(super) fn only_writer(self) -> Option<Origin> {
         let count = || {
@@ -180,6 +194,7 @@ impl<'a> RawRecord<'a> {
             .map(|it| it.as_cell_ref().stamp.origin)
     }
 
+    /// Divides the record into its parts. A record without fields is presented as a table with one control.
     #[inline(always)]
     pub(super) fn open(self) -> Record<'a> {
         let mut rest = Unpacker::new(self.0);
@@ -207,7 +222,7 @@ impl<'a> Record<'a> {
         self.directory.len()
     }
 
-    /// Returns the hash sum of the live cells ([`Fields::sum`]), if the record stores it.
+    /// Returns the hash sum of the live cells, if the record stores it.
     #[inline]
     pub(super) fn sum(&self) -> Option<Fingerprint> {
         self.sum.map(|it| Fingerprint(u128::from_le_bytes(*it)))
@@ -224,11 +239,13 @@ impl<'a> Record<'a> {
     pub(super) fn item(&self, at: usize) -> PackedCell<'a> {
         let mut item = self.element(self.directory[at]);
         if at < self.header.controls.into() {
+            // The header's role applies only to elements. A control's name is its whole field, which gives its role.
             item.role = Role::of(item.stem);
         }
         item
     }
 
+    /// Decodes the cell of a directory entry, as one with the elements' role.
     #[inline(always)]
     fn element(&self, entry: DirectoryEntry) -> PackedCell<'a> {
         PackedCell::new(&self.cells[offset(entry)..], self.header.role, self.writers)
@@ -263,7 +280,7 @@ impl<'a> Record<'a> {
         LiveElements { record: self, entries: self.directory[self.span(role)].iter() }
     }
 
-    /// The live parts of a stream with names from `from` to `to`, inclusive.
+    /// Iterates over the live cells of a stream, which have `Role::Other`, with names from `from` to `to`, inclusive.
     pub(super) fn stream_range(&self, from: &[u8], to: &[u8]) -> LiveElements<'_, 'a> {
         let entries = &self.directory[self.span(Role::Other)];
         let entries = &entries[entries.partition_point(|it| self.element(*it).stem < from)..];
@@ -287,7 +304,7 @@ impl<'a> Record<'a> {
         Err(start)
     }
 
-    /// The live adds of a set member.
+    /// Iterates over the live cells of a set member, one for each origin that added it.
     pub(super) fn adds(&self, member: &[u8]) -> impl Iterator<Item = PackedCell<'a>> {
         let (Ok(first) | Err(first)) = self.search(&SplitField::before_member(member));
         let rest = self.directory[first..].iter().map(|entry| self.element(*entry));
@@ -312,13 +329,14 @@ impl<'a> Record<'a> {
         self.unpack_only(slot, self.items())
     }
 
-    /// Unpacks the cells that a version of `field` competes with.
+    /// Unpacks only the cells that a new version of `field` competes with: the controls, and the stored version.
     pub(super) fn unpack_competitors(&self, field: &[u8]) -> Entry {
         let name = SplitField::of(field);
         let own = self.search(&name).ok().filter(|_| name.is_element());
         self.unpack_only(Slot(0), self.controls().chain(own.map(|at| self.item(at))))
     }
 
+    /// Builds an unpacked entry from these cells of the record.
     fn unpack_only(&self, slot: Slot, items: impl Iterator<Item = PackedCell<'a>>) -> Entry {
         let mut entry = Entry::new(Key::from(self.key), slot);
         let mut named: Vec<(Field, _)> = Vec::new();
@@ -327,13 +345,14 @@ impl<'a> Record<'a> {
             if field.is_whole_key() {
                 entry.whole = Some(item.unpack(None));
             } else {
+                // Pass the previous cell, so that cells of one writer share an allocation.
                 let cell = item.unpack(named.last().map(|(_, cell)| cell).or(entry.whole.as_ref()));
                 named.reserve_exact(self.len() - named.len());
                 named.push((field, cell));
             }
         }
         if !named.is_empty() {
-            // Counts sort before the controls.
+            // The directory has the controls first, but by name a counter's cells come before them, so sort again.
             named.sort_by(|one, other| one.0.cmp(&other.0));
             let fields = entry.fields.insert(Box::new(Fields::sorted(named)));
             (fields.sum, fields.is_fold_candidate) =
