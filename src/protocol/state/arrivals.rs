@@ -23,7 +23,7 @@ pub(crate) struct Arrivals {
     /// When the next sample is due.
     next_sample: Time,
     /// Each origin's highest gap-free sequence number at the last sample.
-    seen: BTreeMap<Origin, u64>,
+    sampled_seqs: BTreeMap<Origin, u64>,
     /// The oldest first.
     ring: VecDeque<Arrival>,
 }
@@ -32,17 +32,17 @@ pub(crate) struct Arrivals {
 /// including `last_seq`.
 #[derive(Debug)]
 struct Arrival {
-    at: Time,
+    sampled_at: Time,
     origin: Origin,
-    before: u64,
-    last: u64,
+    previous_seq: u64,
+    last_seq: u64,
 }
 
 impl Arrivals {
     /// Starts from `vector`, whose dots have no known arrival time.
     pub(crate) fn of(vector: &VersionVector) -> Self {
-        let seen = vector.iter().map(|(origin, held)| (origin, held.dense())).collect();
-        Self { next_sample: Time::START, seen, ring: VecDeque::new() }
+        let sampled_seqs = vector.iter().map(|(origin, held)| (origin, held.dense())).collect();
+        Self { next_sample: Time::START, sampled_seqs, ring: VecDeque::new() }
     }
 
     /// If a sample is due, adds an entry for each origin that has new dots in `vector` since the last sample.
@@ -52,30 +52,34 @@ impl Arrivals {
         }
         self.next_sample = now + SAMPLE_INTERVAL;
         for (origin, held) in vector.iter() {
-            let last = held.dense();
-            let before = std::mem::replace(self.seen.entry(origin).or_default(), last);
-            if last > before {
+            let last_seq = held.dense();
+            let previous_seq =
+                std::mem::replace(self.sampled_seqs.entry(origin).or_default(), last_seq);
+            if last_seq > previous_seq {
                 if self.ring.len() == ARRIVALS_MAX {
                     self.ring.pop_front();
                 }
-                self.ring.push_back(Arrival { at: now, origin, before, last });
+                self.ring.push_back(Arrival { sampled_at: now, origin, previous_seq, last_seq });
             }
         }
         // Forget the origins that have left the vector, as after a fold.
-        if self.seen.len() > vector.len() {
-            self.seen.retain(|origin, _| vector.origin(*origin).is_some());
+        if self.sampled_seqs.len() > vector.len() {
+            self.sampled_seqs.retain(|origin, _| vector.origin(*origin).is_some());
         }
     }
 
     /// Returns how long ago a dot arrived, or `None` if that is not recorded.
     pub(crate) fn ago(&self, now: Time, dot: Dot) -> Option<Duration> {
-        if self.seen.get(&dot.origin).is_none_or(|seen| dot.seq > *seen) {
+        if self.sampled_seqs.get(&dot.origin).is_none_or(|sampled_seqs| dot.seq > *sampled_seqs) {
             // The dot arrived after the last sample.
             return Some(Duration::ZERO);
         }
-        let contains_dot =
-            |it: &&Arrival| it.origin == dot.origin && it.before < dot.seq && dot.seq <= it.last;
-        self.ring.iter().rev().find(contains_dot).map(|it| now.since(it.at))
+        let contains_dot = |arrival: &&Arrival| {
+            arrival.origin == dot.origin
+                && arrival.previous_seq < dot.seq
+                && dot.seq <= arrival.last_seq
+        };
+        self.ring.iter().rev().find(contains_dot).map(|arrival| now.since(arrival.sampled_at))
     }
 }
 
@@ -123,6 +127,6 @@ mod tests {
         assert_eq!(arrivals.ago(now, dot(1, 904)), None);
         assert_eq!(arrivals.ago(now, dot(1, 905)), Some(Duration::from_secs(4_096)));
         arrivals.sample(now, &VersionVector::default());
-        assert!(arrivals.seen.is_empty());
+        assert!(arrivals.sampled_seqs.is_empty());
     }
 }

@@ -22,8 +22,8 @@ impl Replicated {
     }
 
     /// Starts or stops listing the touched keys. If listing is already on, the keys listed so far are kept.
-    pub(crate) fn track_touched(&mut self, tracks: bool) {
-        self.touched = tracks.then(|| self.take_touched());
+    pub(crate) fn track_touched(&mut self, enabled: bool) {
+        self.touched = enabled.then(|| self.take_touched());
     }
 
     /// Lists `key` as touched, unless listing is off or it is the last key in the list. Events cannot replace this

@@ -65,8 +65,8 @@ pub(crate) struct Hybrid {
 impl Hybrid {
     /// Returns the physical time at `now` as a hybrid counter.
     fn counter(&self, now: Time) -> Lamport {
-        let (wall, at) = self.reading;
-        let time = Duration::from_millis(wall.0).saturating_add(now.since(at));
+        let (wall, read_at) = self.reading;
+        let time = Duration::from_millis(wall.0).saturating_add(now.since(read_at));
         Lamport(HYBRID_COUNTERS.start + time.as_micros().min(MICROSECONDS_MAX.into()) as u64)
     }
 
@@ -75,22 +75,22 @@ impl Hybrid {
     fn update(
         &mut self,
         now: Time,
-        own: WallTime,
+        own_wall: WallTime,
         mut clocks: Vec<WallTime>,
         counter: Lamport,
     ) -> Option<Notice> {
-        clocks.push(own);
+        clocks.push(own_wall);
         clocks.sort_unstable();
         // With an even number of clocks, take the lower median, because a counter that ran ahead cannot go back.
         let (median, drift) = (clocks[(clocks.len() - 1) / 2].0, DRIFT_MAX.as_millis() as u64);
-        let bounded = own.0.clamp(median.saturating_sub(drift), median.saturating_add(drift));
+        let bounded = own_wall.0.clamp(median.saturating_sub(drift), median.saturating_add(drift));
         self.reading = (WallTime(bounded), now);
         let ahead = Duration::from_micros(counter.0.saturating_sub(self.counter(now).0));
-        let was_skewed = std::mem::replace(&mut self.is_skewed, bounded != own.0);
+        let was_skewed = std::mem::replace(&mut self.is_skewed, bounded != own_wall.0);
         let was_counter_ahead =
             std::mem::replace(&mut self.is_counter_ahead, ahead > 10 * DRIFT_MAX);
         let text = if self.is_skewed && !was_skewed {
-            let skew = Duration::from_millis(own.0.abs_diff(median));
+            let skew = Duration::from_millis(own_wall.0.abs_diff(median));
             format!(
                 "this node's clock is {skew:.1?} off the cluster's, which its stamps follow instead"
             )
@@ -134,9 +134,9 @@ impl Replicated {
 
     /// Refreshes the hybrid clock from this node's wall clock and those of other members.
     pub(crate) fn update_hybrid(&mut self, now: Time, others: Vec<WallTime>) {
-        let (own, counter) = (self.wall(), self.lamport);
+        let (own_wall, counter) = (self.wall(), self.lamport);
         if let Some(notice) =
-            self.hybrid.as_mut().and_then(|it| it.update(now, own, others, counter))
+            self.hybrid.as_mut().and_then(|hybrid| hybrid.update(now, own_wall, others, counter))
         {
             self.notify(notice);
         }

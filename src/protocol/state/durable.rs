@@ -24,8 +24,8 @@ impl Replicated {
     /// Requests a sync token, so that `reportable` returns the current vector once the token comes back. Does nothing
     /// if that vector is already durable, or if an earlier request is pending.
     pub(crate) fn make_reportable(&mut self, output: &mut Output) {
-        let known = self.durable.vector == self.vector || self.durable.pending.is_some();
-        if self.keeps_records() && !known {
+        let needs_no_request = self.durable.vector == self.vector || self.durable.pending.is_some();
+        if self.keeps_records() && !needs_no_request {
             let token = self.request_sync_token(output);
             self.durable.pending = Some((token, self.vector.clone()));
         }
@@ -36,8 +36,8 @@ impl Replicated {
     pub(crate) fn request_sync_token(&mut self, output: &mut Output) -> u64 {
         // `tell` is the output's sync token. All requests within one output share it.
         *output.append.tell.get_or_insert_with(|| {
-            self.durable.token += 1;
-            self.durable.token
+            self.durable.last_token += 1;
+            self.durable.last_token
         })
     }
 
@@ -110,13 +110,13 @@ pub(crate) struct Durable {
     /// A pending sync token, and the vector that is durable once that token is confirmed.
     pending: Option<(u64, VersionVector)>,
     /// The last sync token that was issued.
-    token: u64,
+    last_token: u64,
 }
 
 impl Durable {
     /// Starts from a recovered vector, all of which is durable.
     pub(crate) fn of(vector: VersionVector) -> Self {
-        Self { vector, pending: None, token: 0 }
+        Self { vector, pending: None, last_token: 0 }
     }
 
     /// Removes the origins that `fold` has dropped. The pending vector still lists them, so it is discarded.

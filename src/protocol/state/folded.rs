@@ -28,7 +28,7 @@ impl Replicated {
         if self.has_injected_bug(super::InjectedBug::ForgetsFolds) {
             return false;
         }
-        self.fold().is_some_and(|it| self.vector.origin(origin).is_none() && it.drops(origin))
+        self.fold().is_some_and(|fold| self.vector.origin(origin).is_none() && fold.drops(origin))
     }
 
     /// Returns all dots that this replica has seen: those in its vector, and those that its fold holds.

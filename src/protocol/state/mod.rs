@@ -240,16 +240,16 @@ impl Replicated {
     /// another fold than this replica's, as when a fold was applied during the delta.
     pub(crate) fn hold(&mut self, captured: &VersionVector, output: &mut Output) {
         if captured.marker() == self.vector.marker() {
-            self.hold_exactly(captured, output);
+            self.merge_into_vector(captured, output);
         }
     }
 
     /// Adds dots to the vector, and journals those that are new.
-    fn hold_exactly(&mut self, captured: &VersionVector, output: &mut Output) {
+    fn merge_into_vector(&mut self, dots: &VersionVector, output: &mut Output) {
         if self.keeps_records() {
-            output.append.held(&captured.without(&self.vector));
+            output.append.held(&dots.without(&self.vector));
         }
-        self.vector.merge(captured);
+        self.vector.merge(dots);
     }
 
     /// Returns the trailer of a delta: the vector, and a Lamport counter that bounds its dots. `with_horizon` adds the
@@ -408,9 +408,9 @@ impl Replicated {
     ///
     /// This is safe because every active member has the tombstone, so none stores any of these versions or ever will.
     pub(crate) fn hold_superseded(&mut self, superseded: &Seen, output: &mut Output) {
-        let live = superseded.without(|origin| self.has_dropped(origin));
+        let without_dropped_origins = superseded.without(|origin| self.has_dropped(origin));
         let held = hold_superseded(
-            live.as_ref().unwrap_or(superseded),
+            without_dropped_origins.as_ref().unwrap_or(superseded),
             self.config.origin,
             self.lamport,
             &mut self.vector,
@@ -433,9 +433,9 @@ pub(crate) fn hold_superseded(
 ) -> VersionVector {
     let mut held = VersionVector::default();
     for dot in superseded.iter() {
-        let possible = dot.seq <= lamport.0 && dot.origin != origin;
-        let room = vector.leaves_room_for(dot.origin, (dot.seq, dot.seq));
-        if possible && room && vector.insert(dot) {
+        let is_plausible = dot.seq <= lamport.0 && dot.origin != origin;
+        let has_room = vector.leaves_room_for(dot.origin, (dot.seq, dot.seq));
+        if is_plausible && has_room && vector.insert(dot) {
             held.insert(dot);
         }
     }

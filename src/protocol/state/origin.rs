@@ -44,10 +44,10 @@ impl Replicated {
     /// Switches to a new origin. Its incarnation is above `after`, and differs from any that a copy of the data
     /// directory would choose.
     pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
-        let before = self.config.incarnation;
+        let current = self.config.incarnation;
         // Mixing in the current incarnation separates copies even if their random sources agree.
-        let random = self.rng.u32(..) ^ before as u32;
-        self.config.incarnation = incarnation_after(before.max(after), random);
+        let random = self.rng.u32(..) ^ current as u32;
+        self.config.incarnation = incarnation_after(current.max(after), random);
         self.config.origin = Origin::of(self.config.node, self.config.incarnation);
         self.store.set_own_origin(self.config.origin);
         if self.keeps_records() {

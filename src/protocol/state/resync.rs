@@ -49,19 +49,19 @@ impl Replicated {
     pub(crate) fn forget_deletes(
         &mut self,
         writes: &[Write],
-        seen: &VersionVector,
+        peer_vector: &VersionVector,
         output: &mut Output,
     ) -> bool {
         let mut collected = VersionVector::default();
-        for Write { stamp, seq: first, cells, .. } in writes {
-            for (seq, cell) in (*first..).zip(cells) {
+        for Write { stamp, seq: first_seq, cells, .. } in writes {
+            for (seq, cell) in (*first_seq..).zip(cells) {
                 if cell.content.value().is_none()
                     || self.context().contains(Dot { origin: stamp.origin, seq })
                 {
                     continue;
                 }
                 for dot in self.store.covering_tombstones(*stamp, seq, cell) {
-                    if seen.contains(dot) {
+                    if peer_vector.contains(dot) {
                         self.store.collect(dot);
                         collected.insert(dot);
                     } else if self.fold_holds(dot) {
@@ -82,13 +82,13 @@ impl Replicated {
     /// again.
     pub(crate) fn remove_cells(&mut self, key: &Key, dots: &VersionVector, output: &mut Output) {
         let cells = self.store.cells_of(key);
-        let Some(last) = cells.iter().map(|(stamp, ..)| *stamp).max() else { return };
+        let Some(greatest_stamp) = cells.iter().map(|(stamp, ..)| *stamp).max() else { return };
         let keeps_records = self.keeps_records();
         if keeps_records {
             output.append.continue_unit();
-            output.append.purged(&[(key.clone(), last)]);
+            output.append.purged(&[(key.clone(), greatest_stamp)]);
         }
-        self.store.purge(key, last);
+        self.store.purge(key, greatest_stamp);
         for (stamp, dot, cell) in cells.into_iter().filter(|(_, dot, _)| !dots.contains(*dot)) {
             if keeps_records {
                 output.append.continue_unit();
@@ -107,14 +107,14 @@ impl Replicated {
         &mut self,
         vector: VersionVector,
         horizon: VersionVector,
-        shrinks: bool,
+        must_rewrite: bool,
         output: &mut Output,
     ) {
         (self.vector, self.horizon, self.fold) = (vector, horizon, None);
         self.integrity = Integrity::Sound;
         self.reset_durable();
         self.resume_fold();
-        if shrinks {
+        if must_rewrite {
             self.rewrite_journal(output);
         } else if self.keeps_records() {
             output.append.held(&self.vector);

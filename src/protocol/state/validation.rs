@@ -97,14 +97,14 @@ impl Replicated {
         if self.is_runaway(theirs) {
             return Err(ProtocolViolation::Runaway { theirs, ours });
         }
-        let theirs = &captured.vector;
-        let origins = self.vector.len_with(theirs);
+        let their_vector = &captured.vector;
+        let origins = self.vector.len_with(their_vector);
         if origins > ORIGINS_MAX && !self.integrity.is_resyncing() {
             return Err(ProtocolViolation::Crowd { origins });
         }
-        let dots = theirs.iter().map(|(origin, held)| Dot { origin, seq: held.last() });
+        let last_dots = their_vector.iter().map(|(origin, held)| Dot { origin, seq: held.last() });
         self.raise_lamport(captured.lamport);
-        match dots.into_iter().find(|dot| dot.seq > self.lamport.0) {
+        match last_dots.into_iter().find(|dot| dot.seq > self.lamport.0) {
             Some(dot) => Err(ProtocolViolation::Overclaim { dot }),
             None => Ok(()),
         }

@@ -174,7 +174,7 @@ impl Waiters {
     }
 
     /// Removes a waiter, and answers it with `RETRY` or `LEASE_ENDED`.
-    fn answer(&mut self, arrival: ArrivalOrder, is_ready: bool, answered: &mut Answered) {
+    fn answer(&mut self, arrival: ArrivalOrder, should_retry: bool, answered: &mut Answered) {
         let Some(waiter) = self.all.remove(&arrival) else { return };
         self.by_lease.remove(&(waiter.lease_end, arrival));
         self.bytes -= waiter.command.bytes() + size_of::<Waiter>();
@@ -187,6 +187,6 @@ impl Waiters {
                 self.by_key.remove(key);
             }
         }
-        answered.push((waiter.token, Outcome::answered(Answer::flag(is_ready))));
+        answered.push((waiter.token, Outcome::answered(Answer::flag(should_retry))));
     }
 }

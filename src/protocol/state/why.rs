@@ -34,17 +34,17 @@ pub(crate) struct Conflicts(VecDeque<ConflictEntry>);
 /// A conflict, with the time at which it was detected and the field of the write that caused it.
 #[derive(Debug)]
 struct ConflictEntry {
-    at: Time,
+    detected_at: Time,
     field: Field,
     conflict: Conflict,
 }
 
 impl Conflicts {
-    pub(crate) fn remember(&mut self, at: Time, field: Field, conflict: Conflict) {
+    pub(crate) fn remember(&mut self, detected_at: Time, field: Field, conflict: Conflict) {
         if self.0.len() == CONFLICTS_MAX {
             self.0.pop_front();
         }
-        self.0.push_back(ConflictEntry { at, field, conflict });
+        self.0.push_back(ConflictEntry { detected_at, field, conflict });
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Conflict> {
@@ -118,7 +118,7 @@ fn matches_name(field: &Field, name: Option<&[u8]>) -> bool {
 
 impl Replicated {
     /// Counts and remembers a conflict, and emits its event.
-    pub(crate) fn conflict(
+    pub(crate) fn record_conflict(
         &mut self,
         key: Key,
         field: Field,
@@ -152,7 +152,7 @@ impl Replicated {
             if self.store.live_dots(&key).into_iter().all(|dot| kept.contains(dot))
                 && let Some(winner) = unseen.filter_map(|dot| self.store.stamp(dot)).max()
             {
-                self.conflict(key, Field::whole_key(), winner, loser, output);
+                self.record_conflict(key, Field::whole_key(), winner, loser, output);
             }
         }
     }
@@ -177,13 +177,14 @@ impl Replicated {
             let writer = writer(stamp.origin);
             Winner { stamp, dot, writer, bytes, ago: self.arrivals.ago(now, dot) }
         });
-        let is_relevant =
-            |it: &&ConflictEntry| *it.conflict.key == *key && matches_name(&it.field, name);
+        let is_relevant = |entry: &&ConflictEntry| {
+            *entry.conflict.key == *key && matches_name(&entry.field, name)
+        };
         let losers = self.conflicts.0.iter().rev().filter(is_relevant).map(|entry| Loser {
             stamp: entry.conflict.loser,
             writer: writer(entry.conflict.loser.origin),
             to: entry.conflict.winner,
-            ago: now.since(entry.at),
+            ago: now.since(entry.detected_at),
         });
         let kind = self.store.reader().kind(key, wall).map_or("none", |kind| kind.name());
         Why { kind, winner, losers: losers.collect() }
