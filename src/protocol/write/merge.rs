@@ -132,7 +132,7 @@ impl WritePath<'_> {
         });
         self.waiters.record_write(&key);
         self.state.touch(&key);
-        let reserved = key.is_reserved().then(|| content.clone());
+        let reserved_content = key.is_reserved().then(|| content.clone());
         // A join may bring a cell that this replica has had before, so a join's cell never counts as new.
         let is_new_value = !is_join && content.value().is_some();
         let store = self.state.store_mut();
@@ -143,7 +143,7 @@ impl WritePath<'_> {
         }
 
         let has_won = matches!(merged, Merged::Won { .. });
-        if let Some(content) = reserved {
+        if let Some(content) = reserved_content {
             if has_won {
                 self.apply_reserved(&key, &field, stamp, &content);
             }
@@ -163,7 +163,7 @@ impl WritePath<'_> {
                 let store = Some(self.state.store()).filter(|_| is_new_value);
                 let own = || store?.own_replacement(&key, &field, stamp);
                 if let Some(winner) = concurrent_with.or_else(own) {
-                    self.state.conflict(key, field, winner, stamp, output);
+                    self.state.record_conflict(key, field, winner, stamp, output);
                 }
             }
             Merged::Known => {}
@@ -197,7 +197,7 @@ impl WritePath<'_> {
                 loser.is_deletion && self.collection.had_collected(self.state, dot, loser.dot);
             if !was_seen {
                 let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
-                self.state.conflict(key.clone(), field.clone(), high, low, output);
+                self.state.record_conflict(key.clone(), field.clone(), high, low, output);
             }
             // Only the first replica to get both the write and the delete knows whether the writer had collected the
             // delete. So also withdraw the store's conflict record if a peer had both earlier.
@@ -216,8 +216,10 @@ impl WritePath<'_> {
     ) -> Option<Vec<Merge>> {
         // One invalid write causes the whole message to be refused.
         let violation = writes.iter().find_map(|write| self.state.validate_write(write).err());
-        if let Some(why) = violation.or_else(|| self.state.validate_origin_count(&writes).err()) {
-            self.gossip.on_violation(self.state, peer, why, output);
+        if let Some(violation) =
+            violation.or_else(|| self.state.validate_origin_count(&writes).err())
+        {
+            self.gossip.on_violation(self.state, peer, violation, output);
             return None;
         }
         let mut merged = Vec::with_capacity(writes.len());
@@ -288,8 +290,8 @@ impl WritePath<'_> {
         }
         let Some(link) = self.gossip.peers().live(peer) else { return false };
         // Only a delta's last chunk has the sender's vector. For the others, use its vector from when the link opened.
-        let seen = chunk.captured.as_ref().map_or(&link.held, |it| &it.vector);
-        self.state.forget_deletes(writes, seen, output)
+        let peer_vector = chunk.captured.as_ref().map_or(&link.held, |it| &it.vector);
+        self.state.forget_deletes(writes, peer_vector, output)
     }
 
     /// Merges a peer's push, and relays it to the range of nodes in `relay`. `has_log` is whether the shard is in

@@ -59,9 +59,10 @@ impl WritePath<'_> {
             // One write has a size limit, and a flush has none. So a large flush becomes several writes, which readers
             // see as one. If a later write fails, the client learns that the flush was interrupted.
             let _atomic_write = self.state.store().reader().begin_multi_cell_write();
-            cells.chunks(flush::AT_ONCE_MAX).try_fold(None, |last, slice| {
+            cells.chunks(flush::AT_ONCE_MAX).try_fold(None, |last_written, slice| {
                 let written = self.write(now, slice.into(), output);
-                written.map_err(|why| last.map_or(why, |_| Failure::FlushInterrupted))
+                written
+                    .map_err(|failure| last_written.map_or(failure, |_| Failure::FlushInterrupted))
             })
         } else {
             self.write(now, cells, output)

@@ -23,7 +23,7 @@ impl WritePath<'_> {
     ) -> Result<(), RestoreRefused> {
         // If the key has expired here, `reset_cells` delete what is left of it. They go at the start of the first
         // write.
-        let (mut leading_cells, mut missing) = missing(
+        let (mut reset_cells, mut missing) = missing(
             self.state,
             self.expiry.evaluation_time(self.state, self.state.wall()),
             cells,
@@ -32,8 +32,8 @@ impl WritePath<'_> {
         // A key goes into one write if it fits, so that no peer shows a part of it.
         while !missing.is_empty() {
             let batch = next_write(&mut missing);
-            let leading_cells = std::mem::take(&mut leading_cells);
-            counts.restored += self.rewrite(now, leading_cells, batch, output)?;
+            let reset_cells = std::mem::take(&mut reset_cells);
+            counts.restored += self.rewrite(now, reset_cells, batch, output)?;
         }
         Ok(())
     }
@@ -43,7 +43,7 @@ impl WritePath<'_> {
     fn rewrite(
         &mut self,
         now: Time,
-        leading_cells: Vec<CellWrite>,
+        reset_cells: Vec<CellWrite>,
         cells: Vec<KeptCell>,
         output: &mut Output,
     ) -> Result<u64, RestoreRefused> {
@@ -61,7 +61,7 @@ impl WritePath<'_> {
             let (key, seen) = self.state.store().prepare(&key, &field, self.state.config().origin);
             CellWrite { key, field, content, seen }
         });
-        let rewritten = leading_cells.into_iter().chain(rewritten).collect();
+        let rewritten = reset_cells.into_iter().chain(rewritten).collect();
         match self.write_if_room(now, rewritten, output) {
             Ok(Some(_)) => Ok(count),
             Err(Failure::OutOfMemory) => Err(RestoreRefused::OutOfMemory),
