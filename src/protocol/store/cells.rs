@@ -119,7 +119,7 @@ impl Cells {
     }
 
     /// Returns the position of the cell with this name.
-    pub(super) fn place(&self, name: &[u8]) -> Option<CellPosition> {
+    pub(super) fn position_of(&self, name: &[u8]) -> Option<CellPosition> {
         match &self.0 {
             Form::Few(few) => search(few, name).ok().map(CellPosition),
             Form::Many(many) => many.place(name).map(|place| CellPosition(place as usize)),
@@ -135,7 +135,7 @@ impl Cells {
 
     /// Returns the probable place of a name with this hash in a large key, without comparing names.
     #[inline]
-    pub(super) fn guess(&self, hash: u64) -> Option<u32> {
+    pub(super) fn guess_place(&self, hash: u64) -> Option<u32> {
         let Form::Many(many) = &self.0 else { return None };
         many.by_name.find(hash, |_| true)
     }
@@ -209,7 +209,7 @@ impl Cells {
 
     /// Iterates over the cells after `bookmark`, each with its own bookmark. It starts over if the cells have moved
     /// since.
-    pub(super) fn after(
+    pub(super) fn iter_after(
         &self,
         bookmark: Option<&Bookmark>,
     ) -> impl Iterator<Item = (Bookmark, &[u8], &Cell)> {
@@ -241,11 +241,11 @@ impl Cells {
         let is_of_member = |field: &[u8]| role::has_set_prefix(field, prefix);
         match &self.0 {
             Form::Few(few) => {
-                let from = few[search(few, prefix).unwrap_or_else(|at| at)..].iter();
+                let from = few[search(few, prefix).unwrap_or_else(|index| index)..].iter();
                 // Filter again, because a peer may have written a malformed field that sorts between the member's
                 // fields.
-                let near = from.take_while(|(field, _)| field.starts_with(prefix));
-                near.map(borrowed).filter(|(field, _)| is_of_member(field)).collect()
+                let with_prefix = from.take_while(|(field, _)| field.starts_with(prefix));
+                with_prefix.map(borrowed).filter(|(field, _)| is_of_member(field)).collect()
             }
             Form::Many(many) => {
                 let mut found = SmallVec::<[_; 2]>::new();
@@ -293,10 +293,10 @@ impl Cells {
 
     /// Iterates in order over the live list elements. `live_count` is their number, which shows whether there are
     /// tombstones to skip. Returns `None` for a small key that has tombstones or other cells too.
-    pub(super) fn elements(&self, live: usize) -> Option<Range<'_>> {
+    pub(super) fn elements(&self, live_count: usize) -> Option<Range<'_>> {
         let (order, places) = match &self.0 {
-            Form::Few(few) => return (few.len() == live).then(|| Range::Few(few.iter())),
-            Form::Many(many) if many.list.len() == live => (&many.list, &many.places),
+            Form::Few(few) => return (few.len() == live_count).then(|| Range::Few(few.iter())),
+            Form::Many(many) if many.list.len() == live_count => (&many.list, &many.places),
             Form::Many(many) => {
                 (many.orders.get(Order::Place, self.iter_with_places()), &many.places)
             }
@@ -317,12 +317,12 @@ impl Cells {
     ) -> bool {
         match &mut self.0 {
             Form::Few(few) => {
-                let at = search(few, &field).unwrap_or_else(|at| at);
+                let index = search(few, &field).unwrap_or_else(|index| index);
                 // Grow by a quarter instead of doubling, to waste little memory in each of many small keys.
                 if few.len() == few.capacity() {
                     few.reserve_exact(1 + few.len() / 4);
                 }
-                few.insert(at, (field, cell));
+                few.insert(index, (field, cell));
                 let is_large = few.len() > FEW_MAX && !may_pack;
                 if is_large {
                     let few = std::mem::take(few);
@@ -412,7 +412,7 @@ impl Cells {
         let cells = self.len();
         let Form::Many(many) = &mut self.0 else { return false };
         if cells <= FEW_MAX / 2 || may_pack {
-            let mut few = many.take();
+            let mut few = many.take_all();
             few.sort_unstable_by(|one, other| one.0.cmp(&other.0));
             self.0 = Form::Few(few);
             return false;
@@ -420,7 +420,7 @@ impl Cells {
         let is_sparse = cells * PLACES_PER_CELL_MAX < many.places.len();
         if is_sparse {
             let hasher = many.by_name.hasher.clone();
-            **many = Many::of(many.take(), hasher);
+            **many = Many::of(many.take_all(), hasher);
         }
         is_sparse
     }
@@ -482,7 +482,7 @@ impl Many {
     }
 
     /// Removes and returns all cells. List elements come in order, which makes them cheap to insert again.
-    fn take(&mut self) -> Vec<FieldAndCell> {
+    fn take_all(&mut self) -> Vec<FieldAndCell> {
         let (list, count) = (std::mem::take(&mut self.list), self.places.len() as u32);
         // The second pass over all places finds those of the list vacant, so it adds only the other cells.
         let places = list.range(Bound::Unbounded, Bound::Unbounded).chain(0..count);
@@ -573,10 +573,10 @@ mod tests {
     impl IndexedCells {
         fn put(&mut self, field: &Field, new: Cell) {
             let dot = new.dot();
-            match self.cells.place(field.as_bytes()) {
-                Some(at) => {
-                    self.places.insert(dot, at.place());
-                    self.cells.replace(at, new).unwrap();
+            match self.cells.position_of(field.as_bytes()) {
+                Some(position) => {
+                    self.places.insert(dot, position.place());
+                    self.cells.replace(position, new).unwrap();
                 }
                 None => {
                     self.places.insert(dot, self.cells.next_place());
@@ -605,7 +605,7 @@ mod tests {
 
     /// Builds a field from a role's first byte and a one-byte name. It is padded to 21 bytes, the length of a list
     /// element's field.
-    fn named(role: u8, name: u8) -> Field {
+    fn padded_field(role: u8, name: u8) -> Field {
         Field::new(&[&[role][..], &[0; 19], &[name]].concat())
     }
 
@@ -620,7 +620,7 @@ mod tests {
         ) {
             let (mut indexed, mut model) = (IndexedCells::default(), BTreeMap::<Field, u64>::new());
             for (seq, (name, action)) in (1..).zip(steps) {
-                let field = named(role, name);
+                let field = padded_field(role, name);
                 // Six steps in ten write a cell, three remove one, and one removes a third of all names.
                 match action {
                     0..6 => {
@@ -649,7 +649,7 @@ mod tests {
                     prop_assert!(indexed.find(cell(seq).dot()).is_none());
                 }
                 let (from, to) = (range_ends.0.min(range_ends.1), range_ends.0.max(range_ends.1));
-                let (from, to) = (named(role, from), named(role, to));
+                let (from, to) = (padded_field(role, from), padded_field(role, to));
                 let bounds = [
                     (Bound::Unbounded, Bound::Unbounded),
                     (Bound::Included(from.as_bytes()), Bound::Included(to.as_bytes())),

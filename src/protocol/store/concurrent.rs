@@ -37,7 +37,7 @@ pub(super) const TYPES: [Role; 6] =
 pub(super) struct LocalCausality {
     /// For each of this replica's origins, the last dot that it wrote, provided that it has lost no data since. The
     /// current origin comes last.
-    own: Vec<Dot>,
+    last_own_dots: Vec<Dot>,
     /// Whether the cells that are being merged are late writes.
     is_merging_late: bool,
 }
@@ -54,7 +54,7 @@ pub(super) enum ConflictSearch {
 impl LocalCausality {
     /// Whether this replica wrote the cell with this dot.
     pub(super) fn wrote(&self, dot: Dot) -> bool {
-        self.own.iter().any(|last| last.origin == dot.origin && last.seq >= dot.seq)
+        self.last_own_dots.iter().any(|last| last.origin == dot.origin && last.seq >= dot.seq)
     }
 
     /// Whether the writer of the `stored` cell had certainly not seen the `new` cell, which arrives only now. That is
@@ -67,7 +67,7 @@ impl LocalCausality {
 impl Indexes {
     /// Returns the dots of this replica's late writes, which a write of a later epoch may not have seen.
     pub(super) fn late_dots(&self) -> Option<&VersionVector> {
-        self.late.as_ref().or(self.released.as_ref())
+        self.late.as_ref().or(self.released_late.as_ref())
     }
 
     /// Whether a new cell with this stamp could be proven concurrent with a stored cell. That takes a stored cell with
@@ -82,12 +82,12 @@ impl Indexes {
     pub(super) fn are_concurrent(&self, stored: &Cell, new: &Cell) -> bool {
         let (stored_stamp, new_stamp) = (stored.stamp(), new.stamp());
         // Whether the writer with the higher stamp is known to have missed the other cell.
-        let is_known = if stored_stamp > new_stamp {
+        let was_missed = if stored_stamp > new_stamp {
             self.causality.has_missed(stored, new)
         } else {
             self.late.as_ref().is_some_and(|late| late.contains(stored.dot()))
         };
-        is_known
+        was_missed
             && stored_stamp.origin != new_stamp.origin
             && !stored.seen().contains(new.dot())
             && !new.seen().contains(stored.dot())
@@ -135,7 +135,7 @@ impl Entry {
             let named = named.filter_map(|name| Some((name, self.cell(name)?)));
             let end_markers = fields.end_markers().map(|(_, name, cell)| (name, cell));
             return ConflictSearch::Done(oldest_conflict(
-                named.chain(end_markers),
+                whole_and_deadline.chain(end_markers),
                 (field, new),
                 indexes,
             ));
@@ -217,25 +217,28 @@ impl Store {
             return None;
         }
         let entry = self.map.get(key)?;
-        let own = entry.view().whole().filter(|it| self.indexes.causality.wrote(it.dot()))?.stamp();
-        (own > stamp && own.origin != stamp.origin).then_some(own)
+        let own_stamp =
+            entry.view().whole().filter(|it| self.indexes.causality.wrote(it.dot()))?.stamp();
+        (own_stamp > stamp && own_stamp.origin != stamp.origin).then_some(own_stamp)
     }
 
     /// Finishes a search that returned `ConflictSearch::AmongOwn`, for the new cell at `field` with `stamp`. It reads
     /// either this replica's cells with greater stamps or all cells of the key, whichever are fewer, so that an
     /// `EXPIRE` of a large key stays cheap.
     pub(super) fn find_own_conflict(&self, key: &Key, field: &[u8], stamp: Stamp) -> Option<Loser> {
-        let own = self.own_dots_above(key, stamp);
+        let own_dots = self.own_dots_above(key, stamp);
         let entry = self.map.get(key)?;
         let entry = entry.unpacked();
         let new = (field, entry.cell(field)?);
-        let Some(own) = own else { return oldest_conflict(entry.cells(), new, &self.indexes) };
+        let Some(own_dots) = own_dots else {
+            return oldest_conflict(entry.cells(), new, &self.indexes);
+        };
         let in_key = |dot| {
             let location =
                 self.indexes.index.location(dot).filter(|location| location.slot == entry.slot)?;
             entry.find(dot, location.place)
         };
-        oldest_conflict(own.into_iter().filter_map(in_key), new, &self.indexes)
+        oldest_conflict(own_dots.into_iter().filter_map(in_key), new, &self.indexes)
     }
 
     /// Returns the dots of this replica's cells with stamps above `stamp`, in any key. Returns `None` if there are at

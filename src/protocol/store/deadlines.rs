@@ -78,10 +78,10 @@ impl Deadlines {
             return;
         }
         // Most writes to a key change only its sum, and leave `keys` as it is.
-        let listing = |it: TtlEntry| (it.deadline, it.is_live, it.database);
-        let moves = before.map(listing) != after.map(listing);
+        let index_entry = |ttl: TtlEntry| (ttl.deadline, ttl.is_live, ttl.database);
+        let is_entry_changed = before.map(index_entry) != after.map(index_entry);
         if let Some(TtlEntry { deadline, is_live, sum, database }) = before {
-            if moves {
+            if is_entry_changed {
                 self.keys.remove(&(deadline, slot));
             }
             self.live[database.index()] -= usize::from(is_live);
@@ -99,7 +99,7 @@ impl Deadlines {
             }
         }
         if let Some(TtlEntry { deadline, is_live, sum, database }) = after {
-            if moves {
+            if is_entry_changed {
                 self.keys.insert((deadline, slot), is_live.then_some(database));
             }
             self.live[database.index()] += usize::from(is_live);
@@ -219,12 +219,12 @@ mod tests {
             let mut deadlines = Deadlines::default();
             let mut model = BTreeMap::<u8, TtlEntry>::new();
             for (key, ttl, time) in ttl_changes {
-                let now = ttl.map(|(deadline, is_live, sum)| {
+                let after = ttl.map(|(deadline, is_live, sum)| {
                     TtlEntry { deadline, is_live, sum: Fingerprint(sum.into()), database: Database::try_from(i64::from(key % 2)).unwrap() }
                 });
                 let before = model.remove(&key);
-                model.extend(now.map(|now| (key, now)));
-                deadlines.update(Slot(key.into()), before, now);
+                model.extend(after.map(|after| (key, after)));
+                deadlines.update(Slot(key.into()), before, after);
                 let bound = bucket_floor(WallTime(time));
                 if time % 3 == 0 {
                     deadlines.set_watermark(bound);
@@ -234,8 +234,8 @@ mod tests {
                 }
                 let live = model.values().filter(|it| it.is_live && it.deadline <= time);
                 prop_assert_eq!(deadlines.expired(WallTime(time)), live.count());
-                let own = || model.values().filter(|it| it.is_live && it.database == Database::DEFAULT);
-                let counted = (own().count(), own().filter(|it| it.deadline <= time).count());
+                let in_default_database = || model.values().filter(|it| it.is_live && it.database == Database::DEFAULT);
+                let counted = (in_default_database().count(), in_default_database().filter(|it| it.deadline <= time).count());
                 prop_assert_eq!(deadlines.count_in(Database::DEFAULT, WallTime(time)), counted);
                 let listed: Vec<_> =
                     deadlines.iter_from((0, Slot(0)), WallTime(time)).map(|(_, slot)| slot).collect();

@@ -32,7 +32,7 @@ impl Default for Draft {
 impl Reader {
     /// Copies a key. The copy is empty if the key is not stored, or if a flush hides it.
     pub(in crate::protocol) fn copy(&self, key: &[u8]) -> Draft {
-        let Some(guard) = self.map.unflushed(key) else { return Draft::default() };
+        let Some(guard) = self.map.get_unless_flushed(key) else { return Draft::default() };
         Draft(match guard.stored() {
             // A record with a single whole-key cell cannot be edited in place, so it is unpacked too.
             Stored::Packed(raw, _) if raw.single().is_none() => {

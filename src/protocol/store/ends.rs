@@ -40,8 +40,8 @@ use crate::protocol::model::time::WallTime;
 
 /// Whether an end marker with this deadline and stamp covers the cell `old`: the cell is older, and its writer did not
 /// know of this expiry.
-fn covers((end, stamp): (WallTime, Stamp), of_role: Role, field: &[u8], old: &Cell) -> bool {
-    old.last_known_expiry(of_role, field) < end && old.floor(of_role) < stamp
+fn covers((deadline, stamp): (WallTime, Stamp), of_role: Role, field: &[u8], old: &Cell) -> bool {
+    old.last_known_expiry(of_role, field) < deadline && old.floor(of_role) < stamp
 }
 
 /// Whether a covered cell of this role must remain as a tombstone, because it may have beaten other writers' versions.
@@ -60,13 +60,13 @@ impl Fields {
     }
 
     /// Turns a cell into a tombstone with the same stamp and dot, and updates the indexes.
-    fn delete(&mut self, key: &Key, slot: Slot, field: &[u8], indexes: &mut Indexes) {
-        let Some(at) = self.cells.place(field) else { return };
-        let Some(mut cell) = self.cells.at_mut(at).map(|cell| cell.clone()) else { return };
+    fn turn_into_tombstone(&mut self, key: &Key, slot: Slot, field: &[u8], indexes: &mut Indexes) {
+        let Some(position) = self.cells.position_of(field) else { return };
+        let Some(mut cell) = self.cells.at_mut(position).map(|cell| cell.clone()) else { return };
         indexes.remove_cell(key, field, cell.as_cell_ref());
         cell.content = Content::Tombstone;
-        indexes.add_cell(key, field, cell.as_cell_ref(), slot.location(at.place()));
-        self.replace(field, at, cell);
+        indexes.add_cell(key, field, cell.as_cell_ref(), slot.location(position.place()));
+        self.replace(field, position, cell);
     }
 }
 
@@ -96,12 +96,13 @@ impl Entry {
     /// Finds an end marker that covers a cell with this `floor`, whose writer knew of expiries up to `known_until`.
     pub(super) fn covering_end_marker_mut(
         &mut self,
-        known: WallTime,
+        known_until: WallTime,
         floor: Stamp,
     ) -> Option<&mut Cell> {
         let fields = self.fields.as_mut()?;
         let mut markers = fields.end_markers();
-        let covering = markers.find(|(end, _, cell)| *end > known && cell.stamp() > floor);
+        let covering =
+            markers.find(|(deadline, _, cell)| *deadline > known_until && cell.stamp() > floor);
         let field = covering.map(|(_, field, _)| Field::new(field))?;
         drop(markers);
         fields.cells.get_mut(&field)
@@ -118,12 +119,14 @@ impl Entry {
     /// Whether `covering_end_marker_mut` would find a marker among those whose dots `is_eligible` accepts.
     pub(super) fn has_covering_end_marker(
         &self,
-        known: WallTime,
+        known_until: WallTime,
         floor: Stamp,
         is_eligible: impl Fn(Dot) -> bool,
     ) -> bool {
         let mut markers = self.fields.iter().flat_map(|fields| fields.end_markers());
-        markers.any(|(end, _, cell)| end > known && cell.stamp() > floor && is_eligible(cell.dot()))
+        markers.any(|(deadline, _, cell)| {
+            deadline > known_until && cell.stamp() > floor && is_eligible(cell.dot())
+        })
     }
 
     /// Merges an end marker that no other cell covers. It competes with the stored version of its field, and if it
@@ -133,7 +136,7 @@ impl Entry {
         field: &Field,
         mut incoming: IncomingCell<'_>,
     ) -> Merged {
-        let end = (role::end_marker_deadline(field), incoming.new.stamp());
+        let marker = (role::end_marker_deadline(field), incoming.new.stamp());
         // A marker has no value. No correct peer sends one, so drop any that is there.
         incoming.new.content = Content::Tombstone;
         let fields = self.fields.get_or_insert_default();
@@ -150,33 +153,38 @@ impl Entry {
         // The marker has won. Drop the fields that it covers and its own earlier version, and note the covered fields
         // that must remain as tombstones.
         let mut to_tombstone = Vec::new();
-        fields.remove_where(|other, old| {
-            let of_role = role_of(incoming.key, other);
-            let covered = covers(end, of_role, other, old);
+        fields.remove_where(|old_field, old| {
+            let of_role = role_of(incoming.key, old_field);
+            let covered = covers(marker, of_role, old_field, old);
             if covered && remains_as_tombstone(of_role) {
                 if old.is_live() {
-                    incoming.record_if_concurrent(other, old);
-                    to_tombstone.push(Field::new(other));
+                    incoming.record_if_concurrent(old_field, old);
+                    to_tombstone.push(Field::new(old_field));
                 }
                 return false;
             }
-            let is_dropped = covered || other == &**field;
+            let is_dropped = covered || old_field == &**field;
             if is_dropped {
-                incoming.replaces(other, old);
+                incoming.supersede(old_field, old);
                 // Two markers for the same expiry are equivalent, so they do not conflict.
-                incoming.lost.pop_if(|it| other == &**field && it.dot == old.dot());
+                incoming.lost.pop_if(|it| old_field == &**field && it.dot == old.dot());
             }
             is_dropped
         });
         fields.compact(&mut incoming.indexes.index);
-        for other in to_tombstone {
-            fields.delete(incoming.key, incoming.slot, &other, incoming.indexes);
+        for covered_field in to_tombstone {
+            fields.turn_into_tombstone(
+                incoming.key,
+                incoming.slot,
+                &covered_field,
+                incoming.indexes,
+            );
         }
         // A covered string becomes a tombstone too.
         let whole_key = Field::whole_key();
         if let Some(whole) = &mut self.whole
             && whole.is_live()
-            && covers(end, Role::Other, &whole_key, whole)
+            && covers(marker, Role::Other, &whole_key, whole)
         {
             incoming.record_if_concurrent(&whole_key, whole);
             incoming.indexes.remove_cell(incoming.key, &whole_key, whole.as_cell_ref());
@@ -296,8 +304,8 @@ mod tests {
             prop_assert_eq!(surviving_cells(one), surviving_cells(other));
             for mut store in stores {
                 let live: Vec<_> = surviving_cells(&store).into_iter().filter(|(_, (.., is_live))| *is_live).collect();
-                let keys = live.iter().any(|(field, _)| *field != role::deadline_field());
-                prop_assert_eq!(store.keys_live(), usize::from(keys));
+                let has_value = live.iter().any(|(field, _)| *field != role::deadline_field());
+                prop_assert_eq!(store.keys_live(), usize::from(has_value));
                 prop_assert_eq!(store.fingerprint(), recomputed_fingerprint(&store));
                 prop_assert_eq!(store.cells(), store.dump().len());
                 prop_assert_eq!(store.tombstones() + live.len(), store.cells());

@@ -46,7 +46,7 @@ pub(super) struct Fields {
     /// The bytes of all names and values.
     pub(super) bytes: usize,
     /// The bit length of the largest size that any cell's name and value have had together. It never decreases.
-    longest_bits: u8,
+    largest_cell_bits: u8,
 
     /// Whether the store lists the key among those that a fold could shrink.
     pub(super) is_fold_candidate: bool,
@@ -62,7 +62,7 @@ fn bytes_of(field: &[u8], cell: &Cell) -> usize {
 impl Fields {
     /// Builds the fields from cells that are already sorted by name.
     pub(super) fn sorted(all: Vec<(Field, Cell)>) -> Self {
-        let (mut fields, mut last_add) = (Self::default(), None);
+        let (mut fields, mut previous_member) = (Self::default(), None);
         for (field, cell) in &all {
             let of_role = Role::of(field);
             fields.live[of_role.index()] += u32::from(Self::is_counted(field, cell));
@@ -70,7 +70,7 @@ impl Fields {
             if of_role == Role::Set && cell.is_live() {
                 // The adds of one member are adjacent, because their names share a prefix.
                 let member = role::set_prefix_of(field);
-                fields.duplicate_adds += u32::from(last_add.replace(member) == Some(member));
+                fields.duplicate_adds += u32::from(previous_member.replace(member) == Some(member));
             }
         }
         Self { cells: Cells::sorted(all), ..fields }
@@ -80,12 +80,13 @@ impl Fields {
     #[inline]
     pub(super) fn add_bytes(&mut self, bytes: usize) {
         self.bytes += bytes;
-        self.longest_bits = self.longest_bits.max((usize::BITS - bytes.leading_zeros()) as u8);
+        self.largest_cell_bits =
+            self.largest_cell_bits.max((usize::BITS - bytes.leading_zeros()) as u8);
     }
 
     /// Returns an upper bound for the size of any one cell's name and value.
     pub(super) fn cell_bytes_max(&self) -> usize {
-        self.bytes.min(1 << self.longest_bits)
+        self.bytes.min(1 << self.largest_cell_bits)
     }
 
     fn recount_duplicate_adds(&mut self) {
@@ -171,9 +172,9 @@ impl Fields {
     }
 
     /// Replaces a cell by another version with the same name.
-    pub(super) fn replace(&mut self, field: &[u8], at: CellPosition, cell: Cell) {
+    pub(super) fn replace(&mut self, field: &[u8], position: CellPosition, cell: Cell) {
         let (is_counted, bytes) = (Self::is_counted(field, &cell), bytes_of(field, &cell));
-        if let Some(old) = self.cells.replace(at, cell) {
+        if let Some(old) = self.cells.replace(position, cell) {
             self.add_bytes(bytes);
             self.bytes -= bytes_of(field, &old);
             self.update_counts(field, Self::is_counted(field, &old), is_counted);
@@ -204,11 +205,11 @@ impl Fields {
                 || self.cells.unordered().all(|(_, cell)| is_old(cell.stamp())))
     }
 
-    /// Removes the cells for which `covered` returns true.
-    pub(super) fn remove_where(&mut self, mut covered: impl FnMut(&[u8], &Cell) -> bool) {
+    /// Removes the cells for which `is_covered` returns true.
+    pub(super) fn remove_where(&mut self, mut is_covered: impl FnMut(&[u8], &Cell) -> bool) {
         let Self { cells, live, bytes, .. } = self;
         cells.retain(|field, cell| {
-            let is_removed = covered(field, cell);
+            let is_removed = is_covered(field, cell);
             if is_removed {
                 *bytes -= bytes_of(field, cell);
                 live[Role::of(field).index()] -= u32::from(Self::is_counted(field, cell));
@@ -265,13 +266,13 @@ impl Entry {
             && whole.stamp() > new.floor(of_role)
         {
             let concurrent_with = whole.absorb_loser(new, &incoming.indexes.causality);
-            return incoming.loses(Merged::Lost { concurrent_with }, (&[], whole));
+            return incoming.finish_as_loser(Merged::Lost { concurrent_with }, (&[], whole));
         }
         if self.has_end_markers()
-            && let Some(end) = self
+            && let Some(marker) = self
                 .covering_end_marker_mut(new.last_known_expiry(of_role, field), new.floor(of_role))
         {
-            let concurrent_with = end.absorb_loser(new, &incoming.indexes.causality);
+            let concurrent_with = marker.absorb_loser(new, &incoming.indexes.causality);
             if !ends::remains_as_tombstone(of_role) {
                 return Merged::Lost { concurrent_with };
             }
@@ -303,17 +304,17 @@ impl Entry {
             return Merged::Won { lost: incoming.lost };
         };
         if let Some(result) = stored.try_reject(new, of_role, field, &incoming.indexes.causality) {
-            return incoming.loses(result, (field, stored));
+            return incoming.finish_as_loser(result, (field, stored));
         }
-        incoming.replaces(field, stored);
+        incoming.supersede(field, stored);
         incoming.indexes.add_cell(
             incoming.key,
             field,
             incoming.new.as_cell_ref(),
-            incoming.slot.location(at.place()),
+            incoming.slot.location(position.place()),
         );
         let IncomingCell { new, lost, .. } = incoming;
-        fields.replace(field, at, new);
+        fields.replace(field, position, new);
         Merged::Won { lost }
     }
 
@@ -328,20 +329,19 @@ impl Entry {
                 &incoming.indexes.causality,
             )
         {
-            return incoming.loses(result, (field, stored));
+            return incoming.finish_as_loser(result, (field, stored));
         }
         let stamp = incoming.new.stamp();
-        if let Some(fields) = self
-            .fields
-            .take_if(|it| it.can_drop_in_bulk(incoming.key, incoming.indexes, |old| old < stamp))
-        {
-            incoming.replaces_all(*fields, self.whole.as_ref());
+        if let Some(fields) = self.fields.take_if(|fields| {
+            fields.can_drop_in_bulk(incoming.key, incoming.indexes, |old| old < stamp)
+        }) {
+            incoming.supersede_all(*fields, self.whole.as_ref());
         }
         if let Some(fields) = &mut self.fields {
             fields.remove_where(|field, old| {
                 let covered = old.floor(role_of(incoming.key, field)) < stamp;
                 if covered {
-                    incoming.replaces(field, old);
+                    incoming.supersede(field, old);
                 }
                 covered
             });
@@ -352,7 +352,7 @@ impl Entry {
             }
         }
         if let Some(old) = &self.whole {
-            incoming.replaces(field, old);
+            incoming.supersede(field, old);
         }
         let is_live = incoming.new.is_live();
         let end = self
@@ -468,8 +468,8 @@ impl Entry {
             self.whole = Some(new);
         } else {
             let fields = self.fields.get_or_insert_default();
-            match fields.cells.place(&field) {
-                Some(at) => fields.replace(&field, at, new),
+            match fields.cells.position_of(&field) {
+                Some(position) => fields.replace(&field, position, new),
                 None => drop(fields.insert(field, new, &FixedState::default())),
             }
         }
@@ -490,7 +490,7 @@ pub(super) struct IncomingCell<'a> {
 impl IncomingCell<'_> {
     /// Accounts for the new version replacing `old`: records any conflict, removes `old` from the indexes, and adds it
     /// to the new version's causal context. The caller removes the cell itself.
-    pub(super) fn replaces(&mut self, field: &[u8], old: &Cell) {
+    pub(super) fn supersede(&mut self, field: &[u8], old: &Cell) {
         self.record_if_concurrent(field, old);
         self.indexes.displace(self.key, field, old.as_cell_ref());
         self.new.absorb(old);
@@ -498,7 +498,7 @@ impl IncomingCell<'_> {
 
     /// Like `supersede` for all of `fields`, but without hashing their names and values, and without freeing a large
     /// key's cells yet. `whole` is the key's whole-key cell, which stays.
-    fn replaces_all(&mut self, fields: Fields, whole: Option<&Cell>) {
+    fn supersede_all(&mut self, fields: Fields, whole: Option<&Cell>) {
         let Self { key, field, new, indexes, lost, .. } = self;
         let late = indexes.late_dots().cloned();
         indexes.displace_all(key, fields, whole, |losses, old_field, old| {
@@ -512,7 +512,7 @@ impl IncomingCell<'_> {
 
     /// Ends a merge in which the stored cell `kept` prevails, and returns `merged`. If the two were concurrent, it
     /// first captures them for a conflict record.
-    fn loses(self, merged: Merged, kept: (&[u8], &Cell)) -> Merged {
+    fn finish_as_loser(self, merged: Merged, kept: (&[u8], &Cell)) -> Merged {
         if matches!(merged, Merged::Lost { concurrent_with: Some(_) }) {
             self.indexes.losses.record_replaced(self.key, kept, (self.field, &self.new));
         }
@@ -556,11 +556,11 @@ mod tests {
         let (first, second) = (role::set_field(b"m", Origin(1)), role::set_field(b"m", Origin(3)));
         let prefix = role::set_prefix(b"m");
         // A field with the member's prefix that sorts between its two adds, and is one byte too long.
-        let between =
+        let malformed =
             |last: u8| Field::new(&[&prefix[..], &[0, 0, 0, 0, 0, 0, 0, 2, last]].concat());
         let removed = role::set_field(b"n", Origin(1));
         let mut fields = Fields::default();
-        let all = [&first, &between(1), &between(2), &second, &removed];
+        let all = [&first, &malformed(1), &malformed(2), &second, &removed];
         for (seq, field) in (1..).zip(all) {
             fields.insert(field.clone(), cell(seq), &FixedState::default());
         }

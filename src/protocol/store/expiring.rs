@@ -76,8 +76,8 @@ impl View<'_> {
 
     /// Returns the greatest stamp of the key's cells, if its deadline and all its dots are within `purgeable`.
     fn purgeable(&self, purgeable: &Purgeable) -> Option<Stamp> {
-        let all = self.deadline()? <= purgeable.until.0 && self.is_within(&purgeable.dots);
-        if all { self.cells().map(|cell| cell.stamp()).max() } else { None }
+        let is_purgeable = self.deadline()? <= purgeable.until.0 && self.is_within(&purgeable.dots);
+        if is_purgeable { self.cells().map(|cell| cell.stamp()).max() } else { None }
     }
 
     /// Whether `dots` includes all cells of the key.
@@ -280,7 +280,7 @@ impl Store {
 
     /// Purges the key's cells with stamps up to `last`, and adds their dots to the list of displaced dots.
     pub(in crate::protocol) fn purge(&mut self, key: &Key, last: Stamp) {
-        let mut entry = self.map.open(&mut self.slots, key);
+        let mut entry = self.map.lock_unpacked(&mut self.slots, key);
         let before = KeyStateBefore::of(&entry.view(), entry.slot, &self.indexes);
         let Entry { whole, fields, .. } = &mut *entry;
         if let Some(all) =

@@ -66,19 +66,19 @@ impl View<'_> {
 impl Map {
     /// The entry of a key, unless a flush hides it.
     #[inline]
-    pub(super) fn unflushed(&self, key: &[u8]) -> Option<Guard<'_>> {
+    pub(super) fn get_unless_flushed(&self, key: &[u8]) -> Option<Guard<'_>> {
         let mark = if self.has_marks() { self.mark(Database::of(key)) } else { None };
         self.get(key).filter(|entry| mark.is_none_or(|mark| !entry.view().is_older_than(mark)))
     }
 
     /// Reads the stamp of a database's mark from its cell.
     #[cold]
-    fn mark(&self, database: Database) -> Option<Stamp> {
+    fn read_mark(&self, database: Database) -> Option<Stamp> {
         self.get(MARKS_KEY)?
             .view()
             .cell(&mark_field(database))
-            .filter(|it| it.is_live())
-            .map(|it| it.stamp())
+            .filter(|cell| cell.is_live())
+            .map(|cell| cell.stamp())
     }
 }
 
@@ -146,7 +146,7 @@ impl Store {
     /// Reloads the marks from the cells of `MARKS_KEY`, after one of these cells has changed.
     pub(super) fn reload_marks(&mut self) {
         for database in Database::all() {
-            let stamp = self.map.mark(database);
+            let stamp = self.map.read_mark(database);
             if stamp == self.indexes.flush_marks.of(database).map(|mark| mark.stamp) {
                 continue;
             }
@@ -154,7 +154,8 @@ impl Store {
             // A mark that comes from the log is newer than every key, so its totals start at zero. One from a snapshot
             // or a full copy may arrive after newer keys, which must then be counted.
             if stamp.is_some_and(|stamp| Some(stamp) <= self.indexes.newest) {
-                let entries = (0..self.slots()).filter_map(|slot| self.map.at(&self.slots, slot));
+                let entries =
+                    (0..self.slots()).filter_map(|slot| self.map.get_by_slot(&self.slots, slot));
                 for entry in entries.filter(|entry| Database::of(entry.stored().key()) == database)
                 {
                     self.indexes.flush_marks.recount(None, &entry.view(), entry.stored().slot());
@@ -184,8 +185,8 @@ impl Store {
     /// Whether a key would be visible at `now` if a flush did not hide it. Replicas agree on this, even if only some of
     /// them have purged an expired key.
     pub(in crate::protocol) fn awaits_sweep(&self, key: &[u8], now: WallTime) -> bool {
-        self.map.get(key).is_some_and(|it| {
-            self.indexes.flush_marks.hides(&it.view()) && it.view().kind(now).is_some()
+        self.map.get(key).is_some_and(|entry| {
+            self.indexes.flush_marks.hides(&entry.view()) && entry.view().kind(now).is_some()
         })
     }
 

@@ -82,14 +82,14 @@ impl Store {
         mut record: impl FnMut(Stamp, u64, &CellWrite),
     ) {
         // These merges are not client writes, so turn off conflict records meanwhile.
-        let records_losses = std::mem::take(&mut self.indexes.losses.is_on);
+        let was_recording = std::mem::take(&mut self.indexes.losses.is_on);
         for slot in std::mem::take(&mut self.indexes.foldable_keys) {
             let Some(key) = self.key_at(slot) else { continue };
             let mergeable_groups = self.mergeable_groups(&key, fold);
             let _multi_cell_write =
                 (!mergeable_groups.is_empty()).then(|| self.reader.begin_multi_cell_write());
             for (stamp, dot, cell) in
-                mergeable_groups.into_iter().flat_map(|it| merge_group(it, fold))
+                mergeable_groups.into_iter().flat_map(|group| merge_group(group, fold))
             {
                 // The fold's floor is a Lamport counter above the old versions, and below every future write.
                 let stamp = Stamp { epoch: fold.parameters.epoch, lamport: fold.floor(), ..stamp };
@@ -100,14 +100,14 @@ impl Store {
             }
             self.clear_displaced();
             // The key stays a candidate for the next fold if it still has cells of several origins.
-            let mut entry = self.map.open(&mut self.slots, &key);
+            let mut entry = self.map.lock_unpacked(&mut self.slots, &key);
             let is_foldable = entry.view().is_foldable();
             if let Some(fields) = &mut entry.fields {
                 fields.is_fold_candidate = is_foldable;
                 self.indexes.foldable_keys.extend(fields.is_fold_candidate.then_some(slot));
             }
         }
-        self.indexes.losses.is_on = records_losses;
+        self.indexes.losses.is_on = was_recording;
     }
 
     /// Returns the groups of a key's cells that can each be merged into one cell. Cells whose writers knew of different
@@ -124,7 +124,7 @@ impl Store {
                 mergeable_groups.entry(group).or_default().push((field, cell));
             }
         }
-        let version = |(field, cell): (&[u8], &Cell)| {
+        let to_stamped = |(field, cell): (&[u8], &Cell)| {
             let (content, seen) = (cell.content.clone(), cell.seen().clone());
             (
                 cell.stamp(),
@@ -133,7 +133,7 @@ impl Store {
             )
         };
         let mergeable = mergeable_groups.into_values().filter(|group| group.len() > 1);
-        mergeable.map(|group| group.into_iter().map(version).collect()).collect()
+        mergeable.map(|group| group.into_iter().map(to_stamped).collect()).collect()
     }
 
     /// Removes the roster entries and expiry claims of former members, and the records of earlier folds: all cells of
@@ -148,7 +148,7 @@ impl Store {
             for (_, _, cell) in
                 self.cells_of(key).into_iter().filter(|(_, dot, _)| is_obsolete(dot))
             {
-                let mut entry = self.map.open(&mut self.slots, key);
+                let mut entry = self.map.lock_unpacked(&mut self.slots, key);
                 if let Some(old) = entry.take(&cell.field, &mut self.indexes.index) {
                     self.indexes.remove_cell(&cell.key, &cell.field, old.as_cell_ref());
                 }
@@ -173,10 +173,10 @@ impl Store {
             let Some(guard) = self.entry_in(slot).filter(may_have_context) else { continue };
             let entry = guard.unpacked();
             let (key, provenances) = (entry.key.clone(), &mut Provenances::default());
-            let is_held = |dot| fold.parameters.cut.contains(dot) || fold.holds(dot);
+            let predates_fold = |dot| fold.parameters.cut.contains(dot) || fold.holds(dot);
             let pruned = entry
                 .cells()
-                .filter(|(_, cell)| cell.is_live() && is_held(cell.dot()))
+                .filter(|(_, cell)| cell.is_live() && predates_fold(cell.dot()))
                 .filter_map(|(field, cell)| {
                     // Which version of a set add wins depends on its owner's dot in the context, so that dot must stay.
                     let owner = role::owner(&key, field);
@@ -201,7 +201,7 @@ impl Store {
             if pruned.is_empty() {
                 continue;
             }
-            let mut entry = self.map.open(&mut self.slots, &key);
+            let mut entry = self.map.lock_unpacked(&mut self.slots, &key);
             for (field, new) in pruned {
                 if let Some(cell) = entry.cell_mut(&field) {
                     *cell = new;

@@ -13,10 +13,10 @@ use crate::protocol::model::role::Role;
 const PACKED_KEY: usize = 54;
 const PACKED_FIELD: usize = 14;
 /// The extra overhead of a packed key that has fields.
-const TABLE: usize = 28;
+const PACKED_FIELDS_EXTRA: usize = 28;
 /// The bytes that a packed counter cell, set member or list element saves, because the record omits the origin from its
 /// name.
-const OWNER: usize = 12;
+const OWNER_SAVING: usize = 12;
 
 /// The overhead of an unpacked key, and of each of its fields.
 const UNPACKED_KEY: usize = 128;
@@ -78,14 +78,18 @@ pub(super) fn structure(view: &View<'_>) -> usize {
 #[inline(always)]
 pub(super) fn packed(record: &Record<'_>) -> usize {
     // The *controls* are the cells that apply to the whole key. The one with `Role::Other` holds the string.
-    let has = |role| record.control(role).is_some_and(|it| it.value.is_some());
-    let (elements, deadlines) = (usize::from(record.header.live), usize::from(has(Role::Deadline)));
+    let has_live_control = |role| record.control(role).is_some_and(|it| it.value.is_some());
+    let (elements, deadlines) =
+        (usize::from(record.header.live), usize::from(has_live_control(Role::Deadline)));
     if elements + deadlines == 0 {
-        return if has(Role::Other) { plain(record.key) } else { 0 };
+        return if has_live_control(Role::Other) { plain(record.key) } else { 0 };
     }
     let has_owners = matches!(record.header.role, Role::Count | Role::Set | Role::List);
-    let element = if has_owners { PACKED_FIELD - OWNER } else { PACKED_FIELD };
-    plain(record.key) + TABLE + elements * element + deadlines * (PACKED_FIELD + DEADLINE)
+    let element = if has_owners { PACKED_FIELD - OWNER_SAVING } else { PACKED_FIELD };
+    plain(record.key)
+        + PACKED_FIELDS_EXTRA
+        + elements * element
+        + deadlines * (PACKED_FIELD + DEADLINE)
 }
 
 /// Returns the total memory of a key's live cells.

@@ -61,8 +61,8 @@ impl Candidates {
         if view.kind(WallTime(0)) != Some(visible_kind) {
             let values = view.elements(visible_kind.role());
             self.0.entry(entry.key.clone()).or_default().extend(values.map(|it| Candidate {
-                field: it.field(),
-                stamp: it.stamp(),
+                field: cell.field(),
+                stamp: cell.stamp(),
                 was_visible: true,
             }));
         }

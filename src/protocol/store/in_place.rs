@@ -81,8 +81,8 @@ impl Indexes {
         [old, new]: [CellRef<'_>; 2],
         location: CellLocation,
     ) -> u128 {
-        let name = hash_name(key, field);
-        let change = hash_version(name, new).wrapping_sub(hash_version(name, old));
+        let name_hash = hash_name(key, field);
+        let change = hash_version(name_hash, new).wrapping_sub(hash_version(name_hash, old));
         self.fingerprint.add(change);
         self.bytes = self.bytes + new.value_bytes() - old.value_bytes();
         self.content_bytes = self.content_bytes + new.value_bytes() - old.value_bytes();
@@ -148,10 +148,10 @@ impl Indexes {
     /// A new end marker always takes the general merge, and so does any cell while this replica has late writes.
     #[inline]
     fn is_conflict_free(&self, record: &Record<'_>, of_role: Role, new: &NewCell) -> bool {
-        let is_older = |it: PackedCell<'_>| match Role::of(it.stem) {
-            Role::Deadline => it.as_cell_ref().stamp <= new.stamp,
+        let is_older = |control: PackedCell<'_>| match Role::of(control.stem) {
+            Role::Deadline => control.as_cell_ref().stamp <= new.stamp,
             // A counter's cell is covered by the stamp of its first increment, its floor, and not by its own.
-            _ => it.as_cell_ref().stamp <= role::floor(of_role, new.stamp, &new.content),
+            _ => control.as_cell_ref().stamp <= role::floor(of_role, new.stamp, &new.content),
         };
         let is_newest = || {
             !self.may_conflict(new.stamp)
@@ -198,12 +198,14 @@ impl Indexes {
             key,
             field,
             [old.as_cell_ref(), new.as_cell_ref()],
-            slot.location(at.place()),
+            slot.location(position.place()),
         ));
         let (next, old_bytes) = (old.followed_by(new), old.as_cell_ref().value_bytes());
         fields.add_bytes(field.len() + new.as_cell_ref().value_bytes());
         fields.bytes -= field.len() + old_bytes;
-        if let Some((old, next)) = fields.cells.replace(at, next).zip(fields.cells.at_mut(at)) {
+        if let Some((old, next)) =
+            fields.cells.replace(position, next).zip(fields.cells.at_mut(position))
+        {
             next.reuse_buffer(old.content);
         }
         true
@@ -213,12 +215,12 @@ impl Indexes {
     /// tombstone and at least two cells remain, so that the key still has a field.
     pub(super) fn collect_packed(&mut self, table: &mut Editor<'_>, key: &Key, dot: Dot) -> bool {
         let record = table.record();
-        let at = record.position(dot).expect("the index names only cells that are kept");
-        let old = record.item(at);
+        let index = record.position(dot).expect("the index names only cells that are kept");
+        let old = record.item(index);
         let is_simple = record.len() > 2 && old.name().is_element();
         if is_simple {
             self.remove_cell(key, &old.name().field(), old.as_cell_ref());
-            table.remove(at);
+            table.remove(index);
         }
         is_simple
     }

@@ -105,7 +105,7 @@ impl Run {
 type Bits = [u64; (BLOCK / WORD) as usize];
 
 /// Iterates over the set bits of a word, as single-bit masks.
-fn ones(mut word: u64) -> impl Iterator<Item = u64> {
+fn set_bits(mut word: u64) -> impl Iterator<Item = u64> {
     std::iter::from_fn(move || {
         let first = word & word.wrapping_neg();
         word ^= first;
@@ -114,13 +114,14 @@ fn ones(mut word: u64) -> impl Iterator<Item = u64> {
 }
 
 /// Returns the number of the first set bit at or after `from`.
-fn first_from(bits: &Bits, from: u64) -> Option<u64> {
+fn first_set_bit_from(bits: &Bits, from: u64) -> Option<u64> {
     let (first, at_or_after) = ((from / WORD) as usize, !0 << (from % WORD));
     let words = (first..).zip(&bits[first..]);
-    let mut words =
-        words.map(|(at, word)| (at, if at == first { word & at_or_after } else { *word }));
-    let (at, word) = words.find(|(_, word)| *word != 0)?;
-    Some(at as u64 * WORD + u64::from(word.trailing_zeros()))
+    let mut words = words.map(|(word_index, word)| {
+        (word_index, if word_index == first { word & at_or_after } else { *word })
+    });
+    let (word_index, word) = words.find(|(_, word)| *word != 0)?;
+    Some(word_index as u64 * WORD + u64::from(word.trailing_zeros()))
 }
 
 impl Block {
@@ -154,7 +155,7 @@ impl Block {
         if !(self.locations.is_empty() && self.continues_run(seq, location)) {
             if !is_last {
                 self.insert_within(seq, location);
-            } else if self.locations.last_of(self.locations.len()) != Some(location) {
+            } else if self.locations.last_of_first(self.locations.len()) != Some(location) {
                 self.locations.insert(self.locations.len(), location);
                 self.location_starts[word] |= bit;
             }
@@ -166,7 +167,7 @@ impl Block {
     /// Sets the location of a number in the middle of the block, and preserves the locations of later numbers.
     fn insert_within(&mut self, seq: u64, location: CellLocation) {
         let at = self.locations_up_to(seq);
-        let present = self.locations.last_of(at);
+        let present = self.locations.last_of_first(at);
         if present == Some(location) {
             return;
         }
@@ -181,9 +182,9 @@ impl Block {
         }
         // A number that arrives out of order shares the following entry if their locations are equal.
         let at = self.locations_up_to(seq);
-        if self.locations.last_of(at + 1) == Some(location)
+        if self.locations.last_of_first(at + 1) == Some(location)
             && let Some((word, bit)) =
-                first_from(&self.location_starts, seq % BLOCK + 1).map(Self::bit)
+                first_set_bit_from(&self.location_starts, seq % BLOCK + 1).map(Self::bit)
         {
             self.locations.remove(at);
             self.location_starts[word] &= !bit;
@@ -204,8 +205,8 @@ impl Block {
             return true;
         }
 
-        let numbers = (0..).zip(self.occupied).flat_map(|(at, word)| {
-            ones(word).map(move |bit| at * WORD + u64::from(bit.trailing_zeros()))
+        let numbers = (0..).zip(self.occupied).flat_map(|(word_index, word)| {
+            set_bits(word).map(move |bit| word_index * WORD + u64::from(bit.trailing_zeros()))
         });
         numbers.for_each(|number| {
             self.locations.insert(self.locations.len(), self.run.location(number))
@@ -233,7 +234,7 @@ impl Block {
         let (mut from, mut to, mut is_unused) = (0, 0, false);
         for (location_starts, occupied) in self.location_starts.iter_mut().zip(self.occupied) {
             let begins = std::mem::take(location_starts);
-            for bit in ones(begins | occupied) {
+            for bit in set_bits(begins | occupied) {
                 from += usize::from(begins & bit != 0);
                 is_unused |= begins & bit != 0;
                 let is_first_use = is_unused & (occupied & bit != 0);
@@ -247,23 +248,25 @@ impl Block {
     }
 
     fn location(&self, seq: u64) -> Option<CellLocation> {
-        let stored = || self.locations.last_of(self.locations_up_to(seq));
+        let stored = || self.locations.last_of_first(self.locations_up_to(seq));
         self.contains(seq).then(|| stored().unwrap_or_else(|| self.run.location(seq)))
     }
 
     /// Returns the first present number at or after `from`. Both are relative to the block.
     fn next(&self, from: u64) -> Option<u64> {
-        first_from(&self.occupied, from)
+        first_set_bit_from(&self.occupied, from)
     }
 
     /// Returns the last present number below `before`. Both are relative to the block.
     fn previous(&self, before: u64) -> Option<u64> {
-        let last = (before / WORD) as usize;
+        let last_word = (before / WORD) as usize;
         let below = (1 << (before % WORD)) - 1;
-        let words = (0..).zip(&self.occupied).take(last + 1);
-        let words = words.map(|(at, word)| (at, if at == last { word & below } else { *word }));
-        let (at, word) = words.filter(|(_, word)| *word != 0).last()?;
-        Some(at as u64 * WORD + u64::from(word.ilog2()))
+        let words = (0..).zip(&self.occupied).take(last_word + 1);
+        let words = words.map(|(word_index, word)| {
+            (word_index, if word_index == last_word { word & below } else { *word })
+        });
+        let (word_index, word) = words.filter(|(_, word)| *word != 0).last()?;
+        Some(word_index as u64 * WORD + u64::from(word.ilog2()))
     }
 }
 
@@ -388,11 +391,11 @@ mod tests {
     #[test]
     fn a_run_stores_no_locations() {
         // One run over consecutive keys, and one over the cells of a single key.
-        for location in [|it| Slot(it).location(0), |it| Slot(3).location(it)] {
+        for location in [|number| Slot(number).location(0), |number| Slot(3).location(number)] {
             let (mut index, dot) =
-                (Index::default(), |it| Dot { origin: Origin(1), seq: u64::from(it) + 9 });
-            (0..1_000u32).for_each(|it| index.insert(dot(it), location(it)));
-            (0..1_000).step_by(3).for_each(|it| index.remove(dot(it)));
+                (Index::default(), |number| Dot { origin: Origin(1), seq: u64::from(number) + 9 });
+            (0..1_000u32).for_each(|number| index.insert(dot(number), location(number)));
+            (0..1_000).step_by(3).for_each(|number| index.remove(dot(number)));
             assert_eq!(index.location(dot(500)), Some(location(500)));
             assert!(index.blocks.iter().all(|(_, block)| block.locations.is_empty()));
         }

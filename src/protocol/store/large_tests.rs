@@ -39,7 +39,9 @@ fn a_large_key_is_replaced_at_once_and_freed_in_slices() {
     let mut writer = Writer::new();
     writer.put(1, Field::whole_key(), Some(b"before"));
     // Fields from three origins. Every seventh is a tombstone.
-    (0..20_000).for_each(|at| writer.put((at % 3).into(), field(at), (at % 7 > 0).then_some(b"v")));
+    (0..20_000).for_each(|number| {
+        writer.put((number % 3).into(), field(number), (number % 7 > 0).then_some(b"v"))
+    });
     writer.store.clear_displaced();
     writer.put(1, Field::whole_key(), Some(b"after"));
     let store = &mut writer.store;
@@ -57,26 +59,29 @@ fn a_large_key_is_replaced_at_once_and_freed_in_slices() {
 
 #[test]
 fn a_large_key_is_purged_at_once_unless_part_of_it_is_newer() {
-    for (last, left) in [(300, 0), (290, 10)] {
+    for (last_purged, cells_left) in [(300, 0), (290, 10)] {
         let mut writer = Writer::new();
-        (0..299).for_each(|at| writer.put(1, field(at), (at % 7 > 0).then_some(b"v")));
+        (0..299).for_each(|number| writer.put(1, field(number), (number % 7 > 0).then_some(b"v")));
         writer.put(1, role::deadline_field(), Some(&role::deadline_value(5)));
         let store = &mut writer.store;
         store.purge(
             &Key::from("k"),
-            Stamp { epoch: Epoch(0), lamport: Lamport(last), origin: Origin(1) },
+            Stamp { epoch: Epoch(0), lamport: Lamport(last_purged), origin: Origin(1) },
         );
         assert_eq!(
             (store.cells(), store.displaced().len(), store.has_garbage()),
-            (left, 300 - left, left == 0)
+            (cells_left, 300 - cells_left, cells_left == 0)
         );
-        assert_eq!((store.keys_live(), store.keys_with_deadline()), (left.min(1), left.min(1)));
+        assert_eq!(
+            (store.keys_live(), store.keys_with_deadline()),
+            (cells_left.min(1), cells_left.min(1))
+        );
         assert_eq!(store.fingerprint(), recomputed_fingerprint(store));
     }
 }
 
 #[test]
-fn the_layout_stays_small() {
+fn cells_and_entries_stay_small() {
     assert_eq!(
         [size_of::<Option<Cell>>(), size_of::<Option<entry::Entry>>(), size_of::<Fields>()],
         [32, 72, 96]
@@ -105,15 +110,15 @@ proptest! {
         changes in proptest::collection::vec((any::<bool>(), 0..200u32, 0..200u32), 0..30),
     ) {
         let mut writer = Writer::new();
-        (0..size).rev().for_each(|at| writer.put(1, field(at), Some(b"v")));
+        (0..size).rev().for_each(|number| writer.put(1, field(number), Some(b"v")));
         let (before, mut changes) = (writer.seq, changes.into_iter());
         let (mut cursor, mut exported) = (Some(Cursor::default()), BTreeSet::new());
         while let Some(from) = cursor {
             let (cells, next) = writer.store.export_cells(&from, 60, true);
             exported.extend(cells.iter().map(|it| it.seq));
             cursor = next;
-            if let Some((adds, first, count)) = changes.next() {
-                (first..first + count).for_each(|at| writer.put(1, field(at), adds.then_some(b"w")));
+            if let Some((is_add, first, count)) = changes.next() {
+                (first..first + count).for_each(|number| writer.put(1, field(number), is_add.then_some(b"w")));
                 writer.store.collect_everything();
             }
         }
@@ -125,7 +130,7 @@ proptest! {
 /// `HSCAN` sorts a very large key by hash one *slice* at a time, and caches each slice. Whatever is written between two
 /// scans, the slices together list exactly the live fields from the cursor on.
 #[test]
-fn the_slices_of_a_scan_follow_changes() {
+fn cached_scan_slices_list_the_live_fields_after_changes() {
     let (mut writer, mut live, mut rng) =
         (Writer::new(), BTreeSet::new(), fastrand::Rng::with_seed(1));
     for round in 0..20 {

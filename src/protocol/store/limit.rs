@@ -93,9 +93,9 @@ impl Extent {
             Self::Whole(_) => string,
             Self::Named(_) | Self::Ordered(..) => 0,
         };
-        let Some(fields) = entry.fields.as_deref() else { return string_read > BYTES_MAX };
+        let Some(fields) = entry.fields.as_deref() else { return string_bytes_read > BYTES_MAX };
         let is_large = fields.cells.len() > CELLS_MAX || fields.bytes > BYTES_MAX;
-        let walks_all = || match self {
+        let visits_all_cells = || match self {
             Self::Whole(_) => true,
             Self::Ordered(by, _) if !fields.cells.has_order(by, fields.live(Role::List)) => true,
             // If concurrent writes have left several types, finding the visible type takes the stamps of all cells.
@@ -109,9 +109,9 @@ impl Extent {
             Self::Ordered(_, cells) => cells.min(fields.cells.len()),
             _ => self.cells(),
         };
-        string_read > BYTES_MAX
+        string_bytes_read > BYTES_MAX
             || cells > CELLS_MAX
             || cells.saturating_mul(fields.cell_bytes_max()) > BYTES_MAX
-            || is_large && walks_all()
+            || is_large && visits_all_cells()
     }
 }

@@ -25,7 +25,7 @@ impl Reader {
     /// Lends a key for temporary changes, or returns `None` if it is small enough to copy. The caller must hold the
     /// guard from `begin_multi_cell_write` until the loan is dropped.
     pub(in crate::protocol) fn lend(&self, key: &[u8]) -> Option<Loan<'_>> {
-        let entry = self.map.unflushed(key)?;
+        let entry = self.map.get_unless_flushed(key)?;
         let is_large = entry.view().fields().is_some_and(|fields| fields.cells.is_large());
         is_large.then(|| Loan { reader: self, key: key.into(), undo: Vec::new() })
     }
@@ -46,8 +46,8 @@ impl Drop for Loan<'_> {
         let Some(fields) = entry.fields.as_mut() else { return };
         // The cells of a large key keep their positions, so the dot index needs no update.
         for (field, before) in self.undo.drain(..).rev() {
-            match before.zip(fields.cells.place(field.as_bytes())) {
-                Some((cell, at)) => fields.replace(&field, at, cell),
+            match before.zip(fields.cells.position_of(field.as_bytes())) {
+                Some((cell, position)) => fields.replace(&field, position, cell),
                 None => drop(fields.remove(&field)),
             }
         }

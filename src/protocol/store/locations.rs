@@ -26,47 +26,48 @@ impl CellLocations {
 
     /// Returns the last of the first `count` locations, or `None` if `count` is 0 or exceeds the length.
     #[inline]
-    pub(super) fn last_of(&self, count: usize) -> Option<CellLocation> {
-        let at = self.start(count.checked_sub(1)?);
-        let slot = Slot(*self.encoded.get(at)?);
-        Some(slot.location(if self.has_places { self.encoded[at + 1] } else { 0 }))
+    pub(super) fn last_of_first(&self, count: usize) -> Option<CellLocation> {
+        let offset = self.offset_of(count.checked_sub(1)?);
+        let slot = Slot(*self.encoded.get(offset)?);
+        Some(slot.location(if self.has_places { self.encoded[offset + 1] } else { 0 }))
     }
 
     #[inline]
-    pub(super) fn insert(&mut self, at: usize, location: CellLocation) {
+    pub(super) fn insert(&mut self, index: usize, location: CellLocation) {
         if location.place > 0 && !self.has_places {
             let mut encoded = Vec::with_capacity(2 * self.encoded.capacity());
             encoded.extend(self.encoded.iter().flat_map(|slot| [*slot, 0]));
             *self = Self { encoded, has_places: true };
         }
-        let at = self.start(at);
-        self.encoded.insert(at, location.slot.0);
+        let at = self.offset_of(at);
+        self.encoded.insert(offset, location.slot.0);
         if self.has_places {
-            self.encoded.insert(at + 1, location.place);
+            self.encoded.insert(offset + 1, location.place);
         }
     }
 
-    pub(super) fn remove(&mut self, at: usize) {
-        self.encoded.drain(self.start(at)..self.start(at + 1));
+    pub(super) fn remove(&mut self, index: usize) {
+        self.encoded.drain(self.offset_of(index)..self.offset_of(index + 1));
     }
 
     /// Copies the location at index `from` over the one at `to`.
     #[inline]
     pub(super) fn copy(&mut self, from: usize, to: usize) {
-        let (from, to, last) = (self.start(from), self.start(to), usize::from(self.has_places));
+        let (from, to, last) =
+            (self.offset_of(from), self.offset_of(to), usize::from(self.has_places));
         (self.encoded[to], self.encoded[to + last]) =
             (self.encoded[from], self.encoded[from + last]);
     }
 
     /// Keeps the first `count` locations, and shrinks the capacity to no less than `capacity_min`.
     pub(super) fn truncate(&mut self, count: usize, capacity_min: usize) {
-        self.encoded.truncate(self.start(count));
-        self.encoded.shrink_to(self.start(capacity_min));
+        self.encoded.truncate(self.offset_of(count));
+        self.encoded.shrink_to(self.offset_of(capacity_min));
     }
 
     /// Returns where the location with this index begins in `encoded`.
     #[inline]
-    fn start(&self, at: usize) -> usize {
-        at << u8::from(self.has_places)
+    fn offset_of(&self, index: usize) -> usize {
+        index << u8::from(self.has_places)
     }
 }

@@ -61,7 +61,7 @@ struct Site<'a> {
     handle: Option<Handle>,
     slot: Slot,
     /// The last-use time of a new key, until the key is stored.
-    first_use: LastUse,
+    new_key_last_use: LastUse,
 }
 
 /// A locked key, unpacked. Dropping it stores the entry, or removes it if it has no cell.
@@ -104,7 +104,7 @@ impl<'a> Locked<'a> {
         let slot =
             handle.map_or_else(|| Slot(slots.locations.next()), |it| partition.get(it).slot());
         Self {
-            site: Site { partition, hash, handle, slot, first_use: LastUse::default() },
+            site: Site { partition, hash, handle, slot, new_key_last_use: LastUse::default() },
             slots,
             key,
         }
@@ -124,7 +124,7 @@ impl<'a> Locked<'a> {
 
     #[inline]
     pub(super) fn last_use(&self) -> &LastUse {
-        self.stored().map_or(&self.site.first_use, Stored::last_use)
+        self.stored().map_or(&self.site.new_key_last_use, Stored::last_use)
     }
 
     /// Returns the entry, unless it is packed. This bypasses the memory estimate, so a change must not affect
@@ -245,12 +245,14 @@ impl Site<'_> {
 
     /// Stores the key in a new form, or removes it if `form` is `None`.
     fn replace(&mut self, locations: &mut Places<Location>, form: Option<Form<'_>>) {
-        let mut last_use = std::mem::take(&mut self.first_use);
+        let mut last_use = std::mem::take(&mut self.new_key_last_use);
         if let Some(handle) = self.handle.take() {
             // A slab fills the hole with another key's record, which then has this key's old handle.
-            let moved;
-            (last_use, moved) = self.partition.remove(self.hash, handle);
-            if let Some(location) = moved.and_then(|moved| locations.get_mut(moved.0)) {
+            let moved_slot;
+            (last_use, moved_slot) = self.partition.remove(self.hash, handle);
+            if let Some(location) =
+                moved_slot.and_then(|moved_slot| locations.get_mut(moved_slot.0))
+            {
                 location.handle = handle;
             }
             // The freed slot is the next to be reused, so the key gets it back below.

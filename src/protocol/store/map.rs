@@ -97,7 +97,7 @@ impl Map {
 
     /// Returns a key's partition, locked for reading, and the key's hash. Returns `None` if that would wait for the
     /// writer or delay it.
-    pub(super) fn partition(&self, key: &[u8]) -> Option<(Ref<'_, u8, Partition>, u64)> {
+    pub(super) fn try_partition(&self, key: &[u8]) -> Option<(Ref<'_, u8, Partition>, u64)> {
         if self.is_writer_waiting.load(Ordering::Relaxed) {
             return None;
         }
@@ -106,7 +106,7 @@ impl Map {
     }
 
     /// The entry in a slot, if the slot has one.
-    pub(super) fn at(&self, slots: &Slots, slot: usize) -> Option<Guard<'_>> {
+    pub(super) fn get_by_slot(&self, slots: &Slots, slot: usize) -> Option<Guard<'_>> {
         let (partition, handle) = slots.locate(slot)?;
         Some(Guard { partition: self.partitions.get(&partition)?, handle })
     }
@@ -115,12 +115,14 @@ impl Map {
     /// packed or missing.
     pub(super) fn large_mut(&self, key: &[u8]) -> Option<MappedRefMut<'_, u8, Partition, Entry>> {
         let (number, hash) = self.locate(key);
-        self.write(number, key).try_map(|it| it.unpacked_mut(it.find(hash, key)?)).ok()
+        self.lock_partition(number, key)
+            .try_map(|partition| partition.unpacked_mut(partition.find(hash, key)?))
+            .ok()
     }
 
     /// Locks a partition for a change of `key`, and counts that change.
     #[inline]
-    fn write(&self, number: u8, key: &[u8]) -> RefMut<'_, u8, Partition> {
+    fn lock_partition(&self, number: u8, key: &[u8]) -> RefMut<'_, u8, Partition> {
         let entry = self.partitions.try_entry(number).unwrap_or_else(|| self.await_readers(number));
         let mut partition = entry.or_default();
         // A change of the key that records flushes can hide keys in all partitions.
@@ -154,11 +156,11 @@ impl Map {
     #[inline]
     pub(super) fn lock<'a>(&'a self, slots: &'a mut Slots, key: &'a [u8]) -> Locked<'a> {
         let (number, hash) = self.locate(key);
-        Locked::new(self.write(number, key), (hash, &self.hasher), slots, key)
+        Locked::new(self.lock_partition(number, key), (hash, &self.hasher), slots, key)
     }
 
     /// Locks and unpacks a key.
-    pub(super) fn open<'a>(&'a self, slots: &'a mut Slots, key: &'a [u8]) -> GuardMut<'a> {
+    pub(super) fn lock_unpacked<'a>(&'a self, slots: &'a mut Slots, key: &'a [u8]) -> GuardMut<'a> {
         self.lock(slots, key).unpack()
     }
 }
@@ -207,7 +209,7 @@ mod tests {
             let (names, map, mut slots): (Vec<_>, _, _) = (names.take(60).collect(), Map::new(<_>::default()), Slots::default());
             let mut model = BTreeMap::new();
             for (step, (name, length)) in steps.into_iter().enumerate() {
-                let (mut entry, value) = (map.open(&mut slots, &names[name]), vec![step as u8; length]);
+                let (mut entry, value) = (map.lock_unpacked(&mut slots, &names[name]), vec![step as u8; length]);
                 prop_assert!(model.remove(&name).is_none_or(|(slot, _)| slot == entry.slot));
                 entry.whole = None;
                 if length > 0 {

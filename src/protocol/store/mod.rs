@@ -212,7 +212,7 @@ struct Indexes {
     late: Option<VersionVector>,
     /// The dots of late writes that this replica has released for gossip to spread, in this epoch. A write of this
     /// epoch has seen them only if its causal context lists them.
-    released: Option<VersionVector>,
+    released_late: Option<VersionVector>,
     /// What this replica knows about concurrency beyond the causal contexts, such as which cells it wrote itself.
     causality: LocalCausality,
     /// The conflicting cells that merges have captured for conflict records.
@@ -305,12 +305,12 @@ impl Store {
     }
 
     pub(super) fn set_late(&mut self, late: Option<VersionVector>) {
-        (self.indexes.late, self.indexes.released) = (late, None);
+        (self.indexes.late, self.indexes.released_late) = (late, None);
     }
 
     /// Stops withholding the late writes, so that gossip spreads them.
     pub(super) fn release_late(&mut self) {
-        self.indexes.released = self.indexes.late.take();
+        self.indexes.released_late = self.indexes.late.take();
     }
 
     /// Records that the cluster now has the `merged` dots, so they are no longer late.
@@ -599,7 +599,7 @@ impl Store {
 
     /// Returns the dot of the end marker that covers the cell at `dot`, if that cell remains stored as a tombstone.
     pub(super) fn covering_end_marker(&self, dot: Dot) -> Option<Dot> {
-        self.find(dot, |view, cell| {
+        self.read_by_dot(dot, |view, cell| {
             let field = (!cell.is_live() && view.has_end_markers()).then(|| cell.field())?;
             view.competitors(&field).covering_end_marker(&field, &cell.unpack())
         })?
@@ -607,16 +607,20 @@ impl Store {
 
     /// Returns the stamp of the cell at `dot`, if it is stored.
     pub(crate) fn stamp(&self, dot: Dot) -> Option<Stamp> {
-        self.find(dot, |_, cell| cell.stamp())
+        self.read_by_dot(dot, |_, cell| cell.stamp())
     }
 
     /// Returns the cell at `dot` and its stamp, if it is stored.
     pub(super) fn cell(&self, dot: Dot) -> Option<(Stamp, CellWrite)> {
-        self.find(dot, |view, cell| (cell.stamp(), cell.to_write(view.owned_key())))
+        self.read_by_dot(dot, |view, cell| (cell.stamp(), cell.to_write(view.owned_key())))
     }
 
     /// Calls `read` with the cell at `dot` and the view of its key, if that cell is stored.
-    fn find<T>(&self, dot: Dot, read: impl FnOnce(&View<'_>, CellView<'_>) -> T) -> Option<T> {
+    fn read_by_dot<T>(
+        &self,
+        dot: Dot,
+        read: impl FnOnce(&View<'_>, CellView<'_>) -> T,
+    ) -> Option<T> {
         let CellLocation { slot, place } = self.indexes.index.location(dot)?;
         let entry =
             self.entry_in(slot.0 as usize).expect("the index names only keys that are kept");
@@ -631,7 +635,7 @@ impl Store {
         key: &[u8],
         wanted: impl Fn(&Field) -> bool,
     ) -> Option<(Stamp, Dot, Option<usize>)> {
-        let entry = self.map.unflushed(key)?;
+        let entry = self.map.get_unless_flushed(key)?;
         let view = entry.view();
         let cell = view
             .cells()
@@ -646,7 +650,7 @@ impl Store {
     }
 
     fn entry_in(&self, slot: usize) -> Option<Guard<'_>> {
-        self.map.at(&self.slots, slot)
+        self.map.get_by_slot(&self.slots, slot)
     }
 
     /// Iterates over all keys that have a stored cell, in slot order.
@@ -689,15 +693,15 @@ impl Store {
         let from = usize::try_from(cursor).unwrap_or(usize::MAX).min(self.slots());
         let slot_limit =
             from.saturating_add(count).saturating_add(SKIPPED_SLOTS_MAX).min(self.slots());
-        let (mut at, mut left) = (from, count.max(1));
-        while at < slot_limit && left > 0 {
-            if let Some((key, kind)) = self.visible_key_in(at, now) {
+        let (mut slot, mut keys_left) = (from, count.max(1));
+        while slot < slot_limit && keys_left > 0 {
+            if let Some((key, kind)) = self.visible_key_in(slot, now) {
                 found(&key, kind);
-                left -= 1;
+                keys_left -= 1;
             }
-            at += 1;
+            slot += 1;
         }
-        if at == self.slots() { 0 } else { at as u64 }
+        if slot == self.slots() { 0 } else { slot as u64 }
     }
 }
 
@@ -828,8 +832,8 @@ fn hash_version(name: u64, CellRef { stamp, seq, value }: CellRef<'_>) -> u128 {
     let Some(value) = value else { return 0 };
     let mut numbers = [0; 32];
     let parts = [u64::from(stamp.epoch.0), stamp.lamport.0, stamp.origin.0, seq];
-    for (at, number) in numbers.chunks_exact_mut(8).zip(parts) {
-        at.copy_from_slice(&number.to_le_bytes());
+    for (bytes, number) in numbers.chunks_exact_mut(8).zip(parts) {
+        bytes.copy_from_slice(&number.to_le_bytes());
     }
     XxHash3_128::oneshot_with_seed(XxHash3_64::oneshot_with_seed(name, &numbers), value)
 }

@@ -25,8 +25,8 @@ struct Block {
 impl Block {
     /// Returns the byte range of the name with this index in the block.
     #[inline]
-    fn span(&self, at: usize) -> std::ops::Range<usize> {
-        self.starts[at] as usize..self.starts[at + 1] as usize
+    fn span(&self, index: usize) -> std::ops::Range<usize> {
+        self.starts[index] as usize..self.starts[index + 1] as usize
     }
 
     #[inline]
@@ -35,10 +35,10 @@ impl Block {
     }
 
     /// Adds a name at `index`, which must be the block's first unused index.
-    fn append(&mut self, at: usize, name: &[u8]) {
+    fn append(&mut self, index: usize, name: &[u8]) {
         self.bytes.extend_from_slice(name);
-        self.starts[at + 1] = self.bytes.len() as u32;
-        if at + 1 == BLOCK {
+        self.starts[index + 1] = self.bytes.len() as u32;
+        if index + 1 == BLOCK {
             // The block is full, so drop the spare capacity. That takes a clone, because allocators keep an allocation
             // that is shrunk by less than half.
             self.bytes = self.bytes.clone();
@@ -46,12 +46,12 @@ impl Block {
     }
 
     /// Replaces the name at `index`, and shifts the later names. `count` is the number of names in the block.
-    fn replace(&mut self, at: usize, count: usize, name: &[u8]) {
-        let span = self.span(at);
+    fn replace(&mut self, index: usize, count: usize, name: &[u8]) {
+        let span = self.span(index);
         let growth = name.len() as i32 - span.len() as i32;
         self.bytes.reserve_exact(name.len().saturating_sub(span.len()));
         self.bytes.splice(span, name.iter().copied());
-        self.starts[at + 1..=count]
+        self.starts[index + 1..=count]
             .iter_mut()
             .for_each(|start| *start = start.wrapping_add_signed(growth));
     }

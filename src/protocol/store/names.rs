@@ -28,9 +28,9 @@ pub(super) struct SortedNames {
 
 /// A position between two names: the index of a run, and the number of that run's names before the position.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Gap {
+struct Boundary {
     run: usize,
-    at: usize,
+    offset: usize,
 }
 
 impl SortedNames {
@@ -63,9 +63,9 @@ impl SortedNames {
     }
 
     /// Returns the position just before `name`: as `Ok` if the name is stored, and otherwise as `Err`.
-    fn search(&self, name: &[u8]) -> Result<Gap, Gap> {
+    fn search(&self, name: &[u8]) -> Result<Boundary, Boundary> {
         match self.compare_to_bounds(name) {
-            Ordering::Less => return Err(Gap { run: 0, at: 0 }),
+            Ordering::Less => return Err(Boundary { run: 0, offset: 0 }),
             Ordering::Greater => return Err(self.end()),
             Ordering::Equal => {}
         }
@@ -76,21 +76,21 @@ impl SortedNames {
             .get(run)
             .map(|names| names.binary_search_by(|(other, _)| other.as_bytes().cmp(name)));
         match found {
-            Some(Ok(at)) => Ok(Gap { run, at }),
-            Some(Err(at)) => Err(Gap { run, at }),
+            Some(Ok(offset)) => Ok(Boundary { run, offset }),
+            Some(Err(offset)) => Err(Boundary { run, offset }),
             None => Err(self.end()),
         }
     }
 
     /// Returns the position after the last name.
-    fn end(&self) -> Gap {
-        Gap { run: self.runs.len(), at: 0 }
+    fn end(&self) -> Boundary {
+        Boundary { run: self.runs.len(), offset: 0 }
     }
 
     /// The place of the cell with this name.
     pub(super) fn get(&self, name: &[u8]) -> Option<u32> {
-        let Gap { run, at } = self.search(name).ok()?;
-        self.runs.get(run)?.get(at).map(|(_, place)| *place)
+        let Boundary { run, offset } = self.search(name).ok()?;
+        self.runs.get(run)?.get(offset).map(|(_, place)| *place)
     }
 
     /// Adds a name that is not stored yet.
@@ -105,42 +105,42 @@ impl SortedNames {
                 Some(run) => return run.push_back((name, place)),
                 None => return self.runs.push_back([(name, place)].into()),
             },
-            Ordering::Equal => self.search(name.as_bytes()).unwrap_or_else(|gap| gap),
+            Ordering::Equal => self.search(name.as_bytes()).unwrap_or_else(|boundary| boundary),
         };
-        let Some(run) = self.runs.get_mut(gap.run) else { return };
+        let Some(run) = self.runs.get_mut(boundary.run) else { return };
         if run.len() < RUN_MAX {
-            return run.insert(gap.at, (name, place));
+            return run.insert(boundary.offset, (name, place));
         }
         // Split the run before inserting, or it would grow and keep the extra capacity.
         let middle = run.len() / 2;
-        let mut half = run.split_off(middle);
-        match gap.at.checked_sub(middle) {
-            Some(at) => half.insert(at, (name, place)),
-            None => run.insert(gap.at, (name, place)),
+        let mut upper_half = run.split_off(middle);
+        match boundary.offset.checked_sub(middle) {
+            Some(offset) => upper_half.insert(offset, (name, place)),
+            None => run.insert(boundary.offset, (name, place)),
         }
-        self.runs.insert(gap.run + 1, half);
+        self.runs.insert(boundary.run + 1, upper_half);
     }
 
     pub(super) fn remove(&mut self, name: &[u8]) {
-        let Ok(Gap { run: number, at }) = self.search(name) else { return };
-        let Some(run) = self.runs.get_mut(number) else { return };
-        run.remove(at);
+        let Ok(Boundary { run: run_index, offset }) = self.search(name) else { return };
+        let Some(run) = self.runs.get_mut(run_index) else { return };
+        run.remove(offset);
         self.count -= 1;
-        let left = run.len();
-        if left == 0 {
-            self.runs.remove(number);
-        } else if left <= RUN_MAX / 4 {
-            self.merge_with_next(number);
+        let remaining = run.len();
+        if remaining == 0 {
+            self.runs.remove(run_index);
+        } else if remaining <= RUN_MAX / 4 {
+            self.merge_with_next(run_index);
         }
     }
 
     /// Merges a short run with the next one, if the result is at most half full.
-    fn merge_with_next(&mut self, number: usize) {
-        let lengths = [number, number + 1].map(|run| self.runs.get(run).map(VecDeque::len));
+    fn merge_with_next(&mut self, run_index: usize) {
+        let lengths = [run_index, run_index + 1].map(|run| self.runs.get(run).map(VecDeque::len));
         let [Some(short), Some(next)] = lengths else { return };
         if short + next <= RUN_MAX / 2
-            && let Some(mut next) = self.runs.remove(number + 1)
-            && let Some(run) = self.runs.get_mut(number)
+            && let Some(mut next) = self.runs.remove(run_index + 1)
+            && let Some(run) = self.runs.get_mut(run_index)
         {
             run.append(&mut next);
         }
@@ -148,17 +148,18 @@ impl SortedNames {
 
     /// How many names come before this one.
     pub(super) fn count_before(&self, name: &[u8]) -> usize {
-        let Gap { run, at } = self.search(name).unwrap_or_else(|gap| gap);
+        let Boundary { run, offset } = self.search(name).unwrap_or_else(|boundary| boundary);
         let names = |runs: &mut dyn Iterator<Item = &Run>| runs.map(VecDeque::len).sum::<usize>();
-        at + if run <= self.runs.len() / 2 {
-            names(&mut self.runs.range(..run))
-        } else {
-            self.count - names(&mut self.runs.range(run..))
-        }
+        offset
+            + if run <= self.runs.len() / 2 {
+                names(&mut self.runs.range(..run))
+            } else {
+                self.count - names(&mut self.runs.range(run..))
+            }
     }
 
     /// Returns the position after the first `number` names. It walks there from the nearer end.
-    fn gap(&self, number: usize) -> Gap {
+    fn boundary_after(&self, number: usize) -> Boundary {
         let mut all = self.range(Bound::Unbounded, Bound::Unbounded);
         match self.count.checked_sub(number) {
             None => self.end(),
@@ -175,18 +176,22 @@ impl SortedNames {
 
     /// Iterates over the places of the names whose indexes in the sorted order are in `span`.
     pub(super) fn part(&self, span: std::ops::Range<usize>) -> Range<'_> {
-        Range { runs: &self.runs, from: self.gap(span.start), to: self.gap(span.end) }
+        Range {
+            runs: &self.runs,
+            from: self.boundary_after(span.start),
+            to: self.boundary_after(span.end),
+        }
     }
 
     /// Iterates in order over the places of the names between `from` and `to`.
     pub(super) fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Range<'_> {
         // Finds the positions just before and just after a name.
         let around = |name: &[u8]| match self.search(name) {
-            Ok(gap) => (gap, Gap { at: gap.at + 1, ..gap }),
-            Err(gap) => (gap, gap),
+            Ok(boundary) => (boundary, Boundary { offset: boundary.offset + 1, ..boundary }),
+            Err(boundary) => (boundary, boundary),
         };
         let from = match from {
-            Bound::Unbounded => Gap { run: 0, at: 0 },
+            Bound::Unbounded => Boundary { run: 0, offset: 0 },
             Bound::Included(name) => around(name).0,
             Bound::Excluded(name) => around(name).1,
         };
@@ -203,39 +208,40 @@ impl SortedNames {
 #[derive(Clone)]
 pub(super) struct Range<'a> {
     runs: &'a VecDeque<Run>,
-    from: Gap,
-    to: Gap,
+    from: Boundary,
+    to: Boundary,
 }
 
 impl Range<'_> {
     /// Skips `count` names at the front, a run at a time.
     fn skip_front(&mut self, mut count: usize) {
         while self.from < self.to {
-            let is_last = self.from.run == self.to.run;
+            let is_only_run = self.from.run == self.to.run;
             let end = self.runs.get(self.from.run).map_or(0, VecDeque::len);
-            let available = (if is_last { self.to.at } else { end }) - self.from.at;
+            let available = (if is_only_run { self.to.offset } else { end }) - self.from.offset;
             if count < available {
-                self.from.at += count;
+                self.from.offset += count;
                 return;
             }
             count -= available;
-            self.from = if is_last { self.to } else { Gap { run: self.from.run + 1, at: 0 } };
+            self.from =
+                if is_only_run { self.to } else { Boundary { run: self.from.run + 1, offset: 0 } };
         }
     }
 
     /// Skips `count` names at the back, a run at a time.
     fn skip_back(&mut self, mut count: usize) {
         while self.from < self.to {
-            let is_last = self.from.run == self.to.run;
-            let available = self.to.at - if is_last { self.from.at } else { 0 };
+            let is_only_run = self.from.run == self.to.run;
+            let available = self.to.offset - if is_only_run { self.from.offset } else { 0 };
             if count < available {
-                self.to.at -= count;
+                self.to.offset -= count;
                 return;
             }
             count -= available;
             let run = self.to.run.saturating_sub(1);
-            let before = Gap { run, at: self.runs.get(run).map_or(0, VecDeque::len) };
-            self.to = if is_last { self.from } else { before };
+            let before = Boundary { run, offset: self.runs.get(run).map_or(0, VecDeque::len) };
+            self.to = if is_only_run { self.from } else { before };
         }
     }
 }
@@ -251,11 +257,11 @@ impl Iterator for Range<'_> {
     fn next(&mut self) -> Option<u32> {
         while self.from < self.to {
             let run = self.runs.get(self.from.run)?;
-            if let Some((_, place)) = run.get(self.from.at) {
-                self.from.at += 1;
+            if let Some((_, place)) = run.get(self.from.offset) {
+                self.from.offset += 1;
                 return Some(*place);
             }
-            self.from = Gap { run: self.from.run + 1, at: 0 };
+            self.from = Boundary { run: self.from.run + 1, offset: 0 };
         }
         None
     }
@@ -269,12 +275,12 @@ impl DoubleEndedIterator for Range<'_> {
 
     fn next_back(&mut self) -> Option<u32> {
         while self.from < self.to {
-            if let Some(at) = self.to.at.checked_sub(1) {
-                self.to.at = at;
-                return self.runs.get(self.to.run)?.get(at).map(|(_, place)| *place);
+            if let Some(offset) = self.to.offset.checked_sub(1) {
+                self.to.offset = offset;
+                return self.runs.get(self.to.run)?.get(offset).map(|(_, place)| *place);
             }
             let run = self.to.run.checked_sub(1)?;
-            self.to = Gap { run, at: self.runs.get(run)?.len() };
+            self.to = Boundary { run, offset: self.runs.get(run)?.len() };
         }
         None
     }
@@ -362,7 +368,7 @@ mod tests {
             for number in 0..=expected.len() {
                 let (mut one, mut other) = (range.clone(), range.clone());
                 prop_assert_eq!(one.nth(number), expected.get(number).copied());
-                let from_end = expected.len().checked_sub(number + 1).map(|at| expected[at]);
+                let from_end = expected.len().checked_sub(number + 1).map(|index| expected[index]);
                 prop_assert_eq!(other.nth_back(number), from_end);
                 prop_assert_eq!(one.collect::<Vec<_>>(), expected.get(number + 1..).unwrap_or_default());
             }

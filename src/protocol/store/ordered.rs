@@ -60,10 +60,11 @@ impl<'a> Ordered<'a> {
 
     /// Counts the members before `point`, which is a rank as `orders` encodes it: `prefix_bytes` bytes for the role, an
     /// 8-byte number and possibly a name.
-    fn count_before(&self, point: &[u8], start: usize) -> usize {
+    fn count_before(&self, point: &[u8], prefix_bytes: usize) -> usize {
         match &self.0 {
             Form::Few(few) => {
-                let (rank, name) = point[start..].split_first_chunk().expect("a rank has a number");
+                let (rank, name) =
+                    point[prefix_bytes..].split_first_chunk().expect("a rank has a number");
                 let point = (u64::from_be_bytes(*rank), name);
                 few.iter().filter(|(rank, (name, _))| (*rank, *name) < point).count()
             }

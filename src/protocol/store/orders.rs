@@ -42,7 +42,7 @@ pub(in crate::protocol) enum Order {
 }
 
 /// The orders other than slices, in the order of `Orders::whole`.
-const ALL: [Order; 4] = [Order::Place, Order::Score, Order::Hash, Order::Name];
+const WHOLE_ORDERS: [Order; 4] = [Order::Place, Order::Score, Order::Hash, Order::Name];
 
 /// Into how many slices the order by hash is divided.
 const SLICES: u8 = 64;
@@ -74,20 +74,20 @@ fn slice_of(hash: u64) -> u8 {
 }
 
 /// An order is dropped once the changes since its last read exceed the cost of rebuilding it, in cells, by this number.
-const UNREAD_MAX: usize = 4_096;
+const UNREAD_CHANGES_MAX: usize = 4_096;
 
 /// A built order, with the number of cell changes since it was last read.
 struct CachedOrder {
     names: SortedNames,
     changes_since_read: AtomicUsize,
     /// How many cells were visited to build it, tombstones included.
-    walked: usize,
+    cells_visited: usize,
 }
 
 /// The cached orders of a large key. A clone starts empty.
 #[derive(Default)]
 pub(super) struct Orders {
-    whole: [OnceLock<CachedOrder>; ALL.len()],
+    whole: [OnceLock<CachedOrder>; WHOLE_ORDERS.len()],
     slices: OnceLock<Box<[OnceLock<CachedOrder>]>>,
 }
 
@@ -105,15 +105,15 @@ impl Orders {
         cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>,
     ) -> &SortedNames {
         let build = || {
-            let mut walked = 0;
-            let names = build(by, cells.inspect(|_| walked += 1));
-            CachedOrder { names, changes_since_read: AtomicUsize::new(0), walked }
+            let mut cells_visited = 0;
+            let names = build(by, cells.inspect(|_| cells_visited += 1));
+            CachedOrder { names, changes_since_read: AtomicUsize::new(0), cells_visited }
         };
         let order = match by {
             Order::Slice(at) => &self
                 .slices
                 .get_or_init(|| (0..SLICES).map(|_| OnceLock::new()).collect())[usize::from(at)],
-            _ => &self.whole[ALL.iter().take_while(|it| **it != by).count()],
+            _ => &self.whole[WHOLE_ORDERS.iter().take_while(|it| **it != by).count()],
         };
         let cached = order.get_or_init(build);
         cached.changes_since_read.store(0, Relaxed);
@@ -122,7 +122,7 @@ impl Orders {
 
     /// Whether the order `by` is cached. It is always false for a slice.
     pub(super) fn has(&self, by: Order) -> bool {
-        ALL.iter().zip(&self.whole).any(|(it, order)| *it == by && order.get().is_some())
+        WHOLE_ORDERS.iter().zip(&self.whole).any(|(it, order)| *it == by && order.get().is_some())
     }
 
     /// Iterates over the cached orders that may contain `field`, and counts a change in each. Drops orders that have
@@ -133,15 +133,17 @@ impl Orders {
         field: &[u8],
     ) -> impl Iterator<Item = (Order, &mut SortedNames)> {
         let slice = self.slices.get_mut().and_then(|all| {
-            let at = slice_of(hash_of_field(field)?);
-            Some((Order::Slice(at), &mut all[usize::from(at)]))
+            let number = slice_of(hash_of_field(field)?);
+            Some((Order::Slice(number), &mut all[usize::from(number)]))
         });
-        ALL.into_iter().zip(&mut self.whole).chain(slice).filter_map(|(by, order)| {
+        WHOLE_ORDERS.into_iter().zip(&mut self.whole).chain(slice).filter_map(|(by, order)| {
             let cached = order.get_mut()?;
             let changes_since_read = cached.changes_since_read.get_mut();
             // A slice sees only its share of the key's changes, so each counts for all slices.
             *changes_since_read += if matches!(by, Order::Slice(_)) { SLICES.into() } else { 1 };
-            if *changes_since_read > cached.names.len().max(cached.walked) + UNREAD_MAX {
+            if *changes_since_read
+                > cached.names.len().max(cached.cells_visited) + UNREAD_CHANGES_MAX
+            {
                 order.take();
             }
             Some((by, &mut order.get_mut()?.names))
@@ -212,7 +214,7 @@ fn rank(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
     match (by, of_role) {
         (Order::Place, Role::List) => Some(Field::new(field)),
         (Order::Score, Role::Sorted) => {
-            Some(Field::new(&Edge::At(role::name(name)).rank(role::score(value))))
+            Some(Field::new(&Edge::At(role::name(field)).rank(role::score(value))))
         }
         (Order::Hash | Order::Slice(_), _) => {
             let hash = hash_of_field(field)
@@ -243,8 +245,8 @@ pub(in crate::protocol) fn hash(name: &[u8]) -> u64 {
 /// Returns the common prefix of the ranks of cells with this role and hash: the role's first byte, and then the hash.
 pub(super) fn hash_rank(of_role: Role, hash: u64) -> [u8; 9] {
     let mut rank = [0; 9];
-    let ([first], _) = of_role.range();
-    rank[0] = first;
+    let ([role_byte], _) = of_role.range();
+    rank[0] = role_byte;
     rank[1..].copy_from_slice(&hash.to_be_bytes());
     rank
 }

@@ -16,7 +16,7 @@ const NAMES: [&[u8]; 5] = [b"", b"b", b"ab", b"c", &[b'a'; 130]];
 
 /// Draws a field, usually one for a value of `kind` with one of the first `names` names. Sometimes it is the whole-key
 /// field, the deadline, the marker of an expiry, or a hash field that makes a second type.
-fn field(rng: &mut Rng, kind: Kind, names: usize) -> Field {
+fn random_field(rng: &mut Rng, kind: Kind, names: usize) -> Field {
     let (name, origin) = (NAMES[rng.usize(..names)], Origin(rng.u64(1..3)));
     match (rng.u8(..40), kind) {
         (0..3, _) => Field::whole_key(),
@@ -38,7 +38,7 @@ fn field(rng: &mut Rng, kind: Kind, names: usize) -> Field {
 }
 
 /// Draws a tombstone, a counter's cell, a score, or bytes of a length around the limits of the packed form.
-fn content(rng: &mut Rng, stamp: Stamp) -> Content {
+fn random_content(rng: &mut Rng, stamp: Stamp) -> Content {
     let earlier = Stamp { lamport: Lamport(stamp.lamport.0 - rng.u64(..9)), ..stamp };
     match rng.u8(..10) {
         0..2 => Content::Tombstone,
@@ -49,7 +49,7 @@ fn content(rng: &mut Rng, stamp: Stamp) -> Content {
 }
 
 /// Collects everything that commands can read from the key.
-fn reads(visible: VisibleKey<'_>, field: &Field) -> impl PartialEq + fmt::Debug + use<> {
+fn read_results(visible: VisibleKey<'_>, field: &Field) -> impl PartialEq + fmt::Debug + use<> {
     let to_owned = |(name, value): (&[u8], &[u8])| (name.to_vec(), value.to_vec());
     let ordered =
         [(Kind::Hash, Order::Hash), (Kind::Set, Order::Hash), (Kind::Sorted, Order::Score)].map(
@@ -116,12 +116,12 @@ fn observable_state(
             store.indexes.content_bytes,
             store.seen(key, field, Origin(1)),
         ),
-        store.reader().read_key(key, WallTime(1), |visible| reads(visible, field)),
+        store.reader().read_key(key, WallTime(1), |visible| read_results(visible, field)),
     )
 }
 
 /// Sorts the losers of a merge, whose order depends on the key's form.
-fn sorted(mut merged: Merged) -> Merged {
+fn with_sorted_losers(mut merged: Merged) -> Merged {
     if let Merged::Won { lost } = &mut merged {
         lost.sort_by_key(|it| it.dot);
     }
@@ -161,7 +161,7 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
             let [one, other] = [&packed, &unpacked].map(|store| {
                 let mut draft = store.reader().copy(&key);
                 draft.stage(field.clone(), content.clone(), origin);
-                let staged = draft.read_key(WallTime(1), |visible| reads(visible, &field));
+                let staged = draft.read_key(WallTime(1), |visible| read_results(visible, &field));
                 (
                     staged,
                     store.would_lose(stamp, seq, &cell),

@@ -278,11 +278,13 @@ impl Partition {
         };
         let slab = &mut self.entries.slabs[number];
         let Head { last_use, .. } = slab.swap_remove(handle.index());
-        let former = Handle::new(number as u32, slab.len());
-        let moved = (former != handle).then(|| {
+        let last_handle = Handle::new(number as u32, slab.len());
+        let moved = (last_handle != handle).then(|| {
             let hash = hasher.hash_one(RawRecord(slab.bytes(handle.index())).key());
-            *self.by_key.find_mut(hash, |it| *it == former).expect("a record is in the table") =
-                handle;
+            *self
+                .by_key
+                .find_mut(hash, |it| *it == last_handle)
+                .expect("a record is in the table") = handle;
             slab.head(handle.index()).slot
         });
         (last_use, moved)

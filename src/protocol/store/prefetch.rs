@@ -105,7 +105,7 @@ impl Store {
             if group.len() < GROUP_MIN {
                 return;
             }
-            load(&group, Some(|old| self.indexes.index.prefetch(old)));
+            prefetch_group(&group, Some(|old| self.indexes.index.prefetch(old)));
         }
     }
 }
@@ -114,17 +114,17 @@ impl Store {
 pub(crate) fn prefetch<'a>(group: impl Iterator<Item = (&'a Reader, PrefetchHint<'a>)>) {
     let group: Group<_> = group.collect();
     if group.len() >= GROUP_MIN {
-        load(&group, None::<fn(Dot)>);
+        prefetch_group(&group, None::<fn(Dot)>);
     }
 }
 
 /// Prefetches the cells that `group` identifies, and calls `on_dot` with the dot of each.
-fn load(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) {
+fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) {
     // Step 1: lock the map's partitions. Taking a lock ends the overlap, so all locks are taken first. A partition that
     // the writer holds is skipped.
     let locked: Group<_> = group
         .iter()
-        .filter_map(|(reader, target)| Some((reader.map.partition(target.key())?, *target)))
+        .filter_map(|(reader, target)| Some((reader.map.try_partition(target.key())?, *target)))
         .collect();
     // Step 2: probe the partitions' hash tables, and find the entries.
     let handles: Group<_> =
@@ -135,7 +135,7 @@ fn load(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) 
         .filter_map(|(((partition, _), target), handle)| Some((partition.get(handle?), *target)))
         .collect();
     // Step 3: read the entries. A packed key is complete after this. An unpacked key may have a string, and fields.
-    let (mut records, mut cells, mut keys) = (Group::new(), Group::new(), Group::new());
+    let (mut records, mut cells, mut keys_with_fields) = (Group::new(), Group::new(), Group::new());
     for (entry, target) in entries {
         match entry {
             Stored::Packed(record, head) => {
@@ -146,17 +146,17 @@ fn load(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) 
             Stored::Unpacked(entry, _) => {
                 touch(&entry.key);
                 cells.extend(entry.whole.as_ref());
-                keys.extend(entry.fields.as_deref().map(|fields| (fields, target)));
+                keys_with_fields.extend(entry.fields.as_deref().map(|fields| (fields, target)));
             }
         }
     }
     // Step 4: read the headers of the fields.
-    for (fields, _) in &keys {
+    for (fields, _) in &keys_with_fields {
         black_box((fields.sum, fields.members(), fields.cells.is_large()));
     }
     // Step 5: find the cells. The processor looks only some 200 instructions ahead, so the names are hashed in a pass
     // of their own, and the pass that misses the cache does no other work.
-    let hashes: Group<_> = keys
+    let hashes: Group<_> = keys_with_fields
         .iter()
         .map(|(fields, target)| {
             (*fields, fields.cells.is_large().then(|| target.hash(fields)).flatten())
@@ -165,7 +165,7 @@ fn load(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl Fn(Dot)>) 
     let places: Group<_> = hashes
         .iter()
         .filter_map(|(fields, hash)| match hash {
-            Some(hash) => Some((*fields, fields.cells.guess(*hash)?)),
+            Some(hash) => Some((*fields, fields.cells.guess_place(*hash)?)),
             // Without a hash, take the middle cell, where a small key's binary search begins.
             None => Some((*fields, fields.cells.len() as u32 / 2)),
         })

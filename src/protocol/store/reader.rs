@@ -105,7 +105,7 @@ impl Reader {
         now: WallTime,
         read: impl FnOnce(Text<'_>) -> T,
     ) -> T {
-        match self.map.unflushed(key) {
+        match self.map.get_unless_flushed(key) {
             Some(entry) => {
                 self.usage.count_read(&entry);
                 // Fast path: a packed key with a single cell is a short string without a TTL.
@@ -150,15 +150,18 @@ impl Reader {
 
     /// Returns the type of `key`, or `None` if it does not exist at `now`.
     pub fn kind(&self, key: &[u8], now: WallTime) -> Option<Kind> {
-        self.map.unflushed(key)?.view().kind(now)
+        self.map.get_unless_flushed(key)?.view().kind(now)
     }
 
     /// Returns the version of `key` at this replica, which changes whenever its visible cells do. To get the version
     /// according to the log, use [`Keys::Versions`](crate::protocol::command::operation::Keys::Versions).
     pub fn version(&self, key: &[u8], now: WallTime) -> Version {
         Version(
-            VisibleKey::of(self.map.unflushed(key).as_ref().map(Guard::view).as_ref(), now)
-                .version(),
+            VisibleKey::of(
+                self.map.get_unless_flushed(key).as_ref().map(Guard::view).as_ref(),
+                now,
+            )
+            .version(),
         )
     }
 
@@ -181,7 +184,7 @@ impl Reader {
         now: WallTime,
         read: impl FnOnce(VisibleKey<'_>) -> T,
     ) -> T {
-        let entry = self.map.unflushed(key).inspect(|entry| self.usage.count_read(entry));
+        let entry = self.map.get_unless_flushed(key).inspect(|entry| self.usage.count_read(entry));
         let entry = entry
             .filter(|it| limit.is_none_or(|(limit, extent)| limit.admits(it.stored(), extent)));
         read(self.visible(entry.as_ref().map(Guard::view).as_ref(), now))

@@ -109,7 +109,7 @@ impl Store {
             let kept = latest.entry(cell.stamp().origin).or_insert(cell);
             *kept = std::cmp::max_by_key(*kept, cell, |it| (it.stamp(), it.dot()));
         }
-        let evaluate_conflict = |candidate: &Candidate| {
+        let record_if_hidden = |candidate: &Candidate| {
             // Skip a candidate that has been overwritten since.
             let cell = entry.cell(&candidate.field).filter(|it| it.stamp() == candidate.stamp)?;
             let mut loser = side_of(cell);
@@ -132,7 +132,7 @@ impl Store {
             let (key, was_held) = (key.clone(), candidate.was_visible);
             Some(Record { key, winner, loser, was_held, at: WallTime(0), number: 0 })
         };
-        candidates.iter().filter_map(evaluate_conflict).collect()
+        candidates.iter().filter_map(record_if_hidden).collect()
     }
 }
 
@@ -166,8 +166,11 @@ impl KeyRead<'_> {
             // A delete shows if the key does not exist.
             let Some(value) = value else { return kind.is_none() };
             // A string that is not a number is hidden by concurrent increments.
-            let is_base = entry.live(Role::Count) == 0 || number::integer(value).is_some();
-            return kind == Some(Kind::Text) && entry.string() == Some(value) && is_base;
+            let survives_increments =
+                entry.live(Role::Count) == 0 || number::integer(value).is_some();
+            return kind == Some(Kind::Text)
+                && entry.string() == Some(value)
+                && survives_increments;
         }
         let of_role = Role::of(field);
         let is_of_type = kind.map(Kind::role) == Some(of_role);
@@ -176,12 +179,12 @@ impl KeyRead<'_> {
             // The marker of an expiry has no effect that a reader could miss.
             (Role::EndMarker, _) => true,
             (Role::Deadline, _) => {
-                let deadline_gap = stored
-                    .zip(value)
-                    .map(|(stored, own)| role::deadline(stored).abs_diff(role::deadline(own)));
+                let difference = stored.zip(value).map(|(stored, written)| {
+                    role::deadline(stored).abs_diff(role::deadline(written))
+                });
                 kind.is_none()
                     || stored == value
-                    || deadline_gap.is_some_and(|it| it < SAME_TTL_MILLISECONDS)
+                    || difference.is_some_and(|it| it < SAME_TTL_MILLISECONDS)
             }
             // An add shows if the set has the member, and a removal if it does not.
             (Role::Set, _) => {
@@ -204,7 +207,7 @@ impl KeyRead<'_> {
 
     /// Returns the write that a read shows instead of `loser`, which conflicted with `other`. Returns `None` if no
     /// concurrent write hides the loser, as when its own writer has superseded it.
-    fn winner(&self, other: Side, loser: &Side) -> Option<Side> {
+    fn visible_instead_of(&self, other: Side, loser: &Side) -> Option<Side> {
         let Some(kind) = self.visible.kind() else { return Some(other) };
         let is_concurrent = |cell: &CellView<'_>| {
             let ((seen, known), dot) = (cell.context(), loser.dot());

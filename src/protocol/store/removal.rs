@@ -76,13 +76,13 @@ impl Store {
     /// set, as each origin's sorted, inclusive ranges of sequence numbers.
     pub(in crate::protocol) fn tombstones_among<'a>(
         &'a self,
-        dots: impl Fn(Origin) -> &'a [(u64, u64)] + 'a,
+        ranges_of: impl Fn(Origin) -> &'a [(u64, u64)] + 'a,
         mut from: Dot,
     ) -> impl Iterator<Item = Dot> + 'a {
         std::iter::from_fn(move || {
             loop {
                 let dot = *self.indexes.tombstones.range(from..).next()?;
-                let ranges = dots(dot.origin);
+                let ranges = ranges_of(dot.origin);
                 match ranges.get(ranges.partition_point(|range| range.1 < dot.seq)) {
                     Some((first, _)) if *first > dot.seq => from = Dot { seq: *first, ..dot },
                     Some(_) => {
@@ -110,8 +110,8 @@ impl Store {
         if self.would_lose(stamp, seq, cell) {
             return false;
         }
-        if self.find(dot, |_, stored| stored.stamp()) == Some(stamp) {
-            let mut entry = self.map.open(&mut self.slots, &cell.key);
+        if self.read_by_dot(dot, |_, stored| stored.stamp()) == Some(stamp) {
+            let mut entry = self.map.lock_unpacked(&mut self.slots, &cell.key);
             let Some(stored) = entry.cell_mut(&cell.field) else { return false };
             let theirs = cell.content.value().unwrap_or_default();
             let ours = stored.content.value().unwrap_or_default();
@@ -133,7 +133,7 @@ impl Store {
         let (mut fingerprint, mut reserved) = (Fingerprint::default(), Fingerprint::default());
         for slot in 0..self.slots() {
             let Some(key) = &self.key_at(Slot(slot as u32)) else { continue };
-            let mut entry = self.map.open(&mut self.slots, key);
+            let mut entry = self.map.lock_unpacked(&mut self.slots, key);
             let sum = entry.recompute_sum();
             fingerprint.add(sum.0);
             if key.is_reserved() {
@@ -159,7 +159,7 @@ impl Store {
     /// Simulates memory corruption: overwrites a string without a write, or removes it if `content` is `None`.
     #[cfg(test)]
     pub(in crate::protocol) fn corrupt(&mut self, key: &[u8], content: Option<&[u8]>) {
-        let mut entry = self.map.open(&mut self.slots, key);
+        let mut entry = self.map.lock_unpacked(&mut self.slots, key);
         match content {
             Some(content) => {
                 entry.whole.as_mut().unwrap().content = Content::from(content);

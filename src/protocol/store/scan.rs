@@ -32,7 +32,7 @@ const PAGES_PER_PARTITION: usize = 32;
 
 /// Skipping this many deleted keys costs as much as decoding one key to find that it is invisible, as when it has
 /// expired.
-const DELETED_PER_HIDDEN: usize = 16;
+const DELETED_PER_INVISIBLE: usize = 16;
 
 /// A point in the order of keys: the top bits of a key's hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

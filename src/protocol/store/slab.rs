@@ -22,7 +22,7 @@ pub(super) struct Head {
 pub(super) struct Slab {
     /// The bytes that each record takes, padding included.
     pub(super) size: u32,
-    per_chunk: u32,
+    records_per_chunk: u32,
     chunks: Vec<Vec<u8>>,
     /// The metadata of each record, by index.
     heads: Vec<Head>,
@@ -30,7 +30,12 @@ pub(super) struct Slab {
 
 impl Slab {
     pub(super) fn new(size: u32) -> Self {
-        Self { size, per_chunk: CHUNK_BYTES as u32 / size, chunks: Vec::new(), heads: Vec::new() }
+        Self {
+            size,
+            records_per_chunk: CHUNK_BYTES as u32 / size,
+            chunks: Vec::new(),
+            heads: Vec::new(),
+        }
     }
 
     pub(super) fn len(&self) -> u32 {
@@ -40,8 +45,8 @@ impl Slab {
     /// Returns the index of a record's chunk, and the record's byte range there.
     #[inline]
     fn span(&self, index: u32) -> (usize, std::ops::Range<usize>) {
-        let start = (index % self.per_chunk * self.size) as usize;
-        ((index / self.per_chunk) as usize, start..start + self.size as usize)
+        let start = (index % self.records_per_chunk * self.size) as usize;
+        ((index / self.records_per_chunk) as usize, start..start + self.size as usize)
     }
 
     #[inline]
@@ -81,14 +86,15 @@ impl Slab {
 
     /// Removes a record, and returns its metadata. The last record takes its index.
     pub(super) fn swap_remove(&mut self, index: u32) -> Head {
-        let ((chunk, span), (last_chunk, last)) = (self.span(index), self.span(self.len() - 1));
+        let ((chunk, span), (last_chunk, last_span)) =
+            (self.span(index), self.span(self.len() - 1));
         match self.chunks.get_disjoint_mut([chunk, last_chunk]) {
-            Ok([to, from]) => to[span].copy_from_slice(&from[last.clone()]),
+            Ok([to, from]) => to[span].copy_from_slice(&from[last_span.clone()]),
             // Both records are in the same chunk.
-            Err(_) => self.chunks[chunk].copy_within(last.clone(), span.start),
+            Err(_) => self.chunks[chunk].copy_within(last_span.clone(), span.start),
         }
         // Free the last chunk if it held only the last record.
-        self.chunks.pop_if(|_| last.start == 0);
+        self.chunks.pop_if(|_| last_span.start == 0);
         if self.heads.len() < self.heads.capacity() / 4 {
             self.heads.shrink_to(2 * self.heads.len());
         }

@@ -62,17 +62,17 @@ fn histories() -> impl Strategy<Value = History> {
             .prop_map(|bytes| Content::from(&bytes[..])),
     ];
     let field = prop_oneof![1 => Just(0u8), 2 => 0..4u8];
-    let names = proptest::collection::btree_map((0..3u8, field), content, 1..4);
-    let write = (0..3u64, 0..3u64, names);
+    let cells = proptest::collection::btree_map((0..3u8, field), content, 1..4);
+    let write = (0..3u64, 0..3u64, cells);
     proptest::collection::vec(write, 0..40).prop_map(|writes| {
-        let mut last = BTreeMap::<u64, (u64, u64)>::new();
+        let mut counters_by_origin = BTreeMap::<u64, (u64, u64)>::new();
         let mut history = History::new();
-        for (origin, jump, names) in writes {
-            let (lamport, seq) = last.entry(origin).or_default();
-            *lamport += names.len() as u64 + jump;
+        for (origin, jump, cells) in writes {
+            let (lamport, seq) = counters_by_origin.entry(origin).or_default();
+            *lamport += cells.len() as u64 + jump;
             let lamport = Lamport(*lamport);
             let stamp = Stamp { epoch: Epoch(0), lamport, origin: Origin(origin) };
-            for ((key, field), content) in names {
+            for ((key, field), content) in cells {
                 let key = Key::from(&[key][..]);
                 let field = Field::new(&[field][..usize::from(field > 0)]);
                 let seen = Seen::default();
@@ -85,7 +85,9 @@ fn histories() -> impl Strategy<Value = History> {
 }
 
 /// Converts a cell of a history to an entry of `Cells`.
-fn name((stamp, seq, cell): &(Stamp, u64, CellWrite)) -> ((Key, Field), (Stamp, Dot, Content)) {
+fn model_entry(
+    (stamp, seq, cell): &(Stamp, u64, CellWrite),
+) -> ((Key, Field), (Stamp, Dot, Content)) {
     let dot = Dot { origin: stamp.origin, seq: *seq };
     ((cell.key.clone(), cell.field.clone()), (*stamp, dot, cell.content.clone()))
 }
@@ -106,7 +108,7 @@ fn the_greater_stamp_wins_when_two_cells_share_a_dot() {
         CellWrite::whole_key("k", content.map_or(Content::Tombstone, Content::from))
     };
     let dot = Dot { origin: Origin(8), seq: 1 };
-    let stamp = |at| Stamp { epoch: Epoch(0), lamport: Lamport(at), origin: dot.origin };
+    let stamp = |lamport| Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin: dot.origin };
     let (one, other) = (Some(&b"one"[..]), Some(&b"other"[..]));
     for (old, new) in [(one, None), (one, other), (None, one), (None, None)] {
         let mut store = Store::new(1);
@@ -120,7 +122,7 @@ fn the_greater_stamp_wins_when_two_cells_share_a_dot() {
 }
 
 /// Returns the keys that have a value.
-fn live(cells: &Cells) -> BTreeSet<Key> {
+fn live_keys(cells: &Cells) -> BTreeSet<Key> {
     let live = cells.iter().filter(|(_, (_, _, content))| content.value().is_some());
     live.map(|((key, _), _)| key.clone()).collect()
 }
@@ -136,14 +138,14 @@ proptest! {
     ) {
         let mut other = history.clone();
         if !history.is_empty() {
-            other.extend(repeats.iter().map(|at| at.get(&history).clone()));
+            other.extend(repeats.iter().map(|index| index.get(&history).clone()));
         }
         fastrand::Rng::with_seed(order).shuffle(&mut other);
-        let model = merged(history.iter().map(name));
+        let model = merged(history.iter().map(model_entry));
         for store in [store_from(&history), store_from(&other)] {
             prop_assert_eq!(&store.dump(), &model);
             prop_assert_eq!(store.cells(), model.len());
-            prop_assert_eq!(store.keys_live(), live(&model).len());
+            prop_assert_eq!(store.keys_live(), live_keys(&model).len());
             let bytes = model.iter().map(|((key, field), (_, _, content))| {
                 key.len() + field.as_bytes().len() + content.value().map_or(0, <[u8]>::len)
             });
@@ -157,7 +159,7 @@ proptest! {
     #[test]
     fn the_index_lists_exactly_the_stored_cells(history in histories()) {
         let store = store_from(&history);
-        let model = merged(history.iter().map(name));
+        let model = merged(history.iter().map(model_entry));
         let stored: BTreeMap<Dot, _> =
             model.iter().map(|(name, (stamp, dot, content))| (*dot, (name, stamp, content))).collect();
         for (stamp, seq, _) in &history {
@@ -209,7 +211,7 @@ proptest! {
         count in 1..5usize,
     ) {
         let mut store = store_from(&before);
-        let mut always_live = live(&store.dump());
+        let mut always_live = live_keys(&store.dump());
         let mut during = during.into_iter();
         let (mut cursor, mut found) = (0, Vec::new());
         loop {
@@ -222,7 +224,7 @@ proptest! {
                 let lamport = Lamport(stamp.lamport.0 + 1_000);
                 let origin = Origin(stamp.origin.0 + 10);
                 store.merge(Stamp { lamport, origin, ..stamp }, seq, cell);
-                always_live = &always_live & &live(&store.dump());
+                always_live = &always_live & &live_keys(&store.dump());
             }
         }
         for key in always_live {
@@ -263,26 +265,26 @@ proptest! {
                 .collect();
             prop_assert_eq!(tombstones.iter().copied().collect::<BTreeSet<_>>(), listed);
             if collects && !tombstones.is_empty() {
-                let dot = *at.get(&tombstones);
+                let dot = *choice.get(&tombstones);
                 prop_assert!(store.collect(dot).is_some() && store.collect(dot).is_none());
                 prop_assert!(store.cell(dot).is_none());
                 model.retain(|(key, _), (stamp, stored, _)| {
                     if *stored == dot {
-                        removed.insert((key.clone(), *stamp));
+                        collected.insert((key.clone(), *stamp));
                     }
                     *stored != dot
                 });
             }
             prop_assert_eq!(&store.dump(), &model);
             prop_assert_eq!(store.cells(), model.len());
-            prop_assert_eq!(store.keys_live(), live(&model).len());
+            prop_assert_eq!(store.keys_live(), live_keys(&model).len());
             prop_assert_eq!(store.fingerprint(), recomputed_fingerprint(&store));
             let keys: BTreeSet<_> = model.keys().map(|(key, _)| key).collect();
             prop_assert_eq!(store.keys().count(), keys.len());
             prop_assert!(store.slots() <= 3, "slots are given out again");
             let mut scanned = BTreeSet::new();
             store.scan(0, 100, WallTime(0), |key, _| assert!(scanned.insert(key.clone())));
-            prop_assert_eq!(scanned, live(&model));
+            prop_assert_eq!(scanned, live_keys(&model));
             for (stamp, dot, _) in model.values() {
                 prop_assert_eq!(store.stamp(*dot), Some(*stamp));
             }
@@ -300,14 +302,14 @@ proptest! {
     ) {
         let mut nodes: Vec<Writer> = (0..3).map(Writer::new).collect();
         let mut writes = Vec::<(Stamp, u64, CellWrite, BTreeSet<Dot>)>::new();
-        for (at, choice) in steps {
+        for (node, choice) in steps {
             // About half of the steps deliver an earlier write to the node. The others make a new write there.
             let choice = choice.index(2 * writes.len() + 3);
             if let Some((stamp, seq, cell, past)) = writes.get(choice).cloned() {
-                nodes[at].receive(stamp, seq, cell, &past, with_fields)?;
+                nodes[node].receive(stamp, seq, cell, &past, with_fields)?;
             } else {
                 let field = Field::new(&[1, 2][..if with_fields { choice % 3 } else { 0 }]);
-                writes.push(nodes[at].write(field, with_fields)?);
+                writes.push(nodes[node].write(field, with_fields)?);
             }
         }
     }
@@ -335,9 +337,9 @@ struct Writer {
 }
 
 impl Writer {
-    fn new(at: u64) -> Self {
+    fn new(origin: u64) -> Self {
         let received = BTreeMap::new();
-        Self { store: Store::new(1), origin: Origin(at), lamport: 0, seq: 0, received }
+        Self { store: Store::new(1), origin: Origin(origin), lamport: 0, seq: 0, received }
     }
 
     /// Writes `field` here. Returns the write, and its exact causal past.
@@ -401,7 +403,7 @@ impl Writer {
                 match concurrent_with {
                     Some(winner) => prop_assert!(unseen.any(|unseen| unseen.0 == winner)),
                     None if with_fields => {}
-                    None => prop_assert!(unseen.next().is_none()),
+                    None => prop_assert!(concurrent.next().is_none()),
                 }
             }
             Merged::Known => prop_assert!(false, "no write is merged twice"),

@@ -70,9 +70,9 @@ impl Recency {
 
     /// Counts a write as a use. `last_use` is called only while usage is tracked.
     #[inline]
-    pub(super) fn count_write<'a>(&self, last: impl FnOnce() -> &'a LastUse) {
+    pub(super) fn count_write<'a>(&self, last_use: impl FnOnce() -> &'a LastUse) {
         if let Some(now) = self.now() {
-            last().touch(now);
+            last_use().touch(now);
         }
     }
 
@@ -151,8 +151,8 @@ impl Store {
             .get(key)
             .as_ref()
             .map(Guard::view)
-            .filter(|it| it.kind(now).is_some())
-            .map_or(0, |it| footprint::key(&it))
+            .filter(|view| view.kind(now).is_some())
+            .map_or(0, |view| footprint::key(&view))
     }
 
     /// Estimates the memory of the keys that exist at `now`. Expired keys are assumed to have the average size.
@@ -171,9 +171,9 @@ mod tests {
     use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 
     /// Builds a store with the keys `0` to `99`, written at this time. Each key's slot is its number.
-    fn store(at: u64) -> Store {
+    fn store(milliseconds: u64) -> Store {
         let mut store = Store::new(1);
-        set_clock(&store, at);
+        set_clock(&store, milliseconds);
         for n in 0..100 {
             let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(n + 1), origin: Origin(1) };
             let cell = CellWrite::whole_key(n.to_string().as_str(), Content::from(&b"v"[..]));

@@ -94,11 +94,11 @@ struct Provenance {
 pub(super) struct Provenances(BTreeMap<(Origin, Epoch, (u32, u32)), Arc<Provenance>>);
 
 /// Returns the high halves of the Lamport counter and the sequence number.
-fn high(stamp: Stamp, seq: u64) -> (u32, u32) {
+fn high_halves(stamp: Stamp, seq: u64) -> (u32, u32) {
     ((stamp.lamport.0 >> 32) as u32, (seq >> 32) as u32)
 }
 
-fn joined(high: u32, low: u32) -> u64 {
+fn join_halves(high: u32, low: u32) -> u64 {
     u64::from(high) << 32 | u64::from(low)
 }
 
@@ -112,7 +112,7 @@ impl Provenances {
         if self.0.len() > SHARED_MAX {
             self.0.clear();
         }
-        let shared = self.0.entry((stamp.origin, stamp.epoch, high(stamp, seq)));
+        let shared = self.0.entry((stamp.origin, stamp.epoch, high_halves(stamp, seq)));
         let shared =
             shared.or_insert_with(|| Cell::new(stamp, seq, Content::Tombstone, seen).provenance);
         Cell::of(stamp, seq, content, Arc::clone(shared))
@@ -171,17 +171,17 @@ impl Cell {
     /// still in the cache.
     #[inline]
     pub(super) fn reuse_buffer(&mut self, former: Content) {
-        if let (Content::Value(own), Content::Value(mut former)) = (&mut self.content, former)
-            && own.len() == former.len()
+        if let (Content::Value(value), Content::Value(mut former)) = (&mut self.content, former)
+            && value.len() == former.len()
             && let Some(bytes) = Arc::get_mut(&mut former)
         {
-            bytes.copy_from_slice(own);
-            *own = former;
+            bytes.copy_from_slice(value);
+            *value = former;
         }
     }
 
     fn seq(&self) -> u64 {
-        joined(self.provenance.high.1, self.low.1)
+        join_halves(self.provenance.high.1, self.low.1)
     }
 
     fn origin(&self) -> Origin {
@@ -191,7 +191,7 @@ impl Cell {
     pub(super) fn stamp(&self) -> Stamp {
         Stamp {
             epoch: self.provenance.epoch,
-            lamport: Lamport(joined(self.provenance.high.0, self.low.0)),
+            lamport: Lamport(join_halves(self.provenance.high.0, self.low.0)),
             origin: self.origin(),
         }
     }
@@ -325,7 +325,7 @@ impl Cell {
         known.merge(other.seen());
         known.merge(other.known());
         // Drop again what this version's own dot and `seen` imply.
-        known.forget(own, seen);
+        known.forget(own_dot, seen);
     }
 
     /// Absorbs a losing version. Returns this version's stamp if the two were concurrent.
@@ -353,7 +353,7 @@ mod tests {
         ) {
             let mut provenances = Provenances::default();
             for (high, low, seq_high, seq_low, origin) in numbers {
-                let (lamport, seq, origin) = (Lamport(joined(high, low)), joined(seq_high, seq_low), Origin(origin));
+                let (lamport, seq, origin) = (Lamport(join_halves(high, low)), join_halves(seq_high, seq_low), Origin(origin));
                 let stamp = Stamp { epoch: Epoch(low % 2), lamport, origin };
                 let cell = provenances.cell(stamp, seq, Content::Tombstone, Seen::default());
                 prop_assert_eq!((cell.stamp(), cell.dot()), (stamp, Dot { origin, seq }));

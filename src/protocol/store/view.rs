@@ -213,9 +213,10 @@ impl<'a> View<'a> {
     fn unpacked_range(&self, role: Role) -> Range<'a> {
         let (from, to) = role.range();
         let cells = self.fields().filter(|it| it.live(role) > 0).map(|fields| {
-            let list = (role == Role::List).then(|| fields.cells.elements(fields.live(role)));
-            let named = || fields.cells.range(Bound::Included(&from), Bound::Excluded(&to));
-            list.flatten().unwrap_or_else(named)
+            let list_elements =
+                (role == Role::List).then(|| fields.cells.elements(fields.live(role)));
+            let by_name = || fields.cells.range(Bound::Included(&from), Bound::Excluded(&to));
+            list_elements.flatten().unwrap_or_else(by_name)
         });
         cells.unwrap_or_default()
     }
@@ -234,7 +235,10 @@ impl<'a> View<'a> {
             }
             Self::Unpacked(_) => {
                 let end_markers = self.fields().into_iter().flat_map(Fields::end_markers);
-                Right(end_markers.map(|(end, field, cell)| (end, CellView::Unpacked(field, cell))))
+                Right(
+                    end_markers
+                        .map(|(deadline, field, cell)| (deadline, CellView::Unpacked(field, cell))),
+                )
             }
         }
     }
@@ -268,10 +272,10 @@ impl<'a> View<'a> {
         if self.has_end_markers() {
             // The context also records the time up to which the key's expiries are known. The write's effect then does
             // not depend on whether the end marker has been collected.
-            for (end, cell) in self.end_markers() {
+            for (deadline, cell) in self.end_markers() {
                 let (of_writer, known) = cell.context();
                 seen.insert_expired_until(
-                    end.max(of_writer.expired_until()).max(known.expired_until()),
+                    deadline.max(of_writer.expired_until()).max(known.expired_until()),
                 );
             }
         }

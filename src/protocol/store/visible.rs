@@ -117,7 +117,9 @@ impl View<'_> {
         let mut live_kinds = KINDS.into_iter().filter(has_live_cells);
         // A packed key never has several types.
         match live_kinds.next() {
-            one if matches!(self, Self::Packed(_)) || live_kinds.next().is_none() => one,
+            only_kind if matches!(self, Self::Packed(_)) || live_kinds.next().is_none() => {
+                only_kind
+            }
             _ => KINDS
                 .into_iter()
                 .filter(has_live_cells)
@@ -428,7 +430,7 @@ impl<'a> VisibleKey<'a> {
 struct Decoded<I, F>(I, F);
 
 /// Returns a cell's position and value, if it is a live list element.
-fn element<'a>((field, cell): (&'a [u8], &'a Cell)) -> Option<(ListPosition, &'a [u8])> {
+fn decode_element<'a>((field, cell): (&'a [u8], &'a Cell)) -> Option<(ListPosition, &'a [u8])> {
     let value = cell.content.value()?;
     let is_element = Role::of(field) == Role::List;
     Some((role::place(field).filter(|_| is_element)?, value))

@@ -74,9 +74,9 @@ pub(in crate::protocol::store) fn pack_single(
     record.string(key);
     // The byte after the key is the length of the writer entry, and is filled in once that is written.
     record.0.push(0);
-    let (start, writer) = (record.0.len(), Writer::of(cell, 0));
+    let (writer_start, writer) = (record.0.len(), Writer::of(cell, 0));
     writer.write(record);
-    record.0[start - 1] = (record.0.len() - start) as u8;
+    record.0[writer_start - 1] = (record.0.len() - writer_start) as u8;
     PackedCell::write(record, &SplitField::of(&[]), cell, context, writer);
     record.0.len() <= SHORT_BYTES_MAX
 }
@@ -111,7 +111,7 @@ pub(in crate::protocol::store) fn pack(
             return false;
         }
         table.prepare_for(name.role);
-        table.put(Err(at.into()), &name, cell.as_cell_ref(), cell.context());
+        table.put(Err(index.into()), &name, cell.as_cell_ref(), cell.context());
     }
     table.set_sum(fields.sum);
     if fields.is_fold_candidate {
@@ -173,11 +173,11 @@ impl<'a> Editor<'a> {
     #[inline]
     pub(in crate::protocol::store) fn admits(
         &self,
-        at: Result<usize, usize>,
+        found: Result<usize, usize>,
         name: &SplitField<'_>,
         cell: CellRef<'_>,
     ) -> bool {
-        let cells = usize::from(self.header.count) + usize::from(at.is_err());
+        let cells = usize::from(self.header.count) + usize::from(found.is_err());
         cells <= CELLS_MAX
             && self.bytes.len() + name.stem.len() + cell.value_bytes() <= bytes_max(cells)
             && usize::from(self.header.writer_bytes) <= (cells + 1) * WRITER_BYTES
@@ -203,7 +203,7 @@ impl<'a> Editor<'a> {
     /// or `Err` with the index at which to insert.
     pub(in crate::protocol::store) fn put(
         &mut self,
-        at: Result<usize, usize>,
+        found: Result<usize, usize>,
         name: &SplitField<'_>,
         cell: CellRef<'_>,
         context: Context<'_>,
@@ -255,10 +255,10 @@ impl<'a> Editor<'a> {
     }
 
     /// Removes the tombstone with this directory index.
-    pub(in crate::protocol::store) fn remove(&mut self, at: usize) {
+    pub(in crate::protocol::store) fn remove(&mut self, index: usize) {
         let (span, directory_entry) =
-            (self.record().bytes_of(at), self.entry_offset(at)..self.entry_offset(at + 1));
-        self.header.controls -= u8::from(at < self.header.controls.into());
+            (self.record().bytes_of(index), self.entry_offset(index)..self.entry_offset(index + 1));
+        self.header.controls -= u8::from(index < self.header.controls.into());
         self.header.count -= 1;
         splice(self.bytes, directory_entry, &[]);
         self.scratch.0.clear();
@@ -293,9 +293,9 @@ impl<'a> Editor<'a> {
 
     /// Returns the byte offset of a directory entry.
     #[inline]
-    fn entry_offset(&self, number: usize) -> usize {
+    fn entry_offset(&self, index: usize) -> usize {
         let Header { cell_bytes, writer_bytes, .. } = self.header;
-        self.start + usize::from(cell_bytes + writer_bytes) + number * size_of::<DirectoryEntry>()
+        self.start + usize::from(cell_bytes + writer_bytes) + index * size_of::<DirectoryEntry>()
     }
 
     /// Appends a writer entry, with the counters of its `first` cell as bases.
@@ -318,10 +318,10 @@ impl<'a> Editor<'a> {
         if growth != 0 && span.end < self.header.cell_bytes.into() {
             let directory = self.entry_offset(0);
             for directory_entry in self.bytes[directory..].as_chunks_mut().0 {
-                let step = growth * u16::from(offset(*directory_entry) > span.start);
+                let shift = growth * u16::from(offset(*directory_entry) > span.start);
                 [directory_entry[0], directory_entry[1]] =
                     u16::from_le_bytes([directory_entry[0], directory_entry[1]])
-                        .wrapping_add(step)
+                        .wrapping_add(shift)
                         .to_le_bytes();
             }
         }
@@ -340,8 +340,8 @@ impl<'a> Editor<'a> {
 impl Record<'_> {
     /// Returns a cell's byte range within the cells section.
     #[inline]
-    fn bytes_of(&self, at: usize) -> Range<usize> {
-        offset(self.directory[at])..self.cells.len() - self.item(at).bytes_after()
+    fn bytes_of(&self, index: usize) -> Range<usize> {
+        offset(self.directory[index])..self.cells.len() - self.item(index).bytes_after()
     }
 
     /// Returns the header as it will be after a cell is replaced or added. `found` is as in `Editor::put`.

@@ -226,8 +226,8 @@ impl<'a> PackedCell<'a> {
         // A set member's field has the member's length before the member, so shorter members sort first.
         let length = |stem: &[u8]| if other.role == Role::Set { stem.len() } else { 0 };
         (length(self.stem), self.stem).cmp(&(length(other.stem), other.stem)).then_with(|| {
-            let own = self.name();
-            (own.owner, own.index).cmp(&(other.owner, other.index))
+            let name = self.name();
+            (name.owner, name.index).cmp(&(other.owner, other.index))
         })
     }
 
@@ -258,10 +258,10 @@ impl<'a> PackedCell<'a> {
 
     /// Unpacks the cell. If the `neighbour` cell has the same writer and causal context, the two share that allocation.
     #[inline]
-    pub(in crate::protocol::store) fn unpack(&self, other: Option<&Cell>) -> Cell {
+    pub(in crate::protocol::store) fn unpack(&self, neighbour: Option<&Cell>) -> Cell {
         let CellRef { stamp, seq, value } = self.as_cell_ref();
         let content = value.map_or(Content::Tombstone, Content::from);
-        Cell::with_context(other, (stamp, seq), content, self.context())
+        Cell::with_context(neighbour, (stamp, seq), content, self.context())
     }
 
     /// Returns how many bytes of the cells section follow this cell, from which the caller finds its end.

@@ -44,7 +44,7 @@ const TABLE: u8 = 1 << 7;
 const FOLD_CANDIDATE: u8 = 1 << 6;
 const SUM: u8 = 1 << 5;
 /// The roles, in the order of `Role::index`.
-const BY_INDEX: [Role; ROLES] = {
+const ROLES_BY_INDEX: [Role; ROLES] = {
     use Role::{Count, Deadline, EndMarker, Hash, List, Other, Set, Sorted};
     [Deadline, EndMarker, Count, Hash, Set, List, Sorted, Other]
 };
@@ -124,12 +124,12 @@ impl Header {
         [form, controls, count, live, duplicate_adds, a, b, c, d]: [u8; Self::BYTES],
     ) -> Self {
         let (role, is_fold_candidate) =
-            (BY_INDEX[form as usize % ROLES], form & FOLD_CANDIDATE != 0);
+            (ROLES_BY_INDEX[form as usize % ROLES], form & FOLD_CANDIDATE != 0);
         let (cell_bytes, writer_bytes) = (u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d]));
         Self {
             role,
             is_fold_candidate,
-            has_sum: form & SUM != 0,
+            has_sum: flags & SUM != 0,
             controls,
             count,
             live,
@@ -141,7 +141,7 @@ impl Header {
 
     #[inline]
     fn bytes(self) -> [u8; Self::BYTES] {
-        let form = TABLE
+        let flags = TABLE
             | flag(FOLD_CANDIDATE, self.is_fold_candidate)
             | flag(SUM, self.has_sum)
             | self.role as u8;
@@ -165,8 +165,8 @@ impl<'a> RawRecord<'a> {
     #[inline(always)]
     pub(super) fn single(self) -> Option<PackedCell<'a>> {
         let mut rest = Unpacker::new(self.0);
-        let length = rest.string().and(rest.byte()).filter(|it| it & TABLE == 0)?;
-        let (writer, cell) = rest.rest().split_at(length.into());
+        let writer_bytes = rest.string().and(rest.byte()).filter(|it| it & TABLE == 0)?;
+        let (writer, cell) = rest.rest().split_at(writer_bytes.into());
         Some(PackedCell::new(cell, Role::Other, writer))
     }
 
@@ -174,8 +174,8 @@ impl<'a> RawRecord<'a> {
     #[inline]
     pub(super) fn plain(self) -> Option<CellRef<'a>> {
         self.single()
-            .filter(|it| it.value.is_some() && !it.has_context())
-            .map(|it| it.as_cell_ref())
+            .filter(|cell| cell.value.is_some() && !cell.has_context())
+            .map(|cell| cell.as_cell_ref())
     }
 
     /// Returns the origin that wrote the record's only cell, if that is a whole-key cell or a counter's cell, and has
@@ -236,9 +236,9 @@ impl<'a> Record<'a> {
 
     /// Returns the cell at this directory index.
     #[inline(always)]
-    pub(super) fn item(&self, at: usize) -> PackedCell<'a> {
-        let mut item = self.element(self.directory[at]);
-        if at < self.header.controls.into() {
+    pub(super) fn item(&self, index: usize) -> PackedCell<'a> {
+        let mut item = self.element(self.directory[index]);
+        if index < self.header.controls.into() {
             // The header's role applies only to elements. A control's name is its whole field, which gives its role.
             item.role = Role::of(item.stem);
         }
@@ -253,12 +253,12 @@ impl<'a> Record<'a> {
 
     /// All cells, with the controls first.
     pub(super) fn items(&self) -> impl Iterator<Item = PackedCell<'a>> {
-        (0..self.len()).map(|at| self.item(at))
+        (0..self.len()).map(|index| self.item(index))
     }
 
     #[inline]
     pub(super) fn controls(&self) -> impl Iterator<Item = PackedCell<'a>> {
-        (0..self.header.controls.into()).map(|at| self.item(at))
+        (0..self.header.controls.into()).map(|index| self.item(index))
     }
 
     /// Returns the control cell of a role that has at most one. [`Role::Other`] selects the whole-key cell.
