@@ -70,7 +70,7 @@ impl Arrivals {
 
     /// Returns how long ago a dot arrived, or `None` if that is not recorded.
     pub(crate) fn ago(&self, now: Time, dot: Dot) -> Option<Duration> {
-        if self.sampled_seqs.get(&dot.origin).is_none_or(|sampled_seqs| dot.seq > *sampled_seqs) {
+        if self.sampled_seqs.get(&dot.origin).is_none_or(|sampled| dot.seq > *sampled) {
             // The dot arrived after the last sample.
             return Some(Duration::ZERO);
         }

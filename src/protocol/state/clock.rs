@@ -25,6 +25,10 @@ use crate::protocol::wire::notice::Notice;
 /// How far a node's physical time may be from the cluster's: far more than NTP leaves on a LAN.
 pub const DRIFT_MAX: Duration = Duration::from_millis(500);
 
+/// How far the counter may be ahead of the physical time before the node warns. It leaves a wide margin, because two
+/// clocks may be twice `DRIFT_MAX` apart, and a restart skips about a second of counters.
+const COUNTER_AHEAD_MAX: Duration = DRIFT_MAX.saturating_mul(10);
+
 /// The range of hybrid counters. A hybrid counter is the start of this range plus the microseconds since 1970. The
 /// range lies above any plain counter, lasts beyond the year 2100, and is exact in a JSON number.
 const HYBRID_COUNTERS: Range<u64> = 1 << 52..1 << 53;
@@ -82,13 +86,14 @@ impl Hybrid {
         clocks.push(own_wall);
         clocks.sort_unstable();
         // With an even number of clocks, take the lower median, because a counter that ran ahead cannot go back.
-        let (median, drift) = (clocks[(clocks.len() - 1) / 2].0, DRIFT_MAX.as_millis() as u64);
+        let median = clocks[(clocks.len() - 1) / 2].0;
+        let drift = DRIFT_MAX.as_millis() as u64;
         let bounded = own_wall.0.clamp(median.saturating_sub(drift), median.saturating_add(drift));
         self.reading = (WallTime(bounded), now);
         let ahead = Duration::from_micros(counter.0.saturating_sub(self.counter(now).0));
         let was_skewed = std::mem::replace(&mut self.is_skewed, bounded != own_wall.0);
         let was_counter_ahead =
-            std::mem::replace(&mut self.is_counter_ahead, ahead > 10 * DRIFT_MAX);
+            std::mem::replace(&mut self.is_counter_ahead, ahead > COUNTER_AHEAD_MAX);
         let text = if self.is_skewed && !was_skewed {
             let skew = Duration::from_millis(own_wall.0.abs_diff(median));
             format!(

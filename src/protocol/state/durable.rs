@@ -97,7 +97,8 @@ impl Replicated {
         bytes_max: usize,
         append: &mut Append,
     ) -> Option<Cursor> {
-        let (cells, next) = self.store.export_cells(cursor, bytes_max, true);
+        let splits_keys = true;
+        let (cells, next) = self.store.export_cells(cursor, bytes_max, splits_keys);
         append.cells(cells);
         next
     }

@@ -16,6 +16,9 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::boundary::Output;
 
+/// The `covers` argument for journaling a cell that stands in for no earlier dots.
+const COVERS_NO_DOTS: u32 = 0;
+
 impl Replicated {
     /// Returns the latest fold that this replica has applied. Its marker is in the vector.
     pub(crate) fn fold(&self) -> Option<&Fold> {
@@ -63,7 +66,7 @@ impl Replicated {
         role::is_count(cell)
             && role::owner(&cell.key, &cell.field)
                 .zip(self.fold())
-                .is_some_and(|(it, fold)| fold.drops(it))
+                .is_some_and(|(owner, fold)| fold.drops(owner))
             && self.store.has_merged_count(&cell.key)
     }
 
@@ -87,13 +90,14 @@ impl Replicated {
             self.store.merge_dropped(&fold, |stamp, seq, cell| {
                 if keeps_records {
                     output.append.continue_unit();
-                    output.append.cell(stamp, seq, 0, cell);
+                    output.append.cell(stamp, seq, COVERS_NO_DOTS, cell);
                 }
             });
         }
-        self.hold_exactly(&marker, output);
-        marker.merge(&fold.parameters.cut);
-        self.advance_horizon(&marker, output);
+        self.merge_into_vector(&marker, output);
+        let mut marker_and_cut = marker;
+        marker_and_cut.merge(&fold.parameters.cut);
+        self.advance_horizon(&marker_and_cut, output);
         output.append.end_unit();
         self.reset_durable();
         self.adopt_fold(fold);

@@ -68,9 +68,8 @@ impl Replicated {
     /// Eviction leaves tombstones, which take memory until they are collected. So while eviction can still free memory,
     /// the node counts as full only at twice the limit.
     pub(crate) fn is_full(&self) -> bool {
-        self.config
-            .memory_bytes_max
-            .is_some_and(|limit| self.node_bytes() >> u8::from(self.can_evict) >= limit)
+        let limit_factor = if self.can_evict { 2 } else { 1 };
+        self.config.memory_bytes_max.is_some_and(|limit| self.node_bytes() / limit_factor >= limit)
     }
 
     /// Returns the memory that all replicas of the node use.

@@ -394,9 +394,12 @@ impl Replicated {
     /// Makes a backup's stamp comparable with this cluster's stamps. A stamp from an unknown origin or a later epoch
     /// belongs to another history, so it gets the lowest epoch and counter.
     pub(crate) fn comparable(&self, stamp: Stamp) -> Stamp {
-        match self.vector.origin(stamp.origin).is_some() || self.has_dropped(stamp.origin) {
-            true if stamp.epoch <= self.epoch => stamp,
-            _ => Stamp { epoch: Epoch(0), lamport: Lamport(0), ..stamp },
+        let is_known_origin =
+            self.vector.origin(stamp.origin).is_some() || self.has_dropped(stamp.origin);
+        if is_known_origin && stamp.epoch <= self.epoch {
+            stamp
+        } else {
+            Stamp { epoch: Epoch(0), lamport: Lamport(0), ..stamp }
         }
     }
 

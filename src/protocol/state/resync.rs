@@ -14,6 +14,9 @@ use crate::protocol::wire::boundary::Output;
 /// How many bytes of cells are exported per step when the whole state is rewritten to the journal.
 const REWRITE_BYTES: usize = 1 << 20;
 
+/// The `covers` argument for journaling a cell that stands in for no earlier dots.
+const COVERS_NO_DOTS: u32 = 0;
+
 impl Replicated {
     pub(crate) fn horizon(&self) -> &VersionVector {
         &self.horizon
@@ -55,9 +58,9 @@ impl Replicated {
         let mut collected = VersionVector::default();
         for Write { stamp, seq: first_seq, cells, .. } in writes {
             for (seq, cell) in (*first_seq..).zip(cells) {
-                if cell.content.value().is_none()
-                    || self.context().contains(Dot { origin: stamp.origin, seq })
-                {
+                let is_new_value = cell.content.value().is_some()
+                    && !self.context().contains(Dot { origin: stamp.origin, seq });
+                if !is_new_value {
                     continue;
                 }
                 for dot in self.store.covering_tombstones(*stamp, seq, cell) {
@@ -92,7 +95,7 @@ impl Replicated {
         for (stamp, dot, cell) in cells.into_iter().filter(|(_, dot, _)| !dots.contains(*dot)) {
             if keeps_records {
                 output.append.continue_unit();
-                output.append.cell(stamp, dot.seq, 0, &cell);
+                output.append.cell(stamp, dot.seq, COVERS_NO_DOTS, &cell);
             }
             self.store.merge(stamp, dot.seq, cell);
         }

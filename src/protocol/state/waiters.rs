@@ -30,6 +30,12 @@ const RECHECK_TIME: Duration = Duration::from_millis(50);
 /// The most bytes of commands that wait at one replica.
 const BYTES_MAX: usize = 64 << 20;
 
+/// The answer to a waiter whose client should send its command again.
+const RETRY: bool = true;
+
+/// The answer to a waiter whose lease has ended or was cancelled.
+const LEASE_ENDED: bool = false;
+
 /// A waiter's position in the wait queue: the time at which the client began to wait, then a serial number.
 type ArrivalOrder = (u64, u64);
 
@@ -72,14 +78,14 @@ impl Waiters {
         answered: &mut Answered,
     ) {
         if wait.lease.is_zero() {
-            let is_same = |it: &Waiter| {
-                it.command.arguments().iter().eq(wait.command.0.iter().map(|argument| argument.0))
-            };
-            let mut earlier = self.all.range((wait.since, 0)..=(wait.since, u64::MAX));
-            if let Some((arrival, _)) = earlier.find(|(_, waiter)| is_same(waiter)) {
-                self.answer(*arrival, false, answered);
+            let arguments = || wait.command.0.iter().map(|argument| argument.0);
+            let has_same_command =
+                |waiter: &Waiter| waiter.command.arguments().iter().eq(arguments());
+            let mut same_start = self.all.range((wait.since, 0)..=(wait.since, u64::MAX));
+            if let Some((arrival, _)) = same_start.find(|(_, waiter)| has_same_command(waiter)) {
+                self.answer(*arrival, LEASE_ENDED, answered);
             }
-            return answered.push((token, Outcome::answered(Answer::flag(false))));
+            return answered.push((token, Outcome::answered(Answer::flag(LEASE_ENDED))));
         }
         if self.bytes > BYTES_MAX {
             return answered.push((token, Outcome::failed(Refusal::Busy)));
@@ -134,14 +140,14 @@ impl Waiters {
         while let Some((_, arrival)) =
             self.by_lease.first().copied().filter(|(lease_end, _)| *lease_end <= now)
         {
-            self.answer(arrival, false, answered);
+            self.answer(arrival, LEASE_ENDED, answered);
         }
     }
 
     /// Wakes every waiter after the replica has halted. The clients get the error when they retry.
     pub(crate) fn release_all(&mut self, answered: &mut Answered) {
         while let Some(arrival) = self.all.keys().next().copied() {
-            self.answer(arrival, true, answered);
+            self.answer(arrival, RETRY, answered);
         }
     }
 
@@ -161,14 +167,13 @@ impl Waiters {
                     Readiness::Empty => {}
                 }
             }
-            ready.into_iter().for_each(|arrival| self.answer(arrival, true, answered));
+            ready.into_iter().for_each(|arrival| self.answer(arrival, RETRY, answered));
             // The dry run may have given this key's element to a woken client, even to a waiter of another key. That
             // client may never take it, so try the remaining waiters again later.
             if dry_run.has_written() && self.by_key.contains_key(&key) {
-                self.recheck
-                    .get_or_insert_with(|| (now + RECHECK_TIME, BTreeSet::new()))
-                    .1
-                    .insert(key);
+                let (_, keys_to_recheck) =
+                    self.recheck.get_or_insert_with(|| (now + RECHECK_TIME, BTreeSet::new()));
+                keys_to_recheck.insert(key);
             }
         }
     }
@@ -179,11 +184,11 @@ impl Waiters {
         self.by_lease.remove(&(waiter.lease_end, arrival));
         self.bytes -= waiter.command.bytes() + size_of::<Waiter>();
         for key in &waiter.keys {
-            if self
+            let was_last_waiter = self
                 .by_key
                 .get_mut(key)
-                .is_some_and(|arrivals| arrivals.remove(&arrival) && arrivals.is_empty())
-            {
+                .is_some_and(|arrivals| arrivals.remove(&arrival) && arrivals.is_empty());
+            if was_last_waiter {
                 self.by_key.remove(key);
             }
         }
