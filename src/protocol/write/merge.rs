@@ -56,10 +56,12 @@ impl WritePath<'_> {
     /// Merges the cells of a write that this replica has not seen.
     #[inline]
     pub(crate) fn merge(&mut self, write: Write, output: &mut Output) -> Merge {
+        // A fold may have dropped the write's origin from the vector, so ask the fold first.
         if self.state.is_folded_or_reopens(&write) {
             Merge::Known
         } else {
-            self.merge_cells(write, false, output)
+            let is_join = false;
+            self.merge_cells(write, is_join, output)
         }
     }
 
@@ -77,8 +79,8 @@ impl WritePath<'_> {
         let (mut has_new_cell, mut all_won) = (false, true);
         // Readers must not see half of an atomic write or of a flush. A write is not atomic if it is `apart`: each of
         // its cells came from a separate request.
-        let is_atomic =
-            cells.len() > 1 && !apart || cells.first().is_some_and(|cell| is_marks_key(&cell.key));
+        let is_atomic = (cells.len() > 1 && !apart)
+            || cells.first().is_some_and(|cell| is_marks_key(&cell.key));
         let atomic_write = is_atomic.then(|| self.state.store().reader().begin_multi_cell_write());
         // The records of all cells form one unit, which becomes durable atomically.
         output.append.begin_unit();
@@ -125,10 +127,9 @@ impl WritePath<'_> {
             keeps_records.then(|| TentativeRecord::append(context, &cell, &mut output.append));
         let CellWrite { key, field, content, seen } = cell;
         let change = self.state.emits_changes().then(|| {
-            (
-                Change::hinted(hint, &field, &content, is_last),
-                self.state.store().reader().has_stored_value(&key),
-            )
+            let change = Change::hinted(hint, &field, &content, is_last);
+            let existed = self.state.store().reader().has_stored_value(&key);
+            (change, existed)
         });
         self.waiters.record_write(&key);
         self.state.touch(&key);
@@ -160,9 +161,11 @@ impl WritePath<'_> {
                 }
             }
             Merged::Ended { concurrent_with } | Merged::Lost { concurrent_with } => {
+                // The winner's causal context may appear to include the loser. A new element has still conflicted if it
+                // lost to this replica's own write of the whole key, which was made before the element arrived.
                 let store = Some(self.state.store()).filter(|_| is_new_value);
-                let own = || store?.own_replacement(&key, &field, stamp);
-                if let Some(winner) = concurrent_with.or_else(own) {
+                let own_whole_key_write = || store?.own_replacement(&key, &field, stamp);
+                if let Some(winner) = concurrent_with.or_else(own_whole_key_write) {
                     self.state.record_conflict(key, field, winner, stamp, output);
                 }
             }
@@ -201,7 +204,7 @@ impl WritePath<'_> {
             }
             // Only the first replica to get both the write and the delete knows whether the writer had collected the
             // delete. So also withdraw the store's conflict record if a peer had both earlier.
-            if was_seen || loser.is_deletion && self.gossip.peers().held_both(dot, loser.dot) {
+            if was_seen || (loser.is_deletion && self.gossip.peers().held_both(dot, loser.dot)) {
                 self.state.store_mut().withdraw_loss(loser.dot);
             }
         }
@@ -308,9 +311,8 @@ impl WritePath<'_> {
         self.gossip.drop_fragmenting_writes(self.state, &mut writes);
         // The span shrinks with every hop, so a write cannot circulate.
         let relayed = relay.map(|span| (span, writes.clone()));
-        let Some(merged) =
-            self.receive(peer, Carrier::Push, writes, relay.is_none() && !has_log, output)
-        else {
+        let may_forward = relay.is_none() && !has_log;
+        let Some(merged) = self.receive(peer, Carrier::Push, writes, may_forward, output) else {
             return;
         };
         let Some((span, writes)) = relayed else { return };
