@@ -150,18 +150,18 @@ impl Cells {
 
     #[inline]
     pub(super) fn get(&self, name: &[u8]) -> Option<&Cell> {
-        self.at_place(self.place(name)?.place()).map(|(_, cell)| cell)
+        self.at_place(self.position_of(name)?.place()).map(|(_, cell)| cell)
     }
 
     /// Returns the cell with this name. The caller must not change its dot.
     pub(super) fn get_mut(&mut self, name: &[u8]) -> Option<&mut Cell> {
-        let place = self.place(name)?;
-        self.at_mut(place)
+        let position = self.position_of(name)?;
+        self.at_mut(position)
     }
 
     /// Returns the name and cell with this dot. `place` comes from the dot index, and matters only for a large key.
     pub(super) fn find(&self, dot: Dot, place: u32) -> Option<(&[u8], &Cell)> {
-        let is_match = |named: &(&[u8], &Cell)| named.1.dot() == dot;
+        let is_match = |(_, cell): &(&[u8], &Cell)| cell.dot() == dot;
         match &self.0 {
             Form::Few(few) => few.iter().map(borrowed).find(is_match),
             Form::Many(many) => many.places.get(place).filter(is_match),
@@ -288,7 +288,7 @@ impl Cells {
     pub(super) fn has_order(&self, by: Order, elements: usize) -> bool {
         let Form::Many(many) = &self.0 else { return true };
         // `Order::Place` is the order of list elements. If none is a tombstone, `list` already has that order.
-        by == Order::Place && many.list.len() == elements || many.orders.has(by)
+        (by == Order::Place && many.list.len() == elements) || many.orders.has(by)
     }
 
     /// Iterates in order over the live list elements. `live_count` is their number, which shows whether there are
@@ -384,17 +384,20 @@ impl Cells {
     pub(super) fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Range<'_> {
         match &self.0 {
             Form::Few(few) => {
-                let place =
-                    |name: &[u8]| search(few, name).map_or_else(|at| (at, at), |at| (at, at + 1));
+                // Returns the indexes just before and just after a name. They are equal if no cell has the name.
+                let around = |name: &[u8]| {
+                    search(few, name)
+                        .map_or_else(|index| (index, index), |index| (index, index + 1))
+                };
                 let from = match from {
                     Bound::Unbounded => 0,
-                    Bound::Included(name) => place(name).0,
-                    Bound::Excluded(name) => place(name).1,
+                    Bound::Included(name) => around(name).0,
+                    Bound::Excluded(name) => around(name).1,
                 };
                 let to = match to {
                     Bound::Unbounded => few.len(),
-                    Bound::Included(name) => place(name).1,
-                    Bound::Excluded(name) => place(name).0,
+                    Bound::Included(name) => around(name).1,
+                    Bound::Excluded(name) => around(name).0,
                 };
                 Range::Few(few.get(from..to).unwrap_or_default().iter())
             }
@@ -413,7 +416,7 @@ impl Cells {
         let Form::Many(many) = &mut self.0 else { return false };
         if cells <= FEW_MAX / 2 || may_pack {
             let mut few = many.take_all();
-            few.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+            few.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
             self.0 = Form::Few(few);
             return false;
         }

@@ -60,7 +60,8 @@ impl LocalCausality {
     /// Whether the writer of the `stored` cell had certainly not seen the `new` cell, which arrives only now. That is
     /// so if this replica wrote `stored`, or if `new` is a late write from an earlier epoch.
     pub(super) fn has_missed(&self, stored: &Cell, new: &Cell) -> bool {
-        self.wrote(stored.dot()) || self.is_merging_late && stored.stamp().epoch > new.stamp().epoch
+        self.wrote(stored.dot())
+            || (self.is_merging_late && stored.stamp().epoch > new.stamp().epoch)
     }
 }
 
@@ -131,8 +132,9 @@ impl Entry {
             || matches!(of_role, Role::Deadline | Role::EndMarker)
             || fields.is_new_type(of_role);
         if !affects_whole_key {
-            let named = [&[][..], &role::DEADLINE_NAME].into_iter();
-            let named = named.filter_map(|name| Some((name, self.cell(name)?)));
+            // An ordinary element can conflict only with the whole-key cell, the deadline or an end marker.
+            let names = [&[][..], &role::DEADLINE_NAME].into_iter();
+            let whole_and_deadline = names.filter_map(|name| Some((name, self.cell(name)?)));
             let end_markers = fields.end_markers().map(|(_, name, cell)| (name, cell));
             return ConflictSearch::Done(oldest_conflict(
                 whole_and_deadline.chain(end_markers),
@@ -155,26 +157,31 @@ fn oldest_conflict<'a>(
     new: (&[u8], &Cell),
     indexes: &Indexes,
 ) -> Option<Loser> {
+    let (new_field, new_cell) = new;
+    // Returns the role of a live element. The whole-key cell and the deadline are not elements.
     let type_of = |(field, cell): (&[u8], &Cell)| {
-        Some(Role::of(field)).filter(|it| cell.is_live() && TYPES.contains(it) && !field.is_empty())
+        Some(Role::of(field))
+            .filter(|of_role| cell.is_live() && TYPES.contains(of_role) && !field.is_empty())
     };
-    let is_other_type = |of_role| {
-        if new.0.is_empty() {
-            new.1.content.value().is_some_and(|string| match of_role {
+    let differs_from_new_type = |of_role| {
+        if new_field.is_empty() {
+            // A numeric string and counts are one type, a counter. The rule is not applied to a string and a stream (`Other`).
+            new_cell.content.value().is_some_and(|string| match of_role {
                 Role::Count => number::integer(string).is_none(),
                 _ => of_role != Role::Other,
             })
         } else {
-            type_of(new).is_some_and(|it| it != of_role)
+            type_of(new).is_some_and(|new_role| new_role != of_role)
         }
     };
-    let hides_new = |stored: (&[u8], &Cell)| {
-        stored.1.stamp() > new.1.stamp()
-            && stored.1.stamp().origin != new.1.stamp().origin
-            && type_of(stored).is_some_and(is_other_type)
+    // The third rule: another writer's value of another type, with a higher stamp, was here first.
+    let hides_new = |(field, cell): (&[u8], &Cell)| {
+        cell.stamp() > new_cell.stamp()
+            && cell.stamp().origin != new_cell.stamp().origin
+            && type_of((field, cell)).is_some_and(differs_from_new_type)
     };
     let conflicting = cells
-        .filter(|stored| indexes.are_concurrent(stored.1, new.1) || hides_new(*stored))
+        .filter(|&(field, cell)| indexes.are_concurrent(cell, new_cell) || hides_new((field, cell)))
         .filter(|stored| affects(*stored, new) || affects(new, *stored));
     let (stamp, dot) = conflicting.map(|(_, cell)| (cell.stamp(), cell.dot())).min()?;
     Some(Loser { stamp, dot, is_deletion: false })
@@ -184,10 +191,10 @@ impl Store {
     /// Records that this replica wrote the dots of `last.origin` up to `last`, and still holds everything that it had
     /// seen then.
     pub(in crate::protocol) fn record_own_writes(&mut self, last: Dot) {
-        let own = &mut self.indexes.causality.own;
-        own.retain(|it| it.origin != last.origin);
-        own.push(last);
-        own.drain(..own.len().saturating_sub(OWN_ORIGINS_MAX));
+        let last_dots = &mut self.indexes.causality.last_own_dots;
+        last_dots.retain(|dot| dot.origin != last.origin);
+        last_dots.push(last);
+        last_dots.drain(..last_dots.len().saturating_sub(OWN_ORIGINS_MAX));
     }
 
     /// Records the origin under which this replica writes from now on. All its dots, also future ones, count as this
@@ -244,15 +251,17 @@ impl Store {
     /// Returns the dots of this replica's cells with stamps above `stamp`, in any key. Returns `None` if there are at
     /// least as many as `key` has cells, because reading the key is then cheaper.
     pub(super) fn own_dots_above(&self, key: &Key, stamp: Stamp) -> Option<Vec<Dot>> {
-        let size = self.map.get(key)?.view().field_count();
-        let above = |last: &Dot| {
+        let key_cells = self.map.get(key)?.view().field_count();
+        // An origin's stamps rise with its sequence numbers, so walk back from its last dot.
+        let dots_above_stamp = |last: &Dot| {
             let (origin, index) = (last.origin, &self.indexes.index);
-            let before = move |seq: &u64| index.previous(origin, *seq);
-            std::iter::successors(before(&last.seq.saturating_add(1)), before)
+            let previous = move |seq: &u64| index.previous(origin, *seq);
+            std::iter::successors(previous(&last.seq.saturating_add(1)), previous)
                 .map(move |seq| Dot { origin, seq })
                 .take_while(|dot| self.stamp(*dot) > Some(stamp))
         };
-        let own: Vec<_> = self.indexes.causality.own.iter().flat_map(above).take(size).collect();
-        (own.len() < size).then_some(own)
+        let last_dots = self.indexes.causality.last_own_dots.iter();
+        let own_dots: Vec<_> = last_dots.flat_map(dots_above_stamp).take(key_cells).collect();
+        (own_dots.len() < key_cells).then_some(own_dots)
     }
 }

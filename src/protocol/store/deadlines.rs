@@ -158,17 +158,22 @@ impl Deadlines {
 
     /// Counts the keys that have a value but have expired at `now`, in the database `only` or else in all databases.
     fn expired_in(&self, only: Option<Database>, now: WallTime) -> usize {
-        let number = bucket_of(now.0);
-        let live = |bucket: &TtlBucket| {
-            only.map_or_else(|| bucket.live.iter().sum(), |it| bucket.live[it.index()])
+        let current_bucket = bucket_of(now.0);
+        let live_keys = |bucket: &TtlBucket| {
+            only.map_or_else(|| bucket.live.iter().sum(), |database| bucket.live[database.index()])
         };
-        let whole =
-            self.buckets.range(..number).map(|(_, bucket)| live(bucket) as usize).sum::<usize>();
-        let first = number.saturating_sub(1).saturating_mul(BUCKET_MILLISECONDS).saturating_add(1);
-        let first = if number == 0 { 0 } else { first };
-        let rest = self.keys.range((first, Slot(0))..=(now.0, Slot(u32::MAX)));
-        whole
-            + rest.filter(|(_, live)| live.is_some() && (only.is_none() || **live == only)).count()
+        let earlier_buckets = self.buckets.range(..current_bucket);
+        let in_earlier_buckets =
+            earlier_buckets.map(|(_, bucket)| live_keys(bucket) as usize).sum::<usize>();
+        // The current bucket has expired only in part, so count its keys one by one.
+        let bucket_start = match current_bucket {
+            0 => 0,
+            number => (number - 1).saturating_mul(BUCKET_MILLISECONDS).saturating_add(1),
+        };
+        let expired = self.keys.range((bucket_start, Slot(0))..=(now.0, Slot(u32::MAX)));
+        let in_current_bucket = expired
+            .filter(|(_, database)| database.is_some() && (only.is_none() || **database == only));
+        in_earlier_buckets + in_current_bucket.count()
     }
 
     /// Counts the listed keys that have a value, expired or not.

@@ -48,10 +48,12 @@ impl Draft {
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
         if let Form::Table(bytes, scratch) = &mut self.0 {
             let (mut table, name) = (Editor::open(bytes, scratch), SplitField::of(&field));
-            let (at, cell) = (table.record().search(&name), CellRef::staged(&content, origin));
-            if !field.is_whole_key() && table.admits(at, &name, cell) {
-                return table.put(at, &name, cell, [&Seen::default(); 2]);
+            let (found, cell) = (table.record().search(&name), CellRef::staged(&content, origin));
+            if !field.is_whole_key() && table.admits(found, &name, cell) {
+                let empty_context = &Seen::default();
+                return table.put(found, &name, cell, [empty_context; 2]);
             }
+            // The write does not fit the packed form. The copy is in no store, so its slot does not matter.
             self.0 = Form::Unpacked(table.record().unpack(Slot(0)));
         }
         if let Form::Unpacked(entry) = &mut self.0 {

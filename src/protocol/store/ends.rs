@@ -110,10 +110,12 @@ impl Entry {
 
     /// Returns the dot of an end marker that covers `cell`.
     pub(super) fn covering_end_marker(&self, field: &[u8], cell: &Cell) -> Option<Dot> {
-        let (of_role, mut markers) =
-            (Role::of(field), self.fields.iter().flat_map(|fields| fields.end_markers()));
-        let end = markers.find(|(at, _, end)| covers((*at, end.stamp()), of_role, field, cell));
-        end.map(|(.., end)| end.dot())
+        let of_role = Role::of(field);
+        let mut markers = self.fields.iter().flat_map(|fields| fields.end_markers());
+        let covering = markers.find(|(deadline, _, marker)| {
+            covers((*deadline, marker.stamp()), of_role, field, cell)
+        });
+        covering.map(|(.., marker)| marker.dot())
     }
 
     /// Whether `covering_end_marker_mut` would find a marker among those whose dots `is_eligible` accepts.
@@ -167,7 +169,7 @@ impl Entry {
             if is_dropped {
                 incoming.supersede(old_field, old);
                 // Two markers for the same expiry are equivalent, so they do not conflict.
-                incoming.lost.pop_if(|it| old_field == &**field && it.dot == old.dot());
+                incoming.lost.pop_if(|loser| old_field == &**field && loser.dot == old.dot());
             }
             is_dropped
         });
@@ -234,11 +236,13 @@ mod tests {
     /// Builds the writes of three origins. An origin never forgets an expiry that it knew of. A set removal targets
     /// another origin's add, which the remover has seen.
     fn history(steps: &[Step]) -> Vec<(Stamp, u64, CellWrite)> {
+        // Each origin's last sequence number, Lamport counter and known expiry.
         let mut last = BTreeMap::<Origin, (u64, u64, u64)>::new();
         let steps = steps.iter().map(|(origin, kind, name, is_live, jump, known)| {
             let origin = Origin(u64::from(*origin));
             let owner = Origin((origin.0 + 1) % 3);
-            let added = last.get(&owner).copied().unwrap_or_default();
+            let (owner_seq, owner_lamport, owner_expiry) =
+                last.get(&owner).copied().unwrap_or_default();
             let (seq, lamport, known_expiry) = last.entry(origin).or_default();
             (*seq, *lamport, *known_expiry) =
                 (*seq + 1, *lamport + 1 + jump, (*known_expiry).max(*known));
@@ -255,10 +259,10 @@ mod tests {
                 _ => role::hash_field(&[*name]),
             };
             let mut seen = Seen::default();
-            if *kind == 5 && !is_live && added.0 > 0 {
-                seen.insert(Dot { origin: owner, seq: added.0 });
+            if *kind == 5 && !is_live && owner_seq > 0 {
+                seen.insert(Dot { origin: owner, seq: owner_seq });
                 (*lamport, *known_expiry) =
-                    ((*lamport).max(added.1 + 1), (*known_expiry).max(added.2));
+                    ((*lamport).max(owner_lamport + 1), (*known_expiry).max(owner_expiry));
             }
             seen.insert_expired_until(WallTime(*known_expiry));
             let content = match kind {

@@ -151,10 +151,12 @@ impl Fields {
 
     /// Inserts a cell under a new name, and returns whether all cells have moved to new places.
     pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
-        self.update_counts(&field, false, Self::is_counted(&field, &cell));
+        let was_counted = false;
+        self.update_counts(&field, was_counted, Self::is_counted(&field, &cell));
 
         self.add_bytes(bytes_of(&field, &cell));
-        self.cells.insert(field, cell, hasher, record::is_small(self.cells.len() + 1, self.bytes))
+        let may_pack = record::is_small(self.cells.len() + 1, self.bytes);
+        self.cells.insert(field, cell, hasher, may_pack)
     }
 
     /// Writes the current place of every cell to the dot index.
@@ -184,7 +186,8 @@ impl Fields {
     pub(super) fn remove(&mut self, field: &[u8]) -> Option<Cell> {
         let old = self.cells.remove(field)?;
         self.bytes -= bytes_of(field, &old);
-        self.update_counts(field, Self::is_counted(field, &old), false);
+        let is_counted = false;
+        self.update_counts(field, Self::is_counted(field, &old), is_counted);
         Some(old)
     }
 
@@ -290,8 +293,11 @@ impl Entry {
         }
         let new = &incoming.new;
         let fields = self.fields.get_or_insert_default();
-        let at = fields.cells.place(field);
-        let Some((at, stored)) = at.and_then(|at| Some((at, fields.cells.at_mut(at)?))) else {
+        let position = fields.cells.position_of(field);
+        let Some((position, stored)) =
+            position.and_then(|position| Some((position, fields.cells.at_mut(position)?)))
+        else {
+            // The field is new.
             incoming.indexes.add_cell(
                 incoming.key,
                 field,
@@ -354,11 +360,13 @@ impl Entry {
         if let Some(old) = &self.whole {
             incoming.supersede(field, old);
         }
+        // An end marker that remains may cover the new string, which is then stored as a tombstone.
         let is_live = incoming.new.is_live();
-        let end = self
+        let covering_marker = self
             .covering_end_marker_mut(incoming.new.seen().expired_until(), stamp)
             .filter(|_| is_live);
-        let ended = end.map(|end| end.absorb_loser(&incoming.new, &incoming.indexes.causality));
+        let ended = covering_marker
+            .map(|marker| marker.absorb_loser(&incoming.new, &incoming.indexes.causality));
         if ended.is_some() {
             incoming.new.content = Content::Tombstone;
         }
@@ -384,8 +392,8 @@ impl Entry {
     pub(super) fn covers(&self, key: &Key, field: &[u8], new: &Cell, dot: Dot) -> bool {
         let is_match = |other| other == dot;
         self.beats_by(key, field, new, is_match)
-            || field.is_empty()
-                && self.has_covering_end_marker(new.seen().expired_until(), new.stamp(), is_match)
+            || (field.is_empty()
+                && self.has_covering_end_marker(new.seen().expired_until(), new.stamp(), is_match))
     }
 
     /// Whether `new` would lose to one of the stored cells whose dots `is_eligible` accepts.

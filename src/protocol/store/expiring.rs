@@ -133,7 +133,11 @@ impl Indexes {
     /// Lists the key for the next fold if that could merge some of its cells. Returns whether it did.
     #[inline]
     fn register_if_foldable(&mut self, view: &View<'_>, slot: Slot) -> bool {
-        view.is_foldable().then(|| self.foldable_keys.insert(slot)).is_some()
+        let is_foldable = view.is_foldable();
+        if is_foldable {
+            self.foldable_keys.insert(slot);
+        }
+        is_foldable
     }
 
     /// Updates the number of live keys, the TTL index and the key counts of a flush in progress.
@@ -184,7 +188,7 @@ impl Store {
     /// Returns the number of keys that are visible at `now`.
     pub fn keys_shown(&self, now: WallTime) -> usize {
         if self.is_flushing() {
-            Database::all().map(|database| self.keys_in(database, now).0).sum()
+            Database::all().map(|database| self.keys_in(database, now)).map(|(keys, _)| keys).sum()
         } else {
             self.keys_live().saturating_sub(self.indexes.deadlines.expired(now))
         }
@@ -199,7 +203,8 @@ impl Store {
     pub fn keys_ending(&self, now: WallTime) -> usize {
         let deadlines = &self.indexes.deadlines;
         if self.is_flushing() {
-            Database::all().map(|database| self.keys_in(database, now).1).sum()
+            let counts = Database::all().map(|database| self.keys_in(database, now));
+            counts.map(|(_, with_deadline)| with_deadline).sum()
         } else {
             deadlines.live().saturating_sub(deadlines.expired(now))
         }
@@ -283,10 +288,10 @@ impl Store {
         let mut entry = self.map.lock_unpacked(&mut self.slots, key);
         let before = KeyStateBefore::of(&entry.view(), entry.slot, &self.indexes);
         let Entry { whole, fields, .. } = &mut *entry;
-        if let Some(all) =
-            fields.take_if(|it| it.can_drop_in_bulk(key, &self.indexes, |old| old <= last))
-        {
-            self.indexes.displace_all(key, *all, whole.as_ref(), |_, _, _| ());
+        let all_fields = fields
+            .take_if(|fields| fields.can_drop_in_bulk(key, &self.indexes, |stamp| stamp <= last));
+        if let Some(all_fields) = all_fields {
+            self.indexes.displace_all(key, *all_fields, whole.as_ref(), |_, _, _| ());
         }
         let old = entry.cells().filter(|(_, cell)| cell.stamp() <= last);
         let old: Vec<Field> = old.map(|(field, _)| Field::new(field)).collect();

@@ -67,7 +67,7 @@ impl Map {
     /// The entry of a key, unless a flush hides it.
     #[inline]
     pub(super) fn get_unless_flushed(&self, key: &[u8]) -> Option<Guard<'_>> {
-        let mark = if self.has_marks() { self.mark(Database::of(key)) } else { None };
+        let mark = if self.has_marks() { self.read_mark(Database::of(key)) } else { None };
         self.get(key).filter(|entry| mark.is_none_or(|mark| !entry.view().is_older_than(mark)))
     }
 
@@ -102,8 +102,10 @@ impl FlushMarks {
         self.all.as_ref()?;
         let database = Database::of(entry.key());
         let is_newer = !entry.is_older_than(self.of(database)?.stamp);
-        (is_newer && entry.is_live() && !is_reserved(entry.key()))
-            .then(|| PostFlushKey { database, deadline: entry.deadline().map(|at| (at, slot)) })
+        (is_newer && entry.is_live() && !is_reserved(entry.key())).then(|| PostFlushKey {
+            database,
+            deadline: entry.deadline().map(|deadline| (deadline, slot)),
+        })
     }
 
     /// Updates the mark's totals after a key has changed. `before` is the key's contribution before the change.
@@ -207,12 +209,13 @@ impl Store {
         &self,
         now: WallTime,
     ) -> impl Iterator<Item = (Database, usize)> {
-        Database::all().filter(|it| self.indexes.flush_marks.of(*it).is_some()).map(
-            move |database| {
-                let all = self.indexes.unexpired_in(database, now).0;
-                (database, all.saturating_sub(self.keys_in(database, now).0))
-            },
-        )
+        let marked =
+            Database::all().filter(|database| self.indexes.flush_marks.of(*database).is_some());
+        marked.map(move |database| {
+            let (unexpired, _) = self.indexes.unexpired_in(database, now);
+            let (visible, _) = self.keys_in(database, now);
+            (database, unexpired.saturating_sub(visible))
+        })
     }
 
     /// How many keys of a database exist at `now`, and how many of those have a deadline.

@@ -166,8 +166,8 @@ impl Store {
     /// otherwise report a conflict.
     pub(in crate::protocol) fn prune_seen(&mut self, slots: Range<usize>, fold: &Fold) {
         for slot in slots {
-            let may_have_context = |it: &Guard<'_>| match it.view() {
-                View::Packed(record) => record.items().any(|it| it.has_context()),
+            let may_have_context = |guard: &Guard<'_>| match guard.view() {
+                View::Packed(record) => record.items().any(|cell| cell.has_context()),
                 View::Unpacked(_) => true,
             };
             let Some(guard) = self.entry_in(slot).filter(may_have_context) else { continue };
@@ -224,12 +224,13 @@ impl Store {
         writers: usize,
     ) -> Option<(Slot, usize)> {
         let slot = *self.indexes.foldable_keys.range(from..).next()?;
-        let cells = self.entry_in(slot.0 as usize).map(|entry| {
-            let fields = entry.view();
-            let counts = fields.live(Role::Count).saturating_sub(writers);
-            counts + fields.live(Role::Set).saturating_sub(fields.members() * writers)
+        let excess_cells = self.entry_in(slot.0 as usize).map(|entry| {
+            let view = entry.view();
+            let excess_counts = view.live(Role::Count).saturating_sub(writers);
+            let excess_adds = view.live(Role::Set).saturating_sub(view.members() * writers);
+            excess_counts + excess_adds
         });
-        Some((slot, footprint::PER_ORIGIN_CELL * cells.unwrap_or(0)))
+        Some((slot, footprint::PER_ORIGIN_CELL * excess_cells.unwrap_or(0)))
     }
 }
 
@@ -238,17 +239,20 @@ impl Store {
 /// are.
 fn merge_group(mut group: Vec<Stamped>, fold: &Fold) -> Vec<Stamped> {
     group.sort_unstable_by_key(|(stamp, dot, _)| (*stamp, *dot));
-    let Some(mut latest) = group.pop() else { return group };
-    let is_count = Role::of(&latest.2.field) == Role::Count;
+    let Some((latest_stamp, latest_dot, mut latest)) = group.pop() else { return group };
+    let is_count = Role::of(&latest.field) == Role::Count;
     if is_count {
-        let values = group.iter().chain([&latest]).filter_map(|(.., cell)| cell.content.value());
+        let earlier = group.iter().map(|(stamp, _, cell)| (*stamp, cell));
+        let counts = earlier.chain([(latest_stamp, &latest)]);
+        let values = counts.clone().filter_map(|(_, cell)| cell.content.value());
         let sum: i128 = values.map(|value| i128::from(role::count_sum(value))).sum();
         let Ok(sum) = i64::try_from(sum) else { return Vec::new() };
-        let stamps =
-            group.iter().chain([&latest]).map(|(own, _, it)| role::counted_at(&it.content, *own));
-        latest.2.content = role::merged_count(sum, fold.parameters.level.and(stamps.max()));
+        let last_increment =
+            counts.map(|(stamp, cell)| role::counted_at(&cell.content, stamp)).max();
+        // A fold has no `level` below wire level 24, where a merged count does not store that stamp.
+        latest.content = role::merged_count(sum, fold.parameters.level.and(last_increment));
     }
     group.iter_mut().for_each(|(.., cell)| cell.content = Content::Tombstone);
-    group.extend(is_count.then_some(latest));
+    group.extend(is_count.then_some((latest_stamp, latest_dot, latest)));
     group
 }

@@ -25,6 +25,11 @@ const UNPACKED_FIELD: usize = 108;
 /// The overhead of a large key, which has hash tables, and of each of its fields.
 const LARGE_KEY: usize = 2_000;
 const LARGE_KEY_FIELD: usize = 80;
+/// A set member in a large key takes this much less, because it has no value.
+const LARGE_SET_MEMBER_SAVING: usize = 30;
+/// A list element in a large key takes this much more, because the sorted index stores its name a second time.
+const LARGE_LIST_ELEMENT_EXTRA: usize = 25;
+/// A key with more fields than this is estimated as large.
 pub(super) const LARGE_FIELDS: usize = 64;
 
 /// The size of an entry in the TTL index.
@@ -62,14 +67,15 @@ pub(super) fn structure(view: &View<'_>) -> usize {
         return packed(record);
     }
     let live = |role| view.fields().map_or(0, |it| it.live(role));
-    let (fields, cells) = view.fields().map_or((0, 0), |it| (it.live_total(), it.cells.len()));
-    let layout = if fields == 0 && view.string().is_none() {
+    let (live_fields, all_fields) =
+        view.fields().map_or((0, 0), |fields| (fields.live_total(), fields.cells.len()));
+    let layout = if live_fields == 0 && view.string().is_none() {
         return 0;
-    } else if cells > LARGE_FIELDS {
-        // A set member has no value, and a list element's name is stored a second time in the sorted index.
-        LARGE_KEY + fields * LARGE_KEY_FIELD - 30 * live(Role::Set) + 25 * live(Role::List)
+    } else if all_fields > LARGE_FIELDS {
+        LARGE_KEY + live_fields * LARGE_KEY_FIELD - LARGE_SET_MEMBER_SAVING * live(Role::Set)
+            + LARGE_LIST_ELEMENT_EXTRA * live(Role::List)
     } else {
-        UNPACKED_KEY + fields * UNPACKED_FIELD
+        UNPACKED_KEY + live_fields * UNPACKED_FIELD
     };
     view.key().len() + layout + live(Role::Deadline) * DEADLINE
 }

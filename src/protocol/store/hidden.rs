@@ -29,6 +29,9 @@ use crate::protocol::model::time::WallTime;
 /// A key with at most this many cells is small: reading it costs about as much as a few merges.
 const SMALL_CELLS_MAX: usize = 64;
 
+/// The time at which to read a key so that its TTL has no effect.
+const BEFORE_ANY_EXPIRY: WallTime = WallTime(0);
+
 /// The cells that the present input may have hidden, by key.
 #[derive(Default)]
 pub(super) struct Candidates(BTreeMap<Key, Vec<Candidate>>);
@@ -58,9 +61,9 @@ impl Candidates {
     #[cold]
     pub(super) fn add_hidden_by_removal(&mut self, entry: &Entry, visible_kind: Kind) {
         let view = entry.view();
-        if view.kind(WallTime(0)) != Some(visible_kind) {
+        if view.kind(BEFORE_ANY_EXPIRY) != Some(visible_kind) {
             let values = view.elements(visible_kind.role());
-            self.0.entry(entry.key.clone()).or_default().extend(values.map(|it| Candidate {
+            self.0.entry(entry.key.clone()).or_default().extend(values.map(|cell| Candidate {
                 field: cell.field(),
                 stamp: cell.stamp(),
                 was_visible: true,
@@ -79,9 +82,10 @@ impl Entry {
             return self.view().live_elements() > 0;
         }
         let of_role = Role::of(field);
+        let has_other_elements = || self.view().live_elements() > fields.live(of_role);
+        let has_string = || self.whole.as_ref().is_some_and(|whole| whole.is_live());
         TYPES.contains(&of_role)
-            && (self.view().live_elements() > fields.live(of_role)
-                || of_role != Role::Count && self.whole.as_ref().is_some_and(|it| it.is_live()))
+            && (has_other_elements() || (of_role != Role::Count && has_string()))
     }
 
     /// Returns the visible type of a small key, if a removal at `field` could make another type visible.
@@ -90,7 +94,7 @@ impl Entry {
         let is_contested = !field.is_empty()
             && self.has_other_type(field)
             && self.view().field_count() <= SMALL_CELLS_MAX;
-        is_contested.then(|| self.view().kind(WallTime(0)))?
+        is_contested.then(|| self.view().kind(BEFORE_ANY_EXPIRY))?
     }
 }
 
@@ -134,13 +138,17 @@ impl Store {
         if self.indexes.newest.is_some_and(|it| it.epoch > lowest.epoch) {
             return true;
         }
+        // `None` stands for the whole-key cell.
         let role_of = |field: &[u8]| (!field.is_empty()).then(|| Role::of(field));
-        let roles = BTreeSet::from_iter(candidates.iter().map(|it| role_of(&it.field)));
-        let Some(own) = self.own_dots_above(key, lowest) else { return true };
-        own.into_iter()
+        let candidate_roles = BTreeSet::from_iter(candidates.iter().map(|it| role_of(&it.field)));
+        // If there are too many own writes to check, reading the key is cheaper.
+        let Some(own_dots) = self.own_dots_above(key, lowest) else { return true };
+        own_dots
+            .into_iter()
             .filter_map(|dot| {
-                self.find(dot, |view, cell| {
-                    view.key() == &**key && roles.iter().any(|it| *it != role_of(&cell.field()))
+                self.read_by_dot(dot, |view, cell| {
+                    view.key() == &**key
+                        && candidate_roles.iter().any(|role| *role != role_of(&cell.field()))
                 })
             })
             .any(|is_other_type| is_other_type)

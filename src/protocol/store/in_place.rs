@@ -106,12 +106,13 @@ impl Indexes {
         let (name, cell) = (SplitField::of(field), new.as_cell_ref());
         table.prepare_for(name.role);
         let record = table.record();
-        let at = record.search(&name);
-        if !table.admits(at, &name, cell) || !self.is_conflict_free(&record, name.role, new) {
+        let found = record.search(&name);
+        if !table.admits(found, &name, cell) || !self.is_conflict_free(&record, name.role, new) {
             return false;
         }
-        let old = at.ok().map(|at| record.item(at));
-        // A new value for a key without a TTL changes nothing that is counted per key.
+        let old = found.ok().map(|index| record.item(index));
+        // A value that replaces a value in a key without a TTL changes only the key's hash sum. Any other write needs
+        // the key's earlier state, to update the key counts and the TTL index.
         let is_simple_overwrite = old.and_then(|it| it.value).and(cell.value).is_some()
             && record.control(Role::Deadline).is_none();
         let before =
@@ -120,12 +121,15 @@ impl Indexes {
         match old.map(|item| (item, item.as_cell_ref())) {
             None => self.add_cell(key, field, cell, slot.location(0)),
             Some((item, old)) => {
+                // Unless a writer overwrites its own plain value, the two versions must be compared in full, and the new one
+                // inherits the old one's causal context.
                 if item.has_context() || old.value.is_none() || !old.precedes(cell) {
                     merged = self.successor(&item.unpack(None), new, field);
                     let Some(merged) = &mut merged else { return false };
                     merged.add_known(known);
                 }
-                if old.value.and(cell.value).is_some() {
+                let are_both_live = old.value.and(cell.value).is_some();
+                if are_both_live {
                     sum.add(self.account_overwrite(key, field, [old, cell], slot.location(0)));
                 } else {
                     self.displace(key, field, old);
@@ -133,7 +137,8 @@ impl Indexes {
                 }
             }
         }
-        table.put(at, &name, cell, merged.as_ref().map_or([&new.seen, known], Cell::context));
+        let context = merged.as_ref().map_or([&new.seen, known], Cell::context);
+        table.put(found, &name, cell, context);
         match before {
             Some(before) => self.reindex_packed_key(table, slot, before),
             None => table.set_sum(sum),
@@ -186,11 +191,12 @@ impl Indexes {
             && fields.live(Role::Deadline) + fields.live(Role::EndMarker) == 0
             && !may_be_hidden
             && whole.as_ref().is_none_or(|it| it.stamp() <= new.stamp);
-        let Some(at) = is_simple_overwrite.then(|| fields.cells.place(field)).flatten() else {
+        let Some(position) = is_simple_overwrite.then(|| fields.cells.position_of(field)).flatten()
+        else {
             return false;
         };
-        let old = fields.cells.at_place(at.place()).map(|(_, old)| old);
-        let Some(old) = old.filter(|it| it.is_live() && it.is_followed_by(new)) else {
+        let old = fields.cells.at_place(position.place()).map(|(_, old)| old);
+        let Some(old) = old.filter(|old| old.is_live() && old.is_followed_by(new)) else {
             return false;
         };
 

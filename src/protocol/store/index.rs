@@ -151,11 +151,14 @@ impl Block {
     fn insert(&mut self, seq: u64, location: CellLocation) {
         let (word, bit) = Self::bit(seq);
         let used = |word: usize| self.location_starts[word] | self.occupied[word];
-        let is_last = used(word) < bit && (word + 1..self.occupied.len()).all(|it| used(it) == 0);
-        if !(self.locations.is_empty() && self.continues_run(seq, location)) {
-            if !is_last {
+        let is_after_all_others =
+            used(word) < bit && (word + 1..self.occupied.len()).all(|later| used(later) == 0);
+        let is_given_by_run = self.locations.is_empty() && self.continues_run(seq, location);
+        if !is_given_by_run {
+            if !is_after_all_others {
                 self.insert_within(seq, location);
             } else if self.locations.last_of_first(self.locations.len()) != Some(location) {
+                // The number cannot share the last entry, so it starts a new one.
                 self.locations.insert(self.locations.len(), location);
                 self.location_starts[word] |= bit;
             }
@@ -166,27 +169,31 @@ impl Block {
 
     /// Sets the location of a number in the middle of the block, and preserves the locations of later numbers.
     fn insert_within(&mut self, seq: u64, location: CellLocation) {
-        let at = self.locations_up_to(seq);
-        let present = self.locations.last_of_first(at);
-        if present == Some(location) {
+        let entries_so_far = self.locations_up_to(seq);
+        let current = self.locations.last_of_first(entries_so_far);
+        if current == Some(location) {
             return;
         }
-        let next = self.next(seq % BLOCK + 1).filter(|next| self.locations_up_to(*next) == at);
-        for (seq, location) in next.zip(present).into_iter().chain([(seq, location)]) {
+        // If the next stored number shares the current entry, give it a copy of that entry first. Then insert the new
+        // entry before the copy.
+        let next_sharer =
+            self.next(seq % BLOCK + 1).filter(|next| self.locations_up_to(*next) == entries_so_far);
+        for (seq, location) in next_sharer.zip(current).into_iter().chain([(seq, location)]) {
             let (word, bit) = Self::bit(seq);
-            self.locations.insert(at, location);
+            self.locations.insert(entries_so_far, location);
+            // If an entry started at this very number, the new one replaces it.
             if self.location_starts[word] & bit != 0 {
-                self.locations.remove(at - 1);
+                self.locations.remove(entries_so_far - 1);
             }
             self.location_starts[word] |= bit;
         }
-        // A number that arrives out of order shares the following entry if their locations are equal.
-        let at = self.locations_up_to(seq);
-        if self.locations.last_of_first(at + 1) == Some(location)
+        // If the following entry has the same location, drop it, so that its numbers share the new entry.
+        let following_entry = self.locations_up_to(seq);
+        if self.locations.last_of_first(following_entry + 1) == Some(location)
             && let Some((word, bit)) =
                 first_set_bit_from(&self.location_starts, seq % BLOCK + 1).map(Self::bit)
         {
-            self.locations.remove(at);
+            self.locations.remove(following_entry);
             self.location_starts[word] &= !bit;
         }
     }
@@ -230,21 +237,23 @@ impl Block {
 
     /// Drops the locations that only removed numbers used.
     fn compact(&mut self) {
-        // The loop is branchless, because a branch would be mispredicted for every other location.
-        let (mut from, mut to, mut is_unused) = (0, 0, false);
+        // Walk over the numbers in order, and keep each entry at the first stored number that uses it. `awaits_use` is
+        // set while no stored number has used the current entry. The loop is branchless, because a branch would be
+        // mispredicted for every other location: it always copies the entry, and advances `kept` only to keep it.
+        let (mut visited, mut kept, mut awaits_use) = (0, 0, false);
         for (location_starts, occupied) in self.location_starts.iter_mut().zip(self.occupied) {
-            let begins = std::mem::take(location_starts);
-            for bit in set_bits(begins | occupied) {
-                from += usize::from(begins & bit != 0);
-                is_unused |= begins & bit != 0;
-                let is_first_use = is_unused & (occupied & bit != 0);
-                self.locations.copy(from - 1, to.min(from - 1));
-                to += usize::from(is_first_use);
+            let old_starts = std::mem::take(location_starts);
+            for bit in set_bits(old_starts | occupied) {
+                visited += usize::from(old_starts & bit != 0);
+                awaits_use |= old_starts & bit != 0;
+                let is_first_use = awaits_use & (occupied & bit != 0);
+                self.locations.copy(visited - 1, kept.min(visited - 1));
+                kept += usize::from(is_first_use);
                 *location_starts |= bit * u64::from(is_first_use);
-                is_unused &= !is_first_use;
+                awaits_use &= !is_first_use;
             }
         }
-        self.locations.truncate(to, COMPACT_MIN);
+        self.locations.truncate(kept, COMPACT_MIN);
     }
 
     fn location(&self, seq: u64) -> Option<CellLocation> {
@@ -282,18 +291,20 @@ fn hash((origin, number): BlockId) -> u64 {
 impl Index {
     #[inline]
     fn block(&self, block_id: BlockId) -> Option<&Block> {
-        self.blocks.find(hash(block_id), |it| it.0 == block_id).map(|it| &it.1)
+        self.blocks.find(hash(block_id), |(id, _)| *id == block_id).map(|(_, block)| block)
     }
 
     /// Adds a dot that is not listed.
     pub(crate) fn insert(&mut self, dot: Dot, location: CellLocation) {
         let block_id = block_id(dot);
-        let entry = self.blocks.entry(hash(block_id), |it| it.0 == block_id, |it| hash(it.0));
-        let new = || {
+        let entry =
+            self.blocks.entry(hash(block_id), |(id, _)| *id == block_id, |(id, _)| hash(*id));
+        let new_block = || {
             self.block_ids.insert(block_id);
             (block_id, Block::default())
         };
-        entry.or_insert_with(new).get_mut().1.insert(dot.seq, location);
+        let (_, block) = entry.or_insert_with(new_block).into_mut();
+        block.insert(dot.seq, location);
     }
 
     /// Prefetches the memory that removing `dot` will touch.
@@ -304,7 +315,7 @@ impl Index {
 
     /// Updates the place of a dot's cell within its key, if the dot is listed.
     pub(crate) fn set_place(&mut self, dot: Dot, place: u32) {
-        let block = self.blocks.find_mut(hash(block_id(dot)), |it| it.0 == block_id(dot));
+        let block = self.blocks.find_mut(hash(block_id(dot)), |(id, _)| *id == block_id(dot));
         if let Some((_, block)) = block
             && let Some(location) = block.location(dot.seq)
         {
@@ -322,16 +333,18 @@ impl Index {
     pub(super) fn remove_all(&mut self, dots: &[Dot]) {
         for dots in dots.chunk_by(|one, next| block_id(*one) == block_id(*next)) {
             let block_id = block_id(dots[0]);
-            let Ok(mut entry) = self.blocks.find_entry(hash(block_id), |it| it.0 == block_id)
+            let Ok(mut entry) = self.blocks.find_entry(hash(block_id), |(id, _)| *id == block_id)
             else {
                 continue;
             };
-            entry.get_mut().1.remove(dots);
-            if entry.get().1.is_empty() {
+            let (_, block) = entry.get_mut();
+            block.remove(dots);
+            if block.is_empty() {
                 entry.remove();
                 self.block_ids.remove(&block_id);
-                if self.blocks.len() < self.blocks.capacity() / 8 {
-                    self.blocks.shrink_to_fit(|it| hash(it.0));
+                let is_mostly_empty = self.blocks.len() < self.blocks.capacity() / 8;
+                if is_mostly_empty {
+                    self.blocks.shrink_to_fit(|(id, _)| hash(*id));
                 }
             }
         }
@@ -339,9 +352,10 @@ impl Index {
 
     /// Iterates in order over the origins that have a stored cell.
     pub(super) fn origins(&self) -> impl Iterator<Item = Origin> {
-        let next =
-            |origin: &Origin| self.block_ids.range((*origin, u64::MAX)..).next().map(|it| it.0);
-        std::iter::successors(self.block_ids.first().map(|it| it.0), next)
+        let next_origin = |origin: &Origin| {
+            self.block_ids.range((*origin, u64::MAX)..).next().map(|(next, _)| *next)
+        };
+        std::iter::successors(self.block_ids.first().map(|(first, _)| *first), next_origin)
     }
 
     /// Returns the location of the cell at `dot`.
@@ -351,25 +365,23 @@ impl Index {
 
     /// Returns the last listed sequence number of `origin` below `before`.
     pub(crate) fn previous(&self, origin: Origin, before: u64) -> Option<u64> {
-        let within =
+        let previous_in_block =
             |number, before| Some(number * BLOCK + self.block((origin, number))?.previous(before)?);
-        within(before / BLOCK, before % BLOCK).or_else(|| {
-            within(
-                self.block_ids.range((origin, 0)..(origin, before / BLOCK)).next_back()?.1,
-                BLOCK,
-            )
+        previous_in_block(before / BLOCK, before % BLOCK).or_else(|| {
+            let (_, earlier_block) =
+                self.block_ids.range((origin, 0)..(origin, before / BLOCK)).next_back()?;
+            previous_in_block(*earlier_block, BLOCK)
         })
     }
 
     /// Returns the first listed sequence number of `origin` at or after `from`.
     pub(crate) fn next(&self, origin: Origin, from: u64) -> Option<u64> {
-        let within =
+        let next_in_block =
             |number, from| Some(number * BLOCK + self.block((origin, number))?.next(from)?);
-        within(from / BLOCK, from % BLOCK).or_else(|| {
-            within(
-                self.block_ids.range((origin, from / BLOCK + 1)..(origin, u64::MAX)).next()?.1,
-                0,
-            )
+        next_in_block(from / BLOCK, from % BLOCK).or_else(|| {
+            let (_, later_block) =
+                self.block_ids.range((origin, from / BLOCK + 1)..(origin, u64::MAX)).next()?;
+            next_in_block(*later_block, 0)
         })
     }
 }

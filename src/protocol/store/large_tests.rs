@@ -114,7 +114,8 @@ proptest! {
         let (before, mut changes) = (writer.seq, changes.into_iter());
         let (mut cursor, mut exported) = (Some(Cursor::default()), BTreeSet::new());
         while let Some(from) = cursor {
-            let (cells, next) = writer.store.export_cells(&from, 60, true);
+            let (bytes_max, splits_keys) = (60, true);
+            let (cells, next) = writer.store.export_cells(&from, bytes_max, splits_keys);
             exported.extend(cells.iter().map(|it| it.seq));
             cursor = next;
             if let Some((is_add, first, count)) = changes.next() {
@@ -153,9 +154,8 @@ fn cached_scan_slices_list_the_live_fields_after_changes() {
                 .ordered(Kind::Hash, by)
                 .unwrap();
             assert!(slice.len() < live.len() / 8);
-            scanned.extend(
-                slice.part(slice.before_hash(Kind::Hash, cursor)..slice.len()).map(|it| hash(it.0)),
-            );
+            let from_cursor = slice.part(slice.before_hash(Kind::Hash, cursor)..slice.len());
+            scanned.extend(from_cursor.map(|(name, _)| hash(name)));
         }
         let all: BTreeSet<_> = live.iter().map(|it| hash(&it.to_be_bytes())).collect();
         assert!(scanned.iter().eq(all.range(cursor..)), "round {round}");

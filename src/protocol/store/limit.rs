@@ -87,10 +87,10 @@ impl Extent {
 
     /// Whether a read of this extent in an unpacked key may exceed `CELLS_MAX` or `BYTES_MAX`.
     fn is_slow(self, entry: &Entry) -> bool {
-        let string = entry.view().string().map_or(0, <[u8]>::len);
-        let string_read = match self {
-            Self::Text(bytes) => bytes.min(string),
-            Self::Whole(_) => string,
+        let string_bytes = entry.view().string().map_or(0, <[u8]>::len);
+        let string_bytes_read = match self {
+            Self::Text(bytes) => bytes.min(string_bytes),
+            Self::Whole(_) => string_bytes,
             Self::Named(_) | Self::Ordered(..) => 0,
         };
         let Some(fields) = entry.fields.as_deref() else { return string_bytes_read > BYTES_MAX };
@@ -112,6 +112,6 @@ impl Extent {
         string_bytes_read > BYTES_MAX
             || cells > CELLS_MAX
             || cells.saturating_mul(fields.cell_bytes_max()) > BYTES_MAX
-            || is_large && visits_all_cells()
+            || (is_large && visits_all_cells())
     }
 }

@@ -39,7 +39,7 @@ impl CellLocations {
             encoded.extend(self.encoded.iter().flat_map(|slot| [*slot, 0]));
             *self = Self { encoded, has_places: true };
         }
-        let at = self.offset_of(at);
+        let offset = self.offset_of(index);
         self.encoded.insert(offset, location.slot.0);
         if self.has_places {
             self.encoded.insert(offset + 1, location.place);
@@ -53,10 +53,11 @@ impl CellLocations {
     /// Copies the location at index `from` over the one at `to`.
     #[inline]
     pub(super) fn copy(&mut self, from: usize, to: usize) {
-        let (from, to, last) =
+        // Without places, this copies the slot twice, which avoids a branch.
+        let (from, to, place_offset) =
             (self.offset_of(from), self.offset_of(to), usize::from(self.has_places));
-        (self.encoded[to], self.encoded[to + last]) =
-            (self.encoded[from], self.encoded[from + last]);
+        (self.encoded[to], self.encoded[to + place_offset]) =
+            (self.encoded[from], self.encoded[from + place_offset]);
     }
 
     /// Keeps the first `count` locations, and shrinks the capacity to no less than `capacity_min`.

@@ -143,13 +143,16 @@ impl<'a> Locked<'a> {
         admit: impl FnOnce(Option<CellRef<'_>>) -> bool,
     ) -> bool {
         let Self { site, slots: Slots { locations, record, structure_bytes, .. }, key } = self;
+        // `None` for a new key, and `Some(None)` for a key that is not a plain string.
         let old = site.stored().map(Stored::plain);
+        let empty_context = &Seen::default();
         let is_admitted = !matches!(old, Some(None))
-            && record::pack_single(key, new, [&Seen::default(); 2], record)
+            && record::pack_single(key, new, [empty_context; 2], record)
             && admit(old.flatten());
         if is_admitted {
             *structure_bytes += old.map_or(footprint::plain(key), |_| 0);
-            site.store_record(locations, &record.0, true);
+            let is_last = true;
+            site.store_record(locations, &record.0, is_last);
         }
         is_admitted
     }
@@ -190,7 +193,7 @@ impl<'a> Locked<'a> {
                 if is_last && bytes.len() <= SHORT_BYTES_MAX.max(bytes.capacity() * 2 / 3) =>
             {
                 let bytes = std::mem::take(bytes);
-                site.store_record(locations, &bytes, true);
+                site.store_record(locations, &bytes, is_last);
             }
             Some(_) => {}
         }
@@ -297,7 +300,8 @@ impl Drop for GuardMut<'_> {
             site.replace(locations, None);
         } else if !self.stays_unpacked && record::pack(entry, record, scratch) {
             *structure_bytes += footprint::packed(&RawRecord(&record.0).open());
-            site.store_record(locations, &record.0, true);
+            let is_last = true;
+            site.store_record(locations, &record.0, is_last);
         } else {
             *structure_bytes += footprint::structure(&entry.view());
             if let Some(entry) = self.unpacked.take() {

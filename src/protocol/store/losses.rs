@@ -65,25 +65,30 @@ impl Losses {
         winner: FieldWithCell<'_>,
         loser: FieldWithCell<'_>,
     ) {
-        if winner.1.is_live() || loser.1.is_live() {
+        let ((_, winning_cell), (_, losing_cell)) = (winner, loser);
+        if winning_cell.is_live() || losing_cell.is_live() {
             self.record_pair(key, winner, loser);
         }
     }
 
-    fn record_pair(&mut self, key: &Key, high: FieldWithCell<'_>, low: FieldWithCell<'_>) {
-        // A full causal context has dropped its lowest dots, so the winner's writer may have seen the loser.
-        let seen = high.1.seen();
+    /// Captures a pair of concurrent cells. `end_merge` and the caller of `take_losses` complete the record.
+    fn record_pair(&mut self, key: &Key, winner: FieldWithCell<'_>, loser: FieldWithCell<'_>) {
+        let ((_, winning_cell), (_, losing_cell)) = (winner, loser);
+        // A full causal context has dropped its lowest dots. If the loser's could be among them, the winner's writer may
+        // have seen the loser, so capture nothing.
+        let seen = winning_cell.seen();
         let may_be_seen = seen.entries().len() >= SEEN_DOTS_MAX
-            && seen.iter().all(|it| it.seq >= low.1.dot().seq);
+            && seen.iter().all(|dot| dot.seq >= losing_cell.dot().seq);
         if !self.is_on || may_be_seen || key.is_internal() {
             return;
         }
-        let earlier = self.records.iter().nth_back(PAIRS_PER_WRITE_MAX - 1);
-        if earlier.is_some_and(|it| it.winner.dot() == high.1.dot()) {
+        // One winner's pairs are adjacent, so it has reached its limit if the pair that far back is its own.
+        let pair_at_limit = self.records.iter().nth_back(PAIRS_PER_WRITE_MAX - 1);
+        if pair_at_limit.is_some_and(|pair| pair.winner.dot() == winning_cell.dot()) {
             self.skipped += 1;
             return;
         }
-        let [winner, loser] = [high, low].map(|(field, cell)| side(field, cell));
+        let [winner, loser] = [winner, loser].map(|(field, cell)| side(field, cell));
         let (key, at) = (key.clone(), WallTime(0));
         self.records.push(Record { key, winner, loser, was_held: true, at, number: 0 });
     }
@@ -151,8 +156,9 @@ impl Store {
         };
         let mut pair = [stored, (field, new)];
         pair.sort_by_key(|(_, cell)| cell.stamp());
-        if self.indexes.are_concurrent(stored.1, new) {
-            self.indexes.losses.record_pair(key, pair[1], pair[0]);
+        let ([lower, higher], (_, stored_cell)) = (pair, stored);
+        if self.indexes.are_concurrent(stored_cell, new) {
+            self.indexes.losses.record_pair(key, higher, lower);
         }
     }
 
@@ -168,30 +174,34 @@ impl Store {
     fn evaluate_pairs(&mut self, now: WallTime) -> LossReport {
         let Losses { records, skipped, .. } = &mut self.indexes.losses;
         let (pairs, unevaluated) = (std::mem::take(records), std::mem::take(skipped));
-        let (mut lost, mut hidden) = (LossReport::default(), None);
+        let (mut report, mut last_hidden_winner) = (LossReport::default(), None);
         for pair in pairs {
             let stamp = pair.loser.stamp;
-            let ttl =
+            // A TTL has lost unless it is still the key's current one.
+            let lost_ttl =
                 pair.loser.deadline().filter(|_| self.deadline_stamp(&pair.key) != Some(stamp));
-            lost.ttls.extend(ttl.map(|end| (pair.key.clone(), stamp, end)));
+            report.ttls.extend(lost_ttl.map(|deadline| (pair.key.clone(), stamp, deadline)));
             let Some(mut record) = self.evaluate_conflict(pair, now) else { continue };
-            // One write may have replaced many elements.
-            let second = self
-                .evaluate_winner(&mut record)
-                .filter(|it| hidden.replace(it.loser.dot()) != Some(it.loser.dot()));
-            for record in [record].into_iter().chain(second) {
+            // If a third write hides the winner, the winner gets a record too. It may have replaced many elements, so skip
+            // repetitions of that record.
+            let hidden_winner = self.evaluate_winner(&mut record).filter(|second| {
+                last_hidden_winner.replace(second.loser.dot()) != Some(second.loser.dot())
+            });
+            for record in [record].into_iter().chain(hidden_winner) {
                 let loser = record.loser.dot();
-                lost.records.push((
-                    record,
-                    self.indexes.causality.wrote(loser) || self.stamp(loser).is_some(),
-                ));
+                let must_report =
+                    self.indexes.causality.wrote(loser) || self.stamp(loser).is_some();
+                report.records.push((record, must_report));
             }
         }
-        lost.skipped = if lost.records.is_empty() { 0 } else { unevaluated };
-        let recorded = BTreeSet::from_iter(lost.records.iter().map(|(it, _)| it.loser.dot()));
-        let (records, skipped) = self.take_hidden(&recorded);
-        lost.records.extend(records.into_iter().map(|it| (it, true)));
-        lost.skipped += skipped;
-        lost
+        // The pairs beyond the limit count as losses only if some pair that was checked is one.
+        report.skipped = if report.records.is_empty() { 0 } else { unevaluated };
+        let recorded =
+            BTreeSet::from_iter(report.records.iter().map(|(record, _)| record.loser.dot()));
+        let (hidden, skipped) = self.take_hidden(&recorded);
+        let must_report = true;
+        report.records.extend(hidden.into_iter().map(|record| (record, must_report)));
+        report.skipped += skipped;
+        report
     }
 }

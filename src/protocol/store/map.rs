@@ -217,10 +217,12 @@ mod tests {
                     model.insert(name, (entry.slot, value));
                 }
             }
-            for (at, name) in names.iter().enumerate() {
-                let read = |it: Guard<'_>| (it.stored().slot(), it.view().string().unwrap().to_vec());
-                prop_assert_eq!(map.get(name).map(read), model.get(&at).cloned());
-                prop_assert_eq!(model.get(&at).and_then(|it| map.at(&slots, it.0.0 as usize)).map(read), model.get(&at).cloned());
+            for (index, name) in names.iter().enumerate() {
+                let read = |entry: Guard<'_>| (entry.stored().slot(), entry.view().string().unwrap().to_vec());
+                let expected = model.get(&index);
+                prop_assert_eq!(map.get(name).map(read), expected.cloned());
+                let by_slot = expected.and_then(|(slot, _)| map.get_by_slot(&slots, slot.0 as usize));
+                prop_assert_eq!(by_slot.map(read), expected.cloned());
             }
             prop_assert_eq!(map.partition_by_number(0).map_or(0, |it| it.handles().count()), model.len());
         }

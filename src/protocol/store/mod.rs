@@ -379,7 +379,8 @@ impl Store {
     /// The dots of the cells that it replaces or covers are added to `Store::displaced`.
     pub fn merge(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) -> Merged {
         let CellWrite { key, field, content, seen } = cell;
-        self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, true)
+        let is_last = true;
+        self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last)
     }
 
     /// Merges one cell. `is_last` is false if another cell of the same key follows at once, so that packing can wait.
@@ -390,7 +391,8 @@ impl Store {
         new: NewCell,
         is_last: bool,
     ) -> Merged {
-        self.merge_with_known(key, field, (new, &Seen::default()), is_last, true)
+        let in_place = true;
+        self.merge_with_known(key, field, (new, &Seen::default()), is_last, in_place)
     }
 
     /// Merges one cell, together with `known`: the dots of the losers that a snapshot has recorded for it. `in_place`
@@ -419,15 +421,18 @@ impl Store {
         guard.stays_unpacked = !is_last;
         let entry = &mut *guard;
         let before = KeyStateBefore::of(&entry.view(), entry.slot, indexes);
-        let (first_loss, deadline) = (indexes.losses.records.len(), before.deadline());
-        let is_recorded = indexes.losses.is_on && !key.is_reserved();
+        let (first_new_pair, old_deadline) = (indexes.losses.records.len(), before.deadline());
+        let records_conflicts = indexes.losses.is_on && !key.is_reserved();
         let is_removal = content.value().is_none() && !field.is_empty();
-        let contested = (is_recorded && is_removal).then(|| entry.contested_kind(field)).flatten();
+        let contested_kind =
+            (records_conflicts && is_removal).then(|| entry.contested_kind(field)).flatten();
         let mut merged =
             entry.merge(key, field, provenances.cell(stamp, seq, content, seen), indexes);
-        if let Some(visible_kind) = contested {
+
+        // If the key has values of several types, only one type is visible. List the cells that may now be hidden.
+        if let Some(visible_kind) = contested_kind {
             indexes.losses.hidden.add_hidden_by_removal(entry, visible_kind);
-        } else if is_recorded
+        } else if records_conflicts
             && !is_removal
             && matches!(merged, Merged::Won { .. })
             && indexes.may_conflict(stamp)
@@ -438,12 +443,16 @@ impl Store {
         if !known.entries().is_empty() && matches!(merged, Merged::Won { .. }) {
             entry.cell_mut(field).into_iter().for_each(|cell| cell.add_known(known));
         }
+
+        // A cell that has replaced no concurrent version may still conflict with one that stays, such as a TTL.
         let won_without_conflict = matches!(&merged, Merged::Won { lost } if lost.is_empty());
         let search = if won_without_conflict && indexes.may_conflict(stamp) && !key.is_reserved() {
             entry.find_conflict(field, indexes)
         } else {
             ConflictSearch::Done(None)
         };
+
+        // Update the indexes, and the caches of the reserved keys that hold expiry watermarks and flushes.
         indexes.reindex_key(entry, before);
         if !key.is_reserved() {
             indexes.newest = indexes.newest.max(Some(stamp));
@@ -455,6 +464,8 @@ impl Store {
         if flushed::is_marks_key(key) {
             self.reload_marks();
         }
+
+        // The key is unlocked, so the search can be finished and its result recorded.
         let conflicting = match search {
             ConflictSearch::Done(conflicting) => conflicting,
             ConflictSearch::AmongOwn => self.find_own_conflict(key, field, stamp),
@@ -463,7 +474,11 @@ impl Store {
             self.record_stored_pair(key, field, conflicting.dot);
             merged = Merged::Won { lost: vec![conflicting] };
         }
-        self.indexes.losses.end_merge(first_loss, Dot { origin: stamp.origin, seq }, deadline);
+        self.indexes.losses.end_merge(
+            first_new_pair,
+            Dot { origin: stamp.origin, seq },
+            old_deadline,
+        );
         merged
     }
 
@@ -503,13 +518,8 @@ impl Store {
     /// Restores a cell that [`Store::export_cells`] has returned.
     pub(super) fn restore(&mut self, kept: KeptCell, is_last: bool) {
         let KeptCell { stamp, seq, cell: CellWrite { key, field, content, seen }, known } = kept;
-        self.merge_with_known(
-            &key,
-            &field,
-            (NewCell { stamp, seq, content, seen }, &known),
-            is_last,
-            true,
-        );
+        let (new, in_place) = (NewCell { stamp, seq, content, seen }, true);
+        self.merge_with_known(&key, &field, (new, &known), is_last, in_place);
     }
 
     /// Returns about `bytes_max` bytes of cells from `cursor` on, and the next cursor, which is `None` at the end.
@@ -527,35 +537,39 @@ impl Store {
                 self.prefetch_slots(slot);
             }
             let (Some(entry), slot) = (self.entry_in(slot), slot as u64) else { continue };
-            let (view, first) = (entry.view(), cells.len());
+            let (view, key_start) = (entry.view(), cells.len());
             let resumed = cursor.after.as_ref().filter(|_| slot == cursor.slot);
             let (mut after, key) = (resumed.cloned(), view.owned_key());
-            // A packed key is never split across pages.
-            let all = match view.fields().map(|it| &it.cells) {
+            // The key's remaining cells, each with the bookmark from which to resume after it. The cells of a packed
+            // key have none, so it is never split across pages.
+            let remaining = match view.fields().map(|fields| &fields.cells) {
                 None => Left(view.cells().map(|cell| (None, cell))),
                 Some(fields) => {
                     let whole = view.whole().filter(|_| resumed.is_none());
                     let whole = whole.map(|cell| (Some(Bookmark::Name(Field::whole_key())), cell));
-                    let fields = fields
-                        .after(resumed)
-                        .map(|it| (Some(it.0), CellView::Unpacked(it.1, it.2)));
+                    let fields = fields.iter_after(resumed).map(|(bookmark, field, cell)| {
+                        (Some(bookmark), CellView::Unpacked(field, cell))
+                    });
                     Right(whole.into_iter().chain(fields))
                 }
             };
-            for (bookmark, cell) in all {
-                let may_split = if after.is_some() { splits_keys } else { cells.len() == first };
-                if bytes >= bytes_max && may_split {
+            for (bookmark, cell) in remaining {
+                // A page may end before a key's first cell, or at a bookmark if keys may be split.
+                let may_end_page =
+                    if after.is_some() { splits_keys } else { cells.len() == key_start };
+                if bytes >= bytes_max && may_end_page {
                     return (cells, Some(Cursor { slot, after }));
                 }
                 after = bookmark;
-                let (CellRef { stamp, seq, .. }, known) =
-                    (cell.as_cell_ref(), cell.context().1.into_owned());
+                let CellRef { stamp, seq, .. } = cell.as_cell_ref();
+                let (_, known) = cell.context();
                 let cell = cell.to_write(key.clone());
                 bytes += cell.bytes();
-                cells.push(KeptCell { stamp, seq, cell, known });
+                cells.push(KeptCell { stamp, seq, cell, known: known.into_owned() });
             }
             if !splits_keys {
-                cells[first..].sort_unstable_by(|one, other| one.cell.field.cmp(&other.cell.field));
+                cells[key_start..]
+                    .sort_unstable_by(|one, other| one.cell.field.cmp(&other.cell.field));
             }
         }
         (cells, None)
@@ -588,13 +602,13 @@ impl Store {
     /// Returns the dots of all stored cells of the write with `stamp`. `dot` must belong to that write.
     pub(super) fn dots_of(&self, stamp: Stamp, dot: Dot) -> impl Iterator<Item = Dot> {
         let Dot { origin, seq } = dot;
-        let at = move |seq| Dot { origin, seq };
-        let is_same_write = move |seq: &u64| self.stamp(at(*seq)) == Some(stamp);
-        let step = move |seq: &u64| self.indexes.index.previous(origin, *seq);
-        let before = std::iter::successors(step(&seq), step).take_while(is_same_write);
-        let step = move |seq: &u64| self.next_seq(origin, seq.checked_add(1)?);
-        let after = std::iter::successors(Some(seq), step).take_while(is_same_write);
-        before.chain(after).map(at)
+        let dot_of = move |seq| Dot { origin, seq };
+        let is_same_write = move |seq: &u64| self.stamp(dot_of(*seq)) == Some(stamp);
+        let previous = move |seq: &u64| self.indexes.index.previous(origin, *seq);
+        let before = std::iter::successors(previous(&seq), previous).take_while(is_same_write);
+        let next = move |seq: &u64| self.next_seq(origin, seq.checked_add(1)?);
+        let after = std::iter::successors(Some(seq), next).take_while(is_same_write);
+        before.chain(after).map(dot_of)
     }
 
     /// Returns the dot of the end marker that covers the cell at `dot`, if that cell remains stored as a tombstone.

@@ -80,15 +80,17 @@ impl NamedPlaces {
 
     /// Stores a cell and its name at the place that `next` has announced.
     pub(super) fn put(&mut self, name: &[u8], cell: Cell) {
-        let (before, place) = (self.len(), self.cells.put(cell) as usize);
-        let (number, at) = (place / BLOCK, place % BLOCK);
-        if number == self.names.len() {
+        let (places_before, place) = (self.len(), self.cells.put(cell) as usize);
+        let (block, index) = (place / BLOCK, place % BLOCK);
+        if block == self.names.len() {
             self.names.push(Box::new(Block { bytes: Vec::new(), starts: [0; BLOCK + 1] }));
         }
-        if place == before {
-            self.names[number].append(at, name)
+        let is_new_place = place == places_before;
+        if is_new_place {
+            self.names[block].append(index, name)
         } else {
-            self.names[number].replace(at, BLOCK.min(before - number * BLOCK), name)
+            let names_in_block = BLOCK.min(places_before - block * BLOCK);
+            self.names[block].replace(index, names_in_block, name)
         }
     }
 

@@ -149,13 +149,15 @@ impl SortedNames {
     /// How many names come before this one.
     pub(super) fn count_before(&self, name: &[u8]) -> usize {
         let Boundary { run, offset } = self.search(name).unwrap_or_else(|boundary| boundary);
-        let names = |runs: &mut dyn Iterator<Item = &Run>| runs.map(VecDeque::len).sum::<usize>();
-        offset
-            + if run <= self.runs.len() / 2 {
-                names(&mut self.runs.range(..run))
-            } else {
-                self.count - names(&mut self.runs.range(run..))
-            }
+        let count_names =
+            |runs: &mut dyn Iterator<Item = &Run>| runs.map(VecDeque::len).sum::<usize>();
+        // Count from the nearer end.
+        let in_earlier_runs = if run <= self.runs.len() / 2 {
+            count_names(&mut self.runs.range(..run))
+        } else {
+            self.count - count_names(&mut self.runs.range(run..))
+        };
+        in_earlier_runs + offset
     }
 
     /// Returns the position after the first `number` names. It walks there from the nearer end.
@@ -353,14 +355,15 @@ mod tests {
             for name in 0..=u8::MAX {
                 prop_assert_eq!(names.get(&[name]), map.get(&name).copied());
             }
+            let ((from_kind, from_name), (to_kind, to_name)) = (from, to);
             let within = |name: &u8| {
-                let after = match from.0 { 0 => true, 1 => *name >= from.1, _ => *name > from.1 };
-                let before = match to.0 { 0 => true, 1 => *name <= to.1, _ => *name < to.1 };
+                let after = match from_kind { 0 => true, 1 => *name >= from_name, _ => *name > from_name };
+                let before = match to_kind { 0 => true, 1 => *name <= to_name, _ => *name < to_name };
                 after && before
             };
             let expected: Vec<u32> =
                 map.iter().filter(|(name, _)| within(name)).map(|(_, place)| *place).collect();
-            let range = names.range(bound(from.0, &[from.1]), bound(to.0, &[to.1]));
+            let range = names.range(bound(from_kind, &[from_name]), bound(to_kind, &[to_name]));
             prop_assert_eq!(range.clone().collect::<Vec<_>>(), expected.clone());
             let mut back: Vec<_> = range.clone().rev().collect();
             back.reverse();

@@ -19,6 +19,13 @@ use crate::protocol::model::role::{self, Role};
 /// The name of a hash field or a member, and its value.
 type Member<'a> = (&'a [u8], &'a [u8]);
 
+/// `at_indexes` looks up members one by one while it needs fewer than one in this many.
+const MEMBERS_PER_SINGLE_LOOKUP: usize = 16;
+
+/// From this many indexes on, `at_indexes` always collects all members.
+const SINGLE_LOOKUPS_MAX: usize = 1_024;
+
+/// The members of one key in a sort order.
 pub(in crate::protocol) struct Ordered<'a>(Form<'a>);
 
 enum Form<'a> {
@@ -76,12 +83,14 @@ impl<'a> Ordered<'a> {
 
     /// Counts the members before this point in the order by score.
     pub(in crate::protocol) fn before_score(&self, score: f64, edge: Edge<'_>) -> usize {
-        self.count_before(&edge.rank(score), 0)
+        let prefix_bytes = 0;
+        self.count_before(&edge.rank(score), prefix_bytes)
     }
 
     /// Counts the members with a smaller hash.
     pub(in crate::protocol) fn before_hash(&self, kind: Kind, hash: u64) -> usize {
-        self.count_before(&hash_rank(kind.role(), hash), 1)
+        let prefix_bytes = 1;
+        self.count_before(&hash_rank(kind.role(), hash), prefix_bytes)
     }
 
     /// Iterates over the members whose indexes are in `wanted`.
@@ -93,12 +102,14 @@ impl<'a> Ordered<'a> {
         let start = wanted.start.min(end);
         match &self.0 {
             Form::Few(few) => {
-                let ranks = (0..).zip(few).map(|(at, (rank, _))| u128::from(*rank) << 64 | at);
-                Left(
-                    sorted_part(ranks.collect(), start..end)
-                        .into_iter()
-                        .map(|it| few[it as usize].1),
-                )
+                // Sort plain numbers, with the rank in the high half and the member's index in the low half. The cast
+                // to `usize` leaves only the index.
+                let sort_keys =
+                    (0..).zip(few).map(|(index, (rank, _))| u128::from(*rank) << 64 | index);
+                Left(sorted_part(sort_keys.collect(), start..end).into_iter().map(|sort_key| {
+                    let (_, member) = few[sort_key as usize];
+                    member
+                }))
             }
             Form::Many { names, cells, span } => {
                 Right(names.part(span.start + start..span.start + end).filter_map(|place| {
@@ -113,7 +124,8 @@ impl<'a> Ordered<'a> {
     pub(in crate::protocol) fn at_indexes(&self, indexes: &[usize]) -> Vec<Member<'a>> {
         // A single lookup gets slower as the key grows, so for many lookups it is cheaper to collect all members once.
         // One index is always looked up by itself.
-        let looks_up_singly = indexes.len() < (self.len() / 16).clamp(2, 1_024);
+        let looks_up_singly =
+            indexes.len() < (self.len() / MEMBERS_PER_SINGLE_LOOKUP).clamp(2, SINGLE_LOOKUPS_MAX);
         let all: Vec<_> =
             if looks_up_singly { Vec::new() } else { self.part(0..self.len()).collect() };
         let member_at = |number: &usize| {

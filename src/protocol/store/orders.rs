@@ -110,10 +110,12 @@ impl Orders {
             CachedOrder { names, changes_since_read: AtomicUsize::new(0), cells_visited }
         };
         let order = match by {
-            Order::Slice(at) => &self
-                .slices
-                .get_or_init(|| (0..SLICES).map(|_| OnceLock::new()).collect())[usize::from(at)],
-            _ => &self.whole[WHOLE_ORDERS.iter().take_while(|it| **it != by).count()],
+            Order::Slice(slice) => {
+                let slices =
+                    self.slices.get_or_init(|| (0..SLICES).map(|_| OnceLock::new()).collect());
+                &slices[usize::from(slice)]
+            }
+            _ => &self.whole[WHOLE_ORDERS.iter().take_while(|order| **order != by).count()],
         };
         let cached = order.get_or_init(build);
         cached.changes_since_read.store(0, Relaxed);
@@ -205,10 +207,10 @@ fn build<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>) 
 
 /// Returns a cell's sort key in the order `by`, or `None` if that order excludes the cell.
 fn rank(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
-    let (name, of_role) = (field, Role::of(field));
+    let of_role = Role::of(field);
     if by == Order::Name {
-        return (of_role == Role::EndMarker || cell.is_live() && of_role != Role::List)
-            .then(|| Field::new(field));
+        let is_included = of_role == Role::EndMarker || (cell.is_live() && of_role != Role::List);
+        return is_included.then(|| Field::new(field));
     }
     let value = cell.content.value()?;
     match (by, of_role) {
@@ -217,9 +219,9 @@ fn rank(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
             Some(Field::new(&Edge::At(role::name(field)).rank(role::score(value))))
         }
         (Order::Hash | Order::Slice(_), _) => {
-            let hash = hash_of_field(field)
-                .filter(|it| by == Order::Hash || by == Order::Slice(slice_of(*it)))?;
-            Some(Field::new(&[&hash_rank(of_role, hash)[..], role::name(name)].concat()))
+            let is_included = |hash: &u64| by == Order::Hash || by == Order::Slice(slice_of(*hash));
+            let hash = hash_of_field(field).filter(is_included)?;
+            Some(Field::new(&[&hash_rank(of_role, hash)[..], role::name(field)].concat()))
         }
         _ => None,
     }

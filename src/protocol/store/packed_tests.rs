@@ -51,25 +51,26 @@ fn random_content(rng: &mut Rng, stamp: Stamp) -> Content {
 /// Collects everything that commands can read from the key.
 fn read_results(visible: VisibleKey<'_>, field: &Field) -> impl PartialEq + fmt::Debug + use<> {
     let to_owned = |(name, value): (&[u8], &[u8])| (name.to_vec(), value.to_vec());
+    let read_in_order = |(kind, by): (Kind, Order)| {
+        let members = visible.ordered(kind, by)?;
+        let counts_before = match by {
+            Order::Score => [Edge::First, Edge::At(b"b"), Edge::After(b"b"), Edge::Last]
+                .map(|edge| members.before_score(1.0, edge)),
+            _ => [0, 1, 2, 3].map(|index| members.before_hash(kind, hash(NAMES[index]))),
+        };
+        let parts =
+            [0..9, 1..3, 2..2].map(|range| Vec::from_iter(members.part(range).map(to_owned)));
+        Some((counts_before, parts))
+    };
     let ordered =
-        [(Kind::Hash, Order::Hash), (Kind::Set, Order::Hash), (Kind::Sorted, Order::Score)].map(
-            |(kind, by)| {
-                let all = visible.ordered(kind, by)?;
-                let before = match by {
-                    Order::Score => [Edge::First, Edge::At(b"b"), Edge::After(b"b"), Edge::Last]
-                        .map(|it| all.before_score(1.0, it)),
-                    _ => [0, 1, 2, 3].map(|it| all.before_hash(kind, hash(NAMES[it]))),
-                };
-                Some((
-                    before,
-                    [0..9, 1..3, 2..2].map(|it| Vec::from_iter(all.part(it).map(to_owned))),
-                ))
-            },
-        );
-    let mut cells = Vec::from_iter(visible.cells().map(|it| (it.0, it.1.to_vec(), it.2)));
+        [(Kind::Hash, Order::Hash), (Kind::Set, Order::Hash), (Kind::Sorted, Order::Score)]
+            .map(read_in_order);
+    let mut cells =
+        Vec::from_iter(visible.cells().map(|(field, value, stamp)| (field, value.to_vec(), stamp)));
     cells.sort();
     let list =
         [visible.elements().nth(1), visible.elements().nth_back(1), visible.elements().next_back()];
+    // The results are nested because tuples of more than 12 items cannot be compared.
     (
         (
             visible.kind(),
@@ -84,10 +85,10 @@ fn read_results(visible: VisibleKey<'_>, field: &Field) -> impl PartialEq + fmt:
             visible.dot(field),
             visible.set_size(),
         ),
-        KINDS.map(|it| (visible.count_of(it), visible.has_other_than(it))),
-        NAMES.map(|it| Vec::from_iter(visible.adds(&role::set_prefix(it)))),
+        KINDS.map(|kind| (visible.count_of(kind), visible.has_other_than(kind))),
+        NAMES.map(|name| Vec::from_iter(visible.adds(&role::set_prefix(name)))),
         Vec::from_iter(visible.stream_range(b"xab", b"xb").rev().map(to_owned)),
-        list.map(|it| it.map(|(place, value)| (place, value.to_vec()))),
+        list.map(|element| element.map(|(position, value)| (position, value.to_vec()))),
         (ordered, cells, visible.copied(Origin(9))),
     )
 }
@@ -99,8 +100,10 @@ fn observable_state(
     field: &Field,
 ) -> impl PartialEq + fmt::Debug + use<> {
     let by_dot = |dot| (dot, (store.cell(dot), store.covering_end_marker(dot)));
+    let splits_keys = false;
+    let (exported, _) = store.export_cells(&Cursor::default(), usize::MAX, splits_keys);
     (
-        store.export_cells(&Cursor::default(), usize::MAX, false).0,
+        exported,
         BTreeMap::from_iter(store.dots_at(key).into_iter().map(by_dot)),
         BTreeSet::from_iter(store.displaced().iter().copied()),
         (store.fingerprint(), store.clients_fingerprint_at(WallTime(1 << 63)), store.newest()),
@@ -128,22 +131,25 @@ fn with_sorted_losers(mut merged: Merged) -> Merged {
     merged
 }
 
+const SEEDS: u64 = 240;
+const STEPS: u64 = 40;
+
 #[test]
 fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
     let (key, mut packed_steps) = (Key::from("k"), 0);
-    for seed in 0..240 {
+    for seed in 0..SEEDS {
         let rng = &mut Rng::with_seed(seed);
         let (kind, names) = (KINDS[seed as usize % 6], rng.usize(1..=NAMES.len()));
         // Large bases exercise the encodings of long counters and sequence numbers.
         let (origins, base) = (rng.u64(1..4), rng.choice([10, 1 << 32, u64::MAX / 2]).unwrap());
         let [mut packed, mut unpacked] = [(); 2].map(|()| Store::new(1));
         [&mut packed, &mut unpacked].into_iter().for_each(|it| it.set_own_origin(Origin(1)));
-        for step in 0..40 {
+        for step in 0..STEPS {
             let (origin, seq) = (Origin(rng.u64(1..=origins)), base + step * 37);
             let lamport = Lamport(base + step + rng.u64(..3));
             // A second epoch begins around step 30.
             let stamp = Stamp { epoch: Epoch((step + rng.u64(..3)) as u32 / 30), lamport, origin };
-            let (field, content) = (field(rng, kind, names), content(rng, stamp));
+            let (field, content) = (random_field(rng, kind, names), random_content(rng, stamp));
             let seen = if rng.bool() { packed.seen(&key, &field, origin) } else { Seen::default() };
             // Sometimes the cell comes from a snapshot that lists a loser for it.
             let known = Seen::from_entries(Vec::from_iter(
@@ -172,9 +178,14 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
 
             let new =
                 || (NewCell { stamp, seq, content: content.clone(), seen: seen.clone() }, &known);
+            // A key stays unpacked as long as no cell is the last of its write.
+            let (is_last, in_place) = (rng.u8(..4) > 0, true);
+            let packed_result = packed.merge_with_known(&key, &field, new(), is_last, in_place);
+            let (is_last, in_place) = (false, false);
+            let unpacked_result = unpacked.merge_with_known(&key, &field, new(), is_last, in_place);
             assert_eq!(
-                sorted(packed.merge_with_known(&key, &field, new(), rng.u8(..4) > 0, true)),
-                sorted(unpacked.merge_with_known(&key, &field, new(), false, false)),
+                with_sorted_losers(packed_result),
+                with_sorted_losers(unpacked_result),
                 "seed {seed}, step {step}"
             );
             assert_eq!(
@@ -194,5 +205,6 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
             }
         }
     }
-    assert!(packed_steps > 240 * 40 / 3, "{packed_steps}");
+    // The test shows little unless the key was packed in a good part of the steps.
+    assert!(packed_steps as u64 > SEEDS * STEPS / 3, "{packed_steps}");
 }

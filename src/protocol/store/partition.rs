@@ -146,8 +146,9 @@ impl Entries {
     }
 
     fn handles(&self) -> impl Iterator<Item = Handle> {
-        let packed =
-            (0..).zip(&self.slabs).flat_map(|(at, slab)| (0..slab.len()).map(move |it| (at, it)));
+        let packed = (0..)
+            .zip(&self.slabs)
+            .flat_map(|(number, slab)| (0..slab.len()).map(move |index| (number, index)));
         let unpacked = self.unpacked.iter().map(|(place, _)| (UNPACKED, place));
         let long = self.long.iter().map(|(place, _)| (LONG, place));
         packed.chain(long).chain(unpacked).map(|(slab, index)| Handle::new(slab, index))
@@ -221,10 +222,9 @@ impl Partition {
     /// Replaces a record by one that fits.
     #[inline]
     pub(super) fn overwrite(&mut self, handle: Handle, record: &[u8]) {
-        handle
-            .slab()
-            .into_iter()
-            .for_each(|slab| self.entries.slabs[slab].overwrite(handle.index(), record));
+        if let Some(slab) = handle.slab() {
+            self.entries.slabs[slab].overwrite(handle.index(), record);
+        }
     }
 
     /// Adds a key that is not here yet, and returns its handle.
@@ -268,7 +268,9 @@ impl Partition {
         (hash, hasher): (u64, &FixedState),
         handle: Handle,
     ) -> (LastUse, Option<Slot>) {
-        self.by_key.find_entry(hash, |it| *it == handle).into_iter().for_each(|it| _ = it.remove());
+        if let Ok(entry) = self.by_key.find_entry(hash, |it| *it == handle) {
+            entry.remove();
+        }
         let Some(number) = handle.slab() else {
             let last_use = match handle.index_if(LONG) {
                 Some(index) => self.entries.long.take(index).map(|(_, head)| head.last_use),

@@ -81,9 +81,10 @@ impl Reader {
         map.yield_to_writer();
         let before = changes.count();
         let found = read(self);
-        let is_intact = before.is_multiple_of(2) && changes.count() == before
-            || !changes.has_global_change_after(before)
-                && keys().into_iter().all(|key| map.changed_at(key.as_ref()) <= before);
+        let is_store_unchanged = before.is_multiple_of(2) && changes.count() == before;
+        let is_intact = is_store_unchanged
+            || (!changes.has_global_change_after(before)
+                && keys().into_iter().all(|key| map.changed_at(key.as_ref()) <= before));
         is_intact.then_some(found)
     }
 
@@ -93,7 +94,8 @@ impl Reader {
     /// write may happen between two calls.
     #[inline]
     pub fn text<T>(&self, key: &[u8], now: WallTime, read: impl FnOnce(Text<'_>) -> T) -> T {
-        self.text_within(&Limit::new(false), key, now, read)
+        let is_limited = false;
+        self.text_within(&Limit::new(is_limited), key, now, read)
     }
 
     /// Like `text`, but finds nothing if the read would exceed `limit`.
@@ -233,9 +235,14 @@ impl Reader {
         writer: Origin,
         now: WallTime,
     ) -> (Key, Seen) {
+        // A context leaves out the dots of its own writer. No node has the origin 0, so a deletion leaves out none.
         let writer = if content.value().is_some() { writer } else { Origin(0) };
-        let is_own = |it: &Guard<'_>| matches!(it.stored(), Stored::Packed(raw, _) if raw.only_writer() == Some(writer));
-        let Some(entry) = self.map.get(key).filter(|it| !is_own(it)) else {
+        // Fast path: the context is empty if only `writer` has written the key.
+        let has_only_this_writer = |entry: &Guard<'_>| match entry.stored() {
+            Stored::Packed(record, _) => record.only_writer() == Some(writer),
+            Stored::Unpacked(..) => false,
+        };
+        let Some(entry) = self.map.get(key).filter(|entry| !has_only_this_writer(entry)) else {
             return (Key::from(key), Seen::default());
         };
         let entry = entry.view();

@@ -27,6 +27,9 @@ const SEARCHED_ELEMENTS_MAX: usize = 1_024;
 /// TTLs that end within this many milliseconds of each other are the same to a reader.
 const SAME_TTL_MILLISECONDS: u64 = 1_000;
 
+/// The time at which to read a key so that its TTL has no effect.
+const BEFORE_ANY_EXPIRY: WallTime = WallTime(0);
+
 /// A key's stored cells, together with the value that a read returns.
 struct KeyRead<'a> {
     entry: &'a View<'a>,
@@ -43,7 +46,7 @@ impl Store {
         let has_ttl = pair.winner.deadline().or(pair.loser.deadline()).is_some();
         let key_read = KeyRead {
             entry,
-            visible: VisibleKey::of(Some(entry), if has_ttl { now } else { WallTime(0) }),
+            visible: VisibleKey::of(Some(entry), if has_ttl { now } else { BEFORE_ANY_EXPIRY }),
         };
         // A TTL that a whole-key write has replaced needs no record if the key has a TTL again. The old TTL belongs to
         // the replaced value, which gets its own record if it differs.
@@ -62,7 +65,7 @@ impl Store {
             std::mem::swap(&mut pair.winner, &mut pair.loser);
             pair.was_held = !pair.was_held;
         }
-        pair.winner = key_read.winner(pair.winner, &pair.loser)?;
+        pair.winner = key_read.visible_instead_of(pair.winner, &pair.loser)?;
         // Give both sides their expiry times. The key's TTL applies to the loser too, unless the whole key was
         // replaced.
         let deadline = entry.deadline().map(WallTime);
@@ -78,11 +81,11 @@ impl Store {
     pub(super) fn evaluate_winner(&self, record: &mut Record) -> Option<Record> {
         let entry = self.map.get(&record.key)?;
         let entry = &entry.view();
-        let key_read = KeyRead { entry, visible: VisibleKey::of(Some(entry), WallTime(0)) };
+        let key_read = KeyRead { entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) };
         if !key_read.is_stored(&record.winner) || key_read.reflects(&record.winner) {
             return None;
         }
-        let mut visible = key_read.winner(record.loser.clone(), &record.winner)?;
+        let mut visible = key_read.visible_instead_of(record.loser.clone(), &record.winner)?;
         // No writer adds another type to a value that it has seen, so a hidden value is concurrent with the visible
         // one. A hidden delete provably is only if this node wrote the visible value, because no other node knows
         // whether that writer had seen the delete.
@@ -103,30 +106,37 @@ impl Store {
             return Vec::new();
         };
         let entry = &entry.view();
-        let key_read = KeyRead { entry, visible: VisibleKey::of(Some(entry), WallTime(0)) };
-        let mut latest = BTreeMap::new();
-        for cell in entry.cells().filter(|it| key_read.is_of_visible_type(it)) {
-            let kept = latest.entry(cell.stamp().origin).or_insert(cell);
-            *kept = std::cmp::max_by_key(*kept, cell, |it| (it.stamp(), it.dot()));
+        let key_read = KeyRead { entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) };
+        // The possible winners: each origin's latest cell of the visible type.
+        let mut latest_by_origin = BTreeMap::new();
+        for cell in entry.cells().filter(|cell| key_read.is_of_visible_type(cell)) {
+            let latest = latest_by_origin.entry(cell.stamp().origin).or_insert(cell);
+            *latest = std::cmp::max_by_key(*latest, cell, |cell| (cell.stamp(), cell.dot()));
         }
         let record_if_hidden = |candidate: &Candidate| {
             // Skip a candidate that has been overwritten since.
             let cell = entry.cell(&candidate.field).filter(|it| it.stamp() == candidate.stamp)?;
             let mut loser = side_of(cell);
-            let follows = |it: &CellView<'_>| {
-                it.stamp().origin == cell.stamp().origin || it.context().0.contains(cell.dot())
+            let has_seen_candidate = |other: &CellView<'_>| {
+                other.stamp().origin == cell.stamp().origin || {
+                    let (seen, _) = other.context();
+                    seen.contains(cell.dot())
+                }
             };
             // A delete has not lost if a writer that had seen it has created the key again.
-            let is_undone = !cell.is_live() && entry.cells().any(|it| it.is_live() && follows(&it));
+            let is_undone = !cell.is_live()
+                && entry.cells().any(|other| other.is_live() && has_seen_candidate(&other));
             if is_undone || key_read.reflects(&loser) {
                 return None;
             }
-            // No writer adds another type to a value that it has seen, so the two are concurrent. If the candidate is a
-            // delete, only the node that wrote the visible value knows whether it had seen it.
-            let is_concurrent = |it: &&CellView<'_>| {
-                !follows(it) && (cell.is_live() || self.indexes.causality.wrote(it.dot()))
+            // As in `evaluate_winner`, a hidden value is concurrent with the visible one, but a hidden delete provably
+            // is only if this node wrote the visible value.
+            let is_concurrent = |other: &&CellView<'_>| {
+                !has_seen_candidate(other)
+                    && (cell.is_live() || self.indexes.causality.wrote(other.dot()))
             };
-            let winner = latest.values().filter(is_concurrent).max_by_key(|it| it.stamp());
+            let winner =
+                latest_by_origin.values().filter(is_concurrent).max_by_key(|it| it.stamp());
             let mut winner = side_of(*winner.filter(|it| it.stamp() > cell.stamp())?);
             [winner.expires, loser.expires] = [entry.deadline().map(WallTime); 2];
             let (key, was_held) = (key.clone(), candidate.was_visible);
@@ -141,7 +151,8 @@ impl Reader {
     pub(crate) fn reflects_loser(&self, record: &Record) -> bool {
         let Some(entry) = self.map.get(&record.key) else { return false };
         let entry = &entry.view();
-        KeyRead { entry, visible: VisibleKey::of(Some(entry), WallTime(0)) }.reflects(&record.loser)
+        KeyRead { entry, visible: VisibleKey::of(Some(entry), BEFORE_ANY_EXPIRY) }
+            .reflects(&record.loser)
     }
 }
 

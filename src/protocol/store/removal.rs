@@ -36,7 +36,8 @@ impl Store {
         let key = self.key_at(location.slot).expect("the index names only kept keys");
         let in_place = !self.is_flushing();
         let mut locked = self.map.lock(&mut self.slots, &key);
-        if in_place && locked.edit(true, |table| self.indexes.collect_packed(table, &key, dot)) {
+        let is_last = true;
+        if in_place && locked.edit(is_last, |table| self.indexes.collect_packed(table, &key, dot)) {
             return Some(beaten);
         }
         let mut entry = locked.unpack();
@@ -83,7 +84,9 @@ impl Store {
             loop {
                 let dot = *self.indexes.tombstones.range(from..).next()?;
                 let ranges = ranges_of(dot.origin);
-                match ranges.get(ranges.partition_point(|range| range.1 < dot.seq)) {
+                // Take the first range that does not end before the dot.
+                match ranges.get(ranges.partition_point(|(_, last)| *last < dot.seq)) {
+                    // The dot lies before that range, so skip to its start.
                     Some((first, _)) if *first > dot.seq => from = Dot { seq: *first, ..dot },
                     Some(_) => {
                         from = Dot { seq: dot.seq.checked_add(1)?, ..dot };
@@ -201,7 +204,7 @@ impl Store {
         let (view, key) = (entry.view(), entry.view().owned_key());
         let cells = view.cells().map(|it| (it.stamp(), it.dot(), it.to_write(key.clone())));
         let mut cells: Vec<_> = cells.collect();
-        cells.sort_unstable_by(|one, other| one.2.field.cmp(&other.2.field));
+        cells.sort_unstable_by(|(.., one), (.., other)| one.field.cmp(&other.field));
         cells
     }
 }

@@ -23,6 +23,9 @@ pub(in crate::protocol) const CURSOR_SHARD_BITS: u32 = 8;
 /// represent.
 const POSITION_BITS: u32 = 44;
 
+/// The top bits of a position, which are the number of the key's partition.
+const PARTITION_BITS: u32 = u8::BITS;
+
 /// A marker bit that is set in every cursor but 0. A cursor without it is from release 0.2.0, and restarts the scan of
 /// this store.
 const CURSOR_MARK: u64 = 1 << (POSITION_BITS + CURSOR_SHARD_BITS);
@@ -68,12 +71,12 @@ impl Position {
 
     #[inline]
     pub(super) fn partition(self) -> u8 {
-        (self.0 >> (POSITION_BITS - 8)) as u8
+        (self.0 >> (POSITION_BITS - PARTITION_BITS)) as u8
     }
 
     /// Returns the first position after the partition with this number.
     fn after_partition(number: u8) -> Self {
-        Self((u64::from(number) + 1) << (POSITION_BITS - 8))
+        Self((u64::from(number) + 1) << (POSITION_BITS - PARTITION_BITS))
     }
 }
 
@@ -87,46 +90,52 @@ impl Store {
         count_max: usize,
         now: WallTime,
     ) -> Page {
-        let (mut keys, mut end, mut hidden) = (Vec::new(), Position::END, 0);
+        // The page ends before `end`. It is `END` until the page is full.
+        let (mut keys, mut end, mut skipped) = (Vec::new(), Position::END, 0);
         for number in from.partition()..=u8::MAX {
             let Some(partition) = self.map.partition_by_number(number) else { continue };
+            // Collect the partition's keys at or after `from`. A deleted key is recognized without hashing it.
             let (mut ahead, mut deleted) = (Vec::new(), 0);
             for handle in partition.handles() {
                 match partition.get(handle) {
                     Stored::Packed(record, _)
-                        if record.single().is_some_and(|it| it.value.is_none()) =>
+                        if record.single().is_some_and(|cell| cell.value.is_none()) =>
                     {
                         deleted += 1
                     }
                     stored => {
-                        let at = Position::of(stored.key());
-                        ahead.extend((at >= from).then_some(Reverse((at, handle))));
+                        let position = Position::of(stored.key());
+                        ahead.extend((position >= from).then_some(Reverse((position, handle))));
                     }
                 }
             }
-            hidden += deleted / DELETED_PER_HIDDEN;
-            // A heap, so that only the keys of the page are ordered and read.
+            skipped += deleted / DELETED_PER_INVISIBLE;
+            // Use a heap, so that only the keys of the page are ordered and read.
             let mut ahead = BinaryHeap::from(ahead);
             let count = count.max(partition.len() / PAGES_PER_PARTITION).clamp(1, count_max);
-            while let Some(Reverse((at, handle))) = ahead.pop().filter(|it| it.0.0 < end) {
+            while let Some(Reverse((position, handle))) =
+                ahead.pop().filter(|Reverse((position, _))| *position < end)
+            {
                 let visible = self
                     .visible_key(&partition.get(handle).view(), now)
-                    .map(|(key, kind)| (at, key, kind));
-                hidden += usize::from(visible.is_none());
+                    .map(|(key, kind)| (position, key, kind));
+                skipped += usize::from(visible.is_none());
                 if visible.is_some() && keys.len() >= count {
-                    // Keys with one position stay together, and every page advances.
-                    end = end.min(at.max(Position(from.0 + 1)));
+                    // The first key too many ends the page. Keys with its position all go to the next page, unless that position is
+                    // `from`, because every page must advance.
+                    end = end.min(position.max(Position(from.0 + 1)));
                 }
                 keys.extend(visible);
             }
-            if end == Position::END && hidden >= SKIPPED_SLOTS_MAX {
+            if end == Position::END && skipped >= SKIPPED_SLOTS_MAX {
+                // The page is not full, but has done enough work for one call.
                 end = Position::after_partition(number);
             }
             if end != Position::END {
                 break;
             }
         }
-        keys.retain(|(at, ..)| *at < end);
+        keys.retain(|(position, ..)| *position < end);
         keys.sort_unstable();
         Page {
             keys: keys.into_iter().map(|(_, key, kind)| (key, kind)).collect(),

@@ -64,11 +64,13 @@ impl NameIndex {
     pub(super) fn insert(&mut self, name: &[u8], place: u32, places: &NamedPlaces) {
         let hasher = self.hasher.clone();
         let hash_at = |place: &u32| places.get(*place).map_or(0, |(name, _)| hash(&hasher, name));
-        let is_split = self.len == SPLIT_AT && self.parts.len() == 1;
-        let old =
-            is_split.then(|| std::mem::replace(&mut self.parts, vec![HashTable::new(); PARTS]));
-        let old = old.into_iter().flatten().flatten().map(|place| (hash_at(&place), place));
-        for (hash, place) in old.chain([(self.hash(name), place)]) {
+        let must_split = self.len == SPLIT_AT && self.parts.len() == 1;
+        let old_tables =
+            must_split.then(|| std::mem::replace(&mut self.parts, vec![HashTable::new(); PARTS]));
+        // After a split, all old places are inserted again, before the new one.
+        let old_places =
+            old_tables.into_iter().flatten().flatten().map(|place| (hash_at(&place), place));
+        for (hash, place) in old_places.chain([(self.hash(name), place)]) {
             let part = self.part(hash);
             self.parts[part].insert_unique(hash, place, hash_at);
         }

@@ -35,18 +35,20 @@ pub(in crate::protocol) fn merged(
     cells: impl IntoIterator<Item = ((Key, Field), (Stamp, Dot, Content))>,
 ) -> Cells {
     let mut greatest = Cells::new();
-    for (name, cell) in cells {
+    for (name, (stamp, dot, content)) in cells {
         match greatest.get(&name) {
-            Some(existing) if existing.0 >= cell.0 => {}
-            _ => drop(greatest.insert(name, cell)),
+            Some((existing, ..)) if *existing >= stamp => {}
+            _ => drop(greatest.insert(name, (stamp, dot, content))),
         }
     }
-    let whole: BTreeMap<Key, Stamp> = greatest
+    let whole_key_stamps: BTreeMap<Key, Stamp> = greatest
         .iter()
         .filter(|((_, field), _)| field.is_whole_key())
-        .map(|((key, _), cell)| (key.clone(), cell.0))
+        .map(|((key, _), (stamp, ..))| (key.clone(), *stamp))
         .collect();
-    greatest.retain(|(key, _), cell| whole.get(key).is_none_or(|whole| *whole <= cell.0));
+    greatest.retain(|(key, _), (stamp, ..)| {
+        whole_key_stamps.get(key).is_none_or(|whole| *whole <= *stamp)
+    });
     greatest
 }
 
@@ -244,18 +246,19 @@ proptest! {
     ) {
         let mut store = Store::new(1);
         let mut model = Cells::new();
-        let mut removed = BTreeSet::new();
-        for (one, (collects, at)) in history.iter().zip(choices) {
-            let (stamp, seq, cell) = one.clone();
+        // The key and stamp of each collected tombstone.
+        let mut collected = BTreeSet::<(Key, Stamp)>::new();
+        for (written, (collects, choice)) in history.iter().zip(choices) {
+            let (stamp, seq, cell) = written.clone();
             // Skip writes that a collected tombstone may have covered, which a real cluster would not deliver.
-            let (new, new_version) = name(one);
-            let later = model.keys().all(|(key, _): &(Key, Field)| *key != new.0)
-                && removed.iter().all(|(key, stamp): &(Key, Stamp)| *key != new.0 || *stamp < new_version.0);
-            if !later && removed.iter().any(|(key, _)| *key == new.0) {
+            let is_this_key = |key: &Key| *key == cell.key;
+            let recreates_key = model.keys().all(|(key, _)| !is_this_key(key))
+                && collected.iter().all(|(key, deleted)| !is_this_key(key) || *deleted < stamp);
+            if !recreates_key && collected.iter().any(|(key, _)| is_this_key(key)) {
                 continue;
             }
             store.merge(stamp, seq, cell);
-            model = merged(model.into_iter().chain([(new, new_version)]));
+            model = merged(model.into_iter().chain([model_entry(written)]));
             let tombstones: Vec<Dot> =
                 store.tombstones_among(|_| &[(1, u64::MAX)], Dot { origin: Origin(0), seq: 0 }).collect();
             let listed: BTreeSet<Dot> = model
@@ -398,10 +401,13 @@ impl Writer {
             Merged::Lost { concurrent_with } => {
                 let cells = self.store.dump();
                 let winners = cells.values().filter(|(winner, _, _)| *winner > stamp);
-                let mut unseen =
-                    winners.filter(|(_, winner, _)| !self.received[winner].1.contains(&dot));
+                let has_missed_write = |winner: &Dot| {
+                    let (_, past) = &self.received[winner];
+                    !past.contains(&dot)
+                };
+                let mut concurrent = winners.filter(|(_, winner, _)| has_missed_write(winner));
                 match concurrent_with {
-                    Some(winner) => prop_assert!(unseen.any(|unseen| unseen.0 == winner)),
+                    Some(winner) => prop_assert!(concurrent.any(|(stamp, ..)| *stamp == winner)),
                     None if with_fields => {}
                     None => prop_assert!(concurrent.next().is_none()),
                 }

@@ -134,15 +134,16 @@ impl Cell {
         content: Content,
         (seen, known): (Seen, Seen),
     ) -> Self {
-        let own = Provenance {
+        let provenance = Provenance {
             origin: stamp.origin,
             epoch: stamp.epoch,
-            high: high(stamp, seq),
+            high: high_halves(stamp, seq),
             seen,
             known,
         };
-        let shared = other.map(|other| &other.provenance).filter(|other| ***other == own).cloned();
-        Self::of(stamp, seq, content, shared.unwrap_or_else(|| Arc::new(own)))
+        let shared =
+            other.map(|other| &other.provenance).filter(|other| ***other == provenance).cloned();
+        Self::of(stamp, seq, content, shared.unwrap_or_else(|| Arc::new(provenance)))
     }
 
     fn of(stamp: Stamp, seq: u64, content: Content, provenance: Arc<Provenance>) -> Self {
@@ -153,8 +154,9 @@ impl Cell {
     /// empty causal context.
     #[inline]
     pub(super) fn is_followed_by(&self, new: &NewCell) -> bool {
-        let Provenance { origin, epoch, high: own, seen, known } = &*self.provenance;
-        (*origin, *epoch, *own) == (new.stamp.origin, new.stamp.epoch, high(new.stamp, new.seq))
+        let Provenance { origin, epoch, high, seen, known } = &*self.provenance;
+        (*origin, *epoch, *high)
+            == (new.stamp.origin, new.stamp.epoch, high_halves(new.stamp, new.seq))
             && [seen, known, &new.seen].iter().all(|it| it.entries().is_empty())
             && self.stamp() < new.stamp
             && self.seq() < new.seq
@@ -181,7 +183,8 @@ impl Cell {
     }
 
     fn seq(&self) -> u64 {
-        join_halves(self.provenance.high.1, self.low.1)
+        let ((_, high), (_, low)) = (self.provenance.high, self.low);
+        join_halves(high, low)
     }
 
     fn origin(&self) -> Origin {
@@ -189,9 +192,10 @@ impl Cell {
     }
 
     pub(super) fn stamp(&self) -> Stamp {
+        let ((high, _), (low, _)) = (self.provenance.high, self.low);
         Stamp {
             epoch: self.provenance.epoch,
-            lamport: Lamport(join_halves(self.provenance.high.0, self.low.0)),
+            lamport: Lamport(join_halves(high, low)),
             origin: self.origin(),
         }
     }
@@ -294,7 +298,7 @@ impl Cell {
     /// epochs except late ones. `is_late` says whether `other` is a late write.
     fn has_seen(&self, other: &Self, is_late: impl FnOnce() -> bool) -> bool {
         self.origin() == other.origin()
-            || self.provenance.epoch > other.provenance.epoch && !is_late()
+            || (self.provenance.epoch > other.provenance.epoch && !is_late())
             || self.seen().contains(other.dot())
     }
 
@@ -314,12 +318,13 @@ impl Cell {
     /// Adds the superseded version `other`, and its causal context, to this cell's `known` dots.
     pub(super) fn absorb(&mut self, other: &Self) {
         let is_unseen = |dot: &Dot| dot.origin != self.origin() && !self.seen().contains(*dot);
-        let (dot, earlier) =
-            (other.dot(), other.seen().entries().iter().chain(other.known().entries()));
-        if !is_unseen(&dot) && !earlier.into_iter().any(is_unseen) {
+        let dot = other.dot();
+        let mut other_context = other.seen().entries().iter().chain(other.known().entries());
+        // Keep sharing the provenance if there is nothing to add.
+        if !is_unseen(&dot) && !other_context.any(is_unseen) {
             return;
         }
-        let own = self.dot();
+        let own_dot = self.dot();
         let Provenance { seen, known, .. } = Arc::make_mut(&mut self.provenance);
         known.insert(dot);
         known.merge(other.seen());

@@ -159,7 +159,8 @@ impl<'a> View<'a> {
             Self::Unpacked(_) if field.is_empty() => self.whole(),
             Self::Unpacked(_) => {
                 let cells = &self.fields()?.cells;
-                cells.at_place(cells.place(field)?.place()).map(unpacked)
+                let position = cells.position_of(field)?;
+                cells.at_place(position.place()).map(unpacked)
             }
         }
     }
@@ -358,7 +359,8 @@ impl<'a> CellView<'a> {
             Self::Packed(item) => item.value.map_or(Content::Tombstone, Content::from),
             Self::Unpacked(_, cell) => cell.content.clone(),
         };
-        CellWrite { key, field: self.field(), content, seen: self.context().0.into_owned() }
+        let (seen, _) = self.context();
+        CellWrite { key, field: self.field(), content, seen: seen.into_owned() }
     }
 
     /// Adds this version's causal context to `seen`, and also its dot unless `origin` wrote it.
@@ -367,7 +369,9 @@ impl<'a> CellView<'a> {
         let dot = match self {
             Self::Packed(item) if !item.has_context() => item.as_cell_ref().dot(),
             Self::Packed(item) => {
-                <[_; 2]>::from(item.context()).iter().for_each(|it| seen.merge(it));
+                let (of_writer, known) = item.context();
+                seen.merge(&of_writer);
+                seen.merge(&known);
                 item.as_cell_ref().dot()
             }
             Self::Unpacked(_, cell) => {

@@ -176,10 +176,13 @@ impl<'a> VisibleKey<'a> {
     /// because their clocks may have been ahead. Tombstones do not count, as replicas collect them at different times.
     pub(in crate::protocol) fn end_marker_time(&self) -> WallTime {
         let cells = self.leftover.into_iter().flat_map(View::cells).filter(CellView::is_live);
-        let known =
-            cells.map(|cell| cell.context().0.expired_until()).max().filter(|known| known.0 > 0);
-        let after = known.map(|known| WallTime(known.0.saturating_add(1)));
-        after.max(self.leftover_deadline()).unwrap_or_default()
+        let known_until = cells.map(|cell| {
+            let (seen, _) = cell.context();
+            seen.expired_until()
+        });
+        let latest_known = known_until.max().filter(|known| known.0 > 0);
+        let after_known = latest_known.map(|known| WallTime(known.0.saturating_add(1)));
+        after_known.max(self.leftover_deadline()).unwrap_or_default()
     }
 
     /// Returns a number that changes whenever the visible cells do.
@@ -194,22 +197,35 @@ impl<'a> VisibleKey<'a> {
 
     /// Returns the `OBJECT ENCODING` that Redis would report for this value, with its default size limits.
     pub(in crate::protocol) fn encoding(&self) -> &'static str {
-        let is_small = |kind, count_max| {
-            let is_short = |(name, value): (&[u8], &[u8])| name.len().max(value.len()) <= 64;
+        const EMBSTR_BYTES_MAX: usize = 44;
+        const LISTPACK_VALUE_BYTES_MAX: usize = 64;
+        const HASH_LISTPACK_ENTRIES_MAX: usize = 512;
+        const ZSET_LISTPACK_ENTRIES_MAX: usize = 128;
+        const INTSET_ENTRIES_MAX: usize = 512;
+        let fits_listpack = |kind, count_max| {
+            let is_short = |(name, value): (&[u8], &[u8])| {
+                name.len().max(value.len()) <= LISTPACK_VALUE_BYTES_MAX
+            };
             self.count_of(kind) <= count_max && self.named(kind).all(is_short)
         };
         let is_integer = |text: &[u8]| number::integer(text).is_some();
         match self.kind {
             Some(Kind::Text) => match self.text() {
                 Some(text) if is_integer(&text) => "int",
-                Some(text) if text.len() <= 44 => "embstr",
+                Some(text) if text.len() <= EMBSTR_BYTES_MAX => "embstr",
                 _ => "raw",
             },
-            Some(Kind::Hash) if is_small(Kind::Hash, 512) => "listpack",
-            Some(Kind::Set) if self.set_size() <= 512 && self.members().all(is_integer) => "intset",
+            Some(Kind::Hash) if fits_listpack(Kind::Hash, HASH_LISTPACK_ENTRIES_MAX) => "listpack",
+            Some(Kind::Set)
+                if self.set_size() <= INTSET_ENTRIES_MAX && self.members().all(is_integer) =>
+            {
+                "intset"
+            }
             Some(Kind::Hash | Kind::Set) => "hashtable",
             Some(Kind::List) => "quicklist",
-            Some(Kind::Sorted) if is_small(Kind::Sorted, 128) => "listpack",
+            Some(Kind::Sorted) if fits_listpack(Kind::Sorted, ZSET_LISTPACK_ENTRIES_MAX) => {
+                "listpack"
+            }
             Some(Kind::Sorted) => "skiplist",
             Some(Kind::Other) => "stream",
             None => "unknown",
@@ -299,7 +315,8 @@ impl<'a> VisibleKey<'a> {
     /// the cell's causal context, which is empty for the log's other values.
     pub(in crate::protocol) fn source_orphan(&self, field: &[u8]) -> Option<Dot> {
         let is_logged = |cell: &CellView<'_>| cell.is_live() && cell.stamp().epoch.is_strong();
-        self.entry?.cell(field).filter(is_logged)?.context().0.iter().next()
+        let (seen, _) = self.entry?.cell(field).filter(is_logged)?.context();
+        seen.iter().next()
     }
 
     /// Whether the visible count of a dot's origin includes the increment with that dot.
@@ -415,12 +432,15 @@ impl<'a> VisibleKey<'a> {
             return Left(Left(Decoded(record.live(Role::List), element)));
         }
         let fields = self.entry.and_then(View::fields);
-        match fields.map(|it| it.cells.elements(it.live(Role::List)).ok_or(&it.cells)).transpose() {
-            Ok(all) => Left(Right(Decoded(all.unwrap_or_default(), |it| {
-                element(it).expect("these are live elements")
+        // `Err` is a small key that has tombstones or other cells among its elements, which must be filtered out.
+        let elements = fields
+            .map(|fields| fields.cells.elements(fields.live(Role::List)).ok_or(&fields.cells));
+        match elements.transpose() {
+            Ok(live) => Left(Right(Decoded(live.unwrap_or_default(), |cell| {
+                decode_element(cell).expect("these are live elements")
             }))),
             Err(mixed) => {
-                Right(mixed.range(Bound::Unbounded, Bound::Unbounded).filter_map(element))
+                Right(mixed.range(Bound::Unbounded, Bound::Unbounded).filter_map(decode_element))
             }
         }
     }

@@ -106,7 +106,8 @@ pub(in crate::protocol::store) fn pack(
     let mut table = Editor::create(&entry.key, record, scratch);
     for (field, cell) in entry.cells() {
         let name = SplitField::of(field);
-        let at = if name.is_element() { table.header.count } else { table.header.controls };
+        // The cells come sorted, so each goes at the end of the controls or of the elements.
+        let index = if name.is_element() { table.header.count } else { table.header.controls };
         if !table.keeps_single_type(&name) || table.bytes.len() > bytes_max(cells) {
             return false;
         }
@@ -208,18 +209,20 @@ impl<'a> Editor<'a> {
         cell: CellRef<'_>,
         context: Context<'_>,
     ) {
-        if usize::from(self.header.count) == usize::from(at.is_ok()) {
+        let has_other_cells = usize::from(self.header.count) != usize::from(found.is_ok());
+        if !has_other_cells {
             return self.put_only(name, cell, context);
         }
         let record = self.record();
         let (writer, end) = (Writer::find(record.writers, cell.stamp), record.cells.len());
-        let span = at.map_or(end..end, |at| record.bytes_of(at));
-        self.header = record.header_after(at, name, cell.value.is_some());
+        // A new cell is appended to the cells section, and a new version takes the old one's bytes.
+        let span = found.map_or(end..end, |index| record.bytes_of(index));
+        self.header = record.header_after(found, name, cell.value.is_some());
         let writer = writer.unwrap_or_else(|| self.add_writer(cell));
 
-        let (Ok(number) | Err(number)) = at;
+        let (Ok(index) | Err(index)) = found;
         let entry_span =
-            self.entry_offset(number)..self.entry_offset(number + usize::from(at.is_ok()));
+            self.entry_offset(index)..self.entry_offset(index + usize::from(found.is_ok()));
         splice(self.bytes, entry_span, &directory_entry(span.start, cell));
 
         self.scratch.0.clear();
@@ -348,27 +351,30 @@ impl Record<'_> {
     #[inline]
     fn header_after(
         &self,
-        at: Result<usize, usize>,
+        found: Result<usize, usize>,
         name: &SplitField<'_>,
-        will_live: bool,
+        will_be_live: bool,
     ) -> Header {
         let mut header = self.header;
-        header.count += u8::from(at.is_err());
+        header.count += u8::from(found.is_err());
         if !name.is_element() {
-            header.controls += u8::from(at.is_err());
+            header.controls += u8::from(found.is_err());
             return header;
         }
-        let change = i8::from(will_live) - i8::from(at.is_ok_and(|at| is_live(self.directory[at])));
-        (header.role, header.live) = (name.role, header.live.wrapping_add_signed(change));
-        if name.role == Role::Set && change != 0 {
-            let (Ok(number) | Err(number)) = at;
-            let is_same = |directory_entry: &&DirectoryEntry| {
-                self.element(**directory_entry).stem == name.stem
-            };
-            let before = self.directory[header.controls.into()..number].iter().rev();
-            let after = self.directory[number + usize::from(at.is_ok())..].iter();
-            if before.take_while(is_same).chain(after.take_while(is_same)).any(|it| is_live(*it)) {
-                header.duplicate_adds = header.duplicate_adds.wrapping_add_signed(change);
+        let was_live = found.is_ok_and(|index| is_live(self.directory[index]));
+        let live_change = i8::from(will_be_live) - i8::from(was_live);
+        (header.role, header.live) = (name.role, header.live.wrapping_add_signed(live_change));
+        if name.role == Role::Set && live_change != 0 {
+            // A set member has one cell for each origin that added it, and these are neighbours in the directory. If another of
+            // them is live, this one is or was a duplicate.
+            let (Ok(index) | Err(index)) = found;
+            let is_same_member = |entry: &&DirectoryEntry| self.element(**entry).stem == name.stem;
+            let before = self.directory[header.controls.into()..index].iter().rev();
+            let after = self.directory[index + usize::from(found.is_ok())..].iter();
+            let mut other_adds =
+                before.take_while(is_same_member).chain(after.take_while(is_same_member));
+            if other_adds.any(|entry| is_live(*entry)) {
+                header.duplicate_adds = header.duplicate_adds.wrapping_add_signed(live_change);
             }
         }
         header

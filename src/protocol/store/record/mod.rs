@@ -120,12 +120,13 @@ impl Header {
     const EMPTY: Self = Self::read([Role::Other as u8, 0, 0, 0, 0, 0, 0, 0, 0]);
 
     #[inline(always)]
-    const fn read(
-        [form, controls, count, live, duplicate_adds, a, b, c, d]: [u8; Self::BYTES],
-    ) -> Self {
+    const fn read(bytes: [u8; Self::BYTES]) -> Self {
+        let [flags, controls, count, live, duplicate_adds, ..] = bytes;
+        let [.., cells_low, cells_high, writers_low, writers_high] = bytes;
         let (role, is_fold_candidate) =
-            (ROLES_BY_INDEX[form as usize % ROLES], form & FOLD_CANDIDATE != 0);
-        let (cell_bytes, writer_bytes) = (u16::from_le_bytes([a, b]), u16::from_le_bytes([c, d]));
+            (ROLES_BY_INDEX[flags as usize % ROLES], flags & FOLD_CANDIDATE != 0);
+        let cell_bytes = u16::from_le_bytes([cells_low, cells_high]);
+        let writer_bytes = u16::from_le_bytes([writers_low, writers_high]);
         Self {
             role,
             is_fold_candidate,
@@ -145,8 +146,20 @@ impl Header {
             | flag(FOLD_CANDIDATE, self.is_fold_candidate)
             | flag(SUM, self.has_sum)
             | self.role as u8;
-        let ([a, b], [c, d]) = (self.cell_bytes.to_le_bytes(), self.writer_bytes.to_le_bytes());
-        [form, self.controls, self.count, self.live, self.duplicate_adds, a, b, c, d]
+        let [cells_low, cells_high] = self.cell_bytes.to_le_bytes();
+        let [writers_low, writers_high] = self.writer_bytes.to_le_bytes();
+        let Self { controls, count, live, duplicate_adds, .. } = self;
+        [
+            flags,
+            controls,
+            count,
+            live,
+            duplicate_adds,
+            cells_low,
+            cells_high,
+            writers_low,
+            writers_high,
+        ]
     }
 
     #[inline]
@@ -182,16 +195,16 @@ impl<'a> RawRecord<'a> {
     /// no causal context.
     #[inline]
     pub(super) fn only_writer(self) -> Option<Origin> {
-        let count = || {
+        let only_count = || {
             Some(self.open())
-                .filter(|it| it.len() == 1)
-                .map(|it| it.item(0))
-                .filter(|it| it.role == Role::Count)
+                .filter(|record| record.len() == 1)
+                .map(|record| record.item(0))
+                .filter(|cell| cell.role == Role::Count)
         };
         self.single()
-            .or_else(count)
-            .filter(|it| !it.has_context())
-            .map(|it| it.as_cell_ref().stamp.origin)
+            .or_else(only_count)
+            .filter(|cell| !cell.has_context())
+            .map(|cell| cell.as_cell_ref().stamp.origin)
     }
 
     /// Divides the record into its parts. A record without fields is presented as a table with one control.
@@ -314,14 +327,16 @@ impl<'a> Record<'a> {
     /// Returns the directory index of the cell with this dot. It decodes only cells with the dot's tag.
     #[inline]
     pub(super) fn position(&self, dot: Dot) -> Option<usize> {
-        let is_match = |at: &usize| self.item(*at).as_cell_ref().dot() == dot;
+        let is_match = |index: &usize| self.item(*index).as_cell_ref().dot() == dot;
+        // A record without fields has no real directory, and so no tag.
         if self.len() == 1 {
             return Some(0).filter(is_match);
         }
-        let found = memchr::memchr_iter(tag(dot.seq), self.directory.as_flattened());
-        found
-            .filter(|at| at % size_of::<DirectoryEntry>() == 2)
-            .map(|at| at / size_of::<DirectoryEntry>())
+        // Search all bytes of the directory, and keep the hits that are a tag, the last byte of an entry.
+        const ENTRY_BYTES: usize = size_of::<DirectoryEntry>();
+        memchr::memchr_iter(tag(dot.seq), self.directory.as_flattened())
+            .filter(|byte| byte % ENTRY_BYTES == ENTRY_BYTES - 1)
+            .map(|byte| byte / ENTRY_BYTES)
             .find(is_match)
     }
 
@@ -332,8 +347,11 @@ impl<'a> Record<'a> {
     /// Unpacks only the cells that a new version of `field` competes with: the controls, and the stored version.
     pub(super) fn unpack_competitors(&self, field: &[u8]) -> Entry {
         let name = SplitField::of(field);
-        let own = self.search(&name).ok().filter(|_| name.is_element());
-        self.unpack_only(Slot(0), self.controls().chain(own.map(|at| self.item(at))))
+        let stored_version = self.search(&name).ok().filter(|_| name.is_element());
+        self.unpack_only(
+            Slot(0),
+            self.controls().chain(stored_version.map(|index| self.item(index))),
+        )
     }
 
     /// Builds an unpacked entry from these cells of the record.
