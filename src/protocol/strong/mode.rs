@@ -1,6 +1,7 @@
 //! The switch between eventual and strong mode.
 //!
-//! The mode itself is in the ledger, which is durable. [`Switch`] holds the state of switches in progress.
+//! The mode itself is in the ledger, which is durable. [`Switch`] holds the state of switches in progress. Here and in
+//! the submodules, *the flag* is a node's `--consistency`.
 //!
 //! - `requests`: requests for a switch, and their answers.
 //! - `switch`: the protocol that fences, drains and opens a strong epoch.
@@ -31,20 +32,24 @@ pub(crate) use switch::receive_fence;
 /// One member's in-memory state of mode switches.
 #[derive(Debug, Default)]
 pub(crate) struct Switch {
+    /// The switch to strong mode that this voter drives, or would take over.
     drive: Option<Drive>,
+    /// This voter's progress in fetching the writes that the strong epoch starts with.
     fencing: Fencing,
     requests: SwitchRequests,
     starting: Starting,
     knowledge: ModeKnowledge,
 }
 
-/// Whether a node that has just started knows the mode. The cluster may have switched while it was off.
+/// Whether a node that has just started knows the mode. The cluster may have switched while the node was off, so the
+/// node holds client requests until a peer reports the mode, or `Config::hesitates` has passed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum ModeKnowledge {
     #[default]
     Known,
     /// The node waits this long for a peer, counted from its first input.
     Unknown(Duration),
+    /// The first input has come, and the node waits until this time.
     UnknownUntil(Time),
 }
 
@@ -65,7 +70,7 @@ impl Switch {
         self.knowledge = ModeKnowledge::Known;
     }
 
-    /// Starts or ends the timer of the wait for the mode.
+    /// Starts the wait for the mode at the first input, and ends it at its deadline.
     pub(super) fn tick(&mut self, now: Time) {
         if let ModeKnowledge::Unknown(pause) = self.knowledge {
             self.knowledge = ModeKnowledge::UnknownUntil(now + pause);
@@ -75,6 +80,7 @@ impl Switch {
         }
     }
 
+    /// Returns when the wait for the mode ends.
     pub(super) fn deadline(&self) -> Option<Time> {
         if let ModeKnowledge::UnknownUntil(at) = self.knowledge { Some(at) } else { None }
     }
@@ -107,6 +113,7 @@ mod tests {
 
     const PEER: NodeId = NodeId(2);
 
+    /// Returns the only voter, whose log has just prepared a switch of this node and `PEER`.
     fn preparing() -> Parts {
         let mut parts = Parts::new();
         parts.link(PEER);

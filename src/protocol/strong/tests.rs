@@ -1,4 +1,7 @@
-//! Scenario tests of the replicated log and the mode switch, on in-memory shards. `cluster_tests` has the harness.
+//! Scenario tests of the replicated log and the mode switch, on in-memory shards.
+//!
+//! There are two harnesses. `Cluster` (`cluster_tests`) runs nodes 0, 1, … in virtual time. `Fleet` (`operator_tests`)
+//! adds what an operator does: it starts machines with a `--consistency` flag, stops them and wipes them.
 
 mod absence_tests;
 mod backlog_tests;
@@ -89,7 +92,7 @@ fn a_non_voter_serves_clients() {
     cluster.converge();
     let written = cluster.status()[0].written;
     assert!(written > 0 && cluster.status().iter().all(|it| it.held == written));
-    // A voter that is removed from the voter set must not report lost records.
+    // A voter that is removed from the voter set (`Unseated`) must not report lost records (`Forgot`).
     let order = SwitchOrder { voters: Some(1), ..SwitchOrder::to(Mode::Strong) };
     cluster.request(0, Request::Switch(&order));
     cluster.run_until("one voter", |cluster| {
@@ -178,7 +181,7 @@ fn a_voter_that_lost_its_disk_rejoins_under_a_new_id() {
     cluster.write(1, "a", "3");
 }
 
-// The following tests each check one quoted claim about strong consistency from the course lecture.
+// The following tests each check one quoted claim about strong consistency from the course that this project teaches.
 
 /// "When a client has its reply, every replica that a client can read answers with that value."
 #[test]
@@ -230,7 +233,7 @@ fn the_same_log_gives_the_same_state() {
 fn the_log_brings_a_replica_back_that_was_away() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "note", "before");
-    // Small values stay in the log, and large ones force a truncation.
+    // Small values stay in the log, and large ones force a truncation, so the second return needs a state transfer.
     for (round, bytes) in [10, 60_000].into_iter().enumerate() {
         cluster.stop(2);
         for number in 0..500 {

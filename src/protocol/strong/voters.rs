@@ -40,25 +40,27 @@ pub(crate) use voter_set::{
     unremovable_voters,
 };
 
-/// One member's in-memory state about the voter set.
+/// One member's in-memory state of changes to the voter set.
 #[derive(Debug, Default)]
 pub(crate) struct Voters {
     pub(crate) primary: primary::PrimaryChoice,
     bootstrap: Option<Bootstrap>,
     voter_recovery: Option<VoterRecovery>,
-    /// The members that a voter recovery was last reported to wait for.
+    /// The members that the last event reported as blocking a voter recovery, so that the event is not repeated.
     reported_blockers: Vec<NodeId>,
     /// When this member last checked the voter set, and asked to be added if there was a vacancy.
     checked_at: Option<Time>,
-    /// When this member began to leave a vacancy to senior members.
+    /// Since when this member has been leaving a vacancy for a more senior member to fill.
     yields_since: Option<Time>,
-    /// Since when the voters have lacked a quorum although all members are reachable.
+    /// Since when the voters have lacked a quorum although all members are reachable, because too many voters are
+    /// retired.
     quorum_lost_since: Option<Time>,
     /// The voters that cannot be reached, and since when.
     unreachable_since: BTreeMap<NodeId, Time>,
     /// When a voter was last removed without a replacement.
     removed_at: Option<Time>,
-    /// The slot of the last change of the voter set, or 0 if there was none since this node started.
+    /// The slot of the last change of the voter set, or 0 if there was none since this node started. A new voter must
+    /// apply it before the consensus library counts on that voter.
     reconfigured_at: u64,
     /// The voters in effect in the consensus library, according to the last handshake from a voter.
     effective_voters: BTreeSet<Voter>,
@@ -123,6 +125,7 @@ mod tests {
     #[test]
     fn a_member_consents_to_one_bootstrap_at_a_time() {
         let (mut parts, mut voters) = (Parts::new(), Voters::default());
+        // Cancels the proposal `withdrawn`, offers the proposal `id`, and returns the id that the member consents to.
         let mut offer = |voters: &mut Voters, withdrawn: u8, id| {
             let mut cx = parts.context();
             voters.receive_bootstrap_cancel(&mut cx, [withdrawn; 16]);

@@ -1,11 +1,15 @@
-//! Switching the mode by restarting with a changed `--consistency`.
+//! Switches the mode when members restart with a changed `--consistency`, here called *the flag*.
 //!
-//! Each node stores the flag of its previous start. A new or different flag becomes a request in the node's roster
-//! entry. When a majority of the members request a mode, one of them asks for the ordinary switch. A switch to
-//! strong mode leaves out the members that stay away.
+//! Each node stores the flag of its previous start. A new or different flag becomes a *mode request*, which the node
+//! publishes in its roster entry. When a majority of the members request a mode, one of them asks for the ordinary
+//! switch. A switch to strong mode leaves out the members that stay away.
 //!
-//! A request names the last strong epoch, so any switch ends it for good. `quorumor mode` for the mode that
-//! already holds cancels the open requests. Hence only a flag changed after that command can undo it.
+//! An old flag must not undo a later decision. So a mode request names the last strong epoch, and is void for good
+//! after any switch. `quorumor mode` for the present mode *cancels* the requests. A request that is neither void nor
+//! cancelled is *open*. Hence only a flag that is changed after that command can undo it.
+//!
+//! A node's `FlagChange` moves from `Changed` to `Requested` once the node knows the cluster's mode, and to `Settled`
+//! when there is nothing more to do. A node with a new directory begins as `Unknown`; see `inherit_flag`.
 
 use std::time::Duration;
 
@@ -30,19 +34,19 @@ pub(crate) const LEAVE_OUT_AFTER: Duration = Duration::from_secs(7);
 /// The condition that blocks a requested switch.
 #[derive(Debug)]
 pub(crate) enum SwitchBlocker {
+    /// This node has not reached enough members to know the cluster's present mode.
     Contact,
     /// `requesting` members have a changed flag, and `missing` of the `others` must also restart with one.
-    Restarts {
-        requesting: usize,
-        missing: usize,
-        others: Vec<NodeId>,
-    },
+    Restarts { requesting: usize, missing: usize, others: Vec<NodeId> },
+    /// These members are unreachable, and a switch to strong mode must fence them or leave them out.
     Members(Vec<NodeId>),
+    /// Too few voters are reachable for the log to decide the switch.
     Quorum,
 }
 
 impl Switch {
-    /// The mode that a changed flag requests, and what that switch waits for.
+    /// Returns the mode that the flags request, and what that switch waits for. Returns `None` if no flag requests a
+    /// switch, or nothing blocks it.
     pub(crate) fn flag_blocker(&self, view: View<'_>) -> Option<(Mode, SwitchBlocker)> {
         let (to, members) = (other_mode(view), view.members_without(&[]));
         let is_first = self.awaits_first_strong(view);
@@ -52,7 +56,7 @@ impl Switch {
             return None;
         }
         match self.blocker(view)? {
-            // A single node's flag is enough for the first strong epoch.
+            // A single node's flag is enough for the first strong epoch, so no other member has to restart.
             SwitchBlocker::Restarts { .. }
                 if is_first && members.iter().all(|it| view.is_open_to(*it)) =>
             {
@@ -95,7 +99,7 @@ impl Switch {
         ))
     }
 
-    /// Warns of a flag that disagrees with the cluster and will not switch it.
+    /// Returns a warning if this node's flag disagrees with the cluster's mode and will not switch it.
     pub(crate) fn flag_warning(&self, view: View<'_>) -> Option<String> {
         let (flag, mode) = (flag(view)?, view.hard_state.ledger.mode());
         let is_ignored = flag != mode && !has_changed_to(view, flag) && !self.awaits_strong(view);
@@ -107,7 +111,7 @@ impl Switch {
         })
     }
 
-    /// Compares the flag of this start with the stored one, and stores it.
+    /// Stores the flag of this start, and whether it differs from the flag of the previous start.
     pub(crate) fn store_flag(&mut self, cx: &mut Context<'_>) {
         let flag = flag(cx.view());
         let stored = match cx.hard_state.flag.clone() {
@@ -117,7 +121,7 @@ impl Switch {
             }
             Some(stored) => StoredFlag { mode: flag, change: FlagChange::Changed, ..stored },
             None => {
-                // A directory with data and no stored flag counts as unchanged.
+                // Release 0.1.0 stored no flag, so a directory with data and no stored flag counts as unchanged.
                 let is_new = cx.state.vector().is_empty() && !cx.hard_state.has_group();
                 let change = if is_new { FlagChange::Unknown } else { FlagChange::Settled };
                 StoredFlag { mode: flag, change, cancelled: Vec::new(), declined: false }
@@ -127,7 +131,7 @@ impl Switch {
         record_flag(cx, stored);
     }
 
-    /// Whether a switch is in progress, or the flags request one and nothing blocks it.
+    /// Whether a switch is in progress, or is about to begin because the flags request it and nothing blocks it.
     pub(crate) fn is_switch_due(&self, view: View<'_>, voters: &Voters) -> bool {
         is_switching(view, voters)
             || self.blocker(view).is_none()
@@ -142,16 +146,20 @@ impl Switch {
         update_flag(cx, |stored| stored.declined = true);
     }
 
-    /// Whether the mode known here is the cluster's, rather than that from before the restart.
+    /// Whether this node can trust the mode in its ledger. The cluster may have switched while the node was off, so the
+    /// node must first reach a majority.
     fn knows_mode(&self, view: View<'_>) -> bool {
+        // The first majority counts all members. The second ignores those that have shut down cleanly.
         let is_majority_open = || view.tally(|node| view.is_open_to(node)).missing() == 0;
         let is_in_majority = || view.roster.is_linked_to_majority(view.state, view.gossip, &[]);
         match view.members_without(&[]).len() {
+            // A lone node may have yet to meet its cluster, unless it has a log or an operator has chosen its mode.
             1 => view.hard_state.has_group() || self.starting.is_declined,
             _ => view.has_joined() && (is_majority_open() || is_in_majority()),
         }
     }
 
+    /// Returns the first condition that keeps the flags from switching to the other mode, or `None` if they may.
     fn blocker(&self, view: View<'_>) -> Option<SwitchBlocker> {
         let mut members = view.members_without(&[]);
         let requesting = requesters(view);
@@ -175,7 +183,8 @@ impl Switch {
         }
     }
 
-    /// Whether this node holds client requests for a switch, and restarting more members would not start it.
+    /// Whether this node holds client requests because its flag asks for strong mode, and restarting the reachable
+    /// members with that flag would not start the switch.
     pub(crate) fn is_flag_blocked(&self, view: View<'_>) -> bool {
         let mut absent = view.members_without(&[]);
         absent.retain(|node| !view.gossip.is_linked(view.state, *node));
@@ -186,6 +195,7 @@ impl Switch {
             && !(absent.is_empty() || awaits_restarts && may_leave_out(view, &absent))
     }
 
+    /// Logs `flag_warning`, unless that text was the last one logged.
     fn report_ignored_flag(&mut self, cx: &mut Context<'_>) {
         let advice = self.flag_warning(cx.view());
         if let Some(advice) = advice.filter(|advice| *advice != self.starting.advice) {
@@ -194,7 +204,8 @@ impl Switch {
         }
     }
 
-    /// Opens or closes this node's request. Returns false if the node cannot act on its flag now.
+    /// Opens this node's mode request once the cluster's mode is known, and closes it once it is void or cancelled.
+    /// Returns false if the node cannot act on its flag now.
     pub(crate) fn update_request(&mut self, cx: &mut Context<'_>) -> bool {
         if cx.view().launched().is_none()
             || !cx.state.may(Duty::Consensus)
@@ -218,7 +229,7 @@ impl Switch {
                 self.forget_start();
                 FlagChange::Settled
             }
-            // A node that began strong mode on its own has no predecessor.
+            // This node has begun strong mode on its own. It replaces no member, so it has no flag to inherit.
             (FlagChange::Unknown, _)
                 if cx.hard_state.has_group() && cx.roster.members().next().is_none() =>
             {
@@ -230,7 +241,8 @@ impl Switch {
         true
     }
 
-    /// Asks for the switch if this node has the smallest id among the linked requesters.
+    /// Asks for the switch if nothing blocks it, and this node has the smallest id among the linked requesters. Members
+    /// that have been away for `LEAVE_OUT_AFTER` are left out, where that is safe.
     pub(crate) fn request_switch(&mut self, cx: &mut Context<'_>) {
         self.report_ignored_flag(cx);
         let started = *self.starting.polled_since.get_or_insert(cx.now);
@@ -259,8 +271,9 @@ impl Switch {
 
 /// Whether the reachable members may begin strong mode without the `absent` ones. At most one side of a partition may.
 ///
-/// The other side does not count members that have announced a clean stop, so it could see a majority too. A majority
-/// that depends on such members therefore suffices only if the absent members are too few to switch.
+/// Members that have announced a clean stop do not count towards a majority of the running members. If this side has
+/// such a majority, it must also be the larger side or have `RUNNING_MIN` members. If it does not, the other side may
+/// have one. Being larger then suffices only if the absent members are too few to switch.
 fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
     let reachable = view.members_without(absent).len();
     if view.roster.is_linked_to_majority(view.state, view.gossip, &[]) {
@@ -271,7 +284,8 @@ fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
 }
 
 /// Returns a warning if an operator could begin strong mode on this side while the absent members do the same on
-/// theirs. A running log needs its majority, so strong mode and the control shard cannot split this way.
+/// theirs. Strong mode and the control shard need no warning, because a running log needs its majority and cannot split
+/// this way.
 pub(crate) fn split_warning(view: View<'_>) -> Option<&'static str> {
     let (reachable, absent): (Vec<_>, Vec<_>) = (view.members_without(&[]).into_iter())
         .partition(|node| view.gossip.is_linked(view.state, *node));
@@ -288,7 +302,9 @@ pub(crate) fn split_warning(view: View<'_>) -> Option<&'static str> {
     )
 }
 
-/// Compares a new node's flag with that of the member it replaces.
+/// Decides whether the flag of a node with a new directory counts as changed. Such a node has no previous start, so it
+/// compares its flag with that of its `predecessor`, the member that it replaces. With an equal flag it takes over that
+/// member's mode request. Without a predecessor, the flag counts as unchanged.
 pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
     if flag_change(cx.view()) != FlagChange::Unknown {
         return;
@@ -312,19 +328,20 @@ pub(crate) fn flag_declaration(view: View<'_>) -> Declaration {
     Declaration { flag, request: own_request(view), cancelled, ..Declaration::default() }
 }
 
-/// Whether this node holds requests because its flag asks for strong mode.
+/// Whether this node holds client requests because its flag asks for strong mode.
 pub(super) fn flag_awaits_strong(view: View<'_>) -> bool {
     flag(view) == Some(Mode::Strong)
         && flag_change(view) != FlagChange::Settled
         && !view.hard_state.is_strong_mode()
 }
 
-/// Whether [`Switch::update_request`] has work to do.
+/// Whether this node's flag has changed and is not settled, so that [`Switch::update_request`] has work to do.
 pub(crate) fn is_flag_pending(view: View<'_>) -> bool {
     flag(view).is_some_and(|flag| has_changed_to(view, flag))
 }
 
-/// Cancels all open requests, because the operator confirmed the current mode.
+/// Cancels all open mode requests, because the operator has confirmed the present mode. The other members learn the
+/// cancelled ids from this node's roster entry.
 pub(crate) fn cancel_requests(cx: &mut Context<'_>) {
     let actives = cx.roster.actives().filter_map(|(node, _)| cx.roster.declaration(node));
     let cancelled = actives.filter_map(|it| it.request).filter(|it| is_current(cx.view(), it));
@@ -333,6 +350,7 @@ pub(crate) fn cancel_requests(cx: &mut Context<'_>) {
     cx.log.poll_now(cx.now);
 }
 
+/// Returns the `--consistency` of this start, if one was given.
 fn flag(view: View<'_>) -> Option<Mode> {
     view.launched()?.flag
 }
@@ -341,6 +359,7 @@ fn flag_change(view: View<'_>) -> FlagChange {
     view.hard_state.flag.as_ref().map_or(FlagChange::Settled, |stored| stored.change)
 }
 
+/// Whether this node's flag has changed to `mode`, and that change is not settled.
 fn has_changed_to(view: View<'_>, mode: Mode) -> bool {
     flag(view) == Some(mode)
         && matches!(flag_change(view), FlagChange::Changed | FlagChange::Requested(_))
@@ -357,6 +376,7 @@ fn other_mode(view: View<'_>) -> Mode {
     if view.hard_state.is_strong_mode() { Mode::Eventual } else { Mode::Strong }
 }
 
+/// Whether no switch has made `request` void.
 fn is_current(view: View<'_>, request: &ModeRequest) -> bool {
     request.to == other_mode(view) && request.after == view.last_strong_epoch()
 }
@@ -366,7 +386,7 @@ fn is_open_request(view: View<'_>, request: &ModeRequest) -> bool {
     is_current(view, request) && !declarations.any(|it| it.cancelled.contains(&request.id))
 }
 
-/// The active members with an open request, by id.
+/// Returns the active members with an open mode request, sorted by id.
 fn requesters(view: View<'_>) -> Vec<NodeId> {
     let request = |node: NodeId| {
         if node == view.state.config().node {
@@ -387,6 +407,7 @@ fn update_flag(cx: &mut Context<'_>, update: impl FnOnce(&mut StoredFlag)) {
     }
 }
 
+/// Writes `stored` to the journal and requests a sync, if it has changed.
 fn record_flag(cx: &mut Context<'_>, stored: StoredFlag) {
     if cx.hard_state.flag.as_ref() != Some(&stored) {
         cx.hard_state.store_flag(stored);

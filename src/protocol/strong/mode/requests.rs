@@ -1,7 +1,11 @@
-//! Switch requests: taking them, forwarding them and answering them.
+//! Takes, forwards and answers requests to switch the mode.
 //!
-//! Any member takes a request. One that does not follow the log forwards it to a voter, which checks whether a switch can
-//! begin and has the log prepare it (`switch`). A later request joins it if it is identical, and is refused otherwise.
+//! Any member takes a request. A member that does not *follow* the log (apply its slots) forwards the request to a
+//! voter. The voter checks whether a switch can begin, and proposes its first log entry; `switch` has the rest. A later
+//! request shares the outcome of a running switch if it is identical, and is refused otherwise.
+//!
+//! A request's `SwitchOrder` says what is asked for, and `Switched` is its outcome. A *group* is one log with its
+//! voters. The first switch creates it.
 
 use std::time::Duration;
 
@@ -22,13 +26,13 @@ use crate::protocol::wire::switch::{SwitchOrder, Switched};
 /// How long a request waits for the outcome of its switch.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The round trips added to that on slow links. The first switch also bootstraps the log.
+/// On slow links, `REQUEST_TIMEOUT` is extended for this many round trips. The first switch also bootstraps the log.
 const REQUEST_ROUND_TRIPS: u32 = 14;
 
 /// How long a request waits for the handshakes of newly linked members.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a switch waits for a replacement group to reach its full size.
+/// How long a switch waits for a replacement group, which begins with one voter, to reach its full size.
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a request is forwarded again after a voter answers `Underway`: about half a second in all.
@@ -40,7 +44,9 @@ const REQUESTS_MAX: usize = 64;
 /// The source of a switch request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SwitchRequester {
+    /// A client of this node.
     Client(Token),
+    /// A member that has forwarded the request, and the id of its message.
     Peer(NodeId, u64),
     /// This node's own `--consistency`.
     Start,
@@ -56,6 +62,7 @@ pub(crate) struct SwitchRequest {
     forwarded_to: Option<(NodeId, u64)>,
     /// How often a voter has answered `Underway`.
     refused: u32,
+    /// Whether the request waits for the log: an entry was proposed for it, or it shares a running switch.
     pub(super) begun: bool,
     /// The outcome that a voter has reported, kept until this node enters the new epoch.
     reported: Option<Switched>,
@@ -63,7 +70,8 @@ pub(crate) struct SwitchRequest {
     mode_check: ModeCheck,
 }
 
-/// A check through the log that strong mode is still active, since a member's own ledger may be stale.
+/// Confirms through the log that strong mode is still active, before a request for it is answered with `Already`. This
+/// member's ledger may be stale, so the member proposes a no-op entry and waits until it has applied it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum ModeCheck {
     #[default]
@@ -108,11 +116,14 @@ impl SwitchRequest {
             || self.reported.is_some()
     }
 
+    /// Whether the request arrived less than `age` ago.
     fn is_younger_than(&self, age: Duration, now: Time) -> bool {
+        // It arrived at `deadline - REQUEST_TIMEOUT`.
         now + REQUEST_TIMEOUT < self.deadline + age
     }
 
-    /// Bootstraps a voter group among `members`, or one that `replaces` the present group. Only a dry run has an outcome.
+    /// Bootstraps a group among `members` or, with `replaces`, begins one that replaces the present group. Returns an
+    /// outcome only for a dry run. Any other request waits for the new group.
     fn create_group(
         &mut self,
         cx: &mut Context<'_>,
@@ -142,13 +153,15 @@ impl SwitchRequest {
         None
     }
 
-    /// Forwards the request from a member that does not follow the log. Returns the refusal if it cannot.
+    /// Forwards the request from a member that does not follow the log to a reachable voter. Returns the refusal if it
+    /// cannot.
     fn forward_to_voter(&mut self, cx: &mut Context<'_>) -> Option<Switched> {
         if cx.log.group().is_none() && cx.hard_state.is_confirmed {
             // This node is about to vote, and can then handle the request itself.
             return None;
         }
         if matches!(self.by, SwitchRequester::Peer(..)) {
+            // A request is forwarded only once. This answer makes its sender try again.
             return Some(Switched::Underway);
         }
         let voter_set = cx.hard_state.ledger.voter_set.values().copied();
@@ -160,8 +173,9 @@ impl SwitchRequest {
         None
     }
 
+    /// Proposes the no-op entry of a `ModeCheck`.
     fn propose_mode_check(&mut self, cx: &mut Context<'_>) {
-        // The entry is a no-op, because `before` never matches a real number of voters.
+        // The entry changes the number of voters only if that number is `before`, which it never is.
         let number = cx.state.rng().u32(1 << 16..);
         let entry = Entry::Voters { wanted: number, before: number };
         let is_in_flight = cx.log.propose_entry(cx.now, &entry);
@@ -203,6 +217,7 @@ impl Switch {
         self.add_request(cx, SwitchRequester::Client(token), order.clone());
     }
 
+    /// Queues a request that `peer` has forwarded, unless it is queued already.
     pub(crate) fn receive_switch(
         &mut self,
         cx: &mut Context<'_>,
@@ -232,6 +247,7 @@ impl Switch {
         }
     }
 
+    /// Handles a voter's answer to the request that was forwarded to it under `id`.
     pub(crate) fn receive_switched(
         &mut self,
         cx: &mut Context<'_>,
@@ -281,7 +297,9 @@ impl Switch {
         self.reset_mode_checks();
     }
 
-    /// Handles a request for the mode that is already active.
+    /// Handles a request for the mode that is already active. Such a request confirms the mode, so it cancels any
+    /// switch that changed `--consistency` flags ask for. The outcome is `Done` if it has ended a new cluster's wait
+    /// for strong mode.
     fn keep_mode(
         &mut self,
         cx: &mut Context<'_>,
@@ -309,7 +327,9 @@ impl Switch {
         if is_awaited { Switched::Done { epoch } } else { Switched::Already { epoch } }
     }
 
-    /// Advances a request by one step. Returns its outcome if that is already known.
+    /// Advances a request by one step. Returns its outcome, or `None` if the request must wait.
+    ///
+    /// `reaches_voters` says whether this member's links suffice to serve clients.
     pub(crate) fn advance_request(
         &mut self,
         cx: &mut Context<'_>,
@@ -317,11 +337,11 @@ impl Switch {
         request: &mut SwitchRequest,
         reaches_voters: bool,
     ) -> Option<Switched> {
-        // A forwarded request may be lost when its receiver goes down.
+        // A forwarded request may be lost when its receiver goes down, so it is then forwarded again.
         request.forwarded_to =
             request.forwarded_to.filter(|(voter, _)| cx.gossip.peers().live(*voter).is_some());
         if self.is_mode_unknown() && matches!(request.by, SwitchRequester::Client(_)) {
-            // The cluster may have switched while this node was off, and may already have a log.
+            // Wait: the cluster may have switched while this node was off, and may already have a log.
             return None;
         }
         if request.is_in_flight() || voters.is_bootstrapping() {
@@ -341,6 +361,7 @@ impl Switch {
             return Some(self.keep_mode(cx, voters, &request.order, reaches_voters));
         }
         if !settled {
+            // A switch is running. The request shares its outcome, or is refused.
             let refused = request.order.refused_by(ledger);
             request.begun = refused.is_none();
             return refused;
@@ -355,6 +376,7 @@ impl Switch {
                 request.is_younger_than(timeout, cx.now) && are_handshaking(cx.view(), &refused);
             return (!waits).then_some(refused);
         }
+        // In eventual mode, voters that have lost their majority are replaced rather than waited for.
         let replaces = to != ledger.mode() && is_replaceable(cx.view());
         if !cx.hard_state.has_group() || replaces {
             return request.create_group(cx, voters, members, replaces);
@@ -379,13 +401,14 @@ impl Switch {
             request.begun = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });
             return None;
         }
+        // The voter set is frozen during a switch, so let a replacement group add its voters first.
         if is_growing(cx.view()) && request.is_younger_than(GROWTH_TIMEOUT, cx.now) {
             return None;
         }
         request.propose_switch(cx, members)
     }
 
-    /// Takes the pending requests, to consider them one by one.
+    /// Takes the pending requests, so that the caller can pass each to `advance_request`.
     pub(crate) fn take_requests(&mut self) -> Vec<SwitchRequest> {
         std::mem::take(&mut self.requests.waiting)
     }
@@ -407,7 +430,7 @@ impl Switch {
         }
     }
 
-    /// Queues a request for the mode that this member was started with.
+    /// Queues a request on behalf of this node's own `--consistency`. No client waits for its answer.
     pub(super) fn request_start(&mut self, now: Time, order: SwitchOrder) {
         self.requests.waiting.push(SwitchRequest::new(
             SwitchRequester::Start,
@@ -416,7 +439,7 @@ impl Switch {
         ));
     }
 
-    /// Drops the requests that came from this node's own flag.
+    /// Drops the requests that `request_start` has queued.
     pub(crate) fn forget_start(&mut self) {
         self.requests.waiting.retain(|request| request.by != SwitchRequester::Start);
     }
@@ -438,11 +461,12 @@ fn answer_requester(cx: &mut Context<'_>, by: SwitchRequester, outcome: Switched
     }
 }
 
-/// Returns the refusal if these members cannot switch now.
+/// Checks that `order` leaves out only members that are down, and that all other `members` are reachable. Returns the
+/// refusal if not.
 fn check_members(view: View<'_>, order: &SwitchOrder, members: &[NodeId]) -> Option<Switched> {
     for node in &order.without {
-        // A dead primary may be left out too. The log is idle in eventual mode, so no takeover would ever replace
-        // it.
+        // A primary that is down may be left out like any member. The log is idle in eventual mode, so waiting for a
+        // takeover would be futile.
         let is_linked = view.gossip.peers().live(*node).is_some();
         if *node == view.state.config().node || is_linked {
             return Some(Switched::CannotLeaveOut { node: *node });
@@ -461,13 +485,15 @@ fn are_handshaking(view: View<'_>, refused: &Switched) -> bool {
     nodes.iter().all(|node| view.gossip.peers().live(*node).is_some())
 }
 
-/// Answers a request that has an outcome or has timed out. Otherwise returns it.
+/// Answers a request that has an outcome or has timed out. Otherwise returns it, to be queued again.
 pub(crate) fn conclude(
     cx: &mut Context<'_>,
     request: SwitchRequest,
     outcome: Option<Switched>,
 ) -> Option<SwitchRequest> {
     let deadline = request.deadline + cx.gossip.peers().slack.times(REQUEST_ROUND_TRIPS, cx.now);
+    // The timeout is extended while the data that the request waits for is moving. During a switch that is any transfer
+    // of the shard, and otherwise only what this node fetches.
     let (transfers, ledger) = (cx.state.transfers(), &cx.hard_state.ledger);
     let is_draining = ledger.phase != Phase::Settled || cx.hard_state.fenced > ledger.epoch;
     let progress_at = if is_draining { transfers.progressed_at() } else { transfers.fetched_at() };

@@ -1,13 +1,13 @@
-//! The first switch of a new cluster, if any member was started in strong mode.
+//! Requests the first switch of a new cluster, if any member was started with `--consistency strong` (*the flag*).
 //!
-//! Such a member *awaits* strong mode: it holds client requests, and its handshakes say how many members it needs
-//! to begin. The other members serve in eventual mode meanwhile. The member with the smallest such number requests
-//! the switch once that many are linked. The smallest id breaks a tie, because concurrent bootstraps would delay
-//! each other (`bootstrap`). The other members consent, whatever their own flags say.
+//! Such a member *awaits* strong mode: it holds client requests, and its handshakes say how many members it needs to
+//! begin. The other members serve in eventual mode meanwhile. The member with the smallest such number, the *starter*,
+//! requests the switch once that many are linked. The smallest id breaks a tie, because concurrent bootstraps would
+//! delay each other (`voters::bootstrap`). The other members consent, whatever their own flags say.
 //!
-//! This applies only until the mode has been set once. The ledger records any earlier strong epoch. If an operator
-//! chose eventual mode before there was one, that choice is stored with the flag and sent in every handshake.
-//! `flag` handles later changes of the flag.
+//! This applies only until the mode has been set once. The ledger records any earlier strong epoch, in `opened`. An
+//! operator who chooses eventual mode before there was one *declines* the strong start. That choice is stored with the
+//! flag and sent in every handshake. The module `flag` handles later changes of the flag.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,8 +28,8 @@ use crate::protocol::wire::switch::{Start, SwitchOrder};
 /// The pause after the first failed attempt to switch.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often that pause doubles, up to about ten seconds. Failing attempts must be rare, because the other members
-/// hold client requests during each one.
+/// How often that pause doubles, up to about 13 s. Failing attempts must be rare, because the other members hold client
+/// requests during each one.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
 /// How long a control shard waits for further nodes once it has enough. It needs only as many as there are
@@ -41,11 +41,11 @@ const GATHER_TIME: Duration = Duration::from_secs(1);
 pub(super) struct Starting {
     /// Whether an operator chose eventual mode before the first strong epoch.
     pub(super) is_declined: bool,
-    /// The advice about the flag that was logged last.
+    /// The warning about an ignored flag that was logged last.
     pub(super) advice: String,
     /// When the flag was first polled. A member that has never been linked counts as away from this time.
     pub(super) polled_since: Option<Time>,
-    /// Since when this member awaits strong mode.
+    /// Since when this member awaits the first strong epoch.
     since: Option<Time>,
     /// Since when enough members are linked.
     enough_since: Option<Time>,
@@ -68,12 +68,15 @@ impl Switch {
         self.awaits_first_strong(view) || flag_awaits_strong(view)
     }
 
+    /// Whether this member was started in strong mode, and its cluster has neither had a strong epoch nor declined the
+    /// strong start.
     pub(super) fn awaits_first_strong(&self, view: View<'_>) -> bool {
         let is_declined = self.starting.is_declined;
         view.state.config().starts_strong && !is_declined && view.hard_state.ledger.opened.is_none()
     }
 
-    /// The initial mode that this member announces in handshakes.
+    /// Returns what this member's handshakes say about the start: that it awaits strong mode with so many members, that
+    /// an operator has chosen eventual mode, or neither (`Untold`).
     pub(crate) fn start(&self, view: View<'_>) -> Start {
         // A node with configured peers never begins alone.
         let least = if view.state.config().alone_after.is_none() { 2 } else { 1 };
@@ -86,7 +89,8 @@ impl Switch {
         }
     }
 
-    /// How many members strong mode needs, and the member that requests the switch. `None` if no member awaits it.
+    /// Returns how many members strong mode needs, and the starter. Returns `None` if no linked member awaits strong
+    /// mode, or the mode has been decided.
     fn starter(&self, view: View<'_>, voters: &Voters) -> Option<(usize, NodeId)> {
         let starts = |node: NodeId| match view.gossip.peers().live(node) {
             Some(link) => link.start,
@@ -100,9 +104,9 @@ impl Switch {
         linked(view).into_iter().filter_map(awaits).min().filter(|_| is_open)
     }
 
-    /// Requests the first switch, if that is this member's job and enough members are linked.
+    /// Requests the first switch, if this member is the starter and enough members are linked.
     pub(crate) fn begin_strong(&mut self, cx: &mut Context<'_>, voters: &Voters) {
-        // A member that is still fetching a large delta would stall the others during the switch.
+        // Wait while a large delta is arriving, because fetching it would stall the others during the switch.
         if !self.awaits_first_strong(cx.view())
             || !cx.state.may(Duty::Consensus)
             || cx.gossip.progress().is_some()
@@ -114,6 +118,7 @@ impl Switch {
         }
         let since = *self.starting.since.get_or_insert(cx.now);
         if self.flag_blocker(cx.view()).is_none() {
+            // If a changed flag is blocked, `flag_waits_for` describes the wait instead.
             self.report_start_wait(cx, voters);
         }
         let Some((members, starter)) = self.starter(cx.view(), voters) else { return };
@@ -136,7 +141,7 @@ impl Switch {
         }
     }
 
-    /// Asks for a switch, with growing pauses between attempts.
+    /// Queues a switch request unless one is pending. The pause between attempts doubles each time.
     pub(super) fn try_switch(&mut self, cx: &mut Context<'_>, order: SwitchOrder) {
         if self.requests.has_pending() {
             return self.starting.extend_attempt(cx.now);
@@ -151,7 +156,7 @@ impl Switch {
         }
     }
 
-    /// Reports the members that this one waits for, if they have changed.
+    /// Emits an event with the members that this node waits for, if they have changed.
     fn report_start_wait(&mut self, cx: &mut Context<'_>, voters: &Voters) {
         let waits_for =
             (self.missing_to_start(cx.view(), voters), self.start_waits_for(cx.view(), voters));
@@ -163,7 +168,8 @@ impl Switch {
         self.starting.last_reported = Some(waits_for);
     }
 
-    /// Records that an operator chose eventual mode, and tells the peers, which adopt the choice.
+    /// Declines the strong start, because an operator has chosen eventual mode. The peers adopt that choice from new
+    /// handshakes.
     pub(super) fn start_eventual(&mut self, cx: &mut Context<'_>, voters: &Voters) {
         if !has_begun(cx.view(), voters) && !self.starting.is_declined {
             self.decline_strong_start(cx);
@@ -184,18 +190,18 @@ impl Switch {
         }
     }
 
-    /// Whether this member or a linked one awaits the first strong epoch.
+    /// Whether this member or a linked member awaits the first strong epoch.
     pub(crate) fn is_awaited(&self, view: View<'_>, voters: &Voters) -> bool {
         self.starter(view, voters).is_some()
     }
 
-    /// How many members are missing until strong mode begins.
+    /// Returns how many more members must link before strong mode begins.
     pub(crate) fn missing_to_start(&self, view: View<'_>, voters: &Voters) -> usize {
         let wanted = self.starter(view, voters).map_or(0, |(members, _)| members);
         wanted.saturating_sub(linked(view).len())
     }
 
-    /// The unreachable members that block the first switch.
+    /// Returns the unreachable members that block the first switch.
     pub(super) fn start_waits_for(&self, view: View<'_>, voters: &Voters) -> Vec<NodeId> {
         if !self.is_awaited(view, voters) {
             return Vec::new();
@@ -212,7 +218,7 @@ fn has_begun(view: View<'_>, voters: &Voters) -> bool {
     ledger.opened.is_some() || ledger.phase != Phase::Settled || is_bootstrap
 }
 
-/// This member and those with which it exchanges writes in both directions.
+/// Returns this member and the members with which it exchanges writes in both directions.
 fn linked(view: View<'_>) -> BTreeSet<NodeId> {
     let others = view.roster.actives().map(|(node, _)| node);
     others.filter(|node| view.is_open_to(*node)).chain([view.state.config().node]).collect()

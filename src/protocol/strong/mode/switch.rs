@@ -9,9 +9,9 @@
 //! strong epoch.
 //!
 //! A member that joins meanwhile is not fenced, but holds client requests from its first handshake on. The driver
-//! aborts the switch if it learns of such a member before `Open`. It has drained by then, so its roster has every
-//! member that any fenced member knew of. Writes that a node made before its first handshake are late writes
-//! (`late`).
+//! aborts the switch if it learns of such a member before `Open`. The driver has drained by then, so its roster has
+//! every member that any fenced member knew of. Writes that a node made before its first handshake miss the switch, and
+//! merge afterwards (`late`).
 //!
 //! A member that is left out by name is retired when the strong epoch begins, not before.
 //!
@@ -46,8 +46,8 @@ use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
-/// How long the first voter waits before it takes over an unfinished switch. The second waits twice as long, and so
-/// on.
+/// How long the first voter in the voter set waits before it takes over an unfinished switch. The second waits twice as
+/// long, and so on.
 const TAKEOVER: Duration = Duration::from_secs(3);
 
 /// How long a switch may take before it is aborted.
@@ -63,24 +63,29 @@ const DRAINED_FROM_MAX: usize = 16;
 /// long enough for a broken link to reconnect.
 const AWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A switch that this voter drives, or watches.
+/// A switch to strong mode, as seen by a voter. Every voter has one, but only acts on it from `drives_at` on.
 #[derive(Debug)]
 pub(super) struct Drive {
+    /// The strong epoch that the switch opens.
     epoch: Epoch,
     began: Time,
-    /// When this voter starts to drive.
+    /// When this voter starts to drive: at once if it proposed the switch, and otherwise after a takeover delay.
     drives_at: Time,
+    /// The fenced members' replies.
     reports: VectorReports,
     stage: Stage,
+    /// When this voter last proposed `Open` or `Abort`.
     proposed: Option<Time>,
     /// The members that caused the abort, as far as this voter knows.
     blockers: Option<Vec<NodeId>>,
 }
 
-/// A fenced voter's pending drain request, and when it last fetched for it.
+/// A fenced voter's progress in draining.
 #[derive(Debug, Default)]
 pub(super) struct Fencing {
+    /// The unanswered drain request: its driver, the upcoming epoch and the base to fetch.
     drain: Option<(NodeId, Epoch, VersionVector)>,
+    /// When this voter last opened rounds to fetch the base.
     fetched_at: Option<Time>,
 }
 
@@ -97,8 +102,11 @@ enum Stage {
 #[derive(Debug)]
 struct Draining {
     base: Digest,
+    /// The hash of `base`, by which a `Drained` reply names it.
     hash: DigestHash,
+    /// The greatest Lamport counter of the fenced members.
     lamport: Lamport,
+    /// The voters that hold the base durably, each with the fingerprint of its cells.
     drained: BTreeMap<NodeId, Fingerprint>,
 }
 
@@ -109,7 +117,7 @@ impl Fencing {
 }
 
 impl Switch {
-    /// The members that a switch, a bootstrap or a voter recovery is waiting for here.
+    /// Returns the members that this node waits for in a switch, a bootstrap, a voter recovery or a strong start.
     pub(crate) fn waits_for(&self, view: View<'_>, voters: &Voters) -> Vec<NodeId> {
         let ledger = &view.hard_state.ledger;
         let (Phase::Preparing { members, .. }, Some(drive)) = (&ledger.phase, &self.drive) else {
@@ -122,7 +130,7 @@ impl Switch {
         };
         let unfenced = members.iter().filter(|node| !drive.reports.contains_key(node));
         match &drive.stage {
-            // Another voter drives.
+            // Another voter drives, so this one does not know who is missing.
             Stage::Fencing if drive.reports.is_empty() => Vec::new(),
             Stage::Fencing => unfenced.copied().collect(),
             Stage::Draining(Draining { drained, .. }) => ledger
@@ -134,7 +142,8 @@ impl Switch {
         }
     }
 
-    /// Requests the missing fences, or aborts the switch. Returns the members if the switch continues.
+    /// Takes the driver's next step: requests the missing fences, or aborts a switch that has timed out or cannot
+    /// finish. Returns the switch's members if this voter drives and the caller should go on to `drain` and `open`.
     pub(crate) fn drive(&mut self, cx: &mut Context<'_>) -> Option<Vec<NodeId>> {
         let Phase::Preparing { members, .. } = cx.hard_state.ledger.phase.clone() else {
             return None;
@@ -142,18 +151,19 @@ impl Switch {
         if !cx.log.follows(cx.hard_state) {
             return None;
         }
-        // After a restart there is no drive yet.
+        // After a restart the ledger has the switch, but `self.drive` must be created again.
         if self.drive.is_none() && self.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now) {
             cx.log.poll_now(cx.now);
         }
         let drive = self.drive.as_ref()?;
         let epoch = drive.epoch;
+        // The extra time per round trip on slow links.
         let slack = cx.gossip.peers().slack.times(1, cx.now);
         let has_recent_proposal =
             drive.proposed.is_some_and(|at| cx.now.since(at) < Duration::from_secs(1) + 3 * slack);
         let (transfers, deadline) =
             (cx.state.transfers(), drive.began + SWITCH_TIMEOUT + ROUND_TRIPS_MAX * slack);
-        // Fenced members make no writes, so all of the shard's bytes belong to the base.
+        // Fenced members make no writes, so any transfer of the shard is part of the drain and extends the deadline.
         if transfers.is_overdue(deadline, transfers.progressed_at(), cx.now) {
             if !has_recent_proposal {
                 self.propose_end(cx, &Entry::Abort { epoch });
@@ -189,8 +199,8 @@ impl Switch {
         Some(members)
     }
 
-    /// Aborts the switch if it does not cover all members, since the base would miss their acknowledged writes.
-    /// Returns whether it aborted.
+    /// Aborts the switch if there are members that it neither fences nor leaves out, since the base would miss their
+    /// acknowledged writes. Returns whether it aborted.
     fn abort_if_uncovered(&mut self, cx: &mut Context<'_>) -> bool {
         let nodes = uncovered(cx.view());
         if nodes.is_empty() || self.drive.is_none() {
@@ -209,6 +219,7 @@ impl Switch {
         self.propose_end(cx, &Entry::Abort { epoch });
     }
 
+    /// Proposes `entry`, which is the `Open` or `Abort` that ends the switch.
     fn propose_end(&mut self, cx: &mut Context<'_>, entry: &Entry<'_>) {
         if cx.log.propose_entry(cx.now, entry)
             && let Some(drive) = &mut self.drive
@@ -217,6 +228,7 @@ impl Switch {
         }
     }
 
+    /// Records a member's reply to its fence, with the version vector that it holds.
     pub(crate) fn receive_fenced(
         &mut self,
         cx: &mut Context<'_>,
@@ -238,7 +250,7 @@ impl Switch {
         self.drain(cx, &members);
     }
 
-    /// Asks the voters to drain, once all members are fenced.
+    /// Once all members are fenced, computes the base and asks the voters that have not drained to do so.
     pub(crate) fn drain(&mut self, cx: &mut Context<'_>, members: &[NodeId]) {
         let voters: Vec<_> = cx.hard_state.ledger.voter_set.values().copied().collect();
         let Some(drive) = &mut self.drive else { return };
@@ -262,6 +274,8 @@ impl Switch {
         }
     }
 
+    /// Records that a voter holds the base. Aborts the switch if the voters' fingerprints differ, because they would
+    /// compute different results from the same log.
     pub(crate) fn receive_drained(
         &mut self,
         cx: &mut Context<'_>,
@@ -303,6 +317,7 @@ impl Switch {
         }
     }
 
+    /// Handles the driver's request to fetch `base`. Only a voter that is fenced for `epoch` accepts it.
     pub(crate) fn receive_drain(
         &mut self,
         cx: &mut Context<'_>,
@@ -342,7 +357,8 @@ impl Switch {
         }
     }
 
-    /// Starts driving or watching the switch that the log has prepared. Returns false if there is none.
+    /// Begins to track the switch that the log has prepared, and decides when this voter drives it. Returns false if
+    /// there is no such switch.
     pub(crate) fn on_prepared(&mut self, hard_state: &HardState, peers: &Peers, now: Time) -> bool {
         let ledger = &hard_state.ledger;
         let Phase::Preparing { by, .. } = &ledger.phase else { return false };
@@ -378,7 +394,8 @@ impl Switch {
         }
     }
 
-    /// Ends the switch in progress, because a new epoch has begun.
+    /// Ends the switch in progress and answers its requests, because a new epoch has begun. In strong mode, also logs
+    /// who votes.
     pub(crate) fn end_epoch(&mut self, cx: &mut Context<'_>) {
         let blockers = self.drive.take().and_then(|drive| drive.blockers).unwrap_or_default();
         self.fencing = Fencing::default();
@@ -392,8 +409,8 @@ impl Switch {
     }
 }
 
-/// The active members that are neither fenced nor left out. They joined after `Prepare`, or this node learned of
-/// them only while it drained.
+/// Returns the active members that the switch neither fences nor leaves out. They joined after `Prepare`, or this node
+/// learned of them only while it drained.
 fn uncovered(view: View<'_>) -> Vec<NodeId> {
     let Phase::Preparing { members, without, .. } = &view.hard_state.ledger.phase else {
         return Vec::new();
@@ -403,7 +420,7 @@ fn uncovered(view: View<'_>) -> Vec<NodeId> {
     view.members_without(&[]).into_iter().filter(|node| !is_covered(node)).collect()
 }
 
-/// Stops accepting writes, and reports the version vector once the fence is on disk.
+/// Handles the driver's fence: stops this member's writes, and reports its version vector once the fence is on disk.
 pub(crate) fn receive_fence(
     cx: &mut Context<'_>,
     peer: NodeId,
@@ -415,7 +432,9 @@ pub(crate) fn receive_fence(
     if next != Some(epoch) || !takes_part || !cx.state.may(Duty::Consensus) {
         return;
     }
-    // Replaced voters, or a competing replacement group, must not open the same epoch.
+    // Replaced voters, or a group that competes to replace them, must not open the same epoch as this node's group. So
+    // only its own voters may fence this node. With any other sender, handshakes must first settle which group
+    // survives.
     if !cx.hard_state.ledger.replaced.is_empty() && !cx.view().votes(peer) {
         return cx.emit(Effect::RequestHandshake(peer));
     }

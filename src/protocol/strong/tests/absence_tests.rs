@@ -1,6 +1,7 @@
 //! Tests that absent members block neither mode switches nor the log for long.
 //!
-//! A *visitor* is a short-lived member that joins and is then switched off, as opposed to the permanent *servers*.
+//! A *visitor* is a short-lived member that joins and is then switched off, as opposed to the permanent *servers*. *The
+//! flag* is a machine's `--consistency`.
 
 use std::ops::Range;
 
@@ -11,7 +12,8 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// An eventual cluster that, if `was_strong`, has been in strong mode once.
+/// Starts machines without a flag, in eventual mode. With `was_strong` they have been in strong mode once, so they have
+/// voters.
 fn eventual(size: usize, was_strong: bool) -> Fleet {
     let mut fleet = Fleet::new(size, None, false);
     if was_strong {
@@ -37,6 +39,7 @@ fn voters(fleet: &Fleet, machine: usize) -> usize {
     fleet.shard(machine).strong_status().voters.len()
 }
 
+/// Whether a node has met a member with another log that cannot merge with its own.
 fn has_split_logs(fleet: &Fleet) -> bool {
     fleet.cluster.events.iter().any(|(_, it)| matches!(it, StrongEvent::Strangers { .. }))
 }
@@ -193,7 +196,8 @@ fn voters_shrink_to_three_when_visitors_leave() {
     }
 }
 
-/// Stopping everything is the ordinary way to change the flag.
+/// Stopping all machines is the ordinary way to change the flag. The voter set must not shrink meanwhile, or the
+/// machines that stopped first could not start the cluster.
 #[test]
 fn any_majority_starts_after_a_prompt_shutdown() {
     let mut fleet = Fleet::new(5, Some(Strong), false);
@@ -211,8 +215,8 @@ fn any_majority_starts_after_a_prompt_shutdown() {
 #[test]
 fn a_removed_voter_follows_the_cluster_without_a_quorum() {
     let mut fleet = eventual(3, true);
-    // Let collection finish first, because a tombstone that is collected during its absence would force a resync
-    // anyway.
+    // Let tombstone collection finish first. A tombstone that is collected while machine 2 is away would make it
+    // resync, and so hide the case.
     fleet.cluster.advance(30 * SECOND);
     fleet.stop(2, false);
     assert!(matches!(fleet.cluster.switch(0, Strong, &[2]), Switched::Done { .. }));
@@ -221,6 +225,7 @@ fn a_removed_voter_follows_the_cluster_without_a_quorum() {
     (1..3).for_each(|it| fleet.start(it));
     fleet.await_mode(&[2], Strong, 5 * SECOND);
     fleet.cluster.advance(5 * SECOND);
+    // The removed voter makes no further writes while it waits for a quorum.
     let writes = fleet.shard(2).vector().dots();
     fleet.cluster.advance(5 * SECOND);
     assert_eq!((fleet.shard(2).vector().dots(), fleet.shard(2).has_quorum()), (writes, false));
@@ -261,7 +266,8 @@ fn remaining_members_toggle_the_mode_by_flag() {
     fleet.await_mode(&[0, 1, 2], Strong, 10 * SECOND);
 }
 
-/// Visitors that meet again elsewhere are the larger side, but the servers may be retiring them.
+/// Four visitors shut down, and meet again where they cannot reach the three servers. They are the larger side, but the
+/// servers may be retiring them, so they must not act for the cluster.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
@@ -327,6 +333,7 @@ fn churn(seed: u64) {
     let (mut down, mut writes) = (Vec::new(), Vec::new());
     for step in 0..40 {
         let machine = rng.usize(..5);
+        // Start or stop the machine, request a switch to either mode, or write.
         match (rng.u8(..6), down.contains(&machine)) {
             (0 | 1, true) => {
                 down.retain(|it| *it != machine);
@@ -359,6 +366,7 @@ fn churn(seed: u64) {
         assert!(matches!(reply, Reply::Written { .. }), "seed {seed}: {reply:?}");
     }
     fleet.cluster.converge();
+    // Every acknowledged write must survive. Only a write of eventual mode (an even epoch) may be an orphan.
     for (step, token) in writes {
         if let Some(Reply::Written { stamp, .. }) = fleet.cluster.replies.remove(&token) {
             let key = format!("w{step}");

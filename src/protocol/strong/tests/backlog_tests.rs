@@ -1,10 +1,12 @@
-//! Tests of the backlog that is kept for retired members, and of when it is dropped.
+//! Tests of the backlog that is kept for retired members, and of when it is dropped. A member whose backlog was dropped
+//! must resync when it returns.
 
 use super::operator_tests::Fleet;
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// The `--backlog-size` of these tests.
 const SIZE: usize = 256 << 10;
 
 /// Starts five machines, then stops and retires machines 3 and 4. `between` runs between the two retirements.
@@ -21,6 +23,7 @@ fn two_retired(mode: Mode, between: impl FnOnce(&mut Fleet)) -> Fleet {
     fleet
 }
 
+/// Whether the cluster still keeps a backlog for machines 3 and 4.
 fn have_backlog(fleet: &Fleet) -> [bool; 2] {
     [3, 4].map(|it| fleet.shard(1).roster().has_backlog(Cluster::id(it)))
 }
@@ -60,6 +63,7 @@ fn the_longest_absent_member_loses_its_backlog_first() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn memory_stays_bounded_with_members_gone_for_good() {
+    // Each load fills the backlog in another way: with tombstones, expired keys or finished origins.
     let loads: [fn(&mut Fleet, usize); 3] = [
         |fleet, step| delete(fleet, &format!("{step}:"), SIZE / 50),
         |fleet, step| {
@@ -69,6 +73,7 @@ fn memory_stays_bounded_with_members_gone_for_good() {
     ];
     for (number, load) in loads.into_iter().enumerate() {
         let mut fleet = two_retired(Mode::Eventual, |fleet| {
+            // This gives the nodes wall clocks, so that keys expire.
             fleet.cluster.clock_offsets = vec![0; 5];
         });
         let before = fleet.shard(1).memory_bytes();
@@ -85,6 +90,7 @@ fn memory_stays_bounded_with_members_gone_for_good() {
 
 #[test]
 fn the_default_size_follows_the_memory_limit() {
+    // It is a tenth of the limit, and at most 64 MiB.
     for (limit, size) in [(None, 64 << 20), (Some(1 << 40), 64 << 20), (Some(10_000), 1_000)] {
         let cluster = Cluster::new(1, move |config| config.memory_bytes_max = limit);
         assert_eq!(cluster.shard(0).backlog_size(), size);

@@ -1,5 +1,8 @@
-//! Tests of a busy primary: it contacts only a majority, and the messages that it delays keep no client waiting for
-//! long.
+//! Tests of a busy primary, which sends fewer messages (see `batching`).
+//!
+//! After `BUSY_SLOTS` slots in a row, the primary asks only a majority to record a slot, and *skips* the other backups.
+//! It asks all again every `PROBE_SLOTS` slots. It also delays its decisions to idle backups, for at most `HELD_MAX`.
+//! None of this may keep a client waiting for long.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -17,10 +20,12 @@ struct BusyCluster {
     primary: usize,
     /// The backups that the primary asked to record the last write.
     contacted: Rc<RefCell<Vec<usize>>>,
+    /// How many writes the client has made, which is also the last value written.
     writes: usize,
 }
 
 impl BusyCluster {
+    /// Starts the voters, and writes until the primary counts as busy.
     fn new(voters: usize) -> Self {
         let (mut cluster, [primary, ..]) = votes_tests::idle_cluster(voters);
         cluster.hop = HOP;
@@ -37,6 +42,7 @@ impl BusyCluster {
     fn freeze(&mut self, frozen: Option<usize>) {
         let contacted = Rc::clone(&self.contacted);
         self.cluster.on_strong_messages(move |_, to, message| {
+            // `Core` carries the consensus library's messages.
             if let StrongMessage::Core { bytes, .. } = message
                 && let Purpose::Request(_) = Purpose::of(bytes)
             {
@@ -75,8 +81,8 @@ impl BusyCluster {
     }
 }
 
-/// The primary asks a majority, and periodically all backups. All voters apply the last write soon, and after a pause
-/// no message is delayed.
+/// The primary asks a majority, and once per `PROBE_SLOTS` all backups. All voters apply the last write soon, and after
+/// a pause no message is delayed.
 #[test]
 fn a_busy_primary_contacts_a_majority_and_all_voters_apply() {
     for voters in [3, 5] {
@@ -94,7 +100,8 @@ fn a_busy_primary_contacts_a_majority_and_all_voters_apply() {
     }
 }
 
-/// A backup of the quorum that stops responding delays one write briefly, and is skipped from then on.
+/// If a backup that the primary relies on stops responding, one write is delayed briefly. That backup is skipped from
+/// then on.
 #[test]
 fn a_failure_in_the_quorum_delays_one_write() {
     let mut busy = BusyCluster::new(3);
@@ -124,7 +131,8 @@ fn delayed_decisions_do_not_slow_a_backups_clients() {
     assert_eq!(busy.answer(token), (Reply::Operated { answer, written: None }, 2 * HOP));
 }
 
-/// A query for copies of a write, sent by or to the primary, releases the delayed decisions to all backups.
+/// A query for copies of a write (`Request::Ask`), sent by or to the primary, releases the delayed decisions to all
+/// backups.
 #[test]
 fn a_query_for_copies_releases_delayed_decisions() {
     for at_primary in [true, false] {

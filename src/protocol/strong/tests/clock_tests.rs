@@ -3,6 +3,7 @@
 use super::*;
 use crate::protocol::state::clock::Clock;
 
+/// Sets the clock of the three running nodes, and reconnects them so that they exchange new handshakes.
 fn use_clock(cluster: &mut Cluster, clock: Clock) {
     cluster.shards.iter_mut().flatten().for_each(|shard| shard.use_clock(clock));
     cluster.advance(Duration::from_secs(1));
@@ -13,8 +14,8 @@ fn use_clock(cluster: &mut Cluster, clock: Clock) {
     cluster.advance(Duration::from_secs(1));
 }
 
-/// Partitions node 0, which writes many times. Node 1 writes once, 3 s later. Returns the value that wins after the
-/// partition heals.
+/// Partitions node 0, which writes "older" many times and so gets the higher Lamport counter. Node 1 writes "newer"
+/// once, 3 s later. Returns the value that wins after the partition heals.
 fn winner(cluster: &mut Cluster) -> String {
     (1..3).for_each(|other| cluster.set_cut(0, other, true));
     (0..50).for_each(|_| cluster.write(0, "key", "older"));

@@ -1,5 +1,8 @@
 //! The harness for tests of the replicated log and the mode switch: a small in-memory cluster with virtual time, disks
 //! and network.
+//!
+//! Tests name nodes by index, from 0. The methods `submit*` and `request*` return a token at once, and `await_reply`
+//! advances time until its reply has come. `read`, `write`, `execute` and `switch` do both.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -45,17 +48,23 @@ pub(super) enum TestDelivery {
 /// Decides the delivery of each message, given the indexes of its sender and its receiver.
 pub(super) type Network = Box<dyn FnMut(usize, usize, &Envelope) -> TestDelivery>;
 
-/// Nodes 1, 2, … in memory; messages take a millisecond. A disk is durable at once unless it is slow.
+/// One shard per node, in memory. By default a message takes a millisecond, and a record is durable at once.
 pub(super) struct Cluster {
     pub(super) now: Time,
+    /// Each node's shard, or `None` while the node is stopped.
     pub(super) shards: Vec<Option<Shard>>,
+    /// Each node's journal, as a list of *pieces*: byte strings that hold whole records.
     pub(super) disks: Vec<Vec<Vec<u8>>>,
-    /// How many pieces of each disk a requested sync has covered.
+    /// How many pieces of each disk the last requested sync has covered. Only these survive `cut_power`.
     synced: BTreeMap<usize, usize>,
+    /// The messages on their way, as (arrival time, sender, receiver, frame).
     pub(super) in_flight: VecDeque<(Time, NodeId, NodeId, Vec<u8>)>,
+    /// The replies that no test has taken yet.
     pub(super) replies: BTreeMap<Token, Reply>,
     pub(super) events: Vec<(NodeId, StrongEvent)>,
+    /// A counter that makes tokens and seeds distinct.
     pub(super) next: u64,
+    /// The pairs of nodes without a link, the lower index first. Unlike `disconnect`, an edit here tells no node.
     pub(super) cut: Vec<(usize, usize)>,
     pub(super) network: Network,
     /// The held messages, as (sender, receiver, frame).
@@ -72,19 +81,21 @@ pub(super) struct Cluster {
     pub(super) other_version: Option<usize>,
     /// The errors of the frames that could not be decoded.
     pub(super) decode_errors: Vec<String>,
-    /// How the operator starts each node.
+    /// The start-up options of the nodes that `Fleet` runs. Other nodes skip the start-up procedure.
     pub(super) launches: BTreeMap<usize, Launch>,
     /// `--wire-level` of the nodes that are started from now on.
     pub(super) level: u8,
+    /// Adjusts a node's configuration at each start.
     configure: Box<dyn Fn(&mut Config)>,
 }
 
 impl Cluster {
+    /// Starts a cluster of `nodes` nodes, and runs it for 100 ms.
     pub(super) fn new(nodes: usize, configure: impl Fn(&mut Config) + 'static) -> Self {
         Self::of(nodes, nodes, configure)
     }
 
-    /// A cluster of which only the first nodes have been started.
+    /// Like `new`, but starts only the first `started` nodes.
     pub(super) fn of(
         nodes: usize,
         started: usize,
@@ -122,6 +133,7 @@ impl Cluster {
         self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_size(Some(0)));
     }
 
+    /// Returns a node's wall-clock time, or 0 if it has no clock.
     pub(super) fn wall(&self, at: usize) -> WallTime {
         let since = self.now.as_nanos() / 1_000_000;
         WallTime(self.clock_offsets.get(at).map_or(0, |offset| 1_000_000_000 + since + offset))
@@ -142,7 +154,6 @@ impl Cluster {
         self.boot(at, true);
     }
 
-    /// Starts a node from its disk. `is_damaged` marks its journal as damaged.
     pub(super) fn boot(&mut self, at: usize, is_damaged: bool) {
         let node = Self::id(at);
         let seed = self.next + 7 * at as u64;
@@ -183,6 +194,7 @@ impl Cluster {
         self.handle(at, Input::Wake(self.wall(at)));
     }
 
+    /// Crashes a node. Its disk stays, and its peers notice at once.
     pub(super) fn stop(&mut self, at: usize) {
         self.shards[at] = None;
         for other in 0..self.shards.len() {
@@ -239,6 +251,7 @@ impl Cluster {
         }
     }
 
+    /// Passes an input to a node, if it is running.
     pub(super) fn handle(&mut self, at: usize, input: Input<'_>) {
         if self.shards[at].is_some() {
             self.step(at, |shard, now, output| shard.handle(now, input, output));
@@ -257,6 +270,8 @@ impl Cluster {
         result
     }
 
+    /// Does what a server does with a shard's output: writes the records, sends the messages, collects the replies and
+    /// events, and reports a requested sync as done.
     pub(super) fn process_output(&mut self, at: usize, mut output: Output) {
         let Some(shard) = &mut self.shards[at] else { return };
         shard.finish(self.now, &mut output);
@@ -347,7 +362,8 @@ impl Cluster {
         });
     }
 
-    /// Sets the delivery of `Drained` reports, without which no switch can complete.
+    /// Sets the delivery of the voters' `Drained` reports. Holding or losing them stalls a switch to strong mode, with
+    /// all members fenced.
     pub(super) fn on_drained(&mut self, delivery: TestDelivery) {
         self.on_strong_messages(move |_, _, message| match message {
             StrongMessage::Drained { .. } => delivery,
@@ -370,6 +386,7 @@ impl Cluster {
         panic!("never: {what}: {:#?}", self.status());
     }
 
+    /// Submits a request, and returns the token of its reply.
     pub(super) fn request(&mut self, at: usize, request: Request<'_>) -> Token {
         let token = Token(1000 + self.next);
         self.next += 1;
@@ -430,7 +447,7 @@ impl Cluster {
         self.now = end;
     }
 
-    /// Advances time until the request with `token` has a reply, and returns it.
+    /// Advances time until the request with `token` has a reply, and returns it. Panics after 30 s.
     pub(super) fn answer(&mut self, token: Token) -> Reply {
         for _ in 0..6_000 {
             if let Some(reply) = self.replies.remove(&token) {
@@ -441,6 +458,7 @@ impl Cluster {
         panic!("no answer: {:#?}", self.status());
     }
 
+    /// Returns the status of each running node. Stopped nodes are skipped, which shifts the indexes.
     pub(super) fn status(&self) -> Vec<StrongStatus> {
         self.shards.iter().flatten().map(Shard::strong_status).collect()
     }
@@ -462,7 +480,8 @@ impl Cluster {
         self.switched(token)
     }
 
-    /// Switches a new cluster to strong mode, which bootstraps its voter group, and then to `mode`.
+    /// Switches a new cluster to strong mode, which bootstraps its voters, and then to `mode`. That leaves the cluster
+    /// in epoch 1 (strong) or 2 (eventual).
     #[track_caller]
     pub(super) fn bootstrap_group(&mut self, mode: Mode) {
         assert_eq!(self.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
@@ -500,6 +519,7 @@ impl Cluster {
         assert!(matches!(reply, Reply::Written { .. }), "{reply:?} {:#?}", self.status());
     }
 
+    /// Asserts that a read of `key` returns `value` at every node.
     #[track_caller]
     pub(super) fn assert_all_show(&mut self, key: &str, value: &str) {
         for at in 0..self.shards.len() {
@@ -519,7 +539,7 @@ impl Cluster {
         (self.shard(at).orphans().count(), self.shard(at).counters().conflicts)
     }
 
-    /// Four members, of which three vote, that speak no level above that of 0.4.0.
+    /// Starts four members, of which three vote, at the wire level of release 0.4.0.
     pub(super) fn at_level_23() -> Self {
         let mut cluster = Self::of(4, 0, |config| config.voters = 3);
         cluster.level = LEVEL_23;
@@ -528,7 +548,7 @@ impl Cluster {
         cluster
     }
 
-    /// Asserts that all running nodes have applied the log equally far, with the same result.
+    /// Asserts that all running nodes have applied the log equally far, and have the same data.
     #[track_caller]
     pub(super) fn assert_same_log_point(&self) {
         let points: Vec<_> =
@@ -557,7 +577,7 @@ impl Cluster {
 
 pub(super) fn plain(_: &mut Config) {}
 
-/// Three voters, and writes that spread by rounds only.
+/// Sets three voters, and turns off pushes, so that writes spread only by anti-entropy rounds.
 pub(super) fn by_rounds(config: &mut Config) {
     (config.eager, config.voters) = (false, 3);
 }

@@ -10,11 +10,13 @@ use crate::protocol::strong::event::Submission;
 use crate::protocol::wire::declaration::Dialect;
 
 impl Cluster {
-    /// Runs commands that arrive together. Their arguments are separated by `|`.
+    /// Runs Redis commands that arrive together at a node, and returns their answers. In each line, `|` separates the
+    /// arguments.
     fn run_all(&mut self, at: usize, database: i64, lines: &[&str]) -> Vec<Answer> {
         let (mut output, first) = (Output::default(), 1000 + self.next);
         let context =
             Context { database: Database::try_from(database).unwrap(), ..Context::default() };
+        // `dice` is the seed of the commands' random choices.
         let moment = Moment { wall: self.wall(at), dice: 1 };
         for (token, line) in (first..).zip(lines) {
             let kept: OwnedArguments = line.split('|').map(str::as_bytes).collect();
@@ -42,6 +44,7 @@ impl Cluster {
     }
 }
 
+/// Forty calls of two 8 KB scripts would add 320 KB to the journal if each carried its own code.
 #[test]
 fn calls_that_share_an_entry_share_their_script() {
     let mut cluster = Cluster::new(3, strong);
@@ -59,7 +62,8 @@ fn calls_that_share_an_entry_share_their_script() {
     assert!(journal(&cluster) - before < 100_000, "{}", journal(&cluster) - before);
 }
 
-/// The second call is left out of its slot, and is proposed again without the call that carried its code.
+/// The two large writes fill the slot, so the second call of the script moves to a later slot. It must still find its
+/// code there, although only the first call carried it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_call_that_waits_for_another_slot_keeps_its_script() {
@@ -71,7 +75,10 @@ fn a_call_that_waits_for_another_slot_keeps_its_script() {
     assert_eq!([&answers[0], &answers[3]], [&Answer::Integer(2), &Answer::Integer(3)]);
 }
 
-/// The third member is rebuilt with another C library, is switched off, and then gets a build like the others'.
+/// A member's *dialect* is its platform and a fingerprint of how its build runs scripts. While fingerprints differ,
+/// voters could compute different results, so scripts that write are refused.
+///
+/// The third member gets a build with another fingerprint, is switched off, and then gets a build like the others'.
 #[test]
 fn members_whose_scripts_may_differ_refuse_those_that_write() {
     let mut fleet = super::operator_tests::Fleet::new(3, Some(Mode::Strong), false);
@@ -90,6 +97,7 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
     cluster.restart(1);
     cluster.advance(Duration::from_secs(5));
     for at in [0, 1] {
+        // `Misread` is an error reply.
         let Answer::Misread(text) = cluster.run(at, 0, script) else {
             panic!("the script was run")
         };
@@ -101,10 +109,12 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
     }
     rebuild(cluster, 2, "windows x86_64", 1);
     assert_eq!(cluster.run(2, 0, script), Answer::Integer(2));
+    // Wire level 21 compares the platforms instead, which still differ.
     assert!(cluster.shard(0).roster().script_conflict(21).unwrap().contains("wire level 22"));
 }
 
-/// This holds at the primary, a backup and a non-voter, even after the log has been idle.
+/// A read of a key with a TTL goes through the log only shortly before the key expires. This holds at the primary, a
+/// backup and a non-voter, even after the log has been idle.
 #[test]
 fn a_read_takes_a_slot_only_near_the_end_of_a_ttl() {
     let mut cluster = Cluster::new(4, strong_with::<3>);

@@ -2,20 +2,21 @@
 
 use super::*;
 
-/// Corrupts a string at one member, as faulty memory would.
+/// Changes the value of `k` to "rotten" at one member without a write, as faulty memory would.
 fn corrupt(cluster: &mut Cluster, at: usize) {
     let shard = cluster.shards[at].as_mut().unwrap();
     shard.state_mut().store_mut().corrupt(b"k", Some(b"rotten"));
     shard.state_mut().store_mut().recompute_fingerprint();
 }
 
+/// Reads `k` from a node's own store, without the log.
 fn local_value(cluster: &Cluster, at: usize) -> Option<String> {
     let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     cluster.shard(at).reader().string(b"k", WallTime(0), |value| value.map(text))
 }
 
-/// One of three voters is corrupt, while another needs a state transfer, and a non-voter compares fingerprints with all
-/// of them.
+/// One of three voters is corrupt. Another needs a state transfer, which could come from the corrupt one, and a
+/// non-voter compares fingerprints with all of them.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn one_damaged_voter_is_outvoted() {

@@ -12,7 +12,8 @@ fn diagnosis(fleet: &Fleet, machine: usize) -> Diagnosis {
     Diagnoser::new(fleet.shard(machine), None, fleet.cluster.now).conclude(None)
 }
 
-/// Follows one machine's advice until it has none. Returns the number of steps.
+/// Follows the advice of the machine `advised` until it has none, and checks each diagnosis on the way. `down` has the
+/// machines that are stopped. Returns the number of steps.
 fn follow_advice(
     fleet: &mut Fleet,
     at: usize,
@@ -29,6 +30,7 @@ fn follow_advice(
             diagnosis.is_serving(),
             "{diagnosis}: {reply:?}"
         );
+        // A step asks to start `count` of `nodes`, or to restart them with a new flag.
         let (count, nodes, flag) = match &diagnosis.step {
             None => {
                 assert!(diagnosis.is_serving(), "{diagnosis}");
@@ -66,6 +68,7 @@ fn the_advice_on_a_changed_flag_ends_the_wait() {
         let size = rng.usize(3..=5);
         let mut fleet = Fleet::new(size, None, false);
         let modes = [Mode::Strong, Mode::Eventual];
+        // The cluster has switched up to twice before. Machine 0 then restarts with a flag for the other mode.
         let history = &modes[..rng.usize(..=2)];
         history.iter().for_each(|mode| {
             fleet.command(0, *mode);

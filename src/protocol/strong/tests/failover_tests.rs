@@ -1,8 +1,11 @@
 //! Tests of client requests during a voter's failure, mostly those that a non-voter forwards.
+//!
+//! A non-voter sends a write in `Forward`, and gets the outcome in `Forwarded`. If the outcome is late, it sends a
+//! *copy* of the write to another voter. The log must apply the write only once.
 
 use super::*;
 
-/// Returns the cluster, the member that does not vote, and the voters.
+/// Starts three voters and a non-voter. Returns the cluster, the non-voter and the voters.
 fn cluster() -> (Cluster, usize, Vec<usize>) {
     let mut cluster = Cluster::new(4, strong_with::<3>);
     cluster.converge_after(Duration::from_secs(3));
@@ -24,6 +27,7 @@ fn max_increment_latency(
     latencies.max().unwrap()
 }
 
+/// The silent voter either receives nothing, or proposes the writes and only its answers are held.
 #[test]
 fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
     for (position, proposes) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
@@ -86,6 +90,7 @@ fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
     cluster.run(voters[0], 0, "set|k|v|px|100");
     cluster.advance(Duration::from_millis(700));
     let token = cluster.get(asleep, "k");
+    // The read arrives before the messages that the voter has missed.
     cluster.release_messages();
     let reply = cluster.answer(token);
     assert!(matches!(reply, Reply::Operated { answer: Answer::Nil, .. }), "{reply:?}");
@@ -111,7 +116,8 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
         let lost = voters[(client + 1) % 3];
         let others = Vec::from_iter(voters.into_iter().filter(|it| *it != lost));
         others.iter().for_each(|it| cluster.set_cut(client, *it, true));
-        // The other voters end the term of the client's node, which learns its new term through this write.
+        // The other voters lose their links to the non-voter, and so end its term: the log would ignore its older
+        // writes. The non-voter learns its new term through this write.
         cluster.advance(Duration::from_millis(100));
         cluster.write(client, "other", "v");
         cluster.on_strong_messages(move |_, to, message| match message {
@@ -133,7 +139,9 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
     }
 }
 
-/// No link ends, so only the read can end the write's term. The other voters do not receive the write in time.
+/// A write times out with an unknown outcome, because its node's messages are held. A read at that node must settle the
+/// write, so that the value cannot change when the messages arrive. No link goes down, so only the read can end the
+/// write's term.
 #[test]
 fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
     for at in 0..4 {
@@ -151,7 +159,8 @@ fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
     }
 }
 
-/// The others' clock readings wait for 2.5 s, as in the socket of a frozen voter.
+/// Voter 2 gets the other voters' clock readings, which `Applied` carries, 2.5 s late, as if it had been frozen. A TTL
+/// of 2 s that it sets next must still last 2 s.
 #[test]
 fn delayed_clock_readings_shorten_no_ttl() {
     let mut cluster = Cluster::new(3, strong);

@@ -1,4 +1,8 @@
-//! Tests that each inject one kind of fault into a mode switch.
+//! Tests that each inject one kind of fault into a switch to strong mode.
+//!
+//! The voter that drives a switch sends `Fence` to all members, which stop writing and answer `Fenced`. It then sends
+//! `Drain` to the voters, which fetch all writes and answer `Drained`. Most tests begin in epoch 2, so the switch opens
+//! epoch 3, or aborts to epoch 4.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -6,8 +10,8 @@ use std::rc::Rc;
 use super::*;
 use crate::protocol::wire::ledger::Phase;
 
-/// Three members that have been in strong mode once, so that a voter group exists. Writes spread only by anti-entropy
-/// rounds.
+/// Starts three members in epoch 2: they have been in strong mode once, so they have voters. Writes spread only by
+/// anti-entropy rounds.
 fn three_members() -> Cluster {
     let mut cluster = Cluster::new(3, |config| config.eager = false);
     cluster.bootstrap_group(Mode::Eventual);
@@ -15,6 +19,7 @@ fn three_members() -> Cluster {
     cluster
 }
 
+/// Runs `SETNX`.
 fn set_absent(cluster: &mut Cluster, at: usize, key: &str, value: &str) -> Answer {
     let (key, value) = (Argument(key.as_bytes()), Argument(value.as_bytes()));
     match cluster.execute(at, &Operation::Text(Text::SetAbsent { key, value })) {
@@ -113,6 +118,7 @@ enum CrashTarget {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_new_primary_at_every_step_of_the_switch() {
     type Step = fn(&StrongMessage) -> bool;
+    // Each step has a name, and is reached once so many messages have matched its test.
     let steps: [(&str, usize, Step); 6] = [
         ("the first fence is asked for", 1, |message| {
             matches!(message, StrongMessage::Fence { .. })
@@ -132,7 +138,8 @@ fn a_new_primary_at_every_step_of_the_switch() {
     for (at, (name, times, step)) in steps.into_iter().enumerate() {
         for target in [CrashTarget::Driver, CrashTarget::DriverShortly, CrashTarget::Primary] {
             let epoch = crash_at_step(name, times, step, target);
-            // While the crashed member is down, the epoch can open only if the driver already has its fence reply.
+            // The epoch must open if the primary returns. While it is down, the epoch can open only if the driver has
+            // its fence reply, which is so from the first drain request (step 3) on. `None` allows either outcome.
             let opens = match target {
                 CrashTarget::Driver => None,
                 CrashTarget::DriverShortly => Some(Epoch(3)),
@@ -250,7 +257,7 @@ fn lost_and_repeated_fence_answers() {
     cluster.assert_all_show_without_orphans("k", "second");
 }
 
-/// A majority of the voters fails while they drain: the switch is given up, and nothing is lost.
+/// A majority of the voters fails while they drain. The switch is aborted, and nothing is lost.
 #[test]
 fn a_majority_that_fails_in_the_drain() {
     let mut cluster = three_members();
@@ -265,7 +272,7 @@ fn a_majority_that_fails_in_the_drain() {
     let held = cluster.set(0, "held", "meanwhile");
     cluster.advance(Duration::from_secs(18));
     assert!(!cluster.replies.contains_key(&held), "no epoch has begun that it could be written in");
-    // Their held `Drained` reports arrive only after the switch has been aborted.
+    // The two voters' held `Drained` reports arrive only after the switch has been aborted.
     cluster.start(1);
     cluster.start(2);
     let switched = cluster.switched(switch_token);
@@ -326,6 +333,7 @@ fn the_epoch_survives_truncation_of_its_opening_entry() {
 fn an_undrained_voter_does_not_answer_from_local_data() {
     let mut cluster = three_members();
     cluster.write(0, "lock", "taken");
+    // Node 2 takes part in consensus, but gets no data: neither by gossip nor by a state transfer (`Install`).
     cluster.network = Box::new(|_, to, envelope| match &envelope.message {
         Message::Strong(message) if !matches!(**message, StrongMessage::Install(_)) => {
             TestDelivery::Arrives
@@ -348,8 +356,8 @@ fn an_undrained_voter_does_not_answer_from_local_data() {
     cluster.assert_same_log_point();
 }
 
-/// A fenced member rejects gossip from an unfenced one: the base is closed, and further cells would make the voters
-/// differ. The rejected write merges later, as a late write.
+/// A fenced member rejects gossip from an unfenced one, because the writes that the strong epoch starts with are fixed,
+/// and further cells would make the voters differ. The rejected write merges later, as a late write.
 #[test]
 fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -377,7 +385,7 @@ fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
         let stored = reader.string(b"k", WallTime(0), |value| value.map(<[u8]>::to_vec));
         assert_eq!(stored.as_deref(), Some(&b"old"[..]), "at {at}");
     }
-    // Otherwise its write could merge before the strong one, without a conflict.
+    // Cut the last link too, or node 3's write could merge before the strong one, without a conflict.
     cluster.set_cut(1, 3, true);
     cluster.release_messages();
     assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(1) });
@@ -416,6 +424,7 @@ fn session_tokens_stay_valid_across_epochs() {
             let shard = cluster.shard(at);
             for (key, dot) in tokens.iter().filter(|(_, dot)| shard.holds(*dot)) {
                 let exists = shard.reader().contains(key.as_bytes(), WallTime(0));
+                // A replica that is resyncing (`is_filling`) may lack the key.
                 assert!(exists || shard.is_filling(), "{key} {dot:?} at {at}");
             }
         }

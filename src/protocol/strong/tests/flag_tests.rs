@@ -1,4 +1,5 @@
-//! `--consistency` switches a cluster when a majority restarts with a changed value, and only then.
+//! Tests that *the flag*, `--consistency`, switches a cluster when a majority restarts with a changed value, and only
+//! then. Also tests that the most senior members, those that joined first, become the voters.
 
 use Mode::{Eventual, Strong};
 
@@ -62,7 +63,7 @@ fn an_unchanged_flag_keeps_the_commanded_mode() {
     }
 }
 
-/// Strong mode begins with three voters and grows to five with the fifth live member.
+/// Strong mode begins once there are three members. The number of voters stays odd, so it next grows with the fifth.
 #[test]
 fn voters_grow_from_three_to_five() {
     let mut fleet = Fleet::new(2, Some(Strong), false);
@@ -73,7 +74,7 @@ fn voters_grow_from_three_to_five() {
     }
 }
 
-/// A flag that the previous start did not have is a change, also while a member is off.
+/// A flag counts as changed if the previous start had none. Two of three machines then suffice to switch.
 #[test]
 fn a_flag_counts_again_after_a_start_without_it() {
     for (flag, mode) in [(Strong, Eventual), (Eventual, Strong)] {
@@ -88,7 +89,8 @@ fn a_flag_counts_again_after_a_start_without_it() {
     }
 }
 
-/// Machines of which the last is the most senior. Later starts report the opposite order.
+/// Starts machines of which the last reports the earliest start time, and so is the most senior. Restarts report the
+/// opposite order, which must not change the seniority.
 fn last_is_senior(size: u64) -> Fleet {
     let mut fleet = Fleet::new(0, None, false);
     fleet.started = (1..=size).rev().collect();
@@ -98,13 +100,13 @@ fn last_is_senior(size: u64) -> Fleet {
     fleet
 }
 
-/// The machines that vote, as the first one sees it after a while.
+/// Waits 10 s, and returns the machines that vote according to machine 0.
 fn voting(fleet: &mut Fleet) -> Vec<usize> {
     fleet.cluster.advance(Duration::from_secs(10));
     (0..fleet.nodes.len()).filter(|it| fleet.shard(0).votes(Cluster::id(*it))).collect()
 }
 
-/// Flag and command choose the same voters, also after a restart, and the log output names them.
+/// The flag and `quorumor mode` choose the same voters, also after a restart. Every node logs their fault tolerance.
 #[test]
 fn the_most_senior_members_vote() {
     for (size, voters, text) in

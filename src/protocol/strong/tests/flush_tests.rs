@@ -1,10 +1,14 @@
-//! An asynchronous flush takes effect at once, although its keys are deleted later.
+//! Tests that an asynchronous flush takes effect at once, although its keys are deleted later.
+//!
+//! `FLUSHALL ASYNC` writes one cell, the *flush mark*, which hides all older keys. The *sweep* then deletes those keys
+//! in the background.
 
 use super::*;
 use crate::protocol::model::database::Database;
 use crate::protocol::store::Cursor;
 
 impl Cluster {
+    /// Whether any running node has yet to finish a sweep.
     fn is_flushing(&self) -> bool {
         self.shards.iter().flatten().any(|shard| shard.store().is_flushing())
     }
@@ -15,7 +19,7 @@ impl Cluster {
     }
 }
 
-/// Three voters and a fourth member, with clocks and 200 hashes.
+/// Starts three voters and a non-voter, with wall clocks. They hold the hashes `h1` to `h200`, a third with a TTL.
 fn filled() -> Cluster {
     let mut cluster = Cluster::new(4, strong);
     cluster.clock_offsets = vec![0; 4];
@@ -26,7 +30,7 @@ fn filled() -> Cluster {
     cluster
 }
 
-/// A command, in which `MODE` stands for `sync` or `async`.
+/// Returns a random command on one of a few keys. `MODE` in it stands for `sync` or `async`.
 fn command(rng: &mut fastrand::Rng) -> String {
     const LINES: [&str; 20] = [
         "flushall|MODE",
@@ -89,6 +93,7 @@ fn an_async_flush_writes_one_cell_and_hides_its_keys_from_backups() {
     let mut cluster = filled();
     let written = cluster.status()[0].written;
     assert_eq!(cluster.run(0, 0, "flushall|async"), Answer::Ok);
+    // The log has written only the mark and the first deletes of the sweep.
     assert!(cluster.status()[0].written < written + 20 && cluster.stored_keys(0) > 180);
     cluster.run(0, 0, "hset|h200|new|1");
     let (cells, _) = cluster.shard(0).back_up(&Cursor::default(), usize::MAX);
@@ -100,23 +105,28 @@ fn an_async_flush_writes_one_cell_and_hides_its_keys_from_backups() {
 #[ignore = "needs the optimised build of tests/run"]
 fn no_key_comes_back_whatever_interrupts_the_sweep() {
     let interruptions: [fn(&mut Cluster); 7] = [
+        // The primary crashes.
         |cluster| {
             let primary = (0..4).find(|at| cluster.shard(*at).is_primary()).unwrap();
             cluster.stop(primary);
             cluster.run_until("swept by another", |it| !it.is_flushing());
             cluster.start(primary);
         },
+        // All nodes restart.
         |cluster| {
             (0..4).for_each(|at| cluster.stop(at));
             (0..4).for_each(|at| cluster.start(at));
         },
+        // A node loses its disk.
         |cluster| {
             cluster.restart_empty(1);
         },
+        // The cluster switches to eventual mode, which first finishes the sweep.
         |cluster| {
             cluster.switch(0, Mode::Eventual, &[]);
             assert!(!cluster.shard(0).store().is_flushing());
         },
+        // Node 0 recovers alone: to eventual mode, with a damaged journal, and to strong mode.
         |cluster| {
             (1..4).for_each(|at| cluster.stop(at));
             cluster.recover_to(0, Mode::Eventual);
@@ -185,6 +195,7 @@ fn the_counts_do_not_depend_on_the_order_of_the_cells() {
         cells.iter().for_each(|(stamp, dot, cell)| _ = store.merge(*stamp, dot.seq, cell.clone()));
         store.collect_everything();
         assert!(store.is_flushing() && store.keys_live() > 100);
+        // Each pair counts all keys and those with a TTL, before and after `h199` expires.
         let counts = [now, WallTime(now.0 + 200)].map(|at| store.keys_in(Database::DEFAULT, at));
         assert_eq!(counts, [(3, 2), (2, 1)], "seed {seed}");
     }

@@ -1,4 +1,8 @@
 //! Tests of folding finished origins, on machines that restart, join briefly (*visitors*) and return after an absence.
+//!
+//! Every start gives a node a new origin, which adds an entry to the version vectors and a cell to each counter that it
+//! increments. A *fold* drops the finished origins and merges their counts. It is announced by a *fold marker*, and a
+//! vector's `floor` is 0 until the first fold. No fold may lose or double a write.
 
 #![allow(clippy::disallowed_macros, reason = "prints a failing seed, and figures")]
 
@@ -56,6 +60,7 @@ impl Fleet {
         });
     }
 
+    /// Returns how many resyncs the running nodes have done since they started.
     pub(super) fn resyncs(&self) -> u64 {
         self.cluster.shards.iter().flatten().map(|it| it.counters().rebuilds).sum()
     }
@@ -84,6 +89,7 @@ impl Fleet {
         self.cluster.disks[self.nodes[machine]] = append.pieces().map(<[u8]>::to_vec).collect();
     }
 
+    /// Asks machine 0 to retire a node.
     pub(super) fn retire(&mut self, node: usize) {
         self.cluster.request(self.nodes[0], Request::Retire { node: Cluster::id(node) });
     }
@@ -93,6 +99,7 @@ impl Fleet {
         self.visit_with("incr|n");
     }
 
+    /// Adds a machine that runs the command `line`, vanishes and is retired.
     fn visit_with(&mut self, line: &str) {
         let machine = self.nodes.len();
         self.add(None);
@@ -162,7 +169,8 @@ fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
 }
 
 /// After many folds, brings back an old backup, an old data directory and a member that the roster has dropped. Returns
-/// the counter, whether a deleted key exists again, and the fleet.
+/// the counter `n`, whether a deleted key exists again, and the fleet. There were 17 increments: 5 at restarts, and 12
+/// by visitors.
 fn reintroduce_old_state(injected_bug: InjectedBug) -> (i64, bool, Fleet) {
     let mut fleet = Fleet::without_backlog(4);
     fleet.restart_and_write(3);
@@ -180,6 +188,7 @@ fn reintroduce_old_state(injected_bug: InjectedBug) -> (i64, bool, Fleet) {
         fleet.visitor();
     }
     fleet.settle();
+    // The roster keeps the 3 active members and the last 8 retired ones.
     assert_eq!(fleet.shard(0).members().count(), 3 + 8);
     assert!(fleet.shard(0).roster().member(Cluster::id(fleet.nodes[3])).is_none());
 
@@ -199,6 +208,7 @@ fn old_state_neither_doubles_a_count_nor_revives_a_deleted_key() {
     assert_eq!((count, is_revived), (17, false));
     fleet.settle();
     assert_eq!((fleet.number(0, "offline"), fleet.shard(3).orphans().count()), (1, 0));
+    // A node that takes the writes of dropped origins for new ones must fail this scenario.
     let (count, is_revived, _) = reintroduce_old_state(InjectedBug::ForgetsFolds);
     assert!(count > 17 || is_revived, "the defect goes unnoticed");
 }
@@ -229,7 +239,7 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
         let mut fleet = Fleet::without_backlog(size);
         let other = (isolated + 1) % size;
         let lines = ["mset|a|1|b|1", "sadd|members|a|b", "incr|set", "incr|deleted"].repeat(3);
-        // The lines from `strong` on go through the log.
+        // The lines from `strong_from` on go through the log. Each batch ends with a switch to its `mode`.
         let (early, late) = lines.split_at(strong.unwrap_or(lines.len()));
         for (lines, mode) in [(early, Mode::Strong), (late, Mode::Eventual)] {
             for line in lines {
@@ -259,6 +269,7 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
         fleet.cluster.advance(60 * SECOND);
         cut(&mut fleet, false);
         fleet.settle();
+        // `n` was incremented at 12 restarts before the split, and at 20 during it.
         let values = ["n", "set", "deleted", "a", "b"].map(|key| fleet.number(other, key));
         assert_eq!(
             (values, fleet.run(other, "scard|members")),
@@ -269,8 +280,8 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
     }
 }
 
-/// The delete survives whether or not the others write before the switch, collect tombstones after it, or stay in
-/// strong mode.
+/// Machine 2 deletes a key while it is cut off, collects the tombstone, and misses a switch. The delete survives
+/// whether or not the others write before the switch, collect tombstones after it, or stay in strong mode.
 #[test]
 fn a_left_out_members_collected_delete_survives() {
     let cases =
@@ -294,7 +305,8 @@ fn a_left_out_members_collected_delete_survives() {
         fleet.cluster.advance(if after == "del|z" { 10 * SECOND } else { SECOND / 10 });
         (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
         fleet.settle();
-        // In eventual mode both sides join, as after any absence past the backlog. In strong mode a voter joins no copy.
+        // In eventual mode both sides resync, as after any absence past the backlog. In strong mode a voter never does.
+        // `rebuilds` counts the resyncs of machine 0.
         assert_eq!(
             (fleet.number(0, "k"), fleet.shard(0).counters().rebuilds),
             (0, u64::from(!stays_strong)),
@@ -351,6 +363,7 @@ fn a_backup_brings_back_what_was_lost_before_a_fold() {
         assert!(fleet.shard(0).vector().floor() > 0);
         fleet.run(0, "del|kept");
         if mode == Mode::Strong {
+            // A restore in strong mode sends the log only the cells that `skip_known` leaves.
             let mut cells = VecDeque::from(restore::cells(&backup).unwrap());
             restore::skip_known(fleet.shard(0).state(), &mut cells, &mut Restored::default());
             assert!(
@@ -371,6 +384,7 @@ fn a_backup_brings_back_what_was_lost_before_a_fold() {
 fn a_backup_of_a_folded_cluster_restores_into_another() {
     let [mut one, mut other] = [2, 3].map(|size| Fleet::new(size, None, false));
     (0..6).for_each(|_| one.restart_and_write(1));
+    // Other seeds give the second cluster origins that the first has not used.
     other.cluster.next += 1_000_000;
     other.restart_together(None);
     one.settle();
@@ -398,7 +412,8 @@ fn keys_of_dropped_origins_expire() {
     assert_eq!([0, 1, 2].map(|it| fleet.shard(it).store().keys_with_deadline()), [0; 3]);
 }
 
-/// Injects crashes, partitions, switches, visitors, snapshots and restores at random instants of the folds.
+/// Injects crashes, partitions, switches, visitors, snapshots and restores at random instants of the folds. Checks that
+/// the counter `n` and the set `s` end up as in a model: `count` and `members`.
 fn churn(seed: u64) {
     let (mut rng, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::without_backlog(4));
     let (mut mode, mut count, mut backups) = (Mode::Eventual, 0, Vec::new());
@@ -453,6 +468,8 @@ fn churn(seed: u64) {
         assert_eq!(fleet.number(machine, "n"), count);
         assert_eq!(fleet.run(machine, "scard|s"), Answer::Integer(members.len() as i64));
         let (state, roster) = (fleet.shard(machine).state(), fleet.shard(machine).roster());
+        // The vector has at most the 4 members, 8 further origins, the fold marker and the log's origin. A side that
+        // may be a minority does not fold.
         assert!(
             state.vector().len() <= 4 + 8 + 2 || roster.may_be_minority(state.vector().floor())
         );
@@ -484,8 +501,11 @@ fn footprint(fleet: &mut Fleet) -> [usize; 4] {
     [store.memory_bytes(), rmp_serde::to_vec(vector).unwrap().len(), sent.get(), cells]
 }
 
+/// How many counters `a_year_of_churn_for_minutes` increments.
 const COUNTERS: usize = 500;
 
+/// Prints the footprint of 30 machines after a year of restarts and visitors, against that of new machines with the
+/// same data.
 #[test]
 #[ignore = "takes minutes: the figures of docs/design.md"]
 fn a_year_of_churn_for_minutes() {
@@ -496,6 +516,7 @@ fn a_year_of_churn_for_minutes() {
         totals[counter] += 1;
         if start % 3 == 0 {
             aged.visit_with(&format!("incr|n{counter}"));
+            // Free the visitor's disk, which is the last but one.
             aged.cluster.disks.last_chunk_mut::<2>().unwrap()[0] = Vec::new();
         } else {
             aged.compact(machine);

@@ -4,7 +4,7 @@
 use super::*;
 use crate::protocol::diagnosis::{Diagnoser, Service, Step};
 
-/// Two halves of three nodes each that have never met.
+/// Starts two clusters that have never met: nodes 0 to 2, and nodes 3 to 5.
 fn halves(configure: fn(&mut Config)) -> Cluster {
     let mut cluster = Cluster::of(6, 0, configure);
     cluster.cut = (0..3).flat_map(|one| (3..6).map(move |other| (one, other))).collect();
@@ -35,6 +35,7 @@ fn two_strong_clusters_that_meet_stay_apart() {
             let voters = &cluster.status()[at].voters;
             assert!(voters.len() == 3 && voters.iter().all(|it| (it.node.0 <= 3) == (at < 3)));
         }
+        // `Strangers` names a member of the other cluster, and the voters of both.
         for at in 0..6 {
             let reports_other_cluster = |(node, event): &(NodeId, StrongEvent)| {
                 let is_other = |peer: &NodeId| (peer.0 <= 3) != (at < 3);
@@ -126,13 +127,15 @@ fn a_copied_directory_does_not_vote_as_before() {
     cluster.advance(Duration::from_secs(10));
     assert_ne!(cluster.shard(2).hard_state().voter, before);
     assert!(cluster.status()[2].following);
+    // `Forgot` reports that a voter has lost records.
     assert!(cluster.events.iter().any(|(_, event)| *event == StrongEvent::Forgot));
     cluster.stop(0);
     assert_eq!(cluster.value(2, "k").as_deref(), Some("19"));
     cluster.write(2, "k", "goes on");
 }
 
-/// The stale copy first votes with a peer that cannot detect it, until it has written more records than it lost.
+/// A voter restarts from an old copy of its directory, and first votes with a peer that has not seen its lost records.
+/// By the time it meets the peer that has, it has written more records than it lost. It must still take a new id.
 #[test]
 fn an_old_copy_is_noticed_by_a_voter_that_links_later() {
     let mut cluster = Cluster::new(3, strong);
@@ -154,7 +157,7 @@ fn an_old_copy_is_noticed_by_a_voter_that_links_later() {
     cluster.assert_all_show("k", "19");
 }
 
-/// A consensus message is rejected if a member relays it from another voter under its own id.
+/// A consensus message (`Core`) is rejected if a member passes on another voter's message under its own voter id.
 #[test]
 fn a_consensus_message_is_accepted_only_from_its_sender() {
     let mut cluster = Cluster::new(3, strong);
@@ -172,6 +175,7 @@ fn a_consensus_message_is_accepted_only_from_its_sender() {
         panic!("not a consensus message")
     };
     *from = (cluster.shard(forger).hard_state().voter.unwrap(), 0);
+    // The receiver's `recorded_end` rises when it accepts the request to record the slot.
     let mark = |cluster: &Cluster| cluster.shard(at).strong().log.group().unwrap().recorded_end();
     let (before, forged) = (mark(&cluster), cluster.shard(forger).wrap(message));
     cluster.handle(at, Input::Message(Cluster::id(forger), forged));

@@ -3,7 +3,8 @@
 use super::*;
 use crate::protocol::wire::ledger::CallRef;
 
-/// The readable part of the slot is not applied either, and a restart stops at the same place.
+/// The log decides an entry, or an operation within an entry, that only a newer version could decode. The readable part
+/// of the slot is not applied either, and a restart stops at the same place.
 #[test]
 fn an_undecodable_entry_or_operation_halts_the_voters() {
     let delete = Operation::Keys(Keys::Delete(vec![Argument(b"k")])).encode();
@@ -40,7 +41,8 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
     }
 }
 
-/// After a restart that can read the records, the node continues under the same voter id.
+/// A node that cannot read its consensus records halts, and keeps them. After a restart that can read them, it
+/// continues under the same voter id.
 #[test]
 fn refused_records_are_kept() {
     let mut cluster = Cluster::new(3, strong);

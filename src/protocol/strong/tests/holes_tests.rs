@@ -1,4 +1,5 @@
-//! Tests of nodes that have lost part of their journal or snapshot, with the hole at every possible position.
+//! Tests of nodes that have lost part of their journal or snapshot, with the hole at every possible position. A
+//! simulated disk is a list of *pieces*, each with whole records, and a hole removes one or more pieces.
 
 use super::*;
 use crate::protocol::store::Cursor;
@@ -69,6 +70,7 @@ fn a_hole_in_a_snapshot_deletes_nothing() {
             fill(&mut append);
             pieces.push(append.records);
         };
+        // The first piece has the node's incarnations and its version vector. Each further piece has a few cells.
         piece(&mut |append| {
             shard.export_life(append);
             shard.export_head(append);

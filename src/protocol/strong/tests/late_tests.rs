@@ -1,4 +1,7 @@
 //! Tests of how late writes pass through the log. `sim::absence` checks the merged results.
+//!
+//! A member writes while it is offline, and the others switch to strong mode without it. When it returns, it sends its
+//! late writes to a voter in `Forward` messages, and gets their outcomes in `Forwarded`.
 
 use super::*;
 use crate::protocol::command::operation::Mode;
@@ -17,6 +20,7 @@ fn set_away(cluster: &mut Cluster, is_away: bool) {
     (0..LAPTOP).for_each(|server| cluster.set_cut(LAPTOP, server, is_away));
 }
 
+/// Switches at node 0, leaving out the nodes in `without`, and asserts that the switch completes.
 fn switch(cluster: &mut Cluster, to: Mode, without: &[usize]) {
     let outcome = cluster.switch(0, to, without);
     assert!(matches!(outcome, Switched::Done { .. }), "{outcome:?}");
@@ -43,6 +47,7 @@ fn only_the_returning_members_clients_wait_and_for_five_seconds_at_most() {
     assert_eq!(cluster.now.since(began).as_secs(), 5);
     assert_eq!(cluster.value(0, "k"), None, "gossip has not brought it");
     cluster.restart(LAPTOP);
+    // The laptop still holds requests after a restart.
     assert_eq!(cluster.shard(LAPTOP).posture(), Posture::Held);
     cluster.release_messages();
     assert_eq!(cluster.value(LAPTOP, "k").as_deref(), Some("late"));
@@ -53,6 +58,7 @@ fn only_the_returning_members_clients_wait_and_for_five_seconds_at_most() {
 fn a_large_return_merges_in_order_and_survives_an_interruption() {
     let mut cluster = cluster();
     set_away(&mut cluster, true);
+    // 400 elements of 6,000 bytes each, from four origins, need several batches.
     for number in 0..400 {
         if number % 100 == 0 {
             cluster.restart(LAPTOP);
@@ -60,6 +66,7 @@ fn a_large_return_merges_in_order_and_survives_an_interruption() {
         cluster.run(LAPTOP, 0, &format!("rpush|jobs|{number:06000}"));
     }
     switch(&mut cluster, Mode::Strong, &[LAPTOP]);
+    // The laptop gets no outcome, so only its first batch merges.
     cluster.drop_messages(|_, to, message| {
         to == LAPTOP && matches!(message, StrongMessage::Forwarded { .. })
     });
@@ -103,6 +110,7 @@ fn a_voter_that_missed_the_slot_gets_late_writes_from_the_log() {
     cluster.release_messages();
     come_back(&mut cluster);
     cluster.assert_all_show_without_orphans("n", "11");
+    // It has caught up without a resync.
     assert_eq!(cluster.shard(2).counters().rebuilds, 0);
 }
 
@@ -133,8 +141,8 @@ fn a_late_delete_of_a_stream_that_has_grown_is_set_aside() {
     }
 }
 
-/// The late writes cannot merge, because that epoch's commands may have deleted the late part of a key that they
-/// created.
+/// Below wire level 24, a strong command that creates a key may delete the key's late cells. So the late writes that
+/// missed such an epoch cannot merge, and become orphans.
 #[test]
 fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
     for toggles_again in [false, true] {

@@ -1,4 +1,4 @@
-//! Requests and votes of a node whose links are coming up.
+//! Tests of the requests and votes of a node whose links are coming up.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Five voters, of which the last has been away and now has one link.
+/// Starts five voters. Node 4 has been cut off, and has just got its first link back, which is not enough for a quorum.
 fn returning_voter() -> Cluster {
     let mut cluster = Cluster::new(5, |config| config.voters = 5);
     cluster.bootstrap_group(Mode::Strong);
@@ -42,6 +42,7 @@ fn a_forwarded_write_does_not_overtake_the_handshake() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.bootstrap_group(Mode::Strong);
     cluster.converge();
+    // `Greet` is the handshake.
     cluster.network = Box::new(|from, _, envelope| match envelope.message {
         Message::Greet(_) if from == 3 => TestDelivery::Held,
         _ => TestDelivery::Arrives,
@@ -55,6 +56,7 @@ fn a_forwarded_write_does_not_overtake_the_handshake() {
     assert_eq!(cluster.value(0, "k").as_deref(), Some("v"));
 }
 
+/// With `--seed`, a node draws the same random numbers at each start, and must still get a new voter id.
 #[test]
 fn a_voter_id_is_not_reused_with_a_fixed_seed() {
     let mut cluster = Cluster::new(3, |config| config.seed = config.node.0 as u64);
@@ -68,6 +70,7 @@ fn a_voter_id_is_not_reused_with_a_fixed_seed() {
     }
 }
 
+/// Node 5 replaces a voter that has been absent for 5 s. It must succeed at once, whichever voter manages the set.
 #[test]
 fn an_absent_voter_is_replaced_at_the_first_request() {
     for seed in 0..6 {

@@ -1,5 +1,7 @@
 //! Tests in which an operator restarts, replaces and reconfigures simulated nodes that run with default settings. Other
 //! test files share the `Fleet` harness.
+//!
+//! *The flag* is a machine's `--consistency`. A *visitor* is a member that joins briefly and is then switched off.
 
 use super::*;
 use crate::protocol::lifecycle::folding::FOLD_INTERVAL;
@@ -7,16 +9,20 @@ use crate::protocol::lifecycle::roster::Site;
 use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{HESITATION, INTERVAL_DEFAULT};
 
-/// A set of machines, each of which runs one node of `cluster`. A wiped machine gets a new node identity.
+/// A set of machines, each of which runs one node of `cluster`. A wiped machine gets a new node, with a new identity.
+/// Methods of `Fleet` take a machine's index, and those of `Cluster` a node's. They are equal until a machine is wiped.
 pub(super) struct Fleet {
     pub(super) cluster: Cluster,
+    /// The node that each machine runs.
     pub(super) nodes: Vec<usize>,
+    /// The flag of each machine's next start.
     pub(super) flags: Vec<Option<Mode>>,
-    /// The start time that each machine reports, if any.
+    /// The start time that each machine reports, if any. The first that a member reports sets its seniority.
     pub(super) started: Vec<u64>,
+    /// Whether the nodes have no data directory, so that every stop wipes them.
     in_memory: bool,
     backlog_size: Option<usize>,
-    /// Keys written so far; every third was deleted again.
+    /// How many keys `assert_healthy_in` has written. It deletes every third again.
     keys: usize,
 }
 
@@ -32,6 +38,7 @@ impl Fleet {
         backlog_size: Option<usize>,
     ) -> Self {
         let cluster = Cluster::of(0, 0, |config| {
+            // These are the settings of a server with configured peers.
             config.name = format!("node-{}", config.node.0);
             (config.interval, config.hesitates) = (INTERVAL_DEFAULT, Some(HESITATION));
             config.alone_after = None;
@@ -49,6 +56,7 @@ impl Fleet {
         fleet
     }
 
+    /// Starts a new machine, and waits until it is ready.
     pub(super) fn add(&mut self, flag: Option<Mode>) {
         self.start_new(flag);
         self.await_ready(self.nodes.len() - 1);
@@ -61,7 +69,7 @@ impl Fleet {
         self.start(self.nodes.len() - 1);
     }
 
-    /// Adds `visitors` new machines, and then stops them as Ctrl-C does.
+    /// Adds `visitors` new machines, shuts them down, and waits until the voter set has had time to shrink.
     fn visit(&mut self, visitors: usize, mode: Mode) {
         let size = self.nodes.len();
         (0..visitors).for_each(|_| self.add(None));
@@ -72,7 +80,8 @@ impl Fleet {
         self.cluster.advance(Duration::from_secs(14));
     }
 
-    /// Lets the running members retire the absent ones, after 5 s instead of days.
+    /// Lets the running members retire the absent ones, after 5 s instead of days. Each of the machines in `writers`
+    /// deletes a key to bring that about.
     pub(super) fn retire_absent_members(&mut self, writers: &[usize]) {
         let set_retire_after = |cluster: &mut Cluster, timeout| {
             cluster
@@ -93,6 +102,7 @@ impl Fleet {
         set_retire_after(&mut self.cluster, usual);
     }
 
+    /// Adds a stopped node with an empty disk to the cluster, and returns its index.
     fn new_identity(&mut self) -> usize {
         self.cluster.shards.push(None);
         self.cluster.disks.push(Vec::new());
@@ -128,7 +138,7 @@ impl Fleet {
         }
     }
 
-    /// Stops a machine as Ctrl-C does.
+    /// Stops a machine as Ctrl-C does: it first tells its peers, so that it no longer counts towards their majorities.
     pub(super) fn interrupt(&mut self, machine: usize) {
         self.cluster
             .step(self.nodes[machine], |shard, now, output| shard.announce_shutdown(now, output));
@@ -162,6 +172,7 @@ impl Fleet {
         self.await_ready(machine);
     }
 
+    /// Crashes all machines, starts them with `flag`, and waits until they are ready.
     pub(super) fn restart_together(&mut self, flag: Option<Mode>) {
         let machines = 0..self.nodes.len();
         machines.clone().for_each(|machine| self.stop(machine, false));
@@ -220,7 +231,8 @@ fn replaced_nodes_do_not_count() {
     }
 }
 
-/// A newcomer on another machine replaces a dead voter, but no member that may be accepting writes.
+/// A newcomer on another machine replaces a dead voter in strong mode. In eventual mode it replaces no member, since an
+/// unreachable member may be accepting writes.
 #[test]
 fn a_newcomer_elsewhere_replaces_only_a_dead_voter() {
     for (mode, members) in [(Mode::Eventual, 4), (Mode::Strong, 3)] {
@@ -276,6 +288,7 @@ fn random_operator_actions_on_many_seeds_for_minutes() {
     (16..300).for_each(operate);
 }
 
+/// Runs eight random actions of an operator, and checks the cluster after each.
 #[allow(clippy::disallowed_macros, reason = "a failure shows the seed and its actions")]
 fn operate(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
@@ -307,9 +320,10 @@ fn operate(seed: u64) {
                 fleet.command(one, mode);
             }
             5 => {
+                // A majority of the machines is lost, returns with its old data, and is then wiped.
                 let lost = &order[rng.usize(1..=(size - 1) / 2)..];
                 lost.iter().for_each(|it| fleet.stop(*it, false));
-                // The survivors may include most of the voters.
+                // The survivors may include most of the voters, and then need no `quorumor recover`.
                 if !fleet.shard(one).has_working_majority() {
                     mode = flag.unwrap_or(mode);
                     fleet.cluster.recover_to(fleet.nodes[one], mode);
@@ -323,8 +337,10 @@ fn operate(seed: u64) {
                 let other = if mode == Mode::Strong { Mode::Eventual } else { Mode::Strong };
                 [other, mode].into_iter().for_each(|to| fleet.command(one, to));
             }
+            // The remaining actions need data directories.
             _ if fleet.in_memory => {}
             7 => {
+                // Visitors come and go, and one machine is off for long enough to be retired.
                 fleet.visit(rng.usize(1..=4), mode);
                 fleet.interrupt(one);
                 fleet.retire_absent_members(&order[1..2]);
@@ -332,7 +348,7 @@ fn operate(seed: u64) {
                 fleet.await_ready(one);
             }
             8 => {
-                // Ctrl-C everywhere, and a start in another order.
+                // All machines shut down, and start in another order.
                 order.iter().for_each(|it| fleet.interrupt(*it));
                 rng.shuffle(&mut order);
                 order.iter().for_each(|it| fleet.start(*it));
@@ -361,7 +377,7 @@ fn operate(seed: u64) {
                 fleet.await_ready(one);
             }
             _ => {
-                // The old directory returns in place of its replacement.
+                // A machine is wiped, and then gets its old directory back. The interim node is retired.
                 let old = fleet.nodes[one];
                 fleet.restart(one, fleet.flags[one], true);
                 fleet.check(mode);
@@ -376,7 +392,8 @@ fn operate(seed: u64) {
     }
 }
 
-/// Nodes are ready while they wait for the first voters. That must not hide that they have yet to vote.
+/// A node reports that it is ready while it waits for enough members to begin strong mode. Once they are there, it must
+/// be unready until it votes, or an operator could stop another voter too early.
 #[test]
 fn a_node_that_waited_for_strong_mode_is_ready_again_only_as_a_voter() {
     let mut fleet = Fleet::new(2, Some(Mode::Strong), false);

@@ -15,12 +15,12 @@ use crate::protocol::wire::event::Event;
 use crate::protocol::wire::record::Append;
 
 /// Builds a cluster that has switched to strong mode without the partitioned non-voter, node 3. That node has meanwhile
-/// overwritten `count` keys that all nodes have.
+/// overwritten `count` keys that all nodes have, from `k0` on, with the value "orphan".
 fn left_out(count: usize) -> Cluster {
     left_out_with(count, |_| {})
 }
 
-/// Like `left_out`, but calls `write` for further writes before the switch.
+/// Like `cluster_with_left_out_node`, but calls `write` for further writes before the switch.
 fn left_out_with(count: usize, write: impl FnOnce(&mut Cluster)) -> Cluster {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     for key in ["lock", "hash", "number", "from", "to"] {
@@ -54,6 +54,7 @@ fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
     reconnect(&mut cluster);
     assert!(cluster.shard(3).hard_state().voter.is_none(), "node 3 does not vote");
     let counters = cluster.shard(3).counters();
+    // `rebuilds` counts resyncs.
     assert_eq!((counters.orphans, counters.conflicts, counters.rebuilds), (0, 10, 0));
     (0..4).for_each(|at| assert_eq!(cluster.shard(at).store().cells_of(b"k0"), before));
     for number in [0, 100, 189] {
@@ -62,7 +63,8 @@ fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
     assert_eq!(cluster.value(0, "k195").as_deref(), Some("strong"));
 }
 
-/// A lock must not lose its TTL, and the TTL must not apply to another writer's value.
+/// Node 3 writes several cells of each key. They all win if strong mode has not written the key, and otherwise all
+/// lose. For example, a lock must not lose its TTL, and the TTL must not apply to another writer's value.
 #[test]
 fn the_late_writes_of_a_key_win_or_lose_together() {
     for is_written in [false, true] {
@@ -98,6 +100,7 @@ fn the_late_writes_of_a_key_win_or_lose_together() {
     }
 }
 
+/// A log entry holds at most 16 MiB. The other late writes still merge.
 #[test]
 fn an_orphan_that_no_entry_can_hold_is_set_aside() {
     let mut cluster = left_out(1);
@@ -128,7 +131,8 @@ fn an_increment_that_is_sent_twice_counts_once() {
     cluster.assert_all_show_without_orphans("n", "6");
 }
 
-/// The log of an earlier release may hold `Adopt` entries.
+/// The log of an earlier release may hold `Adopt` entries, each of which applies one late write. A repeated entry must
+/// not overwrite a newer value.
 #[test]
 fn an_adoption_by_an_earlier_release_is_applied_once() {
     let mut cluster = left_out(1);
@@ -143,7 +147,8 @@ fn an_adoption_by_an_earlier_release_is_applied_once() {
     }
 }
 
-/// Finding the late writes examines only the cells beyond the switch's base, of which there are normally very few.
+/// Finding the late writes examines only the cells beyond the switch's *base*, the writes that the strong epoch began
+/// with. There are normally very few such cells.
 #[test]
 fn late_writes_are_found_without_a_full_scan() {
     let mut cluster = left_out(100);
@@ -178,12 +183,13 @@ fn late_writes_are_found_without_a_full_scan() {
     );
 }
 
+/// Returns the dots of the cells that the search for late writes examines.
 fn beyond_base(shard: &Shard) -> impl Iterator<Item = Dot> {
     let dots = late::beyond_base(shard.state(), shard.ledger());
     shard.store().all().map(|(_, dot, _)| dot).filter(move |dot| dots.contains(*dot))
 }
 
-/// Gives a shard one orphan of `bytes` bytes for each sequence number in `numbers`.
+/// Gives a shard one orphan of `bytes` bytes for each sequence number in `numbers`, as the end of a resync would.
 fn add_orphans(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, output: &mut Output) {
     let origin = Origin(9);
     let value = vec![7; bytes];
@@ -195,8 +201,8 @@ fn add_orphans(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, ou
     shard.feed(shard.state().now(), StrongInput::Joined(orphans.collect()), output);
 }
 
-/// A large batch of orphans, and the marks that they were applied, are recorded in pieces that fit the journal, and are
-/// recovered from them.
+/// A large batch of orphans, and the marks that they were applied (`adopted`), are recorded in pieces that fit the
+/// journal. Recovery restores them from those pieces.
 #[test]
 fn very_many_orphans_are_recorded_in_short_pieces() {
     let mut cluster = Cluster::new(3, strong);

@@ -1,25 +1,32 @@
-//! Tests of quorum-loss recovery, and of how the members that it left behind behave afterwards.
+//! Tests of quorum-loss recovery (`quorumor recover`), and of how the members that it left behind behave afterwards.
+//!
+//! The *survivors* merge their data and begin a new generation. An old member that meets them is *superseded*: it keeps
+//! its data but refuses requests, until the operator wipes it.
 
 use super::*;
 use crate::protocol::strong::generation::{RecoveryPlan, RecoveryRefused};
 use crate::protocol::wire::notice::Notice;
 
 const MODES: [Mode; 2] = [Mode::Strong, Mode::Eventual];
+/// Long enough for members to meet, resync and rejoin the voters.
 const A_WHILE: Duration = Duration::from_secs(15);
 
 impl Cluster {
+    /// Starts a recovery at a node, as `quorumor recover` does. The new generation will be in the mode `to`.
     fn begin_recovery(&mut self, at: usize, to: Mode) -> Result<RecoveryPlan, RecoveryRefused> {
         self.step(at, |shard, now, output| {
             shard.plan_recovery(Some(to)).inspect(|plan| shard.begin_recovery(now, plan, output))
         })
     }
 
+    /// Runs a recovery at a node until it is complete.
     pub(super) fn recover_to(&mut self, at: usize, to: Mode) {
         self.begin_recovery(at, to).unwrap();
         self.run_until("recovered", |it| !it.shard(at).is_recovering());
         assert_eq!(self.shard(at).mode(), to);
     }
 
+    /// Whether a node's own store has the key. This works even if the node refuses requests.
     fn holds_key(&self, at: usize, key: &str) -> bool {
         self.shard(at).reader().contains(key.as_bytes(), WallTime(0))
     }
@@ -80,7 +87,7 @@ fn any_one_member_keeps_a_write_from_just_before_a_power_cut() {
     }
 }
 
-/// Five voters, of which 0 and 1 survive and only 1 has the key `late`.
+/// Starts five voters, of which nodes 0 and 1 survive. Only node 1 has the key `late`.
 fn two_of_five() -> Cluster {
     let mut cluster = Cluster::new(5, strong_with::<5>);
     cluster.write(0, "early", "v");
@@ -154,6 +161,7 @@ fn a_survivor_recovers_from_every_step_of_a_switch() {
         assert_eq!(cluster.value(0, "k").as_deref(), Some("new"));
         assert!((1..3).all(|at| cluster.shard(at).is_superseded() && cluster.holds_key(at, "k")));
     }
+    // Some cases must have caught the survivor behind its fence.
     assert!(fenced > 1);
 }
 

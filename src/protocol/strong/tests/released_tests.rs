@@ -1,10 +1,11 @@
-//! Tests that the key requests of the released `Request` API keep their replies: in eventual mode, at a voter and at a
-//! non-voter.
+//! Tests that `Request`, the public API of earlier releases, still gives the same replies to requests on keys: in
+//! eventual mode, at a voter and at a non-voter.
 
 use super::*;
 use crate::protocol::command::operation::{End, Lists};
 use crate::protocol::model::cell::{KEY_BYTES_MAX, RESERVED_PREFIX};
 
+/// Returns a reply as text, without its stamps and dots.
 fn summarize(reply: Reply) -> String {
     match reply {
         Reply::Written { changed, .. } => format!("Written {changed}"),
@@ -22,6 +23,7 @@ fn requests_on_keys_keep_their_replies() {
     let push = |key: &'static str| Request::Push { key: key.into(), elements, end, moment };
     let list = Lists::Push { key: "l".into(), elements: vec!["w".into()], end, present: false };
     let (create, length) = (Operation::Lists(list), Operation::Text(Text::Length("b".into())));
+    // `Request::Push` must be answered at once, which strong mode cannot do.
     let later = Some("Refused(Later)");
     // Each request, its reply, and its reply in strong mode if that differs.
     let cases = [

@@ -1,4 +1,7 @@
 //! Tests of client requests in strong mode: limits, ordering, forwarding and reads.
+//!
+//! `StrongMessage::Core` carries the consensus library's messages. A non-voter sends requests in `Forward`, and gets
+//! their outcomes in `Forwarded`. A `Moment` is a request's wall time and random seed (`dice`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -86,6 +89,7 @@ fn writes_that_free_memory_succeed_at_the_limit() {
         let elements = vec![Argument(b"v"), Argument(b"w")];
         Operation::Lists(Lists::Push { key, elements, end: End::Left, present })
     };
+    // `LPUSH` creates the list. At the limit, even `LPUSHX` to that list is refused.
     assert!(matches!(cluster.execute(0, &push(false)), Reply::Operated { written: Some(_), .. }));
     cluster.shards[0].as_mut().unwrap().limit_memory(Some(1));
     assert_eq!(cluster.execute(0, &push(true)), Reply::Refused(Refusal::OutOfMemory));
@@ -128,6 +132,7 @@ fn a_forwarded_write_is_answered_once_durable() {
     shard.finish(cluster.now, &mut output);
     let is_outcome = |send: &crate::protocol::wire::boundary::Send| matches!(&send.envelope.message, Message::Strong(message) if matches!(**message, StrongMessage::Forwarded { .. }));
     assert!(!output.append.records.is_empty() && !output.send.iter().any(is_outcome));
+    // The shard has asked to be told, under this token, when its records are durable.
     let token = output.append.tell.unwrap();
     let mut output = Output::default();
     shard.handle(cluster.now, Input::Durable(token), &mut output);
@@ -170,8 +175,8 @@ fn pipelined_writes_are_applied_in_order() {
     }
 }
 
-/// A member with a wrong voter set gets its forwarded requests back, and forwards them again in order. Its clients do
-/// not notice.
+/// A member with a wrong voter set forwards its requests to a non-voter, which returns them. The member forwards them
+/// again in order, and its clients do not notice.
 #[test]
 fn requests_forwarded_to_a_non_voter_are_redirected() {
     let mut cluster = Cluster::new(5, |config| config.voters = 3);
@@ -265,8 +270,8 @@ fn writes_behind_an_unknown_outcome_are_refused() {
     }
 }
 
-/// Submits 20 pipelined pushes to a list that is named after the member. The first nearly fills an entry, so the
-/// overflow is small and could overtake it.
+/// Submits 20 pipelined pushes to a list that is named after the node. Each value begins with its number. The first
+/// nearly fills a log entry, so the pushes that do not fit are small and could overtake it.
 fn push_at_once(cluster: &mut Cluster, at: usize) -> Vec<Token> {
     let key = format!("list{at}");
     let mut output = Output::default();
@@ -285,7 +290,7 @@ fn push_at_once(cluster: &mut Cluster, at: usize) -> Vec<Token> {
     tokens
 }
 
-/// Returns the numbers of the pushes from `push_at_once` that were applied, in list order.
+/// Returns the numbers of the pushes from `submit_pipelined_pushes` that were applied, in list order.
 fn pushed(cluster: &mut Cluster, at: usize) -> Vec<usize> {
     let key = format!("list{at}");
     let range = Operation::Lists(Lists::Range(key.as_str().into(), 0, -1));
@@ -350,6 +355,7 @@ fn refusing_very_many_requests_is_cheap() {
     let submit = |cluster: &mut Cluster, output: &mut Output, token| {
         let now = cluster.now;
         let shard = cluster.shards[0].as_mut().unwrap();
+        // The high bit keeps these tokens apart from the harness's own.
         shard.handle(now, Input::Request(Token(1 << 40 | token), set), output);
     };
     (0..WAITING_MAX as u64).for_each(|token| submit(&mut cluster, &mut output, token));
@@ -392,8 +398,8 @@ fn consensus_state_stays_bounded() {
     assert!(after < before + 200, "{before} bytes have become {after}");
 }
 
-/// The primary reports its last slot in a read query, and crashes before any other voter has recorded that slot.
-/// Another voter completes the slot, and the waiting reads are answered.
+/// The primary reports its last slot in its reply to a read query, and crashes before any other voter has recorded that
+/// slot. Another voter completes the slot, and the waiting reads are answered.
 #[test]
 fn a_read_does_not_stall_on_an_abandoned_slot() {
     let mut cluster = Cluster::new(3, strong);
@@ -458,7 +464,8 @@ fn reads_fail_at_every_member_while_the_log_is_stuck() {
     }
 }
 
-/// One voter's disk is full, and the others are low on space. A non-voter tries each once, in whichever order.
+/// One voter's disk is full, and the others are low on space, so none accepts a write that needs space. A non-voter
+/// tries each voter once, in whichever order, and then refuses the write without waiting for a timeout.
 #[test]
 fn growth_is_refused_at_once_if_no_voter_takes_it() {
     use crate::protocol::strong::event::Disk;

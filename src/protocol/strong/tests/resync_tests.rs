@@ -1,4 +1,7 @@
 //! Tests of resyncs in both modes, during switches and across upgrades.
+//!
+//! Some released names call a resync otherwise: `Request::Rebuild` starts one, `is_filling` is true during one, and the
+//! counter `rebuilds` counts them.
 
 use super::operator_tests::Fleet;
 use super::*;
@@ -13,6 +16,7 @@ fn all_voters_resync() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     cluster.converge();
+    // `Install` is a state transfer, which a voter needs to follow the log again.
     cluster.drop_messages(|_, _, message| matches!(message, StrongMessage::Install(_)));
     for at in 0..3 {
         cluster.request(at, Request::Rebuild);
@@ -34,6 +38,7 @@ fn the_last_member_resyncs() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut cluster = Cluster::new(2, |config| config.voters = 1);
         cluster.switch(0, mode, &[]);
+        // The voter remains, if there is one.
         let remaining = cluster.status()[0].voter.map_or(1, |_| 0);
         let departing = 1 - remaining;
         cluster.write(remaining, "k", "v");
@@ -42,6 +47,7 @@ fn the_last_member_resyncs() {
         let retired = cluster.request(remaining, Request::Retire { node });
         cluster.answer(retired);
         cluster.request(remaining, Request::Rebuild);
+        // A resync without any source ends after `LONELY_MAX`.
         cluster.advance(LONELY_MAX + Duration::from_secs(5));
         assert!(!cluster.shard(remaining).is_filling(), "{mode}");
         assert_eq!(cluster.value(remaining, "k").as_deref(), Some("v"), "{mode}");
@@ -67,7 +73,6 @@ fn writes_during_a_resync_survive_a_missed_switch() {
     ["k", "late"].into_iter().for_each(|key| cluster.assert_all_show_without_orphans(key, "2"));
 }
 
-/// A resync during a switch loses nothing.
 #[test]
 fn a_fenced_member_resyncs() {
     let mut cluster = Cluster::new(3, |config| config.eager = false);
@@ -89,7 +94,8 @@ fn a_fenced_member_resyncs() {
     cluster.assert_all_show_without_orphans("k", "v");
 }
 
-/// 0.3.0 recorded that it had emptied its store when a resync began.
+/// Release 0.3.0 emptied its store when a resync began, and recorded that in the journal. A node that finds such a
+/// record must keep and serve its data.
 #[test]
 fn a_resync_that_an_older_release_began_shows_and_keeps_all_data() {
     let mut fleet = Fleet::without_backlog(3);
@@ -132,7 +138,8 @@ fn a_damaged_directory_deletes_nothing() {
     assert_eq!([0, 2].map(|it| fleet.shard(it).store().keys_live()), [held; 2]);
 }
 
-/// Members at wire level 22 reject the cells of an origin that a fold has dropped.
+/// A member returns with an offline write, after the others have forgotten it and folded its origin. At wire level 22
+/// they reject the cells of a dropped origin, so the write merges only after an upgrade.
 #[test]
 fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
     let mut fleet = Fleet::without_backlog(0);
@@ -156,6 +163,7 @@ fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
     fleet.cluster.level = LEVEL_MAX;
     (0..3).for_each(|it| fleet.restart(it, None, false));
     fleet.settle();
+    // `n` was incremented by machine 2 and by the 12 visitors.
     assert_eq!([0, 2].map(|it| (fleet.number(it, "offline"), fleet.number(it, "n"))), [(1, 13); 2]);
 }
 
@@ -171,7 +179,8 @@ fn a_member_that_resyncs_often_does_not_wait_longer() {
     }
 }
 
-/// The disk loses the record of a join after the other members have had time to learn of it.
+/// Node 3 joins a full copy, which sets its offline write aside as an orphan. Its disk then loses the record of that
+/// join, after the other members have had time to learn of it.
 #[test]
 fn a_crash_after_a_join_loses_no_orphan() {
     let mut cluster = Cluster::at_level_23();

@@ -7,13 +7,14 @@ use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
 use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::ledger::Call;
 
-/// The node that waits.
+/// The node that waits, for most of the reasons. It does not vote.
 const AT: usize = 3;
 
 fn isolate(cluster: &mut Cluster, is_cut: bool) {
     (0..AT).for_each(|other| cluster.set_cut(AT, other, is_cut));
 }
 
+/// Drops all deltas, so that no node can catch up by gossip.
 fn lose_deltas(cluster: &mut Cluster) {
     cluster.network = Box::new(|_, _, envelope| match envelope.message {
         Message::Delta { .. } => TestDelivery::Lost,
@@ -21,13 +22,14 @@ fn lose_deltas(cluster: &mut Cluster) {
     });
 }
 
-/// Returns a cluster and its node that waits for this reason.
+/// Builds a cluster in which one node holds requests for the reason `wait`. Returns the cluster and that node.
 fn reach(wait: Wait) -> (Cluster, usize) {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.converge();
     match wait {
         Wait::UnknownMode => {
             return (
+                // `hesitates` is how long a starting node waits for a peer to report the mode.
                 Cluster::of(2, 1, |config| config.hesitates = Some(Duration::from_secs(60))),
                 0,
             );
@@ -87,6 +89,7 @@ fn reach(wait: Wait) -> (Cluster, usize) {
         }
         Wait::CatchUp => {
             lose_deltas(&mut cluster);
+            // This starts a resync, which cannot finish.
             cluster.request(AT, Request::Rebuild);
         }
     }
@@ -127,6 +130,7 @@ fn refusal(cluster: &mut Cluster, at: usize) -> String {
     let (now, shard, output) =
         (cluster.now, cluster.shards[at].as_mut().unwrap(), &mut Output::default());
     shard.feed(now, call, output);
+    // A request is held for at most 20 s.
     shard.feed(now + Duration::from_secs(21), StrongInput::Poll, output);
     shard.answered().pop().unwrap().1.answer.unwrap_err().to_string()
 }

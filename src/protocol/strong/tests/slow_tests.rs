@@ -1,7 +1,8 @@
-//! Strong mode and the switch on links with a one-way latency of 2 s.
+//! Tests of strong mode and the mode switch on slow links, and after the links have become fast again.
 
 use super::*;
 
+/// The one-way latencies of a slow link and of a fast one.
 const LATENCY: Duration = Duration::from_secs(2);
 const LAN: Duration = Duration::from_millis(1);
 
@@ -79,7 +80,8 @@ fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
     write_within(&mut cluster, (lost + 1) % 3, "slow", 20 * LATENCY);
 }
 
-/// This holds whether the log began before or after the links slowed down, and however few writes there are.
+/// The failover timers must follow the links, whether the log began before or after the links slowed down, and however
+/// few writes there are.
 #[test]
 fn a_dead_primary_is_replaced_within_seconds_after_the_links_have_healed() {
     for begins_slow in [true, false] {
@@ -114,7 +116,8 @@ fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
     write_within(&mut cluster, (lost + 1) % 3, "failover", Duration::from_secs(2));
 }
 
-/// The links to a killed process stay up for seconds.
+/// The primary is killed, but its links stay up, as they do for seconds after a real kill. Only the first write waits
+/// for the takeover.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_silent_primary_is_replaced_after_one_slow_write() {
@@ -127,6 +130,7 @@ fn a_silent_primary_is_replaced_after_one_slow_write() {
             set_latency(&mut cluster, LAN);
             cluster.advance(4 * LATENCY);
             let lost = (0..nodes).find(|at| cluster.shard(*at).is_primary()).unwrap();
+            // Unlike `stop`, this does not tell the peers.
             cluster.shards[lost] = None;
             write_within(&mut cluster, (lost + writer) % nodes, "at once", 300 * LAN);
             cluster.advance(1_200 * LAN);

@@ -61,15 +61,18 @@ fn any_member_can_cancel_a_strong_start() {
     assert!(cluster.status().iter().all(|it| it.mode == Mode::Eventual && !it.is_awaited));
 }
 
+/// Whether the event says that its node waits for `missing` more members.
 fn is_awaited(event: &StrongEvent, missing: usize) -> bool {
     *event == StrongEvent::Awaits { missing, nodes: Vec::new() }
 }
 
+/// Starts every node in strong mode, each with its own number from `voters`.
 fn start_strong_with(config: &mut Config, voters: [usize; 3]) {
     config.voters = voters[config.node.0 as usize - 1];
     config.starts_strong = true;
 }
 
+/// Starts only the `flagged_nodes` in strong mode.
 fn start_strong_as(config: &mut Config, which: &[usize]) {
     config.voters = 3;
     config.starts_strong = which.iter().any(|at| Cluster::id(*at) == config.node);

@@ -1,5 +1,11 @@
 //! Tests of the mode switch under concurrent requests, membership changes and failures, and of the bootstrap of the
 //! first voters.
+//!
+//! The voter that *drives* a switch first fences all members, so that they stop writing. The voters then *drain*: they
+//! fetch all writes, and report `Drained`. Many tests stall a switch by holding those reports.
+//!
+//! In a bootstrap, the *initiator* proposes the voters with `Found`. Members consent with `Founded`, and `Unfound`
+//! cancels the proposal.
 
 use super::*;
 use crate::protocol::command::operation::{Ends, Mode};
@@ -41,8 +47,8 @@ fn a_huge_counter_does_not_beat_a_later_epoch() {
     cluster.assert_all_show("k", "eventual");
 }
 
-/// If voters hold different cells under the same dots, the switch is aborted. A voter that differs from a majority
-/// resyncs from the others.
+/// If voters hold different cells under the same dots, and no majority agrees, the switch is aborted. If only one voter
+/// differs, the switch may still open the epoch, and that voter then resyncs from the others.
 #[test]
 fn different_fingerprints_abort_a_switch() {
     for corrupted in [&[0usize, 1][..], &[1]] {
@@ -155,6 +161,7 @@ fn an_unfenced_member_aborts_a_switch() {
     }
 }
 
+/// Node 3 joins through voter 2 just before node 0 drives a switch. The `unaware` voters have not heard of node 3.
 fn switch_with_unknown_member(unaware: &'static [usize]) {
     let mut cluster = Cluster::of(4, 3, |config| config.eager = false);
     cluster.write(0, "k", "old");
@@ -273,6 +280,7 @@ fn a_member_cannot_impersonate_a_voter() {
     cluster.write(0, "k", "1");
     let voter = cluster.shard(2).hard_state().voter.unwrap();
     let to = cluster.shard(0).hard_state().voter.unwrap();
+    // The sender's voter id, and the number of its last record.
     let from = (voter, 1 << 40);
     let bytes = Bytes::from_static(b"rubbish");
     for message in [
@@ -417,6 +425,7 @@ fn assert_switch_completes(cluster: &mut Cluster, switch_token: Token, others: &
 fn a_dead_member_aborts_a_switch_early() {
     let mut cluster = Cluster::new(3, plain);
     cluster.bootstrap_group(Mode::Eventual);
+    // Unlike `stop`, this does not tell the peers.
     cluster.shards[2] = None;
     let (switch_token, began) = (cluster.request_switch(0, Mode::Strong, &[]), cluster.now);
     cluster.run_until("fences", |cluster| {
@@ -458,6 +467,7 @@ fn the_voter_count_can_change_at_runtime() {
             _ => false,
         };
         assert!(is_as_wanted, "{voters} voters: {switched:?}");
+        // The number is rounded down to an odd one, and capped by the five members.
         let wanted = [0, 1, 1, 3, 3, 5, 5, 5, 5, 5][voters as usize];
         cluster.run_until("that many voters", |cluster| {
             let votes = |at: &usize| cluster.shard(*at).has_vote();
@@ -487,6 +497,7 @@ fn invalid_messages_are_ignored() {
     };
     let to = cluster.shard(0).hard_state().voter.unwrap();
     let from = (Voter(77), 9);
+    // An unknown voter, an undecodable call, a far epoch, a second voter id for one node, and an unknown bootstrap.
     for message in [
         StrongMessage::Core { to, from, applied: 1 << 60, bytes: Bytes::from_static(b"rubbish") },
         StrongMessage::Forward { calls: vec![(1, call.clone()), (1, call)], anew: false },
@@ -520,7 +531,7 @@ fn a_start_waits_for_its_voters() {
     assert!((0..3).all(|at| cluster.shard(at).strong_status().missing_to_start == 0));
 }
 
-/// A request for eventual mode cancels that wait at all members, including those that start later.
+/// A request for eventual mode cancels the wait for a strong start at all members, including those that start later.
 #[test]
 fn a_pending_strong_start_can_be_cancelled() {
     let mut cluster = Cluster::of(3, 2, strong);
@@ -552,7 +563,7 @@ fn a_cancelled_bootstrap_does_not_block_the_next() {
     }
 }
 
-/// A member must not resume another member's bootstrap, because its initiator would cancel the group that the others
+/// Only its initiator, node 0, may resume a bootstrap. If node 3 did, node 0 would cancel the voter set that the others
 /// have consented to.
 #[test]
 fn only_its_initiator_resumes_a_bootstrap() {
@@ -564,6 +575,7 @@ fn only_its_initiator_resumes_a_bootstrap() {
     });
     let refused = cluster.switch(0, Mode::Strong, &[]);
     assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(2)] });
+    // Lose the first proposal from node 3 to node 0.
     let mut lost = false;
     cluster.drop_messages(move |from, to, message| {
         matches!(message, StrongMessage::Found { .. })
@@ -617,6 +629,7 @@ fn a_node_started_strong_adopts_a_switched_clusters_mode() {
 #[test]
 fn a_node_with_configured_peers_does_not_start_strong_alone() {
     let mut cluster = Cluster::of(2, 1, |config| {
+        // `alone_after` is `None` for a node with configured peers.
         (config.starts_strong, config.voters, config.alone_after) = (true, 1, None);
     });
     assert_eq!(cluster.try_write(0, "k", "0"), Reply::Refused(Refusal::NotBegun));

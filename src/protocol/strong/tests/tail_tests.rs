@@ -4,13 +4,14 @@
 use super::*;
 use crate::protocol::lifecycle::budget::{Budget, Usage};
 
-/// The node's memory limit. Under it, the tails of all the node's logs share 4 MiB.
+/// The node's memory limit.
 const LIMIT: usize = 32 << 20;
+/// The memory that the tails of all the node's logs share under that limit.
 const TAILS_BYTES_MAX: usize = LIMIT / 8;
 const VALUE_BYTES: usize = 100_000;
 
-/// Starts three voters under [`LIMIT`], each beside 15 other shards whose tails take `other_bytes` each. Returns the
-/// cluster and the index of a backup.
+/// Starts three voters under [`MEMORY_LIMIT`], each beside 15 other shards whose tails take `other_bytes` each. Returns
+/// the cluster and the index of a backup.
 fn memory_limited_cluster(other_bytes: usize) -> (Cluster, usize) {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
@@ -28,7 +29,7 @@ fn tail_bytes(cluster: &Cluster, at: usize) -> usize {
     cluster.shard(at).strong().log.tail_bytes()
 }
 
-/// Writes `count` large values at one voter. Returns the longest tail of any voter.
+/// Writes `count` large values at one voter. Returns the longest tail that any voter has had meanwhile, in bytes.
 fn burst(cluster: &mut Cluster, at: usize, count: usize) -> usize {
     let value = "v".repeat(VALUE_BYTES);
     let longest = (0..count).map(|_| {
@@ -38,6 +39,7 @@ fn burst(cluster: &mut Cluster, at: usize, count: usize) -> usize {
     longest.max().unwrap()
 }
 
+/// The other shards' tails take none or half of the shared memory. This log may use the rest.
 #[test]
 fn slots_are_kept_for_a_slow_voter_only_within_the_tail_budget() {
     for other_bytes in [0, TAILS_BYTES_MAX / 30] {
@@ -55,6 +57,8 @@ fn slots_are_kept_for_a_slow_voter_only_within_the_tail_budget() {
     }
 }
 
+/// The other shards' tails exceed the shared memory. The voter has stopped following the log and gets no state transfer
+/// (`Install`), so it cannot truncate its tail as usual.
 #[test]
 fn tail_of_a_non_following_voter_is_capped_at_twice_its_budget() {
     let (mut cluster, slow) = memory_limited_cluster(TAILS_BYTES_MAX / 10);
@@ -72,6 +76,7 @@ fn tail_of_a_non_following_voter_is_capped_at_twice_its_budget() {
     cluster.converge();
 }
 
+/// An idle log drops its tail after about 10 s. It keeps a short tail for a voter that is down, but not a long one.
 #[test]
 fn tail_is_truncated_after_a_burst() {
     for (is_one_down, count, is_kept) in [(false, 3, false), (true, 3, true), (true, 12, false)] {
@@ -96,6 +101,7 @@ fn a_voter_gets_the_replies_to_its_writes_in_truncated_slots() {
     let (mut cluster, slow) = memory_limited_cluster(TAILS_BYTES_MAX / 15);
     let other = (slow + 1) % 3;
     cluster.drop_messages(move |_, to, _| to == slow);
+    // This is `GETDEL`, whose reply the voter could not compute again later.
     let take = Operation::Text(Text::Take(Argument(b"k")));
     let token = cluster.operate(slow, &take);
     cluster.advance(Duration::from_millis(20));

@@ -52,6 +52,7 @@ fn a_starting_node_waits_to_learn_the_mode() {
     let waits_for_mode = |config: &mut Config| {
         config.voters = 3;
         if config.node == Cluster::id(3) {
+            // This is how long the node waits for a peer to report the mode.
             config.hesitates = Some(Duration::from_secs(1));
         }
     };
@@ -66,6 +67,7 @@ fn a_starting_node_waits_to_learn_the_mode() {
     let strong = Answer::Bulk(b"strong".to_vec());
     assert!(matches!(cluster.answer(read), Reply::Operated { answer, .. } if answer == strong));
     assert_eq!(cluster.shard(3).orphans().count(), 0);
+    // Without a peer, the node serves once that time has passed.
     let mut alone = Cluster::of(4, 0, waits_for_mode);
     alone.start(3);
     let began = alone.now;

@@ -1,7 +1,7 @@
 //! Tests recovery after a cluster's only voter loses its records.
 //!
 //! That voter, the *initiator*, fences all members, fetches their data and begins a new log. See
-//! `voters::voter_recovery`.
+//! `voters::voter_recovery`. In these tests, `is_filling` means that a node is resyncing, and `Greet` is the handshake.
 
 use super::*;
 use crate::protocol::lifecycle::rebuild::LONELY_MAX;
@@ -20,6 +20,7 @@ fn two_members(mode: Mode) -> (Cluster, usize) {
     with_only_voter(cluster)
 }
 
+/// Asserts that the cluster has one voter, and returns the cluster with that voter's index.
 fn with_only_voter(cluster: Cluster) -> (Cluster, usize) {
     let voter_set = &cluster.shard(0).ledger().voter_set;
     assert_eq!(voter_set.len(), 1);
@@ -32,8 +33,8 @@ fn assert_recovered(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
     assert!(cluster.shards.iter().flatten().all(|shard| shard.orphans().count() == 0));
 }
 
-/// Asserts that the cluster has recovered: every member accepts writes and reads all acknowledged values, and the mode
-/// can be switched. Members may hold orphans.
+/// Asserts that the cluster has recovered: every member accepts writes and reads the values that `two_members` wrote,
+/// and the mode can be switched. Members may hold orphans.
 fn assert_recovered_allowing_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
     cluster.run_until("a voter", |cluster| {
         cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
@@ -136,8 +137,8 @@ fn the_initiator_crashes_during_recovery() {
             let before = latest_epoch(&cluster);
             cluster.restart_empty(voter);
             for is_slow in [false, true] {
-                // With a slow disk, its messages may arrive before its records are durable. The crash then loses the
-                // records.
+                // With a stuck disk, the initiator's messages may arrive before its records are durable. The crash then
+                // loses the records.
                 cluster.advance(Duration::from_millis(7 * moment));
                 if is_slow {
                     cluster.stuck_disks.insert(voter);
@@ -178,6 +179,7 @@ fn recovery_needs_every_active_member() {
         cluster.advance(Duration::from_secs(20));
         let status = cluster.shard(voter).strong_status();
         assert_eq!(status.waiting_for, [Cluster::id(away)]);
+        // `Bereft` names the members that a voter recovery waits for.
         let reports_absent_member = |(_, event): &(NodeId, StrongEvent)| {
             *event == StrongEvent::Bereft { nodes: vec![Cluster::id(away)] }
         };
@@ -249,6 +251,7 @@ fn both_journals_have_gaps() {
         cluster.disks[voter].drain(pieces[voter]..);
         cluster.disks[other].drain(pieces[other] - 2..pieces[other] - 1);
         (0..2).for_each(|at| cluster.boot(at, true));
+        // A resync without a sound source ends after `LONELY_MAX`.
         cluster.advance(LONELY_MAX);
         assert_recovered_allowing_orphans(&mut cluster, mode, before);
         let orphaned = cluster.shard(other).orphans().any(|it| &*it.cell.key == b"last");

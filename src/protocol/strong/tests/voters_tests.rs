@@ -1,4 +1,8 @@
 //! Tests adding, replacing and removing voters, and how a voter stores its consensus records.
+//!
+//! Several released names appear here. The log entry `Seats` changes the voter set, the message `Seat` asks to be added
+//! to it, and the event `Seated` reports a change. `Greet` is the handshake, `Core` a message of the consensus library,
+//! and `Install` a state transfer.
 
 use crate::protocol::strong::event::StrongInput;
 use std::collections::BTreeMap;
@@ -16,6 +20,7 @@ fn voter_count(cluster: &Cluster, at: usize) -> usize {
     cluster.shard(at).ledger().voter_set.len()
 }
 
+/// Makes `proposer` propose to add `voter` at `node`, or to remove it if `node` is `None`.
 fn propose_voter(cluster: &mut Cluster, at: usize, voter: Voter, node: Option<NodeId>) {
     let (now, shard) = (cluster.now, cluster.shards[at].as_mut().unwrap());
     let after = shard.ledger().reconfigurations;
@@ -99,7 +104,7 @@ fn concurrent_additions_do_not_exceed_the_voter_count() {
 }
 
 /// If the primary fails, a removed voter may be the only one with records of the last slots that it voted on. So it is
-/// not released until a majority of the current voters has applied those slots.
+/// not released until a majority of the current voters has applied those slots. Until then, `settled_voters` is empty.
 #[test]
 fn a_removed_voter_is_needed_until_a_majority_has_applied_its_slots() {
     let mut cluster = Cluster::new(3, strong_with::<1>);
@@ -246,7 +251,7 @@ fn repeated_removal_proposals_remove_one_voter() {
 #[test]
 fn a_surplus_voter_is_removed() {
     let mut cluster = Cluster::new(4, strong_with::<5>);
-    // The start in strong mode waits for five members, so switch explicitly.
+    // A start in strong mode would wait for five members, so switch explicitly.
     cluster.advance(Duration::from_millis(100));
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     assert_eq!(voter_count(&cluster, 0), 3);
@@ -338,8 +343,8 @@ fn the_records_of_the_log_are_exported_in_pieces() {
     }
 }
 
-/// The checkpoint that truncates the log includes the slots in flight, and so may span several journal pieces. A voter
-/// recovers either the previous records or the whole checkpoint.
+/// The checkpoint that truncates the log includes the slots in flight, and so may span several journal pieces, which
+/// form one atomic *unit*. A voter recovers either the previous records or the whole checkpoint.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_large_checkpoint_is_recovered_atomically() {
@@ -398,8 +403,8 @@ fn units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
-/// A candidate for the voter set does not follow the log. If other members filled the vacancies, it would receive no
-/// more slots, and would wrongly consider itself up to date.
+/// A *candidate* has drawn a voter id but is not in the voter set yet. It must not follow the log: if other members
+/// filled the vacancies, it would receive no more slots, and would wrongly consider itself up to date.
 #[test]
 fn a_candidate_does_not_follow_the_log() {
     let mut cluster = Cluster::new(4, strong);
@@ -428,8 +433,8 @@ fn known_fault_a_voter_falls_silent_as_it_reconfigures_and_another_is_replaced()
 
 /// Returns whether a delayed campaign for primary brings back an old voter set.
 ///
-/// A voter's consensus messages are held from `milliseconds` into its campaign. They arrive after that voter (`lost`
-/// is 0) or another one has been replaced.
+/// A voter's consensus messages are held from `milliseconds` into its campaign. They arrive after the backup at
+/// `lost_position` has been stopped and replaced by node 5.
 fn restores_old_voters(milliseconds: u64, lost: usize) -> bool {
     let mut cluster = Cluster::of(6, 5, strong_with::<5>);
     cluster.write(0, "k", "0");
@@ -437,7 +442,7 @@ fn restores_old_voters(milliseconds: u64, lost: usize) -> bool {
     cluster.start(5);
     cluster.advance(Duration::from_secs(3));
     let mut backups = Vec::from_iter((0..5).filter(|at| !cluster.shard(*at).is_primary()));
-    // The lowest voter manages the set.
+    // The voter with the lowest id manages the voter set, so sort it last: it must keep running.
     backups.sort_by_key(|at| std::cmp::Reverse(cluster.shard(*at).strong_status().voter));
     let (campaigner, lost, witness) = (backups[0], backups[lost], backups[2]);
     let mute = |cluster: &mut Cluster| {
@@ -449,6 +454,7 @@ fn restores_old_voters(milliseconds: u64, lost: usize) -> bool {
     if milliseconds == 0 {
         mute(&mut cluster);
     }
+    // Being the preferred primary makes a voter campaign.
     cluster.step(campaigner, |it, now, output| {
         it.feed(now, StrongInput::Prefer(&[Cluster::id(campaigner)]), output)
     });

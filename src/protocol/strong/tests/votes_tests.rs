@@ -11,8 +11,8 @@ pub(super) fn idle_cluster(voters: usize) -> (Cluster, [usize; 3]) {
     (cluster, [0, 1, 2].map(|after| (primary + after) % voters))
 }
 
-/// Writes at `at`, and returns the number of network hops until the acknowledgement. Returns `None` if the write is not
-/// acknowledged before a failover.
+/// Writes at `node`, and returns the number of network hops until the acknowledgement. Returns `None` if the write is
+/// not acknowledged within 19 hops, which is too soon for a failover.
 fn hops(cluster: &mut Cluster, at: usize) -> Option<usize> {
     let token = cluster.set(at, "key", "second");
     (1..20).find(|_| {
@@ -41,7 +41,7 @@ fn only_durable_votes_count() {
     }
 }
 
-/// A backup that has clients does not leave strong mode before the others: they would refuse its first pushes.
+/// A backup that has clients does not leave strong mode before the other voters, which would refuse its first pushes.
 #[test]
 fn a_switch_is_learned_from_the_primary() {
     let (mut cluster, [_, backup, _]) = idle_cluster(3);
@@ -66,6 +66,7 @@ fn slow_links_cost_two_round_trips() {
     for write in 0..100 {
         tokens.push(cluster.set(write % 5, "key", "value"));
         cluster.advance(Duration::from_millis(41));
+        // Ten steps of 41 ms have passed since that write, just over two round trips.
         if let Some(due) = write.checked_sub(9) {
             assert!(
                 matches!(cluster.replies.get(&tokens[due]), Some(Reply::Written { .. })),
@@ -75,7 +76,7 @@ fn slow_links_cost_two_round_trips() {
     }
 }
 
-/// Writes are still batched on a LAN whose handshakes were slow.
+/// Writes are still batched on a LAN whose first round-trip estimates, taken from slow handshakes, were far too high.
 #[test]
 fn slow_handshakes_do_not_prevent_batching() {
     let mut cluster = Cluster::new(5, plain);

@@ -1,12 +1,15 @@
-//! Bootstraps the first voter set, with the consent of every member.
+//! Bootstraps the first *group* (a log with its voters), with the consent of every member.
 //!
-//! Two members might each propose one. So a voter set begins only when all active members have durably consented, and a
-//! member consents to one proposal until its initiator cancels it. A refused initiator cancels its own proposal if the
-//! other has the smaller id, so one is left.
+//! Two members might each propose a group, and two logs can never merge. So a group begins only when all active members
+//! have durably consented, and a member consents to one proposal until its *initiator* cancels it. An initiator that
+//! learns of a competing proposal with a smaller id cancels its own, so only one is left.
 //!
-//! Only the initiator continues a proposal. Otherwise one member could cancel it while another begins its log. If
-//! an earlier consent blocks a new proposal, the member repeats that consent to the earlier initiator. The
-//! initiator then resumes its proposal, repeats the cancellation, or sends a handshake if the log has begun.
+//! No other node resumes a proposal, unless its initiator is gone or left out. Otherwise one member could cancel the
+//! proposal while another begins its log. If an earlier consent blocks a new proposal, the member repeats that consent
+//! to the earlier initiator. That initiator then resumes its proposal, repeats the cancellation, or sends a handshake
+//! if the log has begun.
+//!
+//! The messages keep their released names: `Found` proposes a group, `Founded` consents and `Unfound` cancels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +28,7 @@ use crate::protocol::wire::switch::SwitchOrder;
 /// How long members may take to consent.
 const CONSENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A proposed voter set that waits for consents.
+/// This node's proposal of a group, while it waits for consents.
 #[derive(Debug)]
 pub(super) struct Bootstrap {
     initial_config: InitialConfig,
@@ -50,6 +53,7 @@ impl Voters {
         let initial_config = match cx.hard_state.initial_config.clone() {
             Some(initial_config) => match initiator_of(&initial_config) {
                 Some(node) if node != cx.state.config().node && members.contains(&node) => {
+                    // This node has consented to another member's proposal, so it reminds that member.
                     return cx.defer(FollowUp::SendDurably(
                         node,
                         StrongMessage::Founded { id: initial_config.id },
@@ -62,7 +66,8 @@ impl Voters {
                 let wanted =
                     order.voters.map_or(cx.state.config().voters, |voters| voters as usize);
                 let mut nodes = choose_voters(cx.view(), &members, wanted);
-                // Members look for the initiator among the voters. It is missing only if their rosters disagree.
+                // Members find the initiator by searching the voters, so this node must be among them. It was not
+                // chosen only if its roster differs from that of the member that forwarded the request.
                 if !nodes.contains(&cx.state.config().node) {
                     nodes.pop();
                     nodes.push(cx.state.config().node);
@@ -84,7 +89,7 @@ impl Voters {
         self.poll_bootstrap(cx);
     }
 
-    /// Requests the missing consents, and begins the log once all have arrived.
+    /// Requests the missing consents, and begins the log once all have arrived. Cancels the proposal after a timeout.
     pub(crate) fn poll_bootstrap(&mut self, cx: &mut Context<'_>) {
         let slack = cx.gossip.peers().slack.times(2, cx.now);
         let Some(bootstrap) = &self.bootstrap else { return };
@@ -109,7 +114,8 @@ impl Voters {
         }
     }
 
-    /// Handles a peer's proposal. The reply names the proposal that this member consents to, which may be another one.
+    /// Handles a peer's proposal. The reply names the proposal that this member consents to, which may be an earlier
+    /// one.
     pub(crate) fn receive_bootstrap(
         &mut self,
         cx: &mut Context<'_>,
@@ -131,6 +137,7 @@ impl Voters {
             // The handshake tells the peer about the existing group.
             Some(_) if cx.hard_state.has_group() => return cx.emit(Effect::Handshake(peer)),
             Some(id) => {
+                // This node may withdraw only a proposal of its own, and does so if the peer's id is smaller.
                 if let Some(bootstrap) = &self.bootstrap
                     && bootstrap.initial_config.id == id
                     && proposed_id < id
@@ -150,6 +157,7 @@ impl Voters {
         }
     }
 
+    /// Handles a peer's report that it consents to the proposal `id`, which may be this node's or a competing one.
     pub(crate) fn receive_bootstrap_consent(
         &mut self,
         cx: &mut Context<'_>,
@@ -185,6 +193,7 @@ impl Voters {
         }
     }
 
+    /// Withdraws this member's consent to the proposal `id`, which its initiator has cancelled.
     pub(crate) fn receive_bootstrap_cancel(&mut self, cx: &mut Context<'_>, id: [u8; 16]) {
         if cx.hard_state.has_group() || self.bootstrap.is_some() {
             return;
@@ -212,6 +221,7 @@ pub(super) fn fresh_voter(cx: &mut Context<'_>, taken: &BTreeMap<Voter, NodeId>)
     }
 }
 
+/// Records this member's consent, and requests a sync.
 fn consent(cx: &mut Context<'_>, initial_config: InitialConfig) {
     if cx.hard_state.initial_config.as_ref() == Some(&initial_config) {
         return;
@@ -235,6 +245,7 @@ pub(super) fn begin_group(cx: &mut Context<'_>, initial_config: &InitialConfig) 
     cx.output.emit_strong(StrongEvent::Founded);
 }
 
+/// Withdraws this node's own proposal and tells all peers, unless the log has begun.
 fn cancel_bootstrap(cx: &mut Context<'_>, id: &[u8; 16]) {
     if cx.hard_state.has_group() {
         return;
@@ -251,11 +262,12 @@ fn cancel_bootstrap(cx: &mut Context<'_>, id: &[u8; 16]) {
 
 /// Returns the id of a group that `node` initiates, with the random half zeroed.
 fn initiator_tag(node: NodeId) -> [u8; 16] {
-    // Simulated nodes differ only in the high half of their ids.
+    // The tag is the low half of the node's id. Simulated nodes differ only in the high half, so they use that.
     let low = node.0 & u128::from(u64::MAX);
     if low == 0 { node.0 >> 64 } else { low }.to_be_bytes()
 }
 
+/// Returns the voter whose tag is in the group's id.
 fn initiator_of(initial_config: &InitialConfig) -> Option<NodeId> {
     initial_config.voters.values().copied().find(|node| is_initiator(&initial_config.id, *node))
 }

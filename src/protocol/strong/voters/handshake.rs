@@ -1,8 +1,10 @@
 //! Exchanges the voter set and the mode in handshakes.
 //!
-//! Non-voters and returning members learn the cluster's epoch from handshakes. A voter that follows the log trusts only
-//! the log. A *group* is one log with its voters. Two groups that have both been in use cannot merge, and their
-//! handshakes never get here (see `generation`).
+//! Non-voters and returning members learn the cluster's epoch from the ledger in a peer's handshake. A voter that
+//! *follows* the log, which means that it applies the log's slots, takes its ledger only from the log.
+//!
+//! A *group* is one log with its voters, and `Knows` is the part of a handshake that describes the sender's group. Two
+//! groups that have both been in use cannot merge, and their handshakes never get here (see `generation`).
 
 use std::collections::BTreeSet;
 
@@ -24,7 +26,10 @@ use crate::protocol::wire::strong_message::{Knows, StrongEvent};
 const CHANGE_SLOTS: u64 = 64;
 
 impl Voters {
-    /// Processes the group and ledger in a peer's handshake.
+    /// Processes the group and ledger in a peer's handshake: adopts them if they win or are newer, and finds out
+    /// whether this node has lost its vote.
+    ///
+    /// `epoch` is the peer's epoch. If the peer has another group, `action` says which of the two survives.
     pub(crate) fn receive_group_info(
         &mut self,
         cx: &mut Context<'_>,
@@ -44,12 +49,13 @@ impl Voters {
         }
         match action {
             Some(GroupAction::AdoptSuccessor) => {
+                // The only voter has lost its records, and has begun a group that succeeds this node's.
                 if cx.hard_state.voter.is_some() {
                     cx.forget_voter(StrongEvent::Unseated);
                 }
                 cx.hard_state.ledger.voter_set.clear();
             }
-            // The peer learns of this group from the reply to its handshake.
+            // This node keeps its group, and the peer learns of it from the reply to its handshake.
             Some(GroupAction::Keep | GroupAction::StaySeparate) => return,
             Some(GroupAction::Adopt) => self.leave_group(cx),
             None => {}
@@ -61,11 +67,13 @@ impl Voters {
             cx.hard_state.ledger = Ledger { epoch: cx.state.epoch(), ..Ledger::default() };
             cx.record_hard_state();
         } else if !cx.hard_state.has_group() {
+            // This node has consented to the group, and now learns that its log has begun.
             self.bootstrap = None;
             begin_group(cx, &initial_config);
         }
         let hard_state = &*cx.hard_state;
-        // A candidate that abstains will not be added any more.
+        // An id that the peer's ledger lacks has been removed if it was in the voter set once (`is_confirmed`). The id
+        // of a candidate that the placement table tells to abstain counts as removed too, as it will never be added.
         let abstains = cx.roster.abstaining.contains(&cx.state.config().node);
         let is_removed = |voter: &Voter| {
             (hard_state.is_confirmed || abstains)
@@ -73,16 +81,19 @@ impl Voters {
                 && !theirs.voter_set.contains_key(voter)
         };
         match hard_state.voter.filter(is_removed) {
-            // This voter has been removed, and the log may never deliver that decision to it.
+            // This voter has been removed and is no longer needed. The log may never deliver that decision to it, so it
+            // gives up its id now.
             Some(voter) if !settled.is_empty() && !settled.contains(&voter) => {
                 cx.forget_voter(StrongEvent::Unseated);
             }
-            // The new voters may lack a quorum. This one takes their ledger, but keeps its records for old slots.
+            // The removal is in effect, but the new voters may lack a quorum and still need this voter's records of old
+            // slots. So it keeps its id, and only stops following in order to take their ledger.
             Some(_) if theirs.slot - hard_state.ledger.slot > CHANGE_SLOTS => {
                 cx.log.stop_following(cx.state, cx.hard_state, cx.output);
             }
             _ => {}
         }
+        // A voter that is far behind replays the log, and does not fetch the same writes by gossip meanwhile.
         cx.log.plan_replay(cx.gossip.peers(), cx.hard_state, cx.now, peer, &theirs);
         if cx.log.is_replaying(cx.hard_state, cx.now) {
             cx.gossip.pause_deltas();
@@ -115,7 +126,8 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
         && hard_state.fenced > ledger.epoch
         && ledger.phase == Phase::Settled
     {
-        // A non-voter knows of the switch only through its fence. A joining peer must learn of it too.
+        // A non-voter knows of the switch only through its fence. A joining peer must learn of the switch too, so the
+        // ledger that is sent shows it. `Voter(0)` stands for the unknown driver.
         let members = hard_state.fenced_with.clone();
         ledger.phase = Phase::Preparing { members, by: Voter(0), without: Vec::new() };
     }
@@ -142,7 +154,8 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
 /// empty if this member does not follow the log.
 pub(crate) fn settled_voters(view: View<'_>) -> BTreeSet<Voter> {
     let slot = view.hard_state.ledger.slot;
-    // A joining voter has the ledger before its library has caught up, and until then knows only past voters.
+    // A joining voter has the ledger before its consensus library has caught up. Until then the library knows only past
+    // voters, so there is no answer.
     let is_current = |group: &&Group| {
         group.committed() >= slot
             || group.configurations(slot).any(|it| it.contains(&group.voter()))
@@ -174,7 +187,7 @@ pub(crate) fn adopt_epoch(cx: &mut Context<'_>, epoch: Epoch) {
     }
 }
 
-/// Adopts a newer ledger, unless this member gets the changes through the log.
+/// Adopts a peer's ledger if it is newer, unless this member gets the changes through the log.
 fn adopt_ledger(cx: &mut Context<'_>, theirs: Ledger) {
     let hard_state = &*cx.hard_state;
     let ours = &hard_state.ledger;
@@ -195,7 +208,10 @@ fn adopt_ledger(cx: &mut Context<'_>, theirs: Ledger) {
     cx.defer(FollowUp::RecordHardState);
 }
 
-/// Gives up this node's voter id if a peer has seen consensus records under that id which this node has lost.
+/// Gives up this node's voter id if a peer has seen consensus records under that id which this node has lost. The voter
+/// could otherwise contradict its lost votes.
+///
+/// `last_seen` has the voter id that the peer knows for this node, and the number of the last record it saw from it.
 fn check_lost_records(cx: &mut Context<'_>, peer: NodeId, last_seen: Option<(Voter, u64)>) {
     let own = cx.log.last_record_known_to(peer);
     if last_seen

@@ -1,13 +1,16 @@
 //! Moves the primary to a voter that is near a majority.
 //!
-//! A voter's *cost* is its round trip to the nearest majority. In strong mode, voters report changes of their cost to
-//! each other. All thus compute the same order: by cost, and by the shard's preference among the voters that are not
-//! clearly worse than the cheapest. The first voter *campaigns* for primary if it is the preferred one, or if the
-//! primary has been clearly worse for a while.
+//! A voter's *cost* is its round trip to the nearest majority. A voter is *far* if its cost is clearly above the lowest
+//! one: by more than a factor of two, plus 2 ms. In a partitioned cluster, each shard also has a *preference* for which
+//! replica should be its primary.
 //!
-//! The consensus library changes the primary only by a reconfiguration, which it cannot withdraw. So a campaign begins
-//! with a log entry, which any change of the voters voids. Only a voter that has just applied its own entry
-//! reconfigures.
+//! In strong mode, voters report changes of their cost to each other, so all compute the same order (`order`). The
+//! first voter in that order *campaigns* for primary if it is the preferred one, or if the primary has been far for a
+//! while.
+//!
+//! The consensus library changes the primary only by a reconfiguration, which lists the voters and cannot be withdrawn.
+//! A delayed one would bring back an old voter set. So a campaign begins with a log entry, which any change of the
+//! voters voids. Only a voter that has just applied its own entry reconfigures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,31 +27,36 @@ use crate::protocol::strong::context::{Context, View};
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::notice::Notice;
 
+/// Marks a `CostReport` among the consensus library's messages.
 const PREFIX: &[u8] = b"QP\x01";
 
+/// How long `PrimaryChoice::review` pauses, unless a link, a peer's cost or the preference changes.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the primary must be clearly worse before another voter campaigns.
+/// How long the primary must be far before another voter campaigns.
 const CAMPAIGN_DELAY: Duration = Duration::from_secs(3);
 
 /// The time after which a report or a campaign is repeated.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// The initial pause after a campaign. It doubles each time that the log demotes this voter, for example for a slow
-/// disk.
+/// The least time from one won campaign to the next. It doubles, up to `PAUSE_MAX`, each time that the log demotes this
+/// voter again, for example for a slow disk.
 const PAUSE_MIN: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_secs(240);
 
 /// A cost is reported again when it has changed by more than this and by more than a quarter.
 const CHANGE_MIN: Duration = Duration::from_millis(1);
 
-/// Reports a voter's cost. The voter repeats it until a reply echoes the cost in `confirms`. Needs wire level 28.
+/// Reports a voter's cost to another voter. The sender repeats it until a reply confirms it. Needs wire level 28.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CostReport {
+    /// The sender's cost.
     cost: Option<Duration>,
+    /// In a reply, the receiver's cost that is being confirmed.
     confirms: Option<Duration>,
 }
 
+/// One voter's knowledge of all voters' costs, and the state of its own campaign.
 #[derive(Debug, Default)]
 pub(crate) struct PrimaryChoice {
     /// The replicas of a data shard that is not moving, the preferred primary first.
@@ -57,12 +65,17 @@ pub(crate) struct PrimaryChoice {
     costs: BTreeMap<NodeId, Duration>,
     /// This voter's cost as each other voter last confirmed it.
     confirmed: BTreeMap<NodeId, Duration>,
+    /// The earliest time to send an unconfirmed cost again.
     report_at: Time,
+    /// When `review` is next due.
     review_at: Time,
+    /// Whether a report is unconfirmed, or a campaign is waiting or running.
     is_pending: bool,
     /// Since when this voter has been a better choice than the primary.
     better_since: Option<Time>,
+    /// The earliest time of the next campaign. Until then, the entry of a running campaign is still valid.
     campaign_at: Time,
+    /// The pause after the last won campaign, or zero. See `PAUSE_MIN`.
     pause: Duration,
 }
 
@@ -78,16 +91,19 @@ impl PrimaryChoice {
         self.is_pending
     }
 
+    /// Whether `review` is due.
     pub(crate) fn is_due(&self, now: Time) -> bool {
         self.review_at <= now
     }
 
+    /// Sets the shard's preference, the preferred primary first.
     pub(crate) fn prefer(&mut self, preference: &[NodeId]) {
         if self.preference != preference {
             (self.preference, self.review_at) = (preference.to_vec(), Time::START);
         }
     }
 
+    /// Makes `review` due at once, because a cost may have changed.
     pub(crate) fn link_changed(&mut self) {
         self.review_at = Time::START;
     }
@@ -98,6 +114,7 @@ impl PrimaryChoice {
         self.link_changed();
     }
 
+    /// Records a peer's report, and confirms it unless it is itself a confirmation.
     pub(crate) fn receive(&mut self, cx: &mut Context<'_>, peer: NodeId, report: CostReport) {
         self.costs.extend(report.cost.map(|it| (peer, it)));
         self.confirmed.extend(report.confirms.map(|it| (peer, it)));
@@ -109,6 +126,9 @@ impl PrimaryChoice {
 
     /// Returns the voters in order for a reconfiguration. The first becomes the primary, and the others succeed it in
     /// turn.
+    ///
+    /// Reachable voters come first. Among those that are not far, the shard's preference decides, and then the present
+    /// primary goes ahead, so that noise does not move it. The rest are sorted by cost.
     pub(super) fn order(&self, view: View<'_>) -> Vec<Voter> {
         let mut voters = Vec::from_iter(&view.hard_state.ledger.voter_set);
         let primary = view.log.primary();
@@ -132,6 +152,7 @@ impl PrimaryChoice {
     /// Reports this voter's cost, and campaigns for primary if that is due.
     pub(crate) fn review(&mut self, cx: &mut Context<'_>) {
         (self.review_at, self.is_pending) = (cx.now + REVIEW_INTERVAL, false);
+        // `better_since` is set again below only if this voter is still the better choice.
         let better_since = self.better_since.take().unwrap_or(cx.now);
         let (own, ledger) = (cx.state.config().node, &cx.hard_state.ledger);
         let is_active = cx.hard_state.is_strong_mode()
@@ -143,6 +164,7 @@ impl PrimaryChoice {
         let Some(cost) = own_cost(cx.view()).filter(|_| is_active) else {
             return (self.pause, self.campaign_at) = Default::default();
         };
+        // Below wire level 28 the peers cannot decode reports.
         self.is_pending = cx.state.level().get() >= LEVEL_28 && !self.report_cost(cx, cost);
         let Some(primary) = cx.log.primary_node(cx.hard_state) else { return };
         let is_first = self.order(cx.view()).first() == cx.hard_state.voter.as_ref();
@@ -150,6 +172,7 @@ impl PrimaryChoice {
             (self.pause, self.campaign_at) = Default::default();
         }
         let is_preferred = self.preference.first() == Some(&own);
+        // The preferred voter waits until its peers know its cost, so that all compute the same order.
         let is_better = is_preferred && !self.is_pending || self.is_far(primary);
         if primary == own || !is_better || !is_first {
             return;
@@ -196,6 +219,7 @@ cx.roster.label(cx.state.config().node),
         }
         let mut peers = Vec::from_iter(cx.hard_state.ledger.voter_set.values().copied());
         peers.retain(|it| cx.gossip.peers().live(*it).is_some());
+        // Ask for more pings where an inexact estimate could make this voter look far, or keep it so.
         let may_be_far = is_clearly_longer(cost, Duration::ZERO);
         peers.iter().for_each(|it| cx.state.transfers().refine_round_trip(*it, may_be_far));
         let reported = *reported;
@@ -216,7 +240,7 @@ cx.roster.label(cx.state.config().node),
         cx.log.send_side_message(cx.state, cx.hard_state, peer, (PREFIX, &report), cx.output);
     }
 
-    /// Whether the cost of `node` is clearly higher than the lowest cost.
+    /// Whether `node` is far: its cost is clearly higher than the lowest cost.
     fn is_far(&self, node: NodeId) -> bool {
         let costs = self.costs.get(&node).zip(self.costs.values().min());
         costs.is_some_and(|(cost, least)| is_clearly_longer(*cost, *least))

@@ -1,13 +1,13 @@
 //! Replaces voters that have lost their majority, in eventual mode.
 //!
-//! The log then holds nothing that the members lack, so one member can begin a new *group* (a log with its voters) as
-//! its only voter. The epoch and the data stay as they are, and further voters are added as usual. This happens when a
-//! switch leaves the absent voters out, or automatically once they are retired.
+//! In eventual mode the log holds no data that the members lack. So if it has lost its quorum, one member can begin a
+//! new *group* (a log with its voters) as its only voter. The epoch and the data stay as they are, and further voters
+//! are added as usual. This happens when a switch leaves the absent voters out, or automatically once they are retired.
 //!
-//! Several groups may exist for a while: the old one, and replacements begun at the same time. They are compared in
-//! handshakes (`history`). At most one of them can open a strong epoch with the same members, because that needs every
-//! initiator's fence, and an initiator accepts a fence only from its own voters. Groups that each left the other's
-//! members out stay apart, like any two clusters that have been in strong mode.
+//! Several groups may exist for a while: the old one, and replacements begun at the same time. Handshakes compare them
+//! and keep one (`history`). At most one of them can open a strong epoch with the same members: that needs a fence from
+//! each member that began a replacement, and such a member accepts a fence only from its own voters. Groups that each
+//! left the other's members out stay apart, like any two clusters that have been in strong mode.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,15 +24,16 @@ use crate::protocol::wire::ledger::{InitialConfig, Phase};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::StrongEvent;
 
-/// How long retired voters must have prevented a quorum before the group is replaced. Their removal may be about to
-/// take effect.
+/// How long retired voters must have prevented a quorum before the group is replaced. The wait lets a pending removal
+/// of those voters take effect first.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
 
-/// How many replaced groups a ledger names. A member of an older group is treated as part of another cluster.
+/// How many replaced groups a ledger names. A member of an even older group is treated as part of another cluster.
 const REPLACED_MAX: usize = 64;
 
 impl Voters {
-    /// Replaces the voters if all members are reachable and the missing votes belong to former members.
+    /// Replaces the group if it has had no quorum for `REPLACE_AFTER` although all members are reachable, so that the
+    /// missing votes belong to former members. Only the most senior member does so.
     pub(super) fn replace_lost_group(&mut self, cx: &mut Context<'_>) {
         let view = cx.view();
         let is_lost = is_replaceable(view) && {
@@ -80,7 +81,8 @@ impl Voters {
     }
 }
 
-/// Whether the cluster depends on its present voters: in strong mode, during a switch, or before level 22.
+/// Whether the cluster depends on its present voters, so that they cannot be replaced: in strong mode, during a switch,
+/// or below wire level 22, whose ledger cannot record a replacement.
 pub(crate) fn needs_quorum(view: View<'_>) -> bool {
     view.hard_state.is_strong_mode()
         || view.hard_state.ledger.phase != Phase::Settled
@@ -94,16 +96,18 @@ pub(crate) fn is_replaceable(view: View<'_>) -> bool {
     let is_lost = hard_state.has_group() && !needs_quorum(view) && !view.has_quorum();
     let is_ineligible =
         view.has_lost_only_vote() || hard_state.is_superseded() || view.roster.is_leaving();
+    // `left_out` means that this member has missed a switch and must still resync.
     let may_lack_data = !state.may(Duty::Vouch) || hard_state.left_out;
     is_lost
         && !is_ineligible
         && !may_lack_data
+        // This member must hold all writes of the last strong epoch.
         && hard_state.ledger.is_ready(state.vector())
         // A node that has just joined may not know the members yet.
         && hard_state.ledger.voter_set.values().all(|node| view.roster.member(*node).is_some())
 }
 
-/// Whether a replacement group in eventual mode is still adding voters.
+/// Whether a replacement group in eventual mode is still adding voters, or their addition is not in effect yet.
 pub(crate) fn is_growing(view: View<'_>) -> bool {
     let ledger = &view.hard_state.ledger;
     !ledger.replaced.is_empty()

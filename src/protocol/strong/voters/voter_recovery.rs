@@ -1,20 +1,25 @@
 //! Recovers a cluster whose only voter has lost its records.
 //!
-//! If a sole voter loses its records or resyncs, no majority is left to add it again. But it
-//! knows that no log can continue without it, so it bootstraps a new voter set that *succeeds* the old one.
+//! If the only voter loses its records or resyncs, no majority is left to add it again. But that node, the *initiator*,
+//! knows that the log cannot continue without it. So it begins a new *group* (a log with its voters) that *succeeds*
+//! the old one.
 //!
-//! 1. Once every active member is reachable, it fences them and asks what they hold, as a mode switch does. A member that
-//!    knows of other voters or a later epoch says so instead of consenting.
-//! 2. It fetches what it lacks. The union is the base.
-//! 3. It begins a later epoch of the same mode, under an initial configuration that names its predecessors. The others adopt it.
+//! 1. Once every active member is reachable, the initiator sends them `Succeed`. As in a mode switch, each member
+//!    fences itself (stops writing) and answers `Consent` with its version vector. A member that knows of other voters
+//!    or a later epoch asks for a handshake instead.
+//! 2. The initiator fetches the writes that it lacks. The union of all members' writes is the new log's base.
+//! 3. It begins a later epoch of the same mode, under an initial configuration that names the preceding groups. The
+//!    other members adopt the new group.
 //!
 //! Invariants:
-//! - All active members are asked, including those that the others name. An unreachable one blocks until it is retired.
-//! - A member that knows of another voter does not adopt the new set. If all who were asked are out of date, there are two
-//!   clusters, which stay apart and say so.
-//! - No stamp or dot is reused: the new epoch is beyond any that the old log can have begun, and the log has a new origin.
-//! - Writes that only the voter held, and still holds, survive its resync.
-//! - It asks only after it has durably given up its old voter id.
+//! - All active members are asked, including those that the initiator learns of from the others. An unreachable member
+//!   blocks the recovery until it is retired.
+//! - A member that knows of another voter does not adopt the new group. If all members that were asked are out of date,
+//!   two clusters result, which stay apart and report the split.
+//! - No stamp or dot is reused: the new epoch is beyond any that the old log can have begun, and the new log has a new
+//!   origin.
+//! - Writes that only the initiator held, and still holds, survive its resync.
+//! - The initiator asks only after it has durably given up its old voter id.
 //!
 //! Writes that no member holds are lost: a single voter tolerates no disk failure.
 
@@ -38,15 +43,17 @@ use crate::protocol::wire::ledger::Extension;
 use crate::protocol::wire::ledger::{InitialConfig, Ledger, StrongEpoch, log_origin};
 use crate::protocol::wire::strong_message::{Proposal, StrongEvent, StrongMessage};
 
-/// How many predecessors an initial configuration names at most, since every handshake carries them all. A member
-/// of an older group is treated as part of another cluster.
+/// How many predecessors an initial configuration names at most, since every handshake carries them all. A member of an
+/// even older group is treated as part of another cluster.
 const SUCCEEDED_MAX: usize = 64;
 
 /// A recovery that this node is running.
 #[derive(Debug)]
 pub(super) struct VoterRecovery {
     proposal: Proposal,
+    /// The version vectors of the members that have consented.
     answers: VectorReports,
+    /// When the proposal was last sent.
     requested_at: Option<Time>,
 }
 
@@ -61,10 +68,11 @@ impl VoterRecovery {
 /// Returns a strong epoch later than any that the old group can have begun, given the last known `epoch`. The lost
 /// voter may have begun the next one without notifying any member.
 fn next_log_epoch(epoch: Epoch) -> Option<Epoch> {
+    // Strong epochs are odd.
     epoch.0.checked_add(2).map(|later| Epoch(later | 1))
 }
 
-/// Returns the first epoch of a group whose log has the epoch `log_epoch`.
+/// Returns the epoch in which the cluster resumes in `mode`, if the new log begins in the strong epoch `log_epoch`.
 fn first_epoch(log_epoch: Epoch, mode: Mode) -> Option<Epoch> {
     match mode {
         Mode::Strong => Some(log_epoch),
@@ -86,7 +94,7 @@ impl Voters {
         }
     }
 
-    /// Starts or continues a recovery.
+    /// Starts or continues a recovery, if this node has lost the only vote.
     pub(crate) fn poll_voter_recovery(&mut self, cx: &mut Context<'_>) {
         if !cx.view().has_lost_only_vote() || cx.roster.is_leaving() {
             self.voter_recovery = None;
@@ -94,6 +102,8 @@ impl Voters {
             return;
         }
         let members = cx.view().members_without(&[]);
+        // A node with a damaged journal must resync from its peers first. If it has none, it continues with what it
+        // has. A node that has missed a switch (`left_out`) must resync too.
         let duty = if members.len() > 1 { Duty::Vouch } else { Duty::Consensus };
         if !cx.state.may(duty) || cx.hard_state.left_out {
             self.voter_recovery = None;
@@ -129,7 +139,7 @@ impl Voters {
         }
     }
 
-    /// Reports the members that the recovery waits for, if they have changed.
+    /// Emits an event with the members that the recovery waits for, if they have changed.
     fn report_blockers(&mut self, cx: &mut Context<'_>) {
         let nodes = self.recovery_waits_for(cx.view());
         if self.reported_blockers != nodes {
@@ -168,6 +178,7 @@ impl Voters {
         }
         cx.fence(epoch, &members);
         let proposal = Proposal { number: cx.state.rng().u64(..), group, after, epoch, members };
+        // The initiator need not fetch its own writes, so its answer has an empty vector.
         let answers =
             [(cx.state.config().node, (VersionVector::default(), cx.state.lamport()))].into();
         self.voter_recovery = Some(VoterRecovery { proposal, answers, requested_at: None });
@@ -205,8 +216,8 @@ impl Voters {
     }
 }
 
-/// Enters `epoch` as the only voter of a new group. Its log has the epoch `log_epoch` and starts from
-/// what this node holds.
+/// Enters `epoch` as the only voter of a new group. The group's log begins in the strong epoch `log_epoch`, with this
+/// node's data as its base.
 fn begin_log_alone(cx: &mut Context<'_>, log_epoch: Epoch, epoch: Epoch) {
     let old = std::mem::take(&mut cx.hard_state.ledger);
     let before = cx.hard_state.initial_config.clone();
@@ -242,7 +253,8 @@ fn begin_log_alone(cx: &mut Context<'_>, log_epoch: Epoch, epoch: Epoch) {
     cx.log.poll_now(cx.now);
 }
 
-/// Handles a recovery proposal from the member that was the only voter.
+/// Handles a recovery proposal from the member that was the only voter: fences this member and consents, or asks for a
+/// handshake if the proposal does not match what this member knows.
 pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposal: Proposal) {
     let hard_state = &*cx.hard_state;
     let ledger = &hard_state.ledger;
@@ -268,7 +280,7 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
     cx.defer(FollowUp::SendDurably(peer, StrongMessage::Consent { number, held, lamport }));
 }
 
-/// Lifts a recovery's fence if a peer's ledger shows other voters, since that recovery cannot succeed.
+/// Lifts a recovery's fence if a peer's ledger, `theirs`, shows other voters, since that recovery cannot succeed.
 pub(super) fn lift_fence(cx: &mut Context<'_>, theirs: &Ledger) {
     let hard_state = &mut *cx.hard_state;
     let next = hard_state.ledger.epoch.0.saturating_add(1);
@@ -280,10 +292,13 @@ pub(super) fn lift_fence(cx: &mut Context<'_>, theirs: &Ledger) {
     }
 }
 
-/// Ends a recovery: starts the log of the new generation, with this node as the only voter.
+/// Ends a quorum-loss recovery (`quorumor recover`, see `generation`): starts the log of the new generation, with this
+/// node as the only voter.
 pub(crate) fn begin_recovered_log(cx: &mut Context<'_>, mode: Mode) {
+    // The log begins in a strong epoch, which is odd. Eventual mode resumes in the epoch after it.
     let log_epoch = Epoch(cx.state.epoch().0 | 1);
     let epoch = Epoch(log_epoch.0.saturating_add(u32::from(mode == Mode::Eventual)));
+    // The log's time must not be earlier than the time up to which keys have already expired.
     let ledger = &mut cx.hard_state.ledger;
     ledger.wall = ledger.wall.max(cx.state.store().expiry_watermark());
     begin_log_alone(cx, log_epoch, epoch);

@@ -1,13 +1,19 @@
 //! Adds, replaces and removes voters.
 //!
-//! A change has two steps. A log entry names the new voter's node, so that every voter can send to it. Then the consensus
-//! library is reconfigured. One change runs at a time, so the old and new majorities intersect.
+//! The voters are listed twice: in the ledger, and in the consensus library's configuration. A change therefore has two
+//! steps. A log entry (`Entry::Seats`) changes the ledger and names the new voter's node, so that every voter can send
+//! to it. Then the library is reconfigured to match. One change runs at a time, so the old and new majorities
+//! intersect.
 //!
-//! A voter whose records are lost or rolled back could contradict itself. It never uses its voter id again, and asks to be
-//! added under a new one.
+//! A non-voter that sees a vacancy becomes a *candidate*: it draws a voter id, and asks the voters to add it
+//! (`StrongMessage::Seat`). One voter, the *manager*, fills vacancies, reconfigures the library and removes surplus
+//! voters. A member *abstains* if the placement table tells it to give up its vote.
 //!
-//! The set grows to the requested number, which is odd, as far as there are members. Without a requested number it also
-//! shrinks to three when the others stay away.
+//! A voter whose records are lost or rolled back could contradict itself. It never uses its voter id again, and asks to
+//! be added under a new one.
+//!
+//! The set grows to the requested number, rounded down to an odd one, as far as there are members. If the operator has
+//! requested no number, the set also shrinks to three when the other voters stay away.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -25,7 +31,7 @@ use crate::protocol::strong::group::Group;
 use crate::protocol::wire::ledger::{Entry, Phase, Voter};
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
-/// How often a member asks to become a voter.
+/// How often a member checks the voter set, and asks to become a voter if there is an opening.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a removed voter keeps voting, so that its pending proposals are decided first. It would not learn their
@@ -36,27 +42,31 @@ const HANDOVER: Duration = Duration::from_millis(100);
 /// its directory gets a new identity. If it does return, it is a non-voter and may fill a later vacancy.
 const REPLACED_AFTER: Duration = Duration::from_secs(5);
 
-/// How long a member leaves a vacancy to senior members, which may be unable to fill it.
+/// How long a member leaves a vacancy to more senior members. It then asks itself, as they may be unable to fill it.
 const YIELD_TIME: Duration = Duration::from_secs(3);
 
-/// How long voters must be away before the set shrinks. After a quicker shutdown, any majority can start again.
+/// How long voters must be away before the set shrinks. A cluster that shuts down within this time keeps all its
+/// voters, so any majority of them can start it again.
 const SHRINK_AFTER: Duration = Duration::from_secs(10);
 
 /// The fewest voters that absences shrink the set to: fewer tolerate no failure.
 const SHRUNK_VOTERS: usize = 3;
 
 impl Voters {
-    /// Whether this member has yet to vote or the voter set is changing, so that stopping a voter is unsafe.
+    /// Whether this member has yet to become a working voter, or the voter set is changing. Stopping a voter is unsafe
+    /// then, so the node does not report that it is ready.
     pub(crate) fn owes_vote(&self, view: View<'_>) -> bool {
         let ledger = &view.hard_state.ledger;
 
-        // Eventual mode serves without a quorum, and no voter can join then.
+        // Eventual mode serves without a quorum, and no voter can be added without one, so there is nothing to wait
+        // for.
         if !view.hard_state.has_group()
             || !view.hard_state.is_strong_mode() && !reaches_voter_majority(view)
         {
             return false;
         }
         if !view.votes(view.state.config().node) {
+            // A non-voter may be needed to fill a vacancy, or to replace an unreachable voter.
             let is_changing = !self.effective_voters.iter().eq(ledger.voter_set.keys());
             return has_vacancy(view)
                 || ledger.voter_set.values().any(|node| !view.gossip.is_linked(view.state, *node))
@@ -77,9 +87,11 @@ impl Voters {
         voter_set.find(|(_, node)| away(node)).map(|(voter, _)| *voter)
     }
 
-    /// Returns an absent voter whose removal helps the set to tolerate a failure again.
+    /// Returns an absent voter to remove, if the set should shrink to `SHRUNK_VOTERS`. With three of five voters left,
+    /// the next failure would end the quorum. A set of three tolerates it.
     fn voter_to_remove(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let ledger = &view.hard_state.ledger;
+        // `initial_voters` is set only if the node was started without `--voters`.
         let is_automatic = view.launched().is_some_and(|it| it.initial_voters.is_some())
             && ledger.wanted as usize == VOTERS_DEFAULT
             && !view.roster.are_voters_fixed();
@@ -98,8 +110,8 @@ impl Voters {
             .map(|(voter, _)| *voter)
     }
 
-    /// Whether this voter is needed to complete a change of the voters: until the others have applied it, they
-    /// depend on a quorum of the previous ones.
+    /// Whether this voter is needed to complete a change of the voters. Until the others have applied the change, they
+    /// depend on a quorum of the previous voters.
     pub(crate) fn is_changing_voters(&self, view: View<'_>, now: Time) -> bool {
         let ledger = &view.hard_state.ledger;
         let Some(group) = view.log.group() else { return false };
@@ -150,7 +162,8 @@ impl Voters {
         self.poll_own_vote(cx);
     }
 
-    /// Asks to become a voter if there is an opening, or gives up a voter id that is no longer in the set.
+    /// Asks to become a voter if there is an opening, or gives up a voter id that is no longer in the set. A member
+    /// that is listed under an id that it has lost asks to be added under a new one.
     fn poll_own_vote(&mut self, cx: &mut Context<'_>) {
         let yields_since = self.yields_since.take().unwrap_or(cx.now);
         let abstains =
@@ -182,7 +195,7 @@ impl Voters {
     fn release_voter_id(cx: &mut Context<'_>) {
         match cx.log.group().map(Group::is_needed) {
             Some(false) => cx.forget_voter(StrongEvent::Unseated),
-            // The log sends nothing to a non-voter, so only a handshake shows whether they are still needed.
+            // The log sends nothing to a non-voter, so only a handshake shows whether its records are still needed.
             Some(true) => {
                 let mut linked: Vec<_> = cx.hard_state.ledger.voter_set.values().copied().collect();
                 linked.retain(|it| cx.gossip.peers().live(*it).is_some());
@@ -209,13 +222,14 @@ impl Voters {
                 *node != cx.state.config().node && cx.gossip.peers().live(*node).is_some()
             })
             .collect();
-        // Only the managing voter fills a vacancy, and this member cannot tell which one that is.
+        // Only the manager fills a vacancy, and this member cannot tell which voter that is, so it asks all.
         for node in others {
             cx.defer(FollowUp::SendDurably(node, StrongMessage::Seat { voter }));
         }
     }
 
-    /// Reconfigures the consensus library to match the ledger, and removes surplus voters.
+    /// If this voter is the manager, takes the next step: removes a new voter that went down before it was ready,
+    /// reconfigures the consensus library to match the ledger, or removes a surplus voter.
     fn manage_voters(&self, cx: &mut Context<'_>) {
         if !cx.log.follows(cx.hard_state) || cx.hard_state.ledger.phase != Phase::Settled {
             return;
@@ -228,6 +242,7 @@ impl Voters {
             return;
         }
         let voter_set: Vec<Voter> = ledger.voter_set.keys().copied().collect();
+        // An even set that cannot grow shrinks, unless it has only two voters.
         let is_left_even = voter_set.len() > voters_among(cx.view(), voter_set.len()).max(2)
             && !has_vacancy(cx.view());
         let removable = self.voter_to_remove(cx.view(), cx.now);
@@ -253,7 +268,7 @@ impl Voters {
         } else if members != voter_set {
             // The new set must have a quorum. If the library is busy with another change, the next poll retries.
             if can_decide {
-                // The first becomes the primary, which drives the next change.
+                // The first voter in the order becomes the primary.
                 let order = self.primary.order(cx.view());
                 cx.log.reconfigure(cx.now, &order);
             }
@@ -265,7 +280,8 @@ impl Voters {
         }
     }
 
-    /// Handles a peer's request to be added to the voter set under the id `voter`.
+    /// Handles a peer's request to be added to the voter set under the id `voter`. Proposes that if there is a vacancy,
+    /// or a voter that the peer can replace.
     pub(crate) fn receive_candidate(&self, cx: &mut Context<'_>, peer: NodeId, voter: Voter) {
         let ledger = &cx.hard_state.ledger;
         if ledger.voter_set.get(&voter) == Some(&peer) {
@@ -292,11 +308,11 @@ impl Voters {
             }
             return;
         }
-        // Without a quorum the proposal would be decided later, when it may be wrong.
+        // Without a quorum the proposal would be decided much later, when it may remove a voter that has returned.
         if !cx.view().has_quorum() {
             return;
         }
-        // Only the managing voter replaces absent voters and fills vacancies. With a link down, several would undo each
+        // Only the manager replaces absent voters and fills vacancies. With a link down, several voters would undo each
         // other's changes.
         let manages_voters = manages_voters(cx.view(), &members);
         let away = self.absent_voter(cx.view(), cx.now).filter(|_| manages_voters);
@@ -314,8 +330,8 @@ impl Voters {
         propose_voters(cx, removal.into_iter().chain([(voter, Some(peer))]).collect());
     }
 
-    /// Applies a decided change of the voter set, in which `None` removes a voter. Ignores it unless the ledger's count
-    /// of reconfigurations still equals `after`.
+    /// Applies a decided change of the voter set, in which `None` removes a voter. `after` is the ledger's count of
+    /// reconfigurations when the change was proposed. The change is ignored if another one was decided since.
     pub(crate) fn apply_voter_changes(
         &mut self,
         cx: &mut Context<'_>,
@@ -323,7 +339,7 @@ impl Voters {
         after: u64,
     ) {
         let hard_state = &mut *cx.hard_state;
-        // The voter set must not change during a switch, which counts a majority of it as drained.
+        // The voter set must not change during a switch, because the switch relies on a majority of it having drained.
         if hard_state.ledger.phase != Phase::Settled || after != hard_state.ledger.reconfigurations
         {
             return;
@@ -339,7 +355,7 @@ impl Voters {
         }
         hard_state.ledger.reconfigurations += 1;
         cx.hard_state.confirm_own_vote();
-        // A replaced voter needs no handover: it is gone, or has forgotten its proposals.
+        // Only a plain removal waits for `HANDOVER_TIME`. A replaced voter is gone, or has forgotten its proposals.
         let is_removal_only = changes.iter().all(|(_, node)| node.is_none());
         self.removed_at = is_removal_only.then_some(cx.now);
         self.reconfigured_at = cx.hard_state.ledger.slot;
@@ -379,11 +395,12 @@ fn may_vote(view: View<'_>, node: NodeId) -> bool {
     view.roster.active(node).is_some() && !view.roster.abstaining.contains(&node)
 }
 
+/// Returns the members that may vote, whether or not they do.
 fn candidates(view: View<'_>) -> impl Iterator<Item = NodeId> {
     view.roster.actives().map(|(node, _)| node).filter(move |node| may_vote(view, *node))
 }
 
-/// Whether enough senior non-voters are up to fill every vacancy.
+/// Whether enough non-voters that are senior to this member are up to fill every vacancy.
 fn is_outranked(view: View<'_>) -> bool {
     let live = || candidates(view).filter(|node| view.gossip.is_linked(view.state, *node));
     let vacancies =
@@ -392,12 +409,12 @@ fn is_outranked(view: View<'_>) -> bool {
     live().filter(|it| !view.votes(*it) && view.roster.since(*it) < own).count() >= vacancies.max(1)
 }
 
-/// Returns how many voters there should be now.
+/// Returns how many voters there should be, counting all eligible members, whether up or down.
 fn voters_wanted(view: View<'_>) -> usize {
     voters_among(view, candidates(view).count())
 }
 
-/// Returns how many voters there could be now. Only live members count: a dead one would raise the majority without
+/// Returns how many voters there could be now. Only live members count: a dead voter would raise the majority without
 /// adding a vote.
 fn voters_possible(view: View<'_>) -> usize {
     let live = candidates(view).filter(|node| view.gossip.is_linked(view.state, *node));
@@ -443,7 +460,8 @@ pub(crate) fn unremovable_voters(view: View<'_>) -> Vec<NodeId> {
     gone.map(|(_, node)| node).collect()
 }
 
-/// Whether strong mode has fewer voters among its members than it could have.
+/// Whether strong mode has fewer voters than it could have, not counting those that have left or been retired. A new
+/// voter counts only once it is in effect in the consensus library.
 pub(crate) fn is_short_of_voters(view: View<'_>) -> bool {
     let voter_set = view.hard_state.ledger.voter_set.len() - departed_voters(view).count();
     let slot = view.hard_state.ledger.slot;
@@ -452,14 +470,15 @@ pub(crate) fn is_short_of_voters(view: View<'_>) -> bool {
         && orders.map(<[_]>::len).fold(voter_set, usize::min) < voters_possible(view)
 }
 
-/// Whether two members vote, or are about to: see `surplus_voter`.
+/// Whether the cluster has two members and both vote, so that neither may fail. A larger set that shrinks stops at two
+/// voters; see `surplus_voter`.
 pub(crate) fn has_two_voters(view: View<'_>) -> bool {
     let ledger = &view.hard_state.ledger;
     ledger.voter_set.len() > 1 && ledger.wanted > 1 && view.roster.actives().count() == 2
 }
 
-/// Whether this voter manages the voter set. The manager is the first live voter among the library's `members`,
-/// preferably one that is not leaving. If two act as manager, the first proposal in the log wins.
+/// Whether this voter is the manager: the first live voter that is also among `library_voters`, preferably one that is
+/// not leaving. If two voters act as manager, the first proposal in the log wins.
 fn manages_voters(view: View<'_>, members: &[Voter]) -> bool {
     // A voter that the library has not added yet cannot manage: it may have restarted without its voter id.
     let is_up =
@@ -471,14 +490,16 @@ fn manages_voters(view: View<'_>, members: &[Voter]) -> bool {
     first.map(|(_, node)| *node) == Some(view.state.config().node)
 }
 
-/// Whether the log still needs this member's vote. A replaceable group without a quorum needs none.
+/// Whether the log still needs this member's vote. In eventual mode, a log without a quorum can be replaced, and so
+/// needs no vote.
 pub(crate) fn has_vote(view: View<'_>) -> bool {
     let votes =
         view.votes(view.state.config().node) || view.log.group().is_some_and(Group::is_needed);
     votes && (needs_quorum(view) || view.has_quorum())
 }
 
-/// Returns the absent voters, if the others would have no majority without this one.
+/// Returns the voters that are down, if the other voters would have no majority without this member. Otherwise returns
+/// an empty list.
 pub(crate) fn absent_voters_needed(view: View<'_>) -> Vec<NodeId> {
     let voter_set = &view.hard_state.ledger.voter_set;
     let others = voter_set.values().copied().filter(|node| *node != view.state.config().node);
@@ -497,7 +518,8 @@ pub(super) fn propose_voters(cx: &mut Context<'_>, changes: Vec<(Voter, Option<N
 /// Returns the voter to remove from a set that is too large or even, which slows writes and adds no safety.
 ///
 /// An unreachable backup goes first, then the newest member. Among equals, another backup goes before this node, and
-/// the primary last. Two voters stay unless one was requested, because the second keeps a copy of each write.
+/// the primary last. A set of two voters stays unless the requested number is one, because the second keeps a copy of
+/// each write.
 fn surplus_voter(view: View<'_>) -> Option<Voter> {
     let ledger = &view.hard_state.ledger;
     let voter_set = &ledger.voter_set;
