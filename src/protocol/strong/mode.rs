@@ -72,17 +72,21 @@ impl Switch {
 
     /// Starts the wait for the mode at the first input, and ends it at its deadline.
     pub(super) fn tick(&mut self, now: Time) {
-        if let ModeKnowledge::Unknown(pause) = self.knowledge {
-            self.knowledge = ModeKnowledge::UnknownUntil(now + pause);
+        if let ModeKnowledge::Unknown(timeout) = self.knowledge {
+            self.knowledge = ModeKnowledge::UnknownUntil(now + timeout);
         }
-        if self.deadline().is_some_and(|at| at <= now) {
+        if self.deadline().is_some_and(|deadline| deadline <= now) {
             self.confirm_mode();
         }
     }
 
     /// Returns when the wait for the mode ends.
     pub(super) fn deadline(&self) -> Option<Time> {
-        if let ModeKnowledge::UnknownUntil(at) = self.knowledge { Some(at) } else { None }
+        if let ModeKnowledge::UnknownUntil(deadline) = self.knowledge {
+            Some(deadline)
+        } else {
+            None
+        }
     }
 
     /// Whether a switch or a request for one needs the poll timer.
@@ -114,7 +118,7 @@ mod tests {
     const PEER: NodeId = NodeId(2);
 
     /// Returns the only voter, whose log has just prepared a switch of this node and `PEER`.
-    fn preparing() -> Parts {
+    fn driver_of_prepared_switch() -> Parts {
         let mut parts = Parts::new();
         parts.link(PEER);
         parts.hard_state.voter = Some(Voter(1));
@@ -127,7 +131,7 @@ mod tests {
     /// The voters are asked to drain only when every member has answered its fence.
     #[test]
     fn draining_waits_for_all_fences() {
-        let (mut parts, mut switch) = (preparing(), Switch::default());
+        let (mut parts, mut switch) = (driver_of_prepared_switch(), Switch::default());
         let mut cx = parts.context();
         assert!(switch.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now));
         switch.receive_fenced(&mut cx, OWN, Epoch(1), VersionVector::default(), Lamport(0));
@@ -142,7 +146,7 @@ mod tests {
     /// The client of an aborted switch learns which members blocked it.
     #[test]
     fn an_aborted_switch_names_the_blocking_members() {
-        let (mut parts, mut switch) = (preparing(), Switch::default());
+        let (mut parts, mut switch) = (driver_of_prepared_switch(), Switch::default());
         let mut cx = parts.context();
         switch.request(&mut cx, Token(4), &SwitchOrder::to(Mode::Strong));
         assert!(switch.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now));

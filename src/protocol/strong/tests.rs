@@ -58,16 +58,18 @@ use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
 use crate::protocol::wire::ledger::Entry;
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::outcome::Token;
-use cluster_tests::{Cluster, TestDelivery, by_rounds, plain, strong, strong_with};
+use cluster_tests::{
+    Cluster, TestDelivery, default_config, strong, strong_with_voters, three_voters_without_push,
+};
 
 /// A cluster can start in strong mode, and every member then reads every other member's writes.
 #[test]
 fn a_cluster_starts_strong() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "a", "1");
-    for at in 0..3 {
-        assert_eq!(cluster.value(at, "a").as_deref(), Some("1"));
-        cluster.write(at, "b", &at.to_string());
+    for node in 0..3 {
+        assert_eq!(cluster.value(node, "a").as_deref(), Some("1"));
+        cluster.write(node, "b", &node.to_string());
     }
     cluster.assert_all_show("b", "2");
     cluster.converge();
@@ -82,12 +84,12 @@ fn a_non_voter_serves_clients() {
     cluster.write(4, "a", "old");
     cluster.converge();
     assert_eq!(cluster.switch(4, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    for at in 0..5 {
-        assert_eq!(cluster.value(at, "a").as_deref(), Some("old"));
-        let text = at.to_string();
-        cluster.write(at, "a", &text);
-        assert_eq!(cluster.value((at + 1) % 5, "a"), Some(text));
-        cluster.write(at, "a", "old");
+    for node in 0..5 {
+        assert_eq!(cluster.value(node, "a").as_deref(), Some("old"));
+        let text = node.to_string();
+        cluster.write(node, "a", &text);
+        assert_eq!(cluster.value((node + 1) % 5, "a"), Some(text));
+        cluster.write(node, "a", "old");
     }
     cluster.converge();
     let written = cluster.status()[0].written;
@@ -105,16 +107,16 @@ fn a_non_voter_serves_clients() {
 /// Repeated switches in both directions lose no write.
 #[test]
 fn a_cluster_switches_both_ways() {
-    let mut cluster = Cluster::new(3, plain);
+    let mut cluster = Cluster::new(3, default_config);
     for round in 0..6u32 {
         let key = format!("key{round}");
         cluster.write(round as usize % 3, &key, "eventual");
-        let to = cluster.switch(round as usize % 3, Mode::Strong, &[]);
-        assert_eq!(to, Switched::Done { epoch: Epoch(2 * round + 1) });
+        let outcome = cluster.switch(round as usize % 3, Mode::Strong, &[]);
+        assert_eq!(outcome, Switched::Done { epoch: Epoch(2 * round + 1) });
         assert_eq!(cluster.value((round as usize + 1) % 3, &key).as_deref(), Some("eventual"));
         cluster.write((round as usize + 1) % 3, &key, "strong");
-        let to = cluster.switch((round as usize + 2) % 3, Mode::Eventual, &[]);
-        assert_eq!(to, Switched::Done { epoch: Epoch(2 * round + 2) });
+        let outcome = cluster.switch((round as usize + 2) % 3, Mode::Eventual, &[]);
+        assert_eq!(outcome, Switched::Done { epoch: Epoch(2 * round + 2) });
         cluster.converge();
         cluster.assert_all_show(&key, "strong");
     }
@@ -126,10 +128,10 @@ fn a_minority_may_fail() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "a", "0");
     for round in 0..9 {
-        let (dead, at) = (round % 3, (round + 1) % 3);
+        let (dead, node) = (round % 3, (round + 1) % 3);
         cluster.stop(dead);
         let text = round.to_string();
-        cluster.write(at, "a", &text);
+        cluster.write(node, "a", &text);
         cluster.start(dead);
         assert_eq!(cluster.value(dead, "a"), Some(text));
     }
@@ -173,8 +175,8 @@ fn a_voter_that_lost_its_disk_rejoins_under_a_new_id() {
     cluster.write(0, "a", "2");
     cluster.start(1);
     cluster.advance(Duration::from_secs(10));
-    let voters = &cluster.status()[1];
-    assert!(voters.following, "{:#?}", cluster.status());
+    let status = &cluster.status()[1];
+    assert!(status.following, "{:#?}", cluster.status());
     assert_eq!(voters.voters.len(), 3);
     cluster.stop(0);
     assert_eq!(cluster.value(1, "a").as_deref(), Some("2"));
@@ -185,8 +187,8 @@ fn a_voter_that_lost_its_disk_rejoins_under_a_new_id() {
 
 /// "When a client has its reply, every replica that a client can read answers with that value."
 #[test]
-fn a_reply_means_that_every_replica_shows_it() {
-    let mut cluster = Cluster::new(5, strong_with::<5>);
+fn every_replica_returns_an_acknowledged_write() {
+    let mut cluster = Cluster::new(5, strong_with_voters::<5>);
     for round in 0..10usize {
         let text = round.to_string();
         cluster.write(round % 5, "note", &text);
@@ -201,7 +203,7 @@ fn the_same_log_gives_the_same_state() {
     let mut cluster = Cluster::new(3, strong);
     let mut rng = fastrand::Rng::with_seed(11);
     for number in 0..200u64 {
-        let (at, key) = (rng.usize(..3), [b'a' + rng.u8(..4)]);
+        let (node, key) = (rng.usize(..3), [b'a' + rng.u8(..4)]);
         let value = number.to_string();
         let (key, value) = (Argument(&key), Argument(value.as_bytes()));
         let operation = match rng.usize(..8) {
@@ -218,7 +220,7 @@ fn the_same_log_gives_the_same_state() {
             }
             _ => Operation::set(key, value, Expiry::None),
         };
-        cluster.operate(at, &operation);
+        cluster.operate(node, &operation);
         if rng.usize(..10) == 0 {
             cluster.advance(Duration::from_millis(3));
         }
@@ -252,15 +254,15 @@ fn the_log_brings_a_replica_back_that_was_away() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn five_voters_survive_any_two_failures() {
-    let mut cluster = Cluster::new(5, strong_with::<5>);
+    let mut cluster = Cluster::new(5, strong_with_voters::<5>);
     cluster.write(0, "note", "before");
     let pairs = (0..5usize).flat_map(|one| (0..5).map(move |other| (one, other)));
     for (one, other) in pairs.filter(|(one, other)| one != other) {
-        let at = (0..5).find(|at| *at != one && *at != other).unwrap();
+        let node = (0..5).find(|node| *node != one && *node != other).unwrap();
         cluster.stop(one);
         cluster.stop(other);
         let text = format!("without {one} and {other}");
-        cluster.write(at, "note", &text);
+        cluster.write(node, "note", &text);
         cluster.start(other);
         assert_eq!(cluster.value(other, "note"), Some(text.clone()));
         cluster.start(one);

@@ -49,16 +49,16 @@ impl Switch {
     /// switch, or nothing blocks it.
     pub(crate) fn flag_blocker(&self, view: View<'_>) -> Option<(Mode, SwitchBlocker)> {
         let (to, members) = (other_mode(view), view.members_without(&[]));
-        let is_first = self.awaits_first_strong(view);
-        if is_first && members.len() == 1
+        let awaits_first_strong = self.awaits_first_strong(view);
+        if awaits_first_strong && members.len() == 1
             || !has_changed_to(view, to) && requesters(view).is_empty()
         {
             return None;
         }
-        match self.blocker(view)? {
+        match self.switch_blocker(view)? {
             // A single node's flag is enough for the first strong epoch, so no other member has to restart.
             SwitchBlocker::Restarts { .. }
-                if is_first && members.iter().all(|it| view.is_open_to(*it)) =>
+                if awaits_first_strong && members.iter().all(|it| view.is_open_to(*it)) =>
             {
                 None
             }
@@ -150,21 +150,22 @@ impl Switch {
     /// node must first reach a majority.
     fn knows_mode(&self, view: View<'_>) -> bool {
         // The first majority counts all members. The second ignores those that have shut down cleanly.
-        let is_majority_open = || view.tally(|node| view.is_open_to(node)).missing() == 0;
-        let is_in_majority = || view.roster.is_linked_to_majority(view.state, view.gossip, &[]);
+        let gossips_with_majority = || view.tally(|node| view.is_open_to(node)).missing() == 0;
+        let is_linked_to_running_majority =
+            || view.roster.is_linked_to_majority(view.state, view.gossip, &[]);
         match view.members_without(&[]).len() {
             // A lone node may have yet to meet its cluster, unless it has a log or an operator has chosen its mode.
             1 => view.hard_state.has_group() || self.starting.is_declined,
-            _ => view.has_joined() && (is_majority_open() || is_in_majority()),
+            _ => view.has_joined() && (gossips_with_majority() || is_linked_to_running_majority()),
         }
     }
 
     /// Returns the first condition that keeps the flags from switching to the other mode, or `None` if they may.
-    fn blocker(&self, view: View<'_>) -> Option<SwitchBlocker> {
-        let mut members = view.members_without(&[]);
+    fn switch_blocker(&self, view: View<'_>) -> Option<SwitchBlocker> {
+        let mut unreachable = view.members_without(&[]);
         let requesting = requesters(view);
         let tally = view.tally(|node| requesting.contains(&node));
-        members.retain(|node| !view.is_open_to(*node));
+        unreachable.retain(|node| !view.is_open_to(*node));
         if !self.knows_mode(view) {
             Some(SwitchBlocker::Contact)
         } else if !tally.switches_mode() {
@@ -174,8 +175,8 @@ impl Switch {
                 missing: tally.missing(),
                 others,
             })
-        } else if !view.hard_state.is_strong_mode() && !members.is_empty() {
-            Some(SwitchBlocker::Members(members))
+        } else if !view.hard_state.is_strong_mode() && !unreachable.is_empty() {
+            Some(SwitchBlocker::Members(unreachable))
         } else {
             let lacks_quorum =
                 view.hard_state.has_group() && needs_quorum(view) && !view.has_quorum();
@@ -188,7 +189,8 @@ impl Switch {
     pub(crate) fn is_flag_blocked(&self, view: View<'_>) -> bool {
         let mut absent = view.members_without(&[]);
         absent.retain(|node| !view.gossip.is_linked(view.state, *node));
-        let awaits_restarts = matches!(self.blocker(view), Some(SwitchBlocker::Restarts { .. }));
+        let awaits_restarts =
+            matches!(self.switch_blocker(view), Some(SwitchBlocker::Restarts { .. }));
         flag_awaits_strong(view)
             && is_flag_pending(view)
             && view.has_joined()
@@ -245,18 +247,18 @@ impl Switch {
     /// that have been away for `LEAVE_OUT_AFTER` are left out, where that is safe.
     pub(crate) fn request_switch(&mut self, cx: &mut Context<'_>) {
         self.report_ignored_flag(cx);
-        let started = *self.starting.polled_since.get_or_insert(cx.now);
-        let first =
+        let first_polled_at = *self.starting.polled_since.get_or_insert(cx.now);
+        let first_requester =
             requesters(cx.view()).into_iter().find(|node| cx.gossip.is_linked(cx.state, *node));
-        if first != Some(cx.state.config().node) {
+        if first_requester != Some(cx.state.config().node) {
             return;
         }
         let timeout = LEAVE_OUT_AFTER + cx.gossip.peers().slack.times(3, cx.now);
         let stays_away = |node: &NodeId| {
-            let since = cx.roster.away_since(*node).unwrap_or(started);
+            let since = cx.roster.away_since(*node).unwrap_or(first_polled_at);
             !cx.gossip.is_linked(cx.state, *node) && cx.now.since(since) >= timeout
         };
-        let without = match self.blocker(cx.view()) {
+        let without = match self.switch_blocker(cx.view()) {
             None => Vec::new(),
             Some(SwitchBlocker::Members(nodes))
                 if nodes.iter().all(stays_away) && may_leave_out(cx.view(), &nodes) =>
@@ -309,12 +311,12 @@ pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
     if flag_change(cx.view()) != FlagChange::Unknown {
         return;
     }
-    let before = predecessor.and_then(|node| cx.roster.declaration(node)).cloned();
+    let previous = predecessor.and_then(|node| cx.roster.declaration(node)).cloned();
     update_flag(cx, |stored| {
         stored.change = FlagChange::Settled;
-        let Some(before) = before.filter(|_| stored.mode.is_some()) else { return };
-        stored.change = if stored.mode == before.flag {
-            before.request.map_or(FlagChange::Settled, FlagChange::Requested)
+        let Some(previous) = previous.filter(|_| stored.mode.is_some()) else { return };
+        stored.change = if stored.mode == previous.flag {
+            previous.request.map_or(FlagChange::Settled, FlagChange::Requested)
         } else {
             FlagChange::Changed
         };
@@ -343,8 +345,8 @@ pub(crate) fn is_flag_pending(view: View<'_>) -> bool {
 /// Cancels all open mode requests, because the operator has confirmed the present mode. The other members learn the
 /// cancelled ids from this node's roster entry.
 pub(crate) fn cancel_requests(cx: &mut Context<'_>) {
-    let actives = cx.roster.actives().filter_map(|(node, _)| cx.roster.declaration(node));
-    let cancelled = actives.filter_map(|it| it.request).filter(|it| is_current(cx.view(), it));
+    let declarations = cx.roster.actives().filter_map(|(node, _)| cx.roster.declaration(node));
+    let cancelled = declarations.filter_map(|it| it.request).filter(|it| is_current(cx.view(), it));
     let cancelled = cancelled.map(|request| request.id).collect();
     update_flag(cx, |stored| (stored.change, stored.cancelled) = (FlagChange::Settled, cancelled));
     cx.log.poll_now(cx.now);

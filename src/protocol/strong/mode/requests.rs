@@ -36,7 +36,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a request is forwarded again after a voter answers `Underway`: about half a second in all.
-const REFUSED_MAX: u32 = 10;
+const REFUSALS_MAX: u32 = 10;
 
 /// How many requests may wait at one member.
 const REQUESTS_MAX: usize = 64;
@@ -49,7 +49,7 @@ enum SwitchRequester {
     /// A member that has forwarded the request, and the id of its message.
     Peer(NodeId, u64),
     /// This node's own `--consistency`.
-    Start,
+    OwnFlag,
 }
 
 /// A request for a switch.
@@ -61,7 +61,7 @@ pub(crate) struct SwitchRequest {
     /// The member that the request was forwarded to, and the id of that message.
     forwarded_to: Option<(NodeId, u64)>,
     /// How often a voter has answered `Underway`.
-    refused: u32,
+    refusals: u32,
     /// Whether the request waits for the log: an entry was proposed for it, or it shares a running switch.
     pub(super) begun: bool,
     /// The outcome that a voter has reported, kept until this node enters the new epoch.
@@ -95,7 +95,7 @@ impl SwitchRequest {
             order,
             deadline,
             forwarded_to: None,
-            refused: 0,
+            refusals: 0,
             begun: false,
             reported: None,
             mode_check,
@@ -132,8 +132,9 @@ impl SwitchRequest {
         replaces: bool,
     ) -> Option<Switched> {
         let ledger = &cx.hard_state.ledger;
-        let usual = if replaces { ledger.wanted as usize } else { cx.state.config().voters };
-        let count = self.order.voters.map_or(usual, |it| it as usize);
+        let default_count =
+            if replaces { ledger.wanted as usize } else { cx.state.config().voters };
+        let count = self.order.voters.map_or(default_count, |it| it as usize);
         let chosen = choose_voters(cx.view(), &members, count);
         if self.order.dry_run {
             return Some(Switched::Possible { members, voters: chosen });
@@ -191,11 +192,11 @@ impl SwitchRequest {
         let entry = match self.order.to {
             Mode::Strong => {
                 let by = cx.hard_state.voter.unwrap_or_default();
-                let instance = |node: &NodeId| {
+                let with_incarnation = |node: &NodeId| {
                     let member = cx.roster.member(*node);
                     (*node, member.map_or(0, |member| member.incarnation))
                 };
-                let without = self.order.without.iter().map(instance).collect();
+                let without = self.order.without.iter().map(with_incarnation).collect();
                 Entry::Prepare { epoch: next, members, by, without }
             }
             Mode::Eventual => Entry::Relax { epoch: next },
@@ -257,16 +258,17 @@ impl Switch {
     ) {
         let epoch = cx.hard_state.ledger.epoch;
         let waiting = &mut self.requests.waiting;
-        let Some(at) = waiting.iter().position(|request| request.forwarded_to == Some((peer, id)))
+        let Some(index) =
+            waiting.iter().position(|request| request.forwarded_to == Some((peer, id)))
         else {
             return;
         };
-        let request = waiting.swap_remove(at);
-        if outcome == Switched::Underway && request.refused < REFUSED_MAX {
+        let request = waiting.swap_remove(index);
+        if outcome == Switched::Underway && request.refusals < REFUSALS_MAX {
             // The voter set may be changing. The next poll forwards the request again.
             return waiting.push(SwitchRequest {
                 forwarded_to: None,
-                refused: request.refused + 1,
+                refusals: request.refusals + 1,
                 ..request
             });
         }
@@ -281,12 +283,12 @@ impl Switch {
     /// was aborted, `blockers` names the members that blocked it.
     pub(super) fn finish_requests(&mut self, cx: &mut Context<'_>, blockers: &[NodeId]) {
         let (epoch, mode) = (cx.hard_state.ledger.epoch, cx.hard_state.ledger.mode());
-        let is_over = |request: &mut SwitchRequest| match &request.reported {
+        let is_finished = |request: &mut SwitchRequest| match &request.reported {
             Some(reported) => reported.epoch() <= Some(epoch),
             None => request.begun,
         };
-        let over = self.requests.waiting.extract_if(.., is_over);
-        for request in over.collect::<Vec<_>>() {
+        let finished = self.requests.waiting.extract_if(.., is_finished);
+        for request in finished.collect::<Vec<_>>() {
             let outcome = request.reported.unwrap_or(if request.order.to == mode {
                 Switched::Done { epoch }
             } else {
@@ -349,10 +351,10 @@ impl Switch {
         }
         let ledger = &cx.hard_state.ledger;
         let to = request.order.to;
-        let settled = ledger.phase == Phase::Settled;
-        let differs = |voters: &u32| *voters != ledger.wanted && cx.hard_state.has_group();
-        let wanted = request.order.voters.filter(differs);
-        let is_already_active = ledger.mode() == to && settled && wanted.is_none();
+        let is_settled = ledger.phase == Phase::Settled;
+        let is_new_count = |voters: &u32| *voters != ledger.wanted && cx.hard_state.has_group();
+        let new_voter_count = request.order.voters.filter(is_new_count);
+        let is_already_active = ledger.mode() == to && is_settled && new_voter_count.is_none();
         let needs_mode_check = is_already_active
             && to == Mode::Strong
             && cx.hard_state.has_group()
@@ -360,7 +362,7 @@ impl Switch {
         if is_already_active && !needs_mode_check {
             return Some(self.keep_mode(cx, voters, &request.order, reaches_voters));
         }
-        if !settled {
+        if !is_settled {
             // A switch is running. The request shares its outcome, or is refused.
             let refused = request.order.refused_by(ledger);
             request.begun = refused.is_none();
@@ -372,9 +374,9 @@ impl Switch {
             && let Some(refused) = check_members(cx.view(), &request.order, &members)
         {
             let timeout = HANDSHAKE_TIMEOUT + cx.gossip.peers().slack.times(3, cx.now);
-            let waits =
+            let may_succeed_soon =
                 request.is_younger_than(timeout, cx.now) && are_handshaking(cx.view(), &refused);
-            return (!waits).then_some(refused);
+            return (!may_succeed_soon).then_some(refused);
         }
         // In eventual mode, voters that have lost their majority are replaced rather than waited for.
         let replaces = to != ledger.mode() && is_replaceable(cx.view());
@@ -433,7 +435,7 @@ impl Switch {
     /// Queues a request on behalf of this node's own `--consistency`. No client waits for its answer.
     pub(super) fn request_start(&mut self, now: Time, order: SwitchOrder) {
         self.requests.waiting.push(SwitchRequest::new(
-            SwitchRequester::Start,
+            SwitchRequester::OwnFlag,
             order,
             now + REQUEST_TIMEOUT,
         ));
@@ -441,7 +443,7 @@ impl Switch {
 
     /// Drops the requests that `request_start` has queued.
     pub(crate) fn forget_start(&mut self) {
-        self.requests.waiting.retain(|request| request.by != SwitchRequester::Start);
+        self.requests.waiting.retain(|request| request.by != SwitchRequester::OwnFlag);
     }
 
     /// Makes all requests repeat their [`ModeCheck`].
@@ -457,7 +459,7 @@ fn answer_requester(cx: &mut Context<'_>, by: SwitchRequester, outcome: Switched
     match by {
         SwitchRequester::Client(token) => cx.output.reply.push((token, Reply::Switched(outcome))),
         SwitchRequester::Peer(peer, id) => cx.send(peer, StrongMessage::Switched { id, outcome }),
-        SwitchRequester::Start => {}
+        SwitchRequester::OwnFlag => {}
     }
 }
 
@@ -495,10 +497,10 @@ pub(crate) fn conclude(
     // The timeout is extended while the data that the request waits for is moving. During a switch that is any transfer
     // of the shard, and otherwise only what this node fetches.
     let (transfers, ledger) = (cx.state.transfers(), &cx.hard_state.ledger);
-    let is_draining = ledger.phase != Phase::Settled || cx.hard_state.fenced > ledger.epoch;
-    let progress_at = if is_draining { transfers.progressed_at() } else { transfers.fetched_at() };
-    let is_late = transfers.is_overdue(deadline, progress_at, cx.now);
-    let Some(outcome) = outcome.or(is_late.then_some(Switched::Unknown)) else {
+    let is_switching = ledger.phase != Phase::Settled || cx.hard_state.fenced > ledger.epoch;
+    let progress_at = if is_switching { transfers.progressed_at() } else { transfers.fetched_at() };
+    let is_overdue = transfers.is_overdue(deadline, progress_at, cx.now);
+    let Some(outcome) = outcome.or(is_overdue.then_some(Switched::Unknown)) else {
         return Some(request);
     };
     answer_requester(cx, request.by, outcome);

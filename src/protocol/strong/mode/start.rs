@@ -46,11 +46,11 @@ pub(super) struct Starting {
     /// When the flag was first polled. A member that has never been linked counts as away from this time.
     pub(super) polled_since: Option<Time>,
     /// Since when this member awaits the first strong epoch.
-    since: Option<Time>,
+    awaits_since: Option<Time>,
     /// Since when enough members are linked.
     enough_since: Option<Time>,
     /// The time of the last attempt to switch, and the number of retries.
-    tried: Option<(Time, u32)>,
+    last_attempt: Option<(Time, u32)>,
     /// The wait that was reported last: how many members are missing, and which are unreachable.
     last_reported: Option<(usize, Vec<NodeId>)>,
 }
@@ -58,7 +58,7 @@ pub(super) struct Starting {
 impl Starting {
     /// Moves the last attempt's time to `now`, so that the retry pause counts from its end.
     fn extend_attempt(&mut self, now: Time) {
-        self.tried.iter_mut().for_each(|(at, _)| *at = now);
+        self.last_attempt.iter_mut().for_each(|(attempted_at, _)| *attempted_at = now);
     }
 }
 
@@ -79,12 +79,12 @@ impl Switch {
     /// an operator has chosen eventual mode, or neither (`Untold`).
     pub(crate) fn start(&self, view: View<'_>) -> Start {
         // A node with configured peers never begins alone.
-        let least = if view.state.config().alone_after.is_none() { 2 } else { 1 };
+        let members_min = if view.state.config().alone_after.is_none() { 2 } else { 1 };
         let voters =
             view.launched().and_then(|it| it.initial_voters).unwrap_or(view.state.config().voters);
         match view.hard_state.ledger.opened {
             None if self.starting.is_declined => Start::Eventual,
-            None if self.awaits_first_strong(view) => Start::Strong(voters.max(least)),
+            None if self.awaits_first_strong(view) => Start::Strong(voters.max(members_min)),
             _ => Start::Untold,
         }
     }
@@ -92,16 +92,20 @@ impl Switch {
     /// Returns how many members strong mode needs, and the starter. Returns `None` if no linked member awaits strong
     /// mode, or the mode has been decided.
     fn starter(&self, view: View<'_>, voters: &Voters) -> Option<(usize, NodeId)> {
-        let starts = |node: NodeId| match view.gossip.peers().live(node) {
+        let announced_start = |node: NodeId| match view.gossip.peers().live(node) {
             Some(link) => link.start,
             None => self.start(view),
         };
-        let awaits = |node: NodeId| match starts(node) {
+        let members_needed_by = |node: NodeId| match announced_start(node) {
             Start::Strong(members) => Some((members, node)),
             _ => None,
         };
-        let is_open = !has_begun(view, voters) && !self.starting.is_declined;
-        linked(view).into_iter().filter_map(awaits).min().filter(|_| is_open)
+        let is_undecided = !has_begun(view, voters) && !self.starting.is_declined;
+        linked_members(view)
+            .into_iter()
+            .filter_map(members_needed_by)
+            .min()
+            .filter(|_| is_undecided)
     }
 
     /// Requests the first switch, if this member is the starter and enough members are linked.
@@ -129,12 +133,12 @@ impl Switch {
         let are_enough = linked >= members && (linked > 1 || may_be_alone);
         let enough_since = self.starting.enough_since.unwrap_or(cx.now);
         self.starting.enough_since = are_enough.then_some(enough_since);
-        let gathers = cx.state.config().shard == ShardId::CONTROL
+        let awaits_further_nodes = cx.state.config().shard == ShardId::CONTROL
             && cx.state.config().alone_after.is_none()
             && cx.now.since(enough_since) < GATHER_TIME;
         if starter == cx.state.config().node
             && are_enough
-            && !gathers
+            && !awaits_further_nodes
             && self.start_waits_for(cx.view(), voters).is_empty()
         {
             self.try_switch(cx, SwitchOrder::to(Mode::Strong));
@@ -146,12 +150,12 @@ impl Switch {
         if self.requests.has_pending() {
             return self.starting.extend_attempt(cx.now);
         }
-        let is_due = self.starting.tried.is_none_or(|(at, times)| {
-            cx.now.since(at) >= RETRY_INTERVAL * (1 << times.min(RETRY_DOUBLINGS_MAX))
+        let is_due = self.starting.last_attempt.is_none_or(|(attempted_at, retries)| {
+            cx.now.since(attempted_at) >= RETRY_INTERVAL * (1 << retries.min(RETRY_DOUBLINGS_MAX))
         });
         if is_due {
-            let times = self.starting.tried.map_or(0, |(_, times)| times + 1);
-            self.starting.tried = Some((cx.now, times));
+            let retries = self.starting.last_attempt.map_or(0, |(_, retries)| retries + 1);
+            self.starting.last_attempt = Some((cx.now, retries));
             self.request_start(cx.now, order);
         }
     }
@@ -198,7 +202,7 @@ impl Switch {
     /// Returns how many more members must link before strong mode begins.
     pub(crate) fn missing_to_start(&self, view: View<'_>, voters: &Voters) -> usize {
         let wanted = self.starter(view, voters).map_or(0, |(members, _)| members);
-        wanted.saturating_sub(linked(view).len())
+        wanted.saturating_sub(linked_members(view).len())
     }
 
     /// Returns the unreachable members that block the first switch.
@@ -214,12 +218,12 @@ impl Switch {
 /// Whether the cluster has been in strong mode or is on its way there.
 fn has_begun(view: View<'_>, voters: &Voters) -> bool {
     let ledger = &view.hard_state.ledger;
-    let is_bootstrap = voters.is_bootstrapping();
-    ledger.opened.is_some() || ledger.phase != Phase::Settled || is_bootstrap
+    let is_bootstrapping = voters.is_bootstrapping();
+    ledger.opened.is_some() || ledger.phase != Phase::Settled || is_bootstrapping
 }
 
 /// Returns this member and the members with which it exchanges writes in both directions.
-fn linked(view: View<'_>) -> BTreeSet<NodeId> {
+fn linked_members(view: View<'_>) -> BTreeSet<NodeId> {
     let others = view.roster.actives().map(|(node, _)| node);
     others.filter(|node| view.is_open_to(*node)).chain([view.state.config().node]).collect()
 }

@@ -48,7 +48,7 @@ use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// How long the first voter in the voter set waits before it takes over an unfinished switch. The second waits twice as
 /// long, and so on.
-const TAKEOVER: Duration = Duration::from_secs(3);
+const TAKEOVER_DELAY: Duration = Duration::from_secs(3);
 
 /// How long a switch may take before it is aborted.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -57,7 +57,7 @@ const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
 const ROUND_TRIPS_MAX: u32 = 10;
 
 /// How many members a draining voter fetches from at once.
-const DRAINED_FROM_MAX: usize = 16;
+const DRAIN_SOURCES_MAX: usize = 16;
 
 /// How long an unfenced member may be away before the switch is aborted. Clients wait meanwhile, so this is just
 /// long enough for a broken link to reconnect.
@@ -75,7 +75,7 @@ pub(super) struct Drive {
     reports: VectorReports,
     stage: Stage,
     /// When this voter last proposed `Open` or `Abort`.
-    proposed: Option<Time>,
+    proposed_at: Option<Time>,
     /// The members that caused the abort, as far as this voter knows.
     blockers: Option<Vec<NodeId>>,
 }
@@ -159,8 +159,9 @@ impl Switch {
         let epoch = drive.epoch;
         // The extra time per round trip on slow links.
         let slack = cx.gossip.peers().slack.times(1, cx.now);
-        let has_recent_proposal =
-            drive.proposed.is_some_and(|at| cx.now.since(at) < Duration::from_secs(1) + 3 * slack);
+        let has_recent_proposal = drive
+            .proposed_at
+            .is_some_and(|at| cx.now.since(at) < Duration::from_secs(1) + 3 * slack);
         let (transfers, deadline) =
             (cx.state.transfers(), drive.began + SWITCH_TIMEOUT + ROUND_TRIPS_MAX * slack);
         // Fenced members make no writes, so any transfer of the shard is part of the drain and extends the deadline.
@@ -173,11 +174,11 @@ impl Switch {
         if drive.drives_at > cx.now || has_recent_proposal {
             return None;
         }
-        if self.abort_if_uncovered(cx) {
+        if self.abort_if_members_joined(cx) {
             return None;
         }
         let drive = self.drive.as_ref()?;
-        let lacking: Vec<_> =
+        let unfenced: Vec<_> =
             members.iter().copied().filter(|node| !drive.reports.contains_key(node)).collect();
         let is_away = |node: &NodeId| {
             cx.gossip.peers().live(*node).is_none()
@@ -186,13 +187,13 @@ impl Switch {
                     .away_since(*node)
                     .is_some_and(|since| cx.now.since(since) >= AWAY_TIMEOUT)
         };
-        let nodes: Vec<_> = lacking.iter().copied().filter(is_away).collect();
+        let nodes: Vec<_> = unfenced.iter().copied().filter(is_away).collect();
         if !nodes.is_empty() {
             cx.output.emit_strong(StrongEvent::Away { nodes: nodes.clone() });
             self.abort_switch(cx, nodes);
             return None;
         }
-        for node in lacking {
+        for node in unfenced {
             let fence = StrongMessage::Fence { epoch, members: members.clone() };
             cx.defer(FollowUp::Send(node, fence));
         }
@@ -201,8 +202,8 @@ impl Switch {
 
     /// Aborts the switch if there are members that it neither fences nor leaves out, since the base would miss their
     /// acknowledged writes. Returns whether it aborted.
-    fn abort_if_uncovered(&mut self, cx: &mut Context<'_>) -> bool {
-        let nodes = uncovered(cx.view());
+    fn abort_if_members_joined(&mut self, cx: &mut Context<'_>) -> bool {
+        let nodes = unplanned_members(cx.view());
         if nodes.is_empty() || self.drive.is_none() {
             return false;
         }
@@ -224,7 +225,7 @@ impl Switch {
         if cx.log.propose_entry(cx.now, entry)
             && let Some(drive) = &mut self.drive
         {
-            drive.proposed = Some(cx.now);
+            drive.proposed_at = Some(cx.now);
         }
     }
 
@@ -264,11 +265,11 @@ impl Switch {
         }
         let Stage::Draining(Draining { base, drained, .. }) = &drive.stage else { return };
         let epoch = drive.epoch;
-        let lacking: Vec<_> = voters
+        let undrained: Vec<_> = voters
             .into_iter()
             .filter(|node| members.contains(node) && !drained.contains_key(node))
             .collect();
-        for node in lacking {
+        for node in undrained {
             let drain = StrongMessage::Drain { epoch, base: base.clone() };
             cx.defer(FollowUp::Send(node, drain));
         }
@@ -287,7 +288,7 @@ impl Switch {
         let is_voter = cx.hard_state.ledger.voter_of(peer).is_some();
         let Some(drive) = &mut self.drive else { return };
         let Stage::Draining(Draining { hash, drained, .. }) = &mut drive.stage else { return };
-        if drive.epoch != epoch || *hash != base || !is_voter || drive.proposed.is_some() {
+        if drive.epoch != epoch || *hash != base || !is_voter || drive.proposed_at.is_some() {
             return;
         }
         drained.insert(peer, fingerprint);
@@ -311,7 +312,7 @@ impl Switch {
             return;
         }
         let (epoch, base, lamport) = (*epoch, base.clone(), *lamport);
-        if !self.abort_if_uncovered(cx) {
+        if !self.abort_if_members_joined(cx) {
             let level = cx.state.level().recorded();
             self.propose_end(cx, &Entry::Open { epoch, base, lamport, fingerprint, level });
         }
@@ -352,7 +353,7 @@ impl Switch {
         let members = cx.hard_state.fenced_with.iter().copied();
         let members: Vec<_> =
             members.filter(|node| cx.gossip.peers().live(*node).is_some()).collect();
-        for node in members.into_iter().take(DRAINED_FROM_MAX) {
+        for node in members.into_iter().take(DRAIN_SOURCES_MAX) {
             cx.gossip.open_round(cx.state, cx.now, node, cx.output);
         }
     }
@@ -363,21 +364,21 @@ impl Switch {
         let ledger = &hard_state.ledger;
         let Phase::Preparing { by, .. } = &ledger.phase else { return false };
         let Some(epoch) = ledger.epoch.0.checked_add(1).map(Epoch) else { return false };
-        let own = hard_state.voter;
-        let rank = ledger.voter_set.keys().position(|voter| Some(*voter) == own).unwrap_or(0);
-        let pause = if own == Some(*by) {
+        let own_id = hard_state.voter;
+        let rank = ledger.voter_set.keys().position(|voter| Some(*voter) == own_id).unwrap_or(0);
+        let delay = if own_id == Some(*by) {
             Duration::ZERO
         } else {
-            (TAKEOVER + peers.slack.times(3, now))
+            (TAKEOVER_DELAY + peers.slack.times(3, now))
                 * (1 + u32::try_from(rank).unwrap_or(u32::MAX / 8))
         };
         self.drive = Some(Drive {
             epoch,
             began: now,
-            drives_at: now + pause,
+            drives_at: now + delay,
             reports: BTreeMap::new(),
             stage: Stage::Fencing,
-            proposed: None,
+            proposed_at: None,
             blockers: None,
         });
         for request in &mut self.requests.waiting {
@@ -411,13 +412,14 @@ impl Switch {
 
 /// Returns the active members that the switch neither fences nor leaves out. They joined after `Prepare`, or this node
 /// learned of them only while it drained.
-fn uncovered(view: View<'_>) -> Vec<NodeId> {
+fn unplanned_members(view: View<'_>) -> Vec<NodeId> {
     let Phase::Preparing { members, without, .. } = &view.hard_state.ledger.phase else {
         return Vec::new();
     };
-    let is_covered =
-        |node: &NodeId| members.contains(node) || without.iter().any(|(out, _)| out == node);
-    view.members_without(&[]).into_iter().filter(|node| !is_covered(node)).collect()
+    let is_planned = |node: &NodeId| {
+        members.contains(node) || without.iter().any(|(left_out, _)| left_out == node)
+    };
+    view.members_without(&[]).into_iter().filter(|node| !is_planned(node)).collect()
 }
 
 /// Handles the driver's fence: stops this member's writes, and reports its version vector once the fence is on disk.

@@ -14,7 +14,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Starts machines without a flag, in eventual mode. With `was_strong` they have been in strong mode once, so they have
 /// voters.
-fn eventual(size: usize, was_strong: bool) -> Fleet {
+fn eventual_fleet(size: usize, was_strong: bool) -> Fleet {
     let mut fleet = Fleet::new(size, None, false);
     if was_strong {
         fleet.command(0, Strong);
@@ -31,11 +31,11 @@ fn split(fleet: &mut Fleet, one: Range<usize>, other: Range<usize>, is_cut: bool
     }
 }
 
-fn actives(fleet: &Fleet, machine: usize) -> usize {
+fn active_count(fleet: &Fleet, machine: usize) -> usize {
     fleet.shard(machine).roster().actives().count()
 }
 
-fn voters(fleet: &Fleet, machine: usize) -> usize {
+fn voter_count(fleet: &Fleet, machine: usize) -> usize {
     fleet.shard(machine).strong_status().voters.len()
 }
 
@@ -48,7 +48,7 @@ fn has_split_logs(fleet: &Fleet) -> bool {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_majority_with_a_changed_flag_leaves_out_absent_members() {
     for (size, away, was_strong) in [(3, 1, false), (3, 1, true), (6, 2, false), (6, 2, true)] {
-        let mut fleet = eventual(size, was_strong);
+        let mut fleet = eventual_fleet(size, was_strong);
         let present: Vec<_> = (away..size).collect();
         split(&mut fleet, 0..1, 1..size, true);
         fleet.cluster.write(0, "only here", "1");
@@ -71,7 +71,7 @@ fn a_majority_with_a_changed_flag_leaves_out_absent_members() {
 /// A rolling restart has one member down at a time, which is not left out.
 #[test]
 fn a_member_that_restarts_promptly_is_not_left_out() {
-    let mut fleet = eventual(3, false);
+    let mut fleet = eventual_fleet(3, false);
     (0..2).for_each(|it| fleet.interrupt(it));
     fleet.flags.fill(Some(Strong));
     fleet.start(0);
@@ -80,7 +80,7 @@ fn a_member_that_restarts_promptly_is_not_left_out() {
     fleet.interrupt(2);
     fleet.start(1);
     fleet.cluster.advance(4 * SECOND);
-    assert_eq!(actives(&fleet, 0), 3);
+    assert_eq!(active_count(&fleet, 0), 3);
     fleet.start(2);
     fleet.check(Strong);
 }
@@ -89,7 +89,7 @@ fn a_member_that_restarts_promptly_is_not_left_out() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() {
     for (was_strong, retires) in [(false, false), (true, false), (true, true)] {
-        let mut fleet = eventual(5, was_strong);
+        let mut fleet = eventual_fleet(5, was_strong);
         (2..5).for_each(|it| fleet.stop(it, false));
         fleet.cluster.advance(SECOND);
         let nodes = (2..5).map(Cluster::id).collect();
@@ -105,14 +105,14 @@ fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() 
         fleet.cluster.advance(20 * SECOND);
         fleet.check(Strong);
         assert_eq!(fleet.cluster.value(4, "strong").as_deref(), Some("1"));
-        assert_eq!(voters(&fleet, 4), 5);
+        assert_eq!(voter_count(&fleet, 4), 5);
     }
 }
 
 /// Replacing the voters is not a mode switch, so a retired voter's isolated writes merge as in any eventual cluster.
 #[test]
 fn retired_voters_are_replaced_in_eventual_mode_and_return_with_their_writes() {
-    let mut fleet = eventual(5, true);
+    let mut fleet = eventual_fleet(5, true);
     split(&mut fleet, 0..2, 2..5, true);
     fleet.cluster.write(4, "apart", "1");
     for node in (2..5).map(Cluster::id) {
@@ -132,7 +132,7 @@ fn retired_voters_are_replaced_in_eventual_mode_and_return_with_their_writes() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn concurrent_replacements_of_the_voters_agree() {
-    let mut fleet = eventual(7, true);
+    let mut fleet = eventual_fleet(7, true);
     let lost: Vec<_> = (0..7).filter(|it| fleet.shard(*it).has_vote()).take(4).collect();
     let rest: Vec<_> = (0..7).filter(|it| !lost.contains(it)).collect();
     lost.iter().for_each(|it| fleet.stop(*it, false));
@@ -142,7 +142,7 @@ fn concurrent_replacements_of_the_voters_agree() {
         fleet.cluster.switched(token);
     }
     fleet.await_mode(&rest, Strong, SECOND);
-    assert_eq!(voters(&fleet, rest[0]), 3, "strong mode begins with all its voters");
+    assert_eq!(voter_count(&fleet, rest[0]), 3, "strong mode begins with all its voters");
     lost.iter().for_each(|it| fleet.start(*it));
     fleet.cluster.advance(20 * SECOND);
     fleet.check(Strong);
@@ -154,8 +154,8 @@ fn concurrent_replacements_of_the_voters_agree() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn two_logs_that_were_both_used_stay_apart() {
-    for both in [false, true] {
-        let mut fleet = eventual(5, true);
+    for both_switch in [false, true] {
+        let mut fleet = eventual_fleet(5, true);
         split(&mut fleet, 0..2, 2..5, true);
         assert!(matches!(fleet.cluster.switch(2, Strong, &[0, 1]), Switched::Done { .. }));
         fleet.cluster.write(2, "old voters", "1");
@@ -163,13 +163,13 @@ fn two_logs_that_were_both_used_stay_apart() {
             fleet.cluster.request(0, Request::Retire { node });
         }
         fleet.cluster.advance(10 * SECOND);
-        if both {
+        if both_switch {
             fleet.command(0, Strong);
         }
         split(&mut fleet, 0..2, 2..5, false);
         fleet.cluster.advance(20 * SECOND);
-        assert_eq!(has_split_logs(&fleet), both);
-        assert_eq!(fleet.cluster.value(0, "old voters").is_some(), !both);
+        assert_eq!(has_split_logs(&fleet), both_switch);
+        assert_eq!(fleet.cluster.value(0, "old voters").is_some(), !both_switch);
     }
 }
 
@@ -179,20 +179,20 @@ fn voters_shrink_to_three_when_visitors_leave() {
     for is_orderly in [true, false] {
         let mut fleet = Fleet::new(5, Some(Strong), false);
         fleet.check(Strong);
-        assert_eq!(voters(&fleet, 0), 5);
+        assert_eq!(voter_count(&fleet, 0), 5);
         for visitor in 3..5 {
             if is_orderly { fleet.interrupt(visitor) } else { fleet.stop(visitor, false) }
         }
         fleet.cluster.advance(14 * SECOND);
-        assert_eq!(voters(&fleet, 0), 3);
+        assert_eq!(voter_count(&fleet, 0), 3);
         fleet.interrupt(2);
         fleet.cluster.advance(20 * SECOND);
-        assert_eq!(voters(&fleet, 0), 3);
+        assert_eq!(voter_count(&fleet, 0), 3);
         fleet.cluster.write(0, "two of three", "1");
         (2..5).for_each(|it| fleet.start(it));
         fleet.cluster.advance(10 * SECOND);
         fleet.check(Strong);
-        assert_eq!(voters(&fleet, 0), 5);
+        assert_eq!(voter_count(&fleet, 0), 5);
     }
 }
 
@@ -214,7 +214,7 @@ fn any_majority_starts_after_a_prompt_shutdown() {
 /// A voter that was removed while away learns of its removal, even from voters that have no quorum.
 #[test]
 fn a_removed_voter_follows_the_cluster_without_a_quorum() {
-    let mut fleet = eventual(3, true);
+    let mut fleet = eventual_fleet(3, true);
     // Let tombstone collection finish first. A tombstone that is collected while machine 2 is away would make it
     // resync, and so hide the case.
     fleet.cluster.advance(30 * SECOND);
@@ -232,7 +232,7 @@ fn a_removed_voter_follows_the_cluster_without_a_quorum() {
     fleet.start(0);
     fleet.cluster.advance(10 * SECOND);
     fleet.check(Strong);
-    assert_eq!(voters(&fleet, 2), 3);
+    assert_eq!(voter_count(&fleet, 2), 3);
 }
 
 #[test]
@@ -244,23 +244,23 @@ fn an_explicit_voter_count_does_not_shrink() {
     fleet.restart(1, Some(Strong), false);
     (3..5).for_each(|it| fleet.interrupt(it));
     fleet.cluster.advance(20 * SECOND);
-    assert_eq!(voters(&fleet, 0), 5);
+    assert_eq!(voter_count(&fleet, 0), 5);
 }
 
 #[test]
 fn remaining_members_retire_any_number_of_visitors() {
     for (servers, visitors) in [(3, 3), (1, 3), (2, 5)] {
-        let mut fleet = eventual(servers + visitors, false);
+        let mut fleet = eventual_fleet(servers + visitors, false);
         fleet.cluster.keep_no_backlog();
         (servers..servers + visitors).for_each(|it| fleet.interrupt(it));
         fleet.retire_absent_members(&[0]);
-        assert_eq!((actives(&fleet, 0), fleet.shard(0).store().tombstones()), (servers, 0));
+        assert_eq!((active_count(&fleet, 0), fleet.shard(0).store().tombstones()), (servers, 0));
     }
 }
 
 #[test]
 fn remaining_members_toggle_the_mode_by_flag() {
-    let mut fleet = eventual(7, false);
+    let mut fleet = eventual_fleet(7, false);
     (3..7).for_each(|it| fleet.interrupt(it));
     (0..3).for_each(|it| fleet.restart(it, Some(Strong), false));
     fleet.await_mode(&[0, 1, 2], Strong, 10 * SECOND);
@@ -271,12 +271,12 @@ fn remaining_members_toggle_the_mode_by_flag() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
-    let mut fleet = eventual(7, false);
+    let mut fleet = eventual_fleet(7, false);
     (3..7).for_each(|it| fleet.interrupt(it));
     split(&mut fleet, 0..3, 3..7, true);
     (3..7).for_each(|it| fleet.start(it));
     fleet.retire_absent_members(&[0, 3]);
-    assert_eq!((actives(&fleet, 0), actives(&fleet, 3)), (3, 7));
+    assert_eq!((active_count(&fleet, 0), active_count(&fleet, 3)), (3, 7));
     (3..7).for_each(|it| fleet.restart(it, Some(Strong), false));
     fleet.cluster.advance(20 * SECOND);
     assert!(!fleet.shard(3).is_strong_mode());
@@ -308,7 +308,7 @@ fn a_cluster_that_was_shut_down_starts_in_any_order() {
         fleet.check(mode);
         fleet.stop(order[0], false);
         fleet.retire_absent_members(&order[1..2]);
-        assert_eq!(actives(&fleet, order[1]), 4, "seed {seed}");
+        assert_eq!(active_count(&fleet, order[1]), 4, "seed {seed}");
     }
 }
 
@@ -317,19 +317,19 @@ fn a_cluster_that_was_shut_down_starts_in_any_order() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn switches_among_changing_members_lose_no_strong_write() {
-    (0..12).for_each(churn);
+    (0..12).for_each(switch_among_changing_members);
 }
 
 /// The same on more seeds.
 #[test]
 #[ignore = "takes minutes"]
 fn switches_among_changing_members_on_many_seeds_for_minutes() {
-    (12..150).for_each(churn);
+    (12..150).for_each(switch_among_changing_members);
 }
 
-fn churn(seed: u64) {
+fn switch_among_changing_members(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let mut fleet = eventual(5, true);
+    let mut fleet = eventual_fleet(5, true);
     let (mut down, mut writes) = (Vec::new(), Vec::new());
     for step in 0..40 {
         let machine = rng.usize(..5);

@@ -7,11 +7,11 @@ use super::*;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The `--backlog-size` of these tests.
-const SIZE: usize = 256 << 10;
+const BACKLOG_BYTES: usize = 256 << 10;
 
 /// Starts five machines, then stops and retires machines 3 and 4. `between` runs between the two retirements.
-fn two_retired(mode: Mode, between: impl FnOnce(&mut Fleet)) -> Fleet {
-    let mut fleet = Fleet::with_backlog(5, Some(mode), false, Some(SIZE));
+fn fleet_with_two_retired(mode: Mode, between: impl FnOnce(&mut Fleet)) -> Fleet {
+    let mut fleet = Fleet::with_backlog(5, Some(mode), false, Some(BACKLOG_BYTES));
     fleet.settle();
     fleet.stop(3, false);
     fleet.retire(3);
@@ -29,7 +29,7 @@ fn have_backlog(fleet: &Fleet) -> [bool; 2] {
 }
 
 /// Sets and deletes keys until the backlog has grown by `bytes`.
-fn delete(fleet: &mut Fleet, prefix: &str, bytes: usize) {
+fn grow_backlog(fleet: &mut Fleet, prefix: &str, bytes: usize) {
     let goal = fleet.shard(0).backlog_bytes() + bytes;
     for key in (0..).map(|number| format!("{prefix}{number}")) {
         if fleet.shard(0).backlog_bytes() >= goal {
@@ -44,13 +44,15 @@ fn delete(fleet: &mut Fleet, prefix: &str, bytes: usize) {
 #[ignore = "needs the optimised build of tests/run"]
 fn the_longest_absent_member_loses_its_backlog_first() {
     for mode in [Mode::Eventual, Mode::Strong] {
-        let mut fleet = two_retired(mode, |fleet| delete(fleet, "early", SIZE * 3 / 4));
+        let mut fleet = fleet_with_two_retired(mode, |fleet| {
+            grow_backlog(fleet, "early", BACKLOG_BYTES * 3 / 4)
+        });
         fleet.settle();
         assert_eq!(have_backlog(&fleet), [true, true], "{mode}");
-        delete(&mut fleet, "late", SIZE / 4);
+        grow_backlog(&mut fleet, "late", BACKLOG_BYTES / 4);
         fleet.settle();
         assert_eq!(have_backlog(&fleet), [false, true], "{mode}");
-        assert!((1..SIZE / 2).contains(&fleet.shard(0).backlog_bytes()));
+        assert!((1..BACKLOG_BYTES / 2).contains(&fleet.shard(0).backlog_bytes()));
         fleet.start(4);
         fleet.settle();
         assert_eq!(fleet.resyncs(), 0, "{mode}");
@@ -65,14 +67,14 @@ fn the_longest_absent_member_loses_its_backlog_first() {
 fn memory_stays_bounded_with_members_gone_for_good() {
     // Each load fills the backlog in another way: with tombstones, expired keys or finished origins.
     let loads: [fn(&mut Fleet, usize); 3] = [
-        |fleet, step| delete(fleet, &format!("{step}:"), SIZE / 50),
+        |fleet, step| grow_backlog(fleet, &format!("{step}:"), BACKLOG_BYTES / 50),
         |fleet, step| {
             (0..5).for_each(|it| _ = fleet.run(0, &format!("set|{step}:{it}|{:>1000}|px|1", "v")))
         },
         |fleet, step| fleet.restart_and_write(step % 3),
     ];
-    for (number, load) in loads.into_iter().enumerate() {
-        let mut fleet = two_retired(Mode::Eventual, |fleet| {
+    for (load_index, load) in loads.into_iter().enumerate() {
+        let mut fleet = fleet_with_two_retired(Mode::Eventual, |fleet| {
             // This gives the nodes wall clocks, so that keys expire.
             fleet.cluster.clock_offsets = vec![0; 5];
         });
@@ -80,11 +82,14 @@ fn memory_stays_bounded_with_members_gone_for_good() {
         for step in 0..200 {
             load(&mut fleet, step);
             fleet.cluster.advance(2 * SECOND);
-            assert!(fleet.shard(1).memory_bytes() < before + 2 * SIZE, "{number} {step}");
+            assert!(
+                fleet.shard(1).memory_bytes() < before + 2 * BACKLOG_BYTES,
+                "{load_index} {step}"
+            );
         }
         fleet.settle();
-        assert_eq!(have_backlog(&fleet), [false, false], "{number}");
-        assert!(fleet.shard(1).backlog_bytes() < SIZE / 2, "{number}");
+        assert_eq!(have_backlog(&fleet), [false, false], "{load_index}");
+        assert!(fleet.shard(1).backlog_bytes() < BACKLOG_BYTES / 2, "{load_index}");
     }
 }
 

@@ -73,7 +73,7 @@ impl BusyCluster {
 
     /// Returns a backup that the primary skipped for the last write.
     fn skipped(&self) -> usize {
-        (0..).find(|at| *at != self.primary && !self.contacted.borrow().contains(at)).unwrap()
+        (0..).find(|node| *node != self.primary && !self.contacted.borrow().contains(node)).unwrap()
     }
 
     fn is_applied_by_all(&self) -> bool {
@@ -117,8 +117,8 @@ fn a_failure_in_the_quorum_delays_one_write() {
 fn delayed_decisions_do_not_slow_a_backups_clients() {
     let mut busy = BusyCluster::new(3);
     let (skipped, needed) = (busy.skipped(), busy.contacted.borrow()[0]);
-    for (at, hops) in [(skipped, 4), (skipped, 4), (needed, 4), (skipped, 4)] {
-        let token = busy.cluster.set(at, "other", "value");
+    for (node, hops) in [(skipped, 4), (skipped, 4), (needed, 4), (skipped, 4)] {
+        let token = busy.cluster.set(node, "other", "value");
         assert_eq!(busy.answer(token).1, hops * HOP);
         busy.cluster.advance(HOP);
     }
@@ -138,8 +138,8 @@ fn a_query_for_copies_releases_delayed_decisions() {
     for at_primary in [true, false] {
         let mut busy = BusyCluster::new(3);
         let (primary, skipped) = (busy.primary, busy.skipped());
-        let (at, peer) = if at_primary { (primary, skipped) } else { (skipped, primary) };
-        busy.cluster.request(at, Request::Ask { peer: Cluster::id(peer), dot: None });
+        let (node, peer) = if at_primary { (primary, skipped) } else { (skipped, primary) };
+        busy.cluster.request(node, Request::Ask { peer: Cluster::id(peer), dot: None });
         busy.cluster.advance(2 * HOP);
         assert!(busy.is_applied_by_all());
     }
@@ -149,13 +149,15 @@ fn a_query_for_copies_releases_delayed_decisions() {
 /// request to trigger their recovery.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_primary_dies_with_decisions_held_back() {
-    for (more, waits) in (0..8).flat_map(|more| [(more, false), (more, true)]) {
+fn writes_survive_a_primary_that_dies_with_delayed_decisions() {
+    for (extra_writes, is_idle) in
+        (0..8).flat_map(|extra_writes| [(extra_writes, false), (extra_writes, true)])
+    {
         let mut busy = BusyCluster::new(3);
-        (0..more).for_each(|_| assert_eq!(busy.write().1, 1));
+        (0..extra_writes).for_each(|_| assert_eq!(busy.write().1, 1));
         let (skipped, applied) = (busy.skipped(), busy.cluster.status()[busy.primary].applied);
         busy.cluster.stop(busy.primary);
-        if waits {
+        if is_idle {
             let has_all =
                 |cluster: &Cluster| cluster.status().iter().all(|it| it.applied >= applied);
             busy.cluster.run_until("all to have it", has_all);
@@ -168,15 +170,20 @@ fn a_primary_dies_with_decisions_held_back() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_skipped_backup_does_not_delay_a_takeover() {
-    for (more, at_skipped) in (0..24).flat_map(|more| [(more, false), (more, true)]) {
+    for (extra_writes, at_skipped) in
+        (0..24).flat_map(|extra_writes| [(extra_writes, false), (extra_writes, true)])
+    {
         let mut busy = BusyCluster::new(3);
-        (0..more).for_each(|_| assert_eq!(busy.write().1, 1));
-        let at = if at_skipped { busy.skipped() } else { busy.contacted.borrow()[0] };
+        (0..extra_writes).for_each(|_| assert_eq!(busy.write().1, 1));
+        let node = if at_skipped { busy.skipped() } else { busy.contacted.borrow()[0] };
         busy.cluster.stop(busy.primary);
-        let token = busy.cluster.set(at, "key", "after");
+        let token = busy.cluster.set(node, "key", "after");
         let (reply, took) = busy.answer(token);
         assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
-        assert!(took < Duration::from_millis(200), "{took:?} after {more}, spared: {at_skipped}");
+        assert!(
+            took < Duration::from_millis(200),
+            "{took:?} after {extra_writes}, spared: {at_skipped}"
+        );
     }
 }
 
@@ -189,6 +196,6 @@ fn a_switch_is_not_held_back() {
         busy.write();
     }
     busy.cluster.advance(HOP);
-    assert!((0..3).all(|at| busy.cluster.shard(at).mode() == Mode::Eventual));
+    assert!((0..3).all(|node| busy.cluster.shard(node).mode() == Mode::Eventual));
     assert_eq!(busy.cluster.switched(token), Switched::Done { epoch: Epoch(2) });
 }

@@ -16,7 +16,7 @@ fn use_clock(cluster: &mut Cluster, clock: Clock) {
 
 /// Partitions node 0, which writes "older" many times and so gets the higher Lamport counter. Node 1 writes "newer"
 /// once, 3 s later. Returns the value that wins after the partition heals.
-fn winner(cluster: &mut Cluster) -> String {
+fn winning_value(cluster: &mut Cluster) -> String {
     (1..3).for_each(|other| cluster.set_cut(0, other, true));
     (0..50).for_each(|_| cluster.write(0, "key", "older"));
     cluster.advance(Duration::from_secs(3));
@@ -30,18 +30,18 @@ fn winner(cluster: &mut Cluster) -> String {
 /// and off for existing data, and both strong mode and empty nodes continue from its stamps.
 #[test]
 fn the_clock_decides_which_write_wins() {
-    const DAY: u64 = 86_400_000;
-    for ahead in [[0, 0, 0], [DAY, 0, 0], [DAY, 0, DAY]] {
-        let mut cluster = Cluster::of(4, 3, plain);
+    const DAY_MILLIS: u64 = 86_400_000;
+    for ahead in [[0, 0, 0], [DAY_MILLIS, 0, 0], [DAY_MILLIS, 0, DAY_MILLIS]] {
+        let mut cluster = Cluster::of(4, 3, default_config);
         cluster.clock_offsets = ahead.to_vec();
-        for (clock, wins) in
+        for (clock, expected) in
             [(Clock::Lamport, "older"), (Clock::Hybrid, "newer"), (Clock::Lamport, "older")]
         {
             use_clock(&mut cluster, clock);
-            assert_eq!(winner(&mut cluster), wins, "{clock}, {ahead:?}");
+            assert_eq!(winning_value(&mut cluster), expected, "{clock}, {ahead:?}");
         }
         cluster.stop(0);
-        [0, 3].into_iter().for_each(|at| cluster.start(at));
+        [0, 3].into_iter().for_each(|node| cluster.start(node));
         cluster.converge();
         assert_eq!(cluster.switch(3, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
         cluster.write(3, "key", "strong");

@@ -63,7 +63,7 @@ pub(super) struct Cluster {
     pub(super) replies: BTreeMap<Token, Reply>,
     pub(super) events: Vec<(NodeId, StrongEvent)>,
     /// A counter that makes tokens and seeds distinct.
-    pub(super) next: u64,
+    pub(super) serial: u64,
     /// The pairs of nodes without a link, the lower index first. Unlike `disconnect`, an edit here tells no node.
     pub(super) cut: Vec<(usize, usize)>,
     pub(super) network: Network,
@@ -109,7 +109,7 @@ impl Cluster {
             in_flight: VecDeque::new(),
             replies: BTreeMap::new(),
             events: Vec::new(),
-            next: 0,
+            serial: 0,
             cut: Vec::new(),
             network: Box::new(|_, _, _| TestDelivery::Arrives),
             held_messages: Vec::new(),
@@ -123,7 +123,7 @@ impl Cluster {
             level: LEVEL_MAX,
             configure: Box::new(configure),
         };
-        (0..started).for_each(|at| cluster.start(at));
+        (0..started).for_each(|node| cluster.start(node));
         cluster.advance(Duration::from_millis(100));
         cluster
     }
@@ -134,47 +134,47 @@ impl Cluster {
     }
 
     /// Returns a node's wall-clock time, or 0 if it has no clock.
-    pub(super) fn wall(&self, at: usize) -> WallTime {
+    pub(super) fn wall(&self, node: usize) -> WallTime {
         let since = self.now.as_nanos() / 1_000_000;
-        WallTime(self.clock_offsets.get(at).map_or(0, |offset| 1_000_000_000 + since + offset))
+        WallTime(self.clock_offsets.get(node).map_or(0, |offset| 1_000_000_000 + since + offset))
     }
 
-    pub(super) fn id(at: usize) -> NodeId {
-        NodeId(at as u128 + 1)
+    pub(super) fn id(node: usize) -> NodeId {
+        NodeId(node as u128 + 1)
     }
 
-    pub(super) fn start(&mut self, at: usize) {
-        self.boot(at, false);
+    pub(super) fn start(&mut self, node: usize) {
+        self.boot(node, false);
     }
 
     /// Cuts a hole into a node's journal, and starts the node as damaged.
-    pub(super) fn salvage(&mut self, at: usize) {
-        let pieces = self.disks[at].len();
-        self.disks[at].drain(pieces / 2..pieces / 2 + 3);
-        self.boot(at, true);
+    pub(super) fn salvage(&mut self, node: usize) {
+        let pieces = self.disks[node].len();
+        self.disks[node].drain(pieces / 2..pieces / 2 + 3);
+        self.boot(node, true);
     }
 
-    pub(super) fn boot(&mut self, at: usize, is_damaged: bool) {
-        let node = Self::id(at);
-        let seed = self.next + 7 * at as u64;
-        self.next += 1;
-        let mut config = Config::new(node, Origin(0), seed);
+    pub(super) fn boot(&mut self, node: usize, is_damaged: bool) {
+        let id = Self::id(node);
+        let seed = self.serial + 7 * node as u64;
+        self.serial += 1;
+        let mut config = Config::new(id, Origin(0), seed);
         config.durability = Durability::Always;
         config.interval = Duration::from_millis(200);
         (self.configure)(&mut config);
-        let launch = self.launches.get(&at).copied();
+        let launch = self.launches.get(&node).copied();
         if let Some(launch) = launch {
             config.starts_strong = launch.flag == Some(Mode::Strong);
             if launch.site.directory.is_none() {
                 config.durability = Durability::None;
             }
         }
-        let mut recovery = Recovery::of(config.hash_seed, &self.disks[at]);
+        let mut recovery = Recovery::of(config.hash_seed, &self.disks[node]);
         if is_damaged {
             recovery.doubt();
         }
         let (mut shard, append) = recovery.into_shard(config, seed as u32);
-        self.disks[at].push(append.records);
+        self.disks[node].push(append.records);
         shard.support_levels(Levels { max: self.level, ..Levels::BUILD });
         let mut output = Output::default();
         if let Some(launch) = launch {
@@ -182,24 +182,24 @@ impl Cluster {
         } else {
             shard.raise_level(self.level);
         }
-        self.shards[at] = Some(shard);
-        self.disks[at]
+        self.shards[node] = Some(shard);
+        self.disks[node]
             .extend(output.append.pieces().filter(|it| !it.is_empty()).map(<[u8]>::to_vec));
         for other in 0..self.shards.len() {
-            if other != at && self.shards[other].is_some() && !self.is_cut(at, other) {
-                self.handle(at, Input::PeerUp(Self::id(other), Duration::from_millis(1)));
-                self.handle(other, Input::PeerUp(node, Duration::from_millis(1)));
+            if other != node && self.shards[other].is_some() && !self.is_cut(node, other) {
+                self.handle(node, Input::PeerUp(Self::id(other), Duration::from_millis(1)));
+                self.handle(other, Input::PeerUp(id, Duration::from_millis(1)));
             }
         }
-        self.handle(at, Input::Wake(self.wall(at)));
+        self.handle(node, Input::Wake(self.wall(node)));
     }
 
     /// Crashes a node. Its disk stays, and its peers notice at once.
-    pub(super) fn stop(&mut self, at: usize) {
-        self.shards[at] = None;
+    pub(super) fn stop(&mut self, node: usize) {
+        self.shards[node] = None;
         for other in 0..self.shards.len() {
-            if other != at {
-                self.handle(other, Input::PeerDown(Self::id(at)));
+            if other != node {
+                self.handle(other, Input::PeerDown(Self::id(node)));
             }
         }
     }
@@ -208,27 +208,27 @@ impl Cluster {
     pub(super) fn cut_power(&mut self) {
         self.shards.fill_with(|| None);
         self.in_flight.clear();
-        for (at, disk) in self.disks.iter_mut().enumerate() {
-            disk.truncate(self.synced[&at]);
+        for (node, disk) in self.disks.iter_mut().enumerate() {
+            disk.truncate(self.synced[&node]);
         }
     }
 
-    pub(super) fn restart(&mut self, at: usize) {
-        self.stop(at);
-        self.start(at);
+    pub(super) fn restart(&mut self, node: usize) {
+        self.stop(node);
+        self.start(node);
     }
 
     /// Restarts a node whose disk is gone.
-    pub(super) fn restart_empty(&mut self, at: usize) {
-        self.disks[at].clear();
-        self.restart(at);
+    pub(super) fn restart_empty(&mut self, node: usize) {
+        self.disks[node].clear();
+        self.restart(node);
     }
 
     /// Tells every node that all its links have this round trip.
     pub(super) fn report_round_trip(&mut self, time: Duration) {
         let nodes = self.shards.len();
-        for (at, peer) in (0..nodes * nodes).map(|pair| (pair / nodes, pair % nodes)) {
-            self.handle(at, Input::PeerUp(Self::id(peer), time));
+        for (node, peer) in (0..nodes * nodes).map(|pair| (pair / nodes, pair % nodes)) {
+            self.handle(node, Input::PeerUp(Self::id(peer), time));
         }
     }
 
@@ -239,11 +239,11 @@ impl Cluster {
     pub(super) fn set_cut(&mut self, one: usize, other: usize, cut: bool) {
         let link = (one.min(other), one.max(other));
         self.cut.retain(|it| *it != link);
-        for (at, peer) in [(one, other), (other, one)] {
+        for (node, peer) in [(one, other), (other, one)] {
             if cut {
-                self.handle(at, Input::PeerDown(Self::id(peer)))
+                self.handle(node, Input::PeerDown(Self::id(peer)))
             } else {
-                self.handle(at, Input::PeerUp(Self::id(peer), Duration::from_millis(1)))
+                self.handle(node, Input::PeerUp(Self::id(peer), Duration::from_millis(1)))
             }
         }
         if cut {
@@ -252,28 +252,28 @@ impl Cluster {
     }
 
     /// Passes an input to a node, if it is running.
-    pub(super) fn handle(&mut self, at: usize, input: Input<'_>) {
-        if self.shards[at].is_some() {
-            self.step(at, |shard, now, output| shard.handle(now, input, output));
+    pub(super) fn handle(&mut self, node: usize, input: Input<'_>) {
+        if self.shards[node].is_some() {
+            self.step(node, |shard, now, output| shard.handle(now, input, output));
         }
     }
 
     /// Calls a running node's shard, and processes its output.
     pub(super) fn step<T>(
         &mut self,
-        at: usize,
+        node: usize,
         call: impl FnOnce(&mut Shard, Time, &mut Output) -> T,
     ) -> T {
         let mut output = Output::default();
-        let result = call(self.shards[at].as_mut().unwrap(), self.now, &mut output);
-        self.process_output(at, output);
+        let result = call(self.shards[node].as_mut().unwrap(), self.now, &mut output);
+        self.process_output(node, output);
         result
     }
 
     /// Does what a server does with a shard's output: writes the records, sends the messages, collects the replies and
     /// events, and reports a requested sync as done.
-    pub(super) fn process_output(&mut self, at: usize, mut output: Output) {
-        let Some(shard) = &mut self.shards[at] else { return };
+    pub(super) fn process_output(&mut self, node: usize, mut output: Output) {
+        let Some(shard) = &mut self.shards[node] else { return };
         shard.finish(self.now, &mut output);
         output.reply.extend(shard.answered().drain(..).map(|(token, it)| (token, it.into())));
         for (_, reply) in &output.reply {
@@ -285,14 +285,14 @@ impl Cluster {
         let sync_token = output.append.tell;
         let pieces: Vec<_> = output.append.pieces().map(<[u8]>::to_vec).collect();
         output.append.check_pieces();
-        let is_stuck = self.stuck_disks.contains(&at);
+        let is_stuck = self.stuck_disks.contains(&node);
         if !is_stuck {
-            self.disks[at].extend(pieces);
-            self.synced.extend(output.append.urgent.then(|| (at, self.disks[at].len())));
+            self.disks[node].extend(pieces);
+            self.synced.extend(output.append.urgent.then(|| (node, self.disks[node].len())));
         }
-        let from = Self::id(at);
+        let from = Self::id(node);
         for mut send in output.send {
-            send.envelope.version += u8::from(self.other_version == Some(at));
+            send.envelope.version += u8::from(self.other_version == Some(node));
             let frame = codec::encode(&send.envelope);
             // A message on its own stream takes longer.
             let has_own_stream = matches!(send.lane, Lane::Exchange { .. });
@@ -300,7 +300,7 @@ impl Cluster {
             let due = due + self.time_per_byte * frame.len() as u32;
             for to in send.to.iter() {
                 let frame = frame.clone();
-                match (self.network)(at, to.0 as usize - 1, &send.envelope) {
+                match (self.network)(node, to.0 as usize - 1, &send.envelope) {
                     TestDelivery::Arrives => self.schedule_delivery(due, from, *to, frame),
                     TestDelivery::Twice => {
                         self.schedule_delivery(due, from, *to, frame.clone());
@@ -322,14 +322,14 @@ impl Cluster {
             }
         }
         if let (Some(token), false) = (sync_token, is_stuck) {
-            self.handle(at, Input::Durable(token));
+            self.handle(node, Input::Durable(token));
         }
     }
 
     /// Schedules a message for delivery at `due`, after the messages that are already due by then.
     fn schedule_delivery(&mut self, due: Time, from: NodeId, to: NodeId, frame: Vec<u8>) {
-        let place = self.in_flight.partition_point(|(other, ..)| *other <= due);
-        self.in_flight.insert(place, (due, from, to, frame));
+        let index = self.in_flight.partition_point(|(other, ..)| *other <= due);
+        self.in_flight.insert(index, (due, from, to, frame));
     }
 
     /// Removes the network rule, and delivers the held messages.
@@ -371,8 +371,8 @@ impl Cluster {
         });
     }
 
-    pub(super) fn shard(&self, at: usize) -> &Shard {
-        self.shards[at].as_ref().unwrap()
+    pub(super) fn shard(&self, node: usize) -> &Shard {
+        self.shards[node].as_ref().unwrap()
     }
 
     /// Advances time until `condition` returns true. Panics with the description `what` after 30 s.
@@ -387,61 +387,64 @@ impl Cluster {
     }
 
     /// Submits a request, and returns the token of its reply.
-    pub(super) fn request(&mut self, at: usize, request: Request<'_>) -> Token {
-        let token = Token(1000 + self.next);
-        self.next += 1;
-        self.handle(at, Input::Request(token, request));
+    pub(super) fn request(&mut self, node: usize, request: Request<'_>) -> Token {
+        let token = Token(1000 + self.serial);
+        self.serial += 1;
+        self.handle(node, Input::Request(token, request));
         token
     }
 
-    pub(super) fn operate(&mut self, at: usize, operation: &Operation<'_>) -> Token {
+    pub(super) fn operate(&mut self, node: usize, operation: &Operation<'_>) -> Token {
         let since = self.now.as_nanos() / 1_000_000;
-        let wall = self.wall(at).max(WallTime(since));
-        self.request(at, Request::Operate { operation, moment: Moment { wall, dice: self.next } })
+        let wall = self.wall(node).max(WallTime(since));
+        self.request(
+            node,
+            Request::Operate { operation, moment: Moment { wall, dice: self.serial } },
+        )
     }
 
-    pub(super) fn execute(&mut self, at: usize, operation: &Operation<'_>) -> Reply {
-        let token = self.operate(at, operation);
+    pub(super) fn execute(&mut self, node: usize, operation: &Operation<'_>) -> Reply {
+        let token = self.operate(node, operation);
         self.answer(token)
     }
 
-    pub(super) fn set(&mut self, at: usize, key: &str, value: &str) -> Token {
-        self.request(at, Request::Set { key: key.as_bytes(), value: value.as_bytes() })
+    pub(super) fn set(&mut self, node: usize, key: &str, value: &str) -> Token {
+        self.request(node, Request::Set { key: key.as_bytes(), value: value.as_bytes() })
     }
 
-    pub(super) fn get(&mut self, at: usize, key: &str) -> Token {
+    pub(super) fn get(&mut self, node: usize, key: &str) -> Token {
         let get = Text::Get(Argument(key.as_bytes()));
-        self.operate(at, &Operation::Text(get))
+        self.operate(node, &Operation::Text(get))
     }
 
     /// Advances virtual time, delivering the messages and firing the timers that become due.
     pub(super) fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
-            let message = self.in_flight.front().map(|(at, ..)| *at);
+            let next_arrival = self.in_flight.front().map(|(time, ..)| *time);
             let shards = self.shards.iter().enumerate();
-            let wake =
-                shards.filter_map(|(at, shard)| Some((shard.as_ref()?.next_wake()?, at))).min();
-            let next = [message, wake.map(|(at, _)| at)].into_iter().flatten().min();
+            let next_wake =
+                shards.filter_map(|(node, shard)| Some((shard.as_ref()?.next_wake()?, node))).min();
+            let next = [next_arrival, next_wake.map(|(time, _)| time)].into_iter().flatten().min();
             let Some(next) = next.filter(|next| *next <= end) else { break };
             self.now = self.now.max(next);
-            if message.is_some_and(|at| at <= self.now) {
+            if next_arrival.is_some_and(|time| time <= self.now) {
                 let Some((_, from, to, frame)) = self.in_flight.pop_front() else { break };
-                let (sender, at) = (from.0 as usize - 1, to.0 as usize - 1);
-                if self.shards[sender].is_some() && !self.is_cut(sender, at) {
+                let (sender, node) = (from.0 as usize - 1, to.0 as usize - 1);
+                if self.shards[sender].is_some() && !self.is_cut(sender, node) {
                     match codec::decode(&frame) {
                         Ok(mut envelope) => {
                             // A link uses a level that both ends speak.
-                            let receiver = self.shards[at].as_ref();
+                            let receiver = self.shards[node].as_ref();
                             let max = receiver.map_or(0, |it| it.state().level().supported().max);
                             envelope.version = envelope.version.min(max);
-                            self.handle(at, Input::Message(from, envelope));
+                            self.handle(node, Input::Message(from, envelope));
                         }
                         Err(why) => self.decode_errors.push(why.to_string()),
                     }
                 }
-            } else if let Some((_, at)) = wake {
-                self.handle(at, Input::Wake(self.wall(at)));
+            } else if let Some((_, node)) = next_wake {
+                self.handle(node, Input::Wake(self.wall(node)));
             }
         }
         self.now = end;
@@ -464,19 +467,19 @@ impl Cluster {
     }
 
     /// Whether a node has resumed following the log, as after a state transfer.
-    pub(super) fn has_caught_up(&self, at: usize) -> bool {
-        let mut own = self.events.iter().filter(|(node, _)| *node == Self::id(at));
+    pub(super) fn has_caught_up(&self, node: usize) -> bool {
+        let mut own = self.events.iter().filter(|(id, _)| *id == Self::id(node));
         own.any(|(_, event)| matches!(event, StrongEvent::CaughtUp { .. }))
     }
 
-    pub(super) fn request_switch(&mut self, at: usize, to: Mode, without: &[usize]) -> Token {
-        let without = without.iter().map(|at| Self::id(*at)).collect();
+    pub(super) fn request_switch(&mut self, node: usize, to: Mode, without: &[usize]) -> Token {
+        let without = without.iter().map(|node| Self::id(*node)).collect();
         let order = SwitchOrder { without, ..SwitchOrder::to(to) };
-        self.request(at, Request::Switch(&order))
+        self.request(node, Request::Switch(&order))
     }
 
-    pub(super) fn switch(&mut self, at: usize, to: Mode, without: &[usize]) -> Switched {
-        let token = self.request_switch(at, to, without);
+    pub(super) fn switch(&mut self, node: usize, to: Mode, without: &[usize]) -> Switched {
+        let token = self.request_switch(node, to, without);
         self.switched(token)
     }
 
@@ -498,8 +501,8 @@ impl Cluster {
         }
     }
 
-    pub(super) fn value(&mut self, at: usize, key: &str) -> Option<String> {
-        let token = self.get(at, key);
+    pub(super) fn value(&mut self, node: usize, key: &str) -> Option<String> {
+        let token = self.get(node, key);
         match self.answer(token) {
             Reply::Operated { answer: Answer::Bulk(value), .. } => {
                 Some(String::from_utf8(value).unwrap())
@@ -509,41 +512,41 @@ impl Cluster {
         }
     }
 
-    pub(super) fn try_write(&mut self, at: usize, key: &str, value: &str) -> Reply {
-        let token = self.set(at, key, value);
+    pub(super) fn try_write(&mut self, node: usize, key: &str, value: &str) -> Reply {
+        let token = self.set(node, key, value);
         self.answer(token)
     }
 
-    pub(super) fn write(&mut self, at: usize, key: &str, value: &str) {
-        let reply = self.try_write(at, key, value);
+    pub(super) fn write(&mut self, node: usize, key: &str, value: &str) {
+        let reply = self.try_write(node, key, value);
         assert!(matches!(reply, Reply::Written { .. }), "{reply:?} {:#?}", self.status());
     }
 
     /// Asserts that a read of `key` returns `value` at every node.
     #[track_caller]
     pub(super) fn assert_all_show(&mut self, key: &str, value: &str) {
-        for at in 0..self.shards.len() {
-            assert_eq!(self.value(at, key).as_deref(), Some(value), "{key} at {at}");
+        for node in 0..self.shards.len() {
+            assert_eq!(self.value(node, key).as_deref(), Some(value), "{key} at {node}");
         }
     }
 
     #[track_caller]
     pub(super) fn assert_all_show_without_orphans(&mut self, key: &str, value: &str) {
         self.assert_all_show(key, value);
-        for at in 0..self.shards.len() {
-            assert_eq!(self.shard(at).orphans().count(), 0, "at {at}");
+        for node in 0..self.shards.len() {
+            assert_eq!(self.shard(node).orphans().count(), 0, "at {node}");
         }
     }
 
-    pub(super) fn orphans_and_conflicts(&self, at: usize) -> (usize, u64) {
-        (self.shard(at).orphans().count(), self.shard(at).counters().conflicts)
+    pub(super) fn orphans_and_conflicts(&self, node: usize) -> (usize, u64) {
+        (self.shard(node).orphans().count(), self.shard(node).counters().conflicts)
     }
 
     /// Starts four members, of which three vote, at the wire level of release 0.4.0.
     pub(super) fn at_level_23() -> Self {
         let mut cluster = Self::of(4, 0, |config| config.voters = 3);
         cluster.level = LEVEL_23;
-        (0..4).for_each(|at| cluster.start(at));
+        (0..4).for_each(|node| cluster.start(node));
         cluster.converge_after(Duration::from_secs(1));
         cluster
     }
@@ -551,9 +554,9 @@ impl Cluster {
     /// Asserts that all running nodes have applied the log equally far, and have the same data.
     #[track_caller]
     pub(super) fn assert_same_log_point(&self) {
-        let points: Vec<_> =
+        let states: Vec<_> =
             self.shards.iter().flatten().map(|it| it.log_point().unwrap()).collect();
-        assert!(points.windows(2).all(|two| two[0] == two[1]), "{points:?}");
+        assert!(states.windows(2).all(|two| two[0] == two[1]), "{states:?}");
     }
 
     pub(super) fn converge_after(&mut self, time: Duration) {
@@ -575,17 +578,17 @@ impl Cluster {
     }
 }
 
-pub(super) fn plain(_: &mut Config) {}
+pub(super) fn default_config(_: &mut Config) {}
 
 /// Sets three voters, and turns off pushes, so that writes spread only by anti-entropy rounds.
-pub(super) fn by_rounds(config: &mut Config) {
+pub(super) fn three_voters_without_push(config: &mut Config) {
     (config.eager, config.voters) = (false, 3);
 }
 
 pub(super) fn strong(config: &mut Config) {
-    strong_with::<3>(config);
+    strong_with_voters::<3>(config);
 }
 
-pub(super) fn strong_with<const VOTERS: usize>(config: &mut Config) {
+pub(super) fn strong_with_voters<const VOTERS: usize>(config: &mut Config) {
     (config.starts_strong, config.voters) = (true, VOTERS);
 }

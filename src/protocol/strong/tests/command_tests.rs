@@ -12,26 +12,26 @@ use crate::protocol::wire::declaration::Dialect;
 impl Cluster {
     /// Runs Redis commands that arrive together at a node, and returns their answers. In each line, `|` separates the
     /// arguments.
-    fn run_all(&mut self, at: usize, database: i64, lines: &[&str]) -> Vec<Answer> {
-        let (mut output, first) = (Output::default(), 1000 + self.next);
+    fn run_all(&mut self, node: usize, database: i64, lines: &[&str]) -> Vec<Answer> {
+        let (mut output, first) = (Output::default(), 1000 + self.serial);
         let context =
             Context { database: Database::try_from(database).unwrap(), ..Context::default() };
         // `dice` is the seed of the commands' random choices.
-        let moment = Moment { wall: self.wall(at), dice: 1 };
+        let moment = Moment { wall: self.wall(node), dice: 1 };
         for (token, line) in (first..).zip(lines) {
-            let kept: OwnedArguments = line.split('|').map(str::as_bytes).collect();
-            let arguments = kept.arguments();
+            let owned: OwnedArguments = line.split('|').map(str::as_bytes).collect();
+            let arguments = owned.arguments();
             let script =
                 line.starts_with("eval").then(|| Script::compile(arguments.at(1)).unwrap());
             let step = Call::new(arguments).unwrap().step(moment.wall, script.as_ref());
             let (task, shard) =
-                (Task::new(context, step.unwrap().unwrap()), self.shards[at].as_mut().unwrap());
+                (Task::new(context, step.unwrap().unwrap()), self.shards[node].as_mut().unwrap());
             let outcome =
                 shard.submit(self.now, Submission::new(Token(token), &task, moment), &mut output);
             output.reply.extend(outcome.map(|it| (Token(token), it.into())));
-            self.next += 1;
+            self.serial += 1;
         }
-        self.process_output(at, output);
+        self.process_output(node, output);
         let answer = |(token, line)| match self.answer(Token(token)) {
             Reply::Operated { answer, .. } => answer,
             other => panic!("{line}: {other:?}"),
@@ -39,8 +39,8 @@ impl Cluster {
         (first..).zip(lines).map(answer).collect()
     }
 
-    pub(super) fn run(&mut self, at: usize, database: i64, line: &str) -> Answer {
-        self.run_all(at, database, &[line]).remove(0)
+    pub(super) fn run(&mut self, node: usize, database: i64, line: &str) -> Answer {
+        self.run_all(node, database, &[line]).remove(0)
     }
 }
 
@@ -54,12 +54,12 @@ fn calls_that_share_an_entry_share_their_script() {
         let noise: String = (0..8_000).map(|_| rng.alphanumeric()).collect();
         format!("eval|local noise = '{noise}' return redis.call('incrby', 'n', {step})|0")
     });
-    let lines: Vec<_> = (0..40).map(|at| &scripts[at % 2][..]).collect();
-    let journal = |cluster: &Cluster| cluster.disks[0].iter().map(Vec::len).sum::<usize>();
-    let before = journal(&cluster);
+    let lines: Vec<_> = (0..40).map(|index| &scripts[index % 2][..]).collect();
+    let journal_bytes = |cluster: &Cluster| cluster.disks[0].iter().map(Vec::len).sum::<usize>();
+    let before = journal_bytes(&cluster);
     assert_eq!(cluster.run_all(1, 0, &lines).last(), Some(&Answer::Integer(2_020)));
     cluster.converge();
-    assert!(journal(&cluster) - before < 100_000, "{}", journal(&cluster) - before);
+    assert!(journal_bytes(&cluster) - before < 100_000, "{}", journal_bytes(&cluster) - before);
 }
 
 /// The two large writes fill the slot, so the second call of the script moves to a later slot. It must still find its
@@ -69,9 +69,12 @@ fn calls_that_share_an_entry_share_their_script() {
 fn a_call_that_waits_for_another_slot_keeps_its_script() {
     let mut cluster = Cluster::new(1, |config| (config.starts_strong, config.voters) = (true, 1));
     cluster.write(0, "a", "1");
-    let count = "eval|return redis.call('incr', 'a')|0";
-    let answers =
-        cluster.run_all(0, 0, &[count, "setrange|b|40000000|v", "setrange|c|40000000|v", count]);
+    let increment = "eval|return redis.call('incr', 'a')|0";
+    let answers = cluster.run_all(
+        0,
+        0,
+        &[increment, "setrange|b|40000000|v", "setrange|c|40000000|v", increment],
+    );
     assert_eq!([&answers[0], &answers[3]], [&Answer::Integer(2), &Answer::Integer(3)]);
 }
 
@@ -82,32 +85,32 @@ fn a_call_that_waits_for_another_slot_keeps_its_script() {
 #[test]
 fn members_whose_scripts_may_differ_refuse_those_that_write() {
     let mut fleet = super::operator_tests::Fleet::new(3, Some(Mode::Strong), false);
-    let rebuild = |cluster: &mut Cluster, at: usize, platform: &str, fingerprint| {
+    let restart_with_build = |cluster: &mut Cluster, node: usize, platform: &str, fingerprint| {
         let dialect = Box::leak(Box::new(Dialect { platform: platform.to_owned(), fingerprint }));
-        cluster.launches.get_mut(&at).unwrap().dialect = Some(dialect);
-        cluster.restart(at);
+        cluster.launches.get_mut(&node).unwrap().dialect = Some(dialect);
+        cluster.restart(node);
         cluster.advance(Duration::from_secs(5));
     };
     let (cluster, script) = (&mut fleet.cluster, "eval|return redis.call('incr', 'n')|0");
-    rebuild(cluster, 0, "linux x86_64", 1);
-    rebuild(cluster, 1, "linux aarch64", 1);
+    restart_with_build(cluster, 0, "linux x86_64", 1);
+    restart_with_build(cluster, 1, "linux aarch64", 1);
     assert_eq!(cluster.run(0, 0, script), Answer::Integer(1));
-    rebuild(cluster, 2, "windows x86_64", 2);
+    restart_with_build(cluster, 2, "windows x86_64", 2);
     cluster.stop(2);
     cluster.restart(1);
     cluster.advance(Duration::from_secs(5));
-    for at in [0, 1] {
+    for node in [0, 1] {
         // `Misread` is an error reply.
-        let Answer::Misread(text) = cluster.run(at, 0, script) else {
+        let Answer::Misread(text) = cluster.run(node, 0, script) else {
             panic!("the script was run")
         };
         assert!(String::from_utf8_lossy(&text).contains("(windows x86_64) may compute"));
         assert_eq!(
-            cluster.run(at, 0, "eval_ro|return redis.call('get', 'n')|0"),
+            cluster.run(node, 0, "eval_ro|return redis.call('get', 'n')|0"),
             Answer::bulk("1")
         );
     }
-    rebuild(cluster, 2, "windows x86_64", 1);
+    restart_with_build(cluster, 2, "windows x86_64", 1);
     assert_eq!(cluster.run(2, 0, script), Answer::Integer(2));
     // Wire level 21 compares the platforms instead, which still differ.
     assert!(cluster.shard(0).roster().script_conflict(21).unwrap().contains("wire level 22"));
@@ -117,30 +120,33 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
 /// backup and a non-voter, even after the log has been idle.
 #[test]
 fn a_read_takes_a_slot_only_near_the_end_of_a_ttl() {
-    let mut cluster = Cluster::new(4, strong_with::<3>);
+    let mut cluster = Cluster::new(4, strong_with_voters::<3>);
     // Without this, the nodes have no clocks.
     cluster.clock_offsets = vec![0; 4];
     cluster.advance(Duration::from_secs(3));
-    let slots =
+    let applied_slots =
         |cluster: &Cluster| cluster.shards.iter().flatten().map(|it| it.ledger().slot).max();
-    for at in 0..4 {
-        assert_eq!(cluster.run(at, 0, "set|session|v|px|30000"), Answer::Ok);
+    for node in 0..4 {
+        assert_eq!(cluster.run(node, 0, "set|session|v|px|30000"), Answer::Ok);
         cluster.advance(Duration::from_secs(20));
-        let before = slots(&cluster);
-        let answers = cluster.run_all(at, 0, &["get|session", "exists|session"]);
+        let before = applied_slots(&cluster);
+        let answers = cluster.run_all(node, 0, &["get|session", "exists|session"]);
         assert_eq!(
-            (answers, slots(&cluster)),
+            (answers, applied_slots(&cluster)),
             (vec![Answer::bulk("v"), Answer::Integer(1)], before)
         );
-        let Answer::Integer(left) = cluster.run(at, 0, "pttl|session") else { panic!() };
-        assert!((9_000..=10_000).contains(&left), "{left}");
+        let Answer::Integer(millis_left) = cluster.run(node, 0, "pttl|session") else { panic!() };
+        assert!((9_000..=10_000).contains(&millis_left), "{millis_left}");
 
-        cluster.advance(Duration::from_millis(left.unsigned_abs() - 200));
-        assert_eq!(cluster.run(at, 0, "get|session"), Answer::bulk("v"));
+        cluster.advance(Duration::from_millis(millis_left.unsigned_abs() - 200));
+        assert_eq!(cluster.run(node, 0, "get|session"), Answer::bulk("v"));
         cluster.advance(Duration::from_millis(250));
-        assert_eq!(cluster.run(at, 0, "get|session"), Answer::Nil);
+        assert_eq!(cluster.run(node, 0, "get|session"), Answer::Nil);
         cluster.advance(Duration::from_millis(100));
-        let before = slots(&cluster);
-        assert_eq!((cluster.run(at, 0, "get|session"), slots(&cluster)), (Answer::Nil, before));
+        let before = applied_slots(&cluster);
+        assert_eq!(
+            (cluster.run(node, 0, "get|session"), applied_slots(&cluster)),
+            (Answer::Nil, before)
+        );
     }
 }

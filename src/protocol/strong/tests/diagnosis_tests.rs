@@ -8,7 +8,7 @@ use crate::protocol::diagnosis::{Diagnoser, Diagnosis, Service, Step};
 /// Longer than a switch waits for an absent member.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 
-fn diagnosis(fleet: &Fleet, machine: usize) -> Diagnosis {
+fn diagnose(fleet: &Fleet, machine: usize) -> Diagnosis {
     Diagnoser::new(fleet.shard(machine), None, fleet.cluster.now).conclude(None)
 }
 
@@ -16,15 +16,15 @@ fn diagnosis(fleet: &Fleet, machine: usize) -> Diagnosis {
 /// machines that are stopped. Returns the number of steps.
 fn follow_advice(
     fleet: &mut Fleet,
-    at: usize,
+    advised: usize,
     down: &mut Vec<usize>,
     rng: &mut fastrand::Rng,
 ) -> usize {
     for steps in 0..3 {
         fleet.cluster.advance(SETTLE_TIME);
-        let diagnosis = diagnosis(fleet, at);
+        let diagnosis = diagnosis(fleet, advised);
         assert_ne!(diagnosis.service, Service::Waiting, "{diagnosis}");
-        let reply = fleet.cluster.try_write(fleet.nodes[at], "key", "value");
+        let reply = fleet.cluster.try_write(fleet.nodes[advised], "key", "value");
         assert_eq!(
             matches!(reply, Reply::Written { .. }),
             diagnosis.is_serving(),
@@ -56,7 +56,7 @@ fn follow_advice(
             fleet.start(machine);
         }
     }
-    panic!("the advice leads nowhere: {}", diagnosis(fleet, at));
+    panic!("the advice leads nowhere: {}", diagnose(fleet, advised));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn the_advice_on_a_changed_flag_ends_the_wait() {
         fleet.flags[0] = Some(to);
         fleet.start(0);
         steps_followed += follow_advice(&mut fleet, 0, &mut down, &mut rng);
-        assert_eq!(fleet.shard(0).ledger().mode(), to, "seed {seed}: {}", diagnosis(&fleet, 0));
+        assert_eq!(fleet.shard(0).ledger().mode(), to, "seed {seed}: {}", diagnose(&fleet, 0));
     }
     assert!(steps_followed > 0);
 }

@@ -7,21 +7,22 @@ use super::*;
 
 /// Starts three voters and a non-voter. Returns the cluster, the non-voter and the voters.
 fn cluster() -> (Cluster, usize, Vec<usize>) {
-    let mut cluster = Cluster::new(4, strong_with::<3>);
+    let mut cluster = Cluster::new(4, strong_with_voters::<3>);
     cluster.converge_after(Duration::from_secs(3));
-    let (voters, others): (Vec<_>, Vec<_>) = (0..4).partition(|at| cluster.shard(*at).has_vote());
+    let (voters, others): (Vec<_>, Vec<_>) =
+        (0..4).partition(|node| cluster.shard(*node).has_vote());
     (cluster, others[0], voters)
 }
 
 /// Increments a counter once for each expected value in `counts`, and returns the highest latency.
 fn max_increment_latency(
     cluster: &mut Cluster,
-    at: usize,
+    node: usize,
     counts: std::ops::Range<i64>,
 ) -> Duration {
     let latencies = counts.map(|count| {
         let began = cluster.now;
-        assert_eq!(cluster.run(at, 0, "incr|n"), Answer::Integer(count));
+        assert_eq!(cluster.run(node, 0, "incr|n"), Answer::Integer(count));
         cluster.now.since(began)
     });
     latencies.max().unwrap()
@@ -31,9 +32,9 @@ fn max_increment_latency(
 #[test]
 fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
     for (position, proposes) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
-        let (mut cluster, client, voters) = cluster();
+        let (mut cluster, non_voter, voters) = cluster();
         let silent = voters[position];
-        max_increment_latency(&mut cluster, client, 1..4);
+        max_increment_latency(&mut cluster, non_voter, 1..4);
         cluster.on_strong_messages(move |from, to, message| {
             let is_held = if proposes {
                 from == silent && matches!(message, StrongMessage::Forwarded { .. })
@@ -42,7 +43,7 @@ fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
             };
             if is_held { TestDelivery::Held } else { TestDelivery::Arrives }
         });
-        let longest = max_increment_latency(&mut cluster, client, 4..8);
+        let longest = max_increment_latency(&mut cluster, non_voter, 4..8);
         assert!(longest <= Duration::from_millis(300), "{longest:?}");
         voters.iter().filter(|it| **it != silent).for_each(|it| cluster.restart(*it));
         cluster.release_messages();
@@ -54,25 +55,25 @@ fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
 #[test]
 fn a_write_fails_over_when_the_link_to_its_voter_ends() {
     for position in 0..3 {
-        let (mut cluster, client, voters) = cluster();
-        let token = cluster.set(client, "k", "v");
+        let (mut cluster, non_voter, voters) = cluster();
+        let token = cluster.set(non_voter, "k", "v");
         cluster.stop(voters[position]);
         let reply = cluster.answer(token);
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
-        assert_eq!(cluster.value(client, "k").as_deref(), Some("v"));
+        assert_eq!(cluster.value(non_voter, "k").as_deref(), Some("v"));
     }
 }
 
 #[test]
 fn a_copy_that_arrives_after_a_switch_is_not_applied() {
     for position in 0..3 {
-        let (mut cluster, client, voters) = cluster();
+        let (mut cluster, non_voter, voters) = cluster();
         let slow = voters[position];
         cluster.on_strong_messages(move |_, to, message| match message {
             StrongMessage::Forward { .. } if to == slow => TestDelivery::Held,
             _ => TestDelivery::Arrives,
         });
-        max_increment_latency(&mut cluster, client, 1..2);
+        max_increment_latency(&mut cluster, non_voter, 1..2);
         cluster.switch(slow, crate::protocol::command::operation::Mode::Eventual, &[]);
         cluster.release_messages();
         cluster.converge_after(Duration::from_secs(3));
@@ -99,12 +100,12 @@ fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
 #[test]
 fn a_voter_without_a_quorum_costs_no_error_while_another_has_one() {
     for position in 0..3 {
-        let (mut cluster, client, mut voters) = cluster();
+        let (mut cluster, non_voter, mut voters) = cluster();
         let alone = voters.remove(position);
         voters.iter().for_each(|it| cluster.set_cut(alone, *it, true));
-        max_increment_latency(&mut cluster, client, 1..3);
+        max_increment_latency(&mut cluster, non_voter, 1..3);
         cluster.set_cut(voters[0], voters[1], true);
-        let token = cluster.set(client, "k", "v");
+        let token = cluster.set(non_voter, "k", "v");
         assert_eq!(cluster.answer(token), Reply::Refused(Refusal::NoQuorum));
     }
 }
@@ -112,22 +113,22 @@ fn a_voter_without_a_quorum_costs_no_error_while_another_has_one() {
 #[test]
 fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
     for was_applied in [false, true] {
-        let (mut cluster, client, voters) = cluster();
-        let lost = voters[(client + 1) % 3];
+        let (mut cluster, non_voter, voters) = cluster();
+        let lost = voters[(non_voter + 1) % 3];
         let others = Vec::from_iter(voters.into_iter().filter(|it| *it != lost));
-        others.iter().for_each(|it| cluster.set_cut(client, *it, true));
+        others.iter().for_each(|it| cluster.set_cut(non_voter, *it, true));
         // The other voters lose their links to the non-voter, and so end its term: the log would ignore its older
         // writes. The non-voter learns its new term through this write.
         cluster.advance(Duration::from_millis(100));
-        cluster.write(client, "other", "v");
+        cluster.write(non_voter, "other", "v");
         cluster.on_strong_messages(move |_, to, message| match message {
             StrongMessage::Forward { .. } if to != lost || !was_applied => TestDelivery::Held,
             StrongMessage::Forwarded { .. } => TestDelivery::Lost,
             _ => TestDelivery::Arrives,
         });
-        let token = cluster.set(client, "k", "v");
+        let token = cluster.set(non_voter, "k", "v");
         cluster.advance(Duration::from_millis(20));
-        others.iter().for_each(|it| cluster.set_cut(client, *it, false));
+        others.iter().for_each(|it| cluster.set_cut(non_voter, *it, false));
         cluster.switch(others[0], crate::protocol::command::operation::Mode::Eventual, &[]);
         cluster.stop(lost);
         cluster.release_messages();
@@ -144,18 +145,18 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
 /// write's term.
 #[test]
 fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
-    for at in 0..4 {
+    for node in 0..4 {
         let (mut cluster, ..) = cluster();
-        cluster.write(at, "door", "shut");
+        cluster.write(node, "door", "shut");
         cluster.on_strong_messages(move |from, _, _| {
-            if from == at { TestDelivery::Held } else { TestDelivery::Arrives }
+            if from == node { TestDelivery::Held } else { TestDelivery::Arrives }
         });
-        assert_eq!(cluster.try_write(at, "door", "open"), Reply::Refused(Refusal::Unknown));
+        assert_eq!(cluster.try_write(node, "door", "open"), Reply::Refused(Refusal::Unknown));
         cluster.on_strong_messages(|_, _, _| TestDelivery::Arrives);
-        let read = cluster.value(at, "door");
+        let first_read = cluster.value(node, "door");
         cluster.release_messages();
         cluster.converge_after(Duration::from_secs(5));
-        assert_eq!(cluster.value(at, "door"), read, "at {at}");
+        assert_eq!(cluster.value(node, "door"), first_read, "at {node}");
     }
 }
 

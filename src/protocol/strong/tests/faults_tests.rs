@@ -20,9 +20,9 @@ fn three_members() -> Cluster {
 }
 
 /// Runs `SETNX`.
-fn set_absent(cluster: &mut Cluster, at: usize, key: &str, value: &str) -> Answer {
+fn set_absent(cluster: &mut Cluster, node: usize, key: &str, value: &str) -> Answer {
     let (key, value) = (Argument(key.as_bytes()), Argument(value.as_bytes()));
-    match cluster.execute(at, &Operation::Text(Text::SetAbsent { key, value })) {
+    match cluster.execute(node, &Operation::Text(Text::SetAbsent { key, value })) {
         Reply::Operated { answer, .. } => answer,
         other => panic!("{other:?}"),
     }
@@ -31,7 +31,7 @@ fn set_absent(cluster: &mut Cluster, at: usize, key: &str, value: &str) -> Answe
 /// A member crashes after it has received a fence request, but before the fence is durable. It had not replied, so the
 /// writes that it acknowledges after its restart must survive.
 #[test]
-fn a_crash_between_a_fence_and_its_sync() {
+fn writes_survive_a_crash_between_a_fence_and_its_sync() {
     let mut cluster = three_members();
     let answered = Rc::new(Cell::new(false));
     let seen = answered.clone();
@@ -52,7 +52,7 @@ fn a_crash_between_a_fence_and_its_sync() {
     cluster.start(2);
     cluster.write(2, "late", "acknowledged");
     cluster.cut.clear();
-    (0..2).for_each(|at| cluster.set_cut(at, 2, false));
+    (0..2).for_each(|node| cluster.set_cut(node, 2, false));
     let switched = cluster.switched(switch_token);
     assert!(matches!(switched, Switched::Done { .. } | Switched::Aborted { .. }), "{switched:?}");
     cluster.converge_after(Duration::from_secs(5));
@@ -62,32 +62,33 @@ fn a_crash_between_a_fence_and_its_sync() {
 /// A fenced member crashes, and restarts in an epoch that has ended meanwhile. It acknowledges no write in that epoch,
 /// even while it is isolated. This holds for a voter, and for a non-voter that knows of the switch only from its fence.
 #[test]
-fn a_restart_with_an_old_epoch() {
+fn a_fenced_member_that_restarts_writes_nothing_in_the_old_epoch() {
     for votes in [true, false] {
-        let mut cluster = Cluster::new(4, by_rounds);
+        let mut cluster = Cluster::new(4, three_voters_without_push);
         cluster.bootstrap_group(Mode::Eventual);
         cluster.converge();
         let driver = cluster.status()[0].primary.unwrap().0 as usize - 1;
-        let is_candidate =
-            |at: &usize| *at != driver && cluster.shard(*at).hard_state().voter.is_some() == votes;
-        let late = (0..4).find(is_candidate).unwrap();
+        let is_suitable = |node: &usize| {
+            *node != driver && cluster.shard(*node).hard_state().voter.is_some() == votes
+        };
+        let crashed = (0..4).find(is_suitable).unwrap();
         cluster.on_drained(TestDelivery::Held);
         cluster.write(driver, "k", "old");
         let switch_token = cluster.request_switch(driver, Mode::Strong, &[]);
         cluster.run_until("the drain", |cluster| !cluster.held_messages.is_empty());
-        cluster.stop(late);
+        cluster.stop(crashed);
         cluster.release_messages();
         assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(3) });
         cluster.write(driver, "k", "strong");
-        let others = (0..4).filter(|at| *at != late);
-        cluster.cut = others.map(|at| (at.min(late), at.max(late))).collect();
-        cluster.start(late);
+        let others = (0..4).filter(|node| *node != crashed);
+        cluster.cut = others.map(|node| (node.min(crashed), node.max(crashed))).collect();
+        cluster.start(crashed);
         assert_eq!(
-            cluster.shard(late).state().epoch(),
+            cluster.shard(crashed).state().epoch(),
             Epoch(2),
             "the node restarts in the old epoch"
         );
-        let token = cluster.set(late, "k", "too late");
+        let token = cluster.set(crashed, "k", "too late");
         cluster.advance(Duration::from_secs(1));
         assert!(!cluster.replies.contains_key(&token), "{:?}", cluster.replies.get(&token));
         for (one, other) in std::mem::take(&mut cluster.cut) {
@@ -116,7 +117,7 @@ enum CrashTarget {
 /// complete the switch if they can and abort it otherwise. No write is lost.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_new_primary_at_every_step_of_the_switch() {
+fn a_switch_survives_a_crash_of_the_primary_at_every_step() {
     type Step = fn(&StrongMessage) -> bool;
     // Each step has a name, and is reached once so many messages have matched its test.
     let steps: [(&str, usize, Step); 6] = [
@@ -135,25 +136,28 @@ fn a_new_primary_at_every_step_of_the_switch() {
         ("the first has drained", 1, |message| matches!(message, StrongMessage::Drained { .. })),
         ("all have drained", 2, |message| matches!(message, StrongMessage::Drained { .. })),
     ];
-    for (at, (name, times, step)) in steps.into_iter().enumerate() {
+    for (step_index, (name, matches_needed, step)) in steps.into_iter().enumerate() {
         for target in [CrashTarget::Driver, CrashTarget::DriverShortly, CrashTarget::Primary] {
-            let epoch = crash_at_step(name, times, step, target);
+            let epoch = crash_at_step(name, matches_needed, step, target);
             // The epoch must open if the primary returns. While it is down, the epoch can open only if the driver has
             // its fence reply, which is so from the first drain request (step 3) on. `None` allows either outcome.
-            let opens = match target {
+            let expected = match target {
                 CrashTarget::Driver => None,
                 CrashTarget::DriverShortly => Some(Epoch(3)),
-                CrashTarget::Primary => (at >= 3).then_some(Epoch(3)),
+                CrashTarget::Primary => (step_index >= 3).then_some(Epoch(3)),
             };
-            assert!(opens.is_none_or(|opens| opens == epoch), "{name}, {target:?}: {epoch:?}");
+            assert!(
+                expected.is_none_or(|expected| expected == epoch),
+                "{name}, {target:?}: {epoch:?}"
+            );
         }
     }
 }
 
-/// Crashes the primary once `times` messages have matched `step`. Returns the epoch that the survivors end up in.
+/// Crashes the primary once `matches_needed` messages have matched `step`. Returns the epoch that the survivors end up in.
 fn crash_at_step(
     name: &str,
-    times: usize,
+    matches_needed: usize,
     step: fn(&StrongMessage) -> bool,
     target: CrashTarget,
 ) -> Epoch {
@@ -164,8 +168,8 @@ fn crash_at_step(
         seen.set(seen.get() + usize::from(step(message)));
         TestDelivery::Arrives
     });
-    for at in 0..3 {
-        cluster.write(at, &format!("k{at}"), "kept");
+    for node in 0..3 {
+        cluster.write(node, &format!("k{node}"), "kept");
     }
     if target == CrashTarget::Primary {
         // Otherwise the voters could not drain the writes that only the primary has.
@@ -175,20 +179,20 @@ fn crash_at_step(
     // The voter that receives the request drives the switch.
     let driver = if target == CrashTarget::Primary { (primary + 1) % 3 } else { primary };
     let token = cluster.request_switch(driver, Mode::Strong, &[]);
-    cluster.run_until(name, |_| count.get() >= times);
+    cluster.run_until(name, |_| count.get() >= matches_needed);
     cluster.stop(primary);
     if target == CrashTarget::DriverShortly {
         cluster.advance(Duration::from_secs(1));
         cluster.start(primary);
     }
     cluster.advance(Duration::from_secs(30));
-    let up: Vec<_> = (0..3).filter(|at| *at != primary).collect();
-    let epochs: Vec<_> = up.iter().map(|at| cluster.shard(*at).state().epoch()).collect();
-    let settled = |at: &usize| cluster.shard(*at).ledger().phase == Phase::Settled;
-    assert!(up.iter().all(settled) && epochs[0] == epochs[1], "{name}: {epochs:?}");
+    let up: Vec<_> = (0..3).filter(|node| *node != primary).collect();
+    let epochs: Vec<_> = up.iter().map(|node| cluster.shard(*node).state().epoch()).collect();
+    let is_settled = |node: &usize| cluster.shard(*node).ledger().phase == Phase::Settled;
+    assert!(up.iter().all(is_settled) && epochs[0] == epochs[1], "{name}: {epochs:?}");
     assert!([Epoch(3), Epoch(4)].contains(&epochs[0]), "{name}: {epochs:?}");
-    for at in &up {
-        cluster.write(*at, "goes", "on");
+    for node in &up {
+        cluster.write(*node, "goes", "on");
     }
     if target != CrashTarget::DriverShortly {
         cluster.start(primary);
@@ -197,11 +201,11 @@ fn crash_at_step(
     if target == CrashTarget::Primary {
         let switched = cluster.switched(token);
         let done = switched == Switched::Done { epoch: epochs[0] };
-        let given_up = matches!(switched, Switched::Aborted { epoch, .. } if epoch == epochs[0]);
-        assert!(done || given_up, "{switched:?}");
+        let is_aborted = matches!(switched, Switched::Aborted { epoch, .. } if epoch == epochs[0]);
+        assert!(done || is_aborted, "{switched:?}");
     }
-    for at in 0..3 {
-        cluster.assert_all_show_without_orphans(&format!("k{at}"), "kept");
+    for node in 0..3 {
+        cluster.assert_all_show_without_orphans(&format!("k{node}"), "kept");
     }
     cluster.assert_all_show_without_orphans("goes", "on");
     epochs[0]
@@ -210,7 +214,7 @@ fn crash_at_step(
 /// Fence replies are lost, duplicated, and replayed during a later switch. That switch must ignore them, or it would
 /// lose the writes in between.
 #[test]
-fn lost_and_repeated_fence_answers() {
+fn a_switch_ignores_fence_replies_of_an_earlier_switch() {
     let mut cluster = three_members();
     let mut lost = 0;
     cluster.on_strong_messages(move |from, _, message| match message {
@@ -227,8 +231,8 @@ fn lost_and_repeated_fence_answers() {
     cluster.write(1, "k", "first");
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(3) });
     cluster.assert_all_show_without_orphans("k", "first");
-    let old = std::mem::take(&mut cluster.held_messages);
-    assert!(!old.is_empty(), "an answer of this switch");
+    let old_replies = std::mem::take(&mut cluster.held_messages);
+    assert!(!old_replies.is_empty(), "an answer of this switch");
     cluster.release_messages();
     assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(4) });
     cluster.converge();
@@ -244,7 +248,7 @@ fn lost_and_repeated_fence_answers() {
     let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
     cluster.run_until("the fence", |cluster| cluster.shard(2).hard_state().fenced == Epoch(5));
     cluster.advance(Duration::from_millis(100));
-    cluster.held_messages = old;
+    cluster.held_messages = old_replies;
     let now = cluster.now;
     for (from, to, frame) in std::mem::take(&mut cluster.held_messages) {
         cluster.in_flight.push_back((now, from, to, frame));
@@ -259,10 +263,10 @@ fn lost_and_repeated_fence_answers() {
 
 /// A majority of the voters fails while they drain. The switch is aborted, and nothing is lost.
 #[test]
-fn a_majority_that_fails_in_the_drain() {
+fn a_switch_is_aborted_if_a_majority_fails_in_the_drain() {
     let mut cluster = three_members();
-    for at in 0..3 {
-        cluster.write(at, &format!("k{at}"), "kept");
+    for node in 0..3 {
+        cluster.write(node, &format!("k{node}"), "kept");
     }
     cluster.on_drained(TestDelivery::Held);
     let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
@@ -279,9 +283,9 @@ fn a_majority_that_fails_in_the_drain() {
     assert!(matches!(switched, Switched::Aborted { epoch: Epoch(4), .. }), "{switched:?}");
     cluster.release_messages();
     cluster.converge_after(Duration::from_secs(5));
-    for at in 0..3 {
-        assert_eq!(cluster.shard(at).state().epoch(), Epoch(4));
-        cluster.assert_all_show_without_orphans(&format!("k{at}"), "kept");
+    for node in 0..3 {
+        assert_eq!(cluster.shard(node).state().epoch(), Epoch(4));
+        cluster.assert_all_show_without_orphans(&format!("k{node}"), "kept");
     }
     assert_eq!(cluster.switch(1, Mode::Strong, &[]), Switched::Done { epoch: Epoch(5) });
     cluster.assert_all_show_without_orphans("k2", "kept");
@@ -300,14 +304,14 @@ fn the_epoch_survives_truncation_of_its_opening_entry() {
     cluster.stop(2);
     cluster.release_messages();
     assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(3) });
-    let records =
+    let records_bytes =
         |cluster: &Cluster| cluster.shard(0).strong().log.group().unwrap().records_bytes();
     let value = "v".repeat(500_000);
     let (mut peak_bytes, mut was_truncated) = (0, false);
     for number in 0..80 {
         cluster.write(number % 2, &format!("k{}", number % 5), &value);
-        was_truncated |= records(&cluster) < peak_bytes;
-        peak_bytes = peak_bytes.max(records(&cluster));
+        was_truncated |= records_bytes(&cluster) < peak_bytes;
+        peak_bytes = peak_bytes.max(records_bytes(&cluster));
     }
     assert!(was_truncated);
     cluster.write(0, "k", "strong");
@@ -317,10 +321,10 @@ fn the_epoch_survives_truncation_of_its_opening_entry() {
         shard.state().epoch() == Epoch(3) && shard.strong_status().applied.is_some()
     });
     assert!(cluster.has_caught_up(2), "the voter got a state transfer");
-    for at in 0..3 {
-        cluster.restart(at);
-        assert_eq!(cluster.shard(at).state().epoch(), Epoch(3), "at {at}");
-        assert_eq!(cluster.value(at, "k").as_deref(), Some("strong"));
+    for node in 0..3 {
+        cluster.restart(node);
+        assert_eq!(cluster.shard(node).state().epoch(), Epoch(3), "at {node}");
+        assert_eq!(cluster.value(node, "k").as_deref(), Some("strong"));
     }
     assert_eq!(cluster.switch(2, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(4) });
     cluster.converge();
@@ -380,10 +384,10 @@ fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
         cluster.shard(1).state().counters().messages_gated > before,
         "the message was sent and gated"
     );
-    for at in voters {
-        let reader = cluster.shard(at).reader();
+    for node in voters {
+        let reader = cluster.shard(node).reader();
         let stored = reader.string(b"k", WallTime(0), |value| value.map(<[u8]>::to_vec));
-        assert_eq!(stored.as_deref(), Some(&b"old"[..]), "at {at}");
+        assert_eq!(stored.as_deref(), Some(&b"old"[..]), "at {node}");
     }
     // Cut the last link too, or node 3's write could merge before the strong one, without a conflict.
     cluster.set_cut(1, 3, true);
@@ -402,30 +406,30 @@ fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
 /// dot returns that write or a newer one.
 #[test]
 fn session_tokens_stay_valid_across_epochs() {
-    let mut cluster = Cluster::new(5, by_rounds);
-    let written = |cluster: &mut Cluster, at: usize, key: &str, value: &str| -> Dot {
-        match cluster.try_write(at, key, value) {
+    let mut cluster = Cluster::new(5, three_voters_without_push);
+    let write_and_get_dot = |cluster: &mut Cluster, node: usize, key: &str, value: &str| -> Dot {
+        match cluster.try_write(node, key, value) {
             Reply::Written { dot, .. } => dot,
             other => panic!("{other:?}"),
         }
     };
     let mut tokens = Vec::new();
-    tokens.push(("e0", written(&mut cluster, 1, "e0", "value")));
-    tokens.push(("from 4", written(&mut cluster, 4, "from 4", "value")));
+    tokens.push(("e0", write_and_get_dot(&mut cluster, 1, "e0", "value")));
+    tokens.push(("from 4", write_and_get_dot(&mut cluster, 4, "from 4", "value")));
     cluster.converge();
     (0..4).for_each(|other| cluster.set_cut(4, other, true));
-    tokens.push(("orphan", written(&mut cluster, 4, "orphan", "value")));
-    tokens.push(("late", written(&mut cluster, 2, "late", "value")));
+    tokens.push(("orphan", write_and_get_dot(&mut cluster, 4, "orphan", "value")));
+    tokens.push(("late", write_and_get_dot(&mut cluster, 2, "late", "value")));
     assert_eq!(cluster.switch(0, Mode::Strong, &[4]), Switched::Done { epoch: Epoch(1) });
-    tokens.push(("e1", written(&mut cluster, 3, "e1", "value")));
+    tokens.push(("e1", write_and_get_dot(&mut cluster, 3, "e1", "value")));
     cluster.write(3, "orphan", "newer");
     let assert_tokens_valid = |cluster: &Cluster, tokens: &[(&str, Dot)]| {
-        for at in 0..5 {
-            let shard = cluster.shard(at);
+        for node in 0..5 {
+            let shard = cluster.shard(node);
             for (key, dot) in tokens.iter().filter(|(_, dot)| shard.holds(*dot)) {
                 let exists = shard.reader().contains(key.as_bytes(), WallTime(0));
                 // A replica that is resyncing (`is_filling`) may lack the key.
-                assert!(exists || shard.is_filling(), "{key} {dot:?} at {at}");
+                assert!(exists || shard.is_filling(), "{key} {dot:?} at {node}");
             }
         }
     };
@@ -436,15 +440,15 @@ fn session_tokens_stay_valid_across_epochs() {
         assert_tokens_valid(&cluster, &tokens);
     }
     assert_eq!(cluster.switch(3, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(2) });
-    tokens.push(("e2", written(&mut cluster, 4, "e2", "value")));
+    tokens.push(("e2", write_and_get_dot(&mut cluster, 4, "e2", "value")));
     for _ in 0..200 {
         cluster.advance(Duration::from_millis(20));
         assert_tokens_valid(&cluster, &tokens);
     }
     cluster.converge();
-    for at in 0..5 {
+    for node in 0..5 {
         assert!(
-            tokens.iter().all(|(_, dot)| cluster.shard(at).holds(*dot)),
+            tokens.iter().all(|(_, dot)| cluster.shard(node).holds(*dot)),
             "every write arrives eventually"
         );
     }
@@ -455,7 +459,7 @@ fn session_tokens_stay_valid_across_epochs() {
 /// missed the deletion nor a left-out member resurrects them.
 #[test]
 fn tombstones_are_collected_across_the_fence() {
-    let mut cluster = Cluster::new(4, by_rounds);
+    let mut cluster = Cluster::new(4, three_voters_without_push);
     cluster.keep_no_backlog();
     for number in 0..20 {
         cluster.write(number % 4, &format!("k{number}"), "value");
@@ -468,15 +472,15 @@ fn tombstones_are_collected_across_the_fence() {
     let reply = cluster.answer(token);
     assert!(matches!(reply, Reply::Written { changed: 20, .. }), "{reply:?}");
     assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
-    assert!((0..3).any(|at| cluster.shard(at).store().tombstones() > 0));
+    assert!((0..3).any(|node| cluster.shard(node).store().tombstones() > 0));
     cluster.write(0, "k3", "strong");
     cluster.run_until("they are collected", |cluster| {
-        (0..3).all(|at| cluster.shard(at).store().tombstones() == 0)
+        (0..3).all(|node| cluster.shard(node).store().tombstones() == 0)
     });
     let assert_only_k3_exists = |cluster: &mut Cluster| {
-        for (at, number) in (0..4).flat_map(|at| (0..20).map(move |number| (at, number))) {
+        for (node, number) in (0..4).flat_map(|node| (0..20).map(move |number| (node, number))) {
             let expected = (number == 3).then_some("strong");
-            assert_eq!(cluster.value(at, &format!("k{number}")).as_deref(), expected, "{at}");
+            assert_eq!(cluster.value(node, &format!("k{number}")).as_deref(), expected, "{node}");
         }
     };
     (0..3).for_each(|other| cluster.set_cut(3, other, false));

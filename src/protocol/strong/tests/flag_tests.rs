@@ -27,7 +27,7 @@ fn a_changed_flag_toggles_the_mode() {
 /// If only one of three nodes has a changed flag, it refuses clients and says why, across restarts, until
 /// `quorumor mode` cancels its request.
 #[test]
-fn a_minority_waits_until_it_is_cancelled() {
+fn a_minority_with_a_changed_flag_waits_until_it_is_cancelled() {
     let mut fleet = Fleet::new(3, Some(Strong), false);
     fleet.restart_together(Some(Eventual));
     fleet.check(Eventual);
@@ -91,7 +91,7 @@ fn a_flag_counts_again_after_a_start_without_it() {
 
 /// Starts machines of which the last reports the earliest start time, and so is the most senior. Restarts report the
 /// opposite order, which must not change the seniority.
-fn last_is_senior(size: u64) -> Fleet {
+fn fleet_with_last_most_senior(size: u64) -> Fleet {
     let mut fleet = Fleet::new(0, None, false);
     fleet.started = (1..=size).rev().collect();
     (0..size).for_each(|_| fleet.add(None));
@@ -101,7 +101,7 @@ fn last_is_senior(size: u64) -> Fleet {
 }
 
 /// Waits 10 s, and returns the machines that vote according to machine 0.
-fn voting(fleet: &mut Fleet) -> Vec<usize> {
+fn voting_machines(fleet: &mut Fleet) -> Vec<usize> {
     fleet.cluster.advance(Duration::from_secs(10));
     (0..fleet.nodes.len()).filter(|it| fleet.shard(0).votes(Cluster::id(*it))).collect()
 }
@@ -113,13 +113,13 @@ fn the_most_senior_members_vote() {
         [(2, &[1][..], "must not fail"), (4, &[1, 2, 3], "1 of 3 voters may fail")]
     {
         for flag in [Some(Strong), None] {
-            let mut fleet = last_is_senior(size);
+            let mut fleet = fleet_with_last_most_senior(size);
             fleet.restart_together(flag);
             if flag.is_none() {
                 fleet.command(0, Strong);
             }
             fleet.check(Strong);
-            assert_eq!(voting(&mut fleet), voters);
+            assert_eq!(voting_machines(&mut fleet), voters);
             for shard in fleet.cluster.shards.iter_mut().flatten() {
                 assert!(format!("{:?}", shard.take_notices()).contains(text));
             }
@@ -130,7 +130,7 @@ fn the_most_senior_members_vote() {
 /// Seniority also decides a dry run, a vacancy, a smaller voter set and the replacement of a lost one.
 #[test]
 fn every_change_of_the_voters_follows_seniority() {
-    let mut fleet = last_is_senior(6);
+    let mut fleet = fleet_with_last_most_senior(6);
     let request_voters = |fleet: &mut Fleet, voters, dry_run| {
         let order = SwitchOrder { voters: Some(voters), dry_run, ..SwitchOrder::to(Strong) };
         let token = fleet.cluster.request(0, Request::Switch(&order));
@@ -142,14 +142,14 @@ fn every_change_of_the_voters_follows_seniority() {
     };
     assert_eq!(voters, [5, 4, 3].map(Cluster::id));
     request_voters(&mut fleet, 3, false);
-    assert_eq!(voting(&mut fleet), [3, 4, 5]);
+    assert_eq!(voting_machines(&mut fleet), [3, 4, 5]);
     fleet.stop(4, false);
-    assert_eq!(voting(&mut fleet), [2, 3, 5]);
+    assert_eq!(voting_machines(&mut fleet), [2, 3, 5]);
     request_voters(&mut fleet, 1, false);
-    assert_eq!(voting(&mut fleet), [5]);
+    assert_eq!(voting_machines(&mut fleet), [5]);
     fleet.command(0, Eventual);
     fleet.cluster.advance(Duration::from_secs(1));
     fleet.stop(5, false);
     assert!(matches!(fleet.cluster.switch(0, Strong, &[4, 5]), Switched::Done { .. }));
-    assert_eq!(voting(&mut fleet), [3]);
+    assert_eq!(voting_machines(&mut fleet), [3]);
 }

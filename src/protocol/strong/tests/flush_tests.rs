@@ -14,13 +14,13 @@ impl Cluster {
     }
 
     /// Counts the client keys for which a node still stores a value, including those that a flush hides.
-    fn stored_keys(&self, at: usize) -> usize {
-        self.shard(at).store().keys_live()
+    fn stored_keys(&self, node: usize) -> usize {
+        self.shard(node).store().keys_live()
     }
 }
 
 /// Starts three voters and a non-voter, with wall clocks. They hold the hashes `h1` to `h200`, a third with a TTL.
-fn filled() -> Cluster {
+fn cluster_with_hashes() -> Cluster {
     let mut cluster = Cluster::new(4, strong);
     cluster.clock_offsets = vec![0; 4];
     cluster.advance(Duration::from_secs(3));
@@ -31,7 +31,7 @@ fn filled() -> Cluster {
 }
 
 /// Returns a random command on one of a few keys. `MODE` in it stands for `sync` or `async`.
-fn command(rng: &mut fastrand::Rng) -> String {
+fn random_command(rng: &mut fastrand::Rng) -> String {
     const LINES: [&str; 20] = [
         "flushall|MODE",
         "flushdb|MODE",
@@ -61,20 +61,22 @@ fn command(rng: &mut fastrand::Rng) -> String {
 #[ignore = "needs the optimised build of tests/run"]
 fn an_async_flush_is_indistinguishable_from_a_sync_flush() {
     for seed in 0..12 {
-        let (mut rng, mut during) = (fastrand::Rng::with_seed(seed), 0);
-        let mut pair = [(filled(), "sync"), (filled(), "async")];
+        let (mut rng, mut steps_during_sweep) = (fastrand::Rng::with_seed(seed), 0);
+        let mut pair = [(cluster_with_hashes(), "sync"), (cluster_with_hashes(), "async")];
         for step in 0..80 {
-            let line = if step == 3 { "flushall|MODE".to_owned() } else { command(&mut rng) };
-            let (at, database) = (rng.usize(..4), i64::from(rng.u8(..4) == 0));
+            let line =
+                if step == 3 { "flushall|MODE".to_owned() } else { random_command(&mut rng) };
+            let (node, database) = (rng.usize(..4), i64::from(rng.u8(..4) == 0));
             let answers = pair.each_mut().map(|(cluster, mode)| {
-                [&line.replace("MODE", mode), "dbsize"].map(|line| cluster.run(at, database, line))
+                [&line.replace("MODE", mode), "dbsize"]
+                    .map(|line| cluster.run(node, database, line))
             });
             assert_eq!(answers[0], answers[1], "seed {seed}, step {step}: {line}");
-            during += usize::from(pair[1].0.is_flushing());
+            steps_during_sweep += usize::from(pair[1].0.is_flushing());
             if rng.u8(..25) == 0 {
                 for (cluster, _) in &mut pair {
-                    cluster.restart(at);
-                    cluster.run_until("caught up", |it| it.shard(at).reaches_voters());
+                    cluster.restart(node);
+                    cluster.run_until("caught up", |it| it.shard(node).reaches_voters());
                     cluster.advance(Duration::from_millis(50));
                 }
             }
@@ -83,14 +85,17 @@ fn an_async_flush_is_indistinguishable_from_a_sync_flush() {
         cluster.run_until("swept", |it| !it.is_flushing());
         cluster.converge();
         expected.converge();
-        assert!(during > 0, "seed {seed}");
-        assert!((0..4).all(|at| cluster.stored_keys(at) == expected.stored_keys(0)), "seed {seed}");
+        assert!(steps_during_sweep > 0, "seed {seed}");
+        assert!(
+            (0..4).all(|node| cluster.stored_keys(node) == expected.stored_keys(0)),
+            "seed {seed}"
+        );
     }
 }
 
 #[test]
 fn an_async_flush_writes_one_cell_and_hides_its_keys_from_backups() {
-    let mut cluster = filled();
+    let mut cluster = cluster_with_hashes();
     let written = cluster.status()[0].written;
     assert_eq!(cluster.run(0, 0, "flushall|async"), Answer::Ok);
     // The log has written only the mark and the first deletes of the sweep.
@@ -107,15 +112,15 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
     let interruptions: [fn(&mut Cluster); 7] = [
         // The primary crashes.
         |cluster| {
-            let primary = (0..4).find(|at| cluster.shard(*at).is_primary()).unwrap();
+            let primary = (0..4).find(|node| cluster.shard(*node).is_primary()).unwrap();
             cluster.stop(primary);
             cluster.run_until("swept by another", |it| !it.is_flushing());
             cluster.start(primary);
         },
         // All nodes restart.
         |cluster| {
-            (0..4).for_each(|at| cluster.stop(at));
-            (0..4).for_each(|at| cluster.start(at));
+            (0..4).for_each(|node| cluster.stop(node));
+            (0..4).for_each(|node| cluster.start(node));
         },
         // A node loses its disk.
         |cluster| {
@@ -128,21 +133,21 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
         },
         // Node 0 recovers alone: to eventual mode, with a damaged journal, and to strong mode.
         |cluster| {
-            (1..4).for_each(|at| cluster.stop(at));
+            (1..4).for_each(|node| cluster.stop(node));
             cluster.recover_to(0, Mode::Eventual);
         },
         |cluster| {
-            (0..4).for_each(|at| cluster.stop(at));
+            (0..4).for_each(|node| cluster.stop(node));
             cluster.boot(0, true);
             cluster.recover_to(0, Mode::Strong);
         },
         |cluster| {
-            (1..4).for_each(|at| cluster.stop(at));
+            (1..4).for_each(|node| cluster.stop(node));
             cluster.recover_to(0, Mode::Strong);
         },
     ];
     for (number, interrupt) in interruptions.into_iter().enumerate() {
-        let mut cluster = filled();
+        let mut cluster = cluster_with_hashes();
         cluster.run(0, 0, "flushall|async");
         cluster.run(0, 0, "hset|h200|before|1");
         assert!(cluster.stored_keys(0) > 150);
@@ -161,17 +166,17 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
 
 #[test]
 fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
-    let mut cluster = filled();
+    let mut cluster = cluster_with_hashes();
     cluster.run(0, 0, "flushall|async");
     cluster.advance(Duration::from_millis(10));
-    let voters: Vec<_> = (0..4).filter(|at| cluster.shard(0).votes(Cluster::id(*at))).collect();
-    let survivors = [voters[0], (0..4).find(|at| !voters.contains(at)).unwrap()];
-    voters[1..].iter().for_each(|at| cluster.stop(*at));
-    assert!(survivors.iter().all(|at| cluster.shard(*at).store().is_flushing()));
+    let voters: Vec<_> = (0..4).filter(|node| cluster.shard(0).votes(Cluster::id(*node))).collect();
+    let survivors = [voters[0], (0..4).find(|node| !voters.contains(node)).unwrap()];
+    voters[1..].iter().for_each(|node| cluster.stop(*node));
+    assert!(survivors.iter().all(|node| cluster.shard(*node).store().is_flushing()));
     cluster.recover_to(survivors[0], Mode::Eventual);
     for key in (150..200).rev() {
-        for at in survivors {
-            cluster.run(at, 0, &format!("hset|h{key}|by{at}|1"));
+        for node in survivors {
+            cluster.run(node, 0, &format!("hset|h{key}|by{node}|1"));
         }
     }
     cluster.converge();
@@ -184,7 +189,7 @@ fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
 /// A snapshot lists cells by key, so a flush mark can be loaded before or after the keys that are newer than it.
 #[test]
 fn the_counts_do_not_depend_on_the_order_of_the_cells() {
-    let mut cluster = filled();
+    let mut cluster = cluster_with_hashes();
     for line in ["flushall|async", "hset|h200|a|1", "set|h199|v|px|100", "set|new|v|ex|9"] {
         cluster.run(0, 0, line);
     }
@@ -196,7 +201,8 @@ fn the_counts_do_not_depend_on_the_order_of_the_cells() {
         store.collect_everything();
         assert!(store.is_flushing() && store.keys_live() > 100);
         // Each pair counts all keys and those with a TTL, before and after `h199` expires.
-        let counts = [now, WallTime(now.0 + 200)].map(|at| store.keys_in(Database::DEFAULT, at));
+        let counts =
+            [now, WallTime(now.0 + 200)].map(|wall| store.keys_in(Database::DEFAULT, wall));
         assert_eq!(counts, [(3, 2), (2, 1)], "seed {seed}");
     }
 }

@@ -96,11 +96,11 @@ impl Fleet {
 
     /// Adds a machine that increments the counter once, vanishes and is retired.
     pub(super) fn visitor(&mut self) {
-        self.visit_with("incr|n");
+        self.run_at_visitor("incr|n");
     }
 
     /// Adds a machine that runs the command `line`, vanishes and is retired.
-    fn visit_with(&mut self, line: &str) {
+    fn run_at_visitor(&mut self, line: &str) {
         let machine = self.nodes.len();
         self.add(None);
         self.run(machine, line);
@@ -233,29 +233,29 @@ fn a_recently_retired_member_keeps_what_it_wrote_offline() {
 #[ignore = "needs the optimised build of tests/run"]
 fn writes_on_both_sides_of_a_split_apply_exactly_once() {
     let splits = [(2, 0), (2, 1), (3, 0), (3, 2)].into_iter();
-    for ((size, isolated), strong) in
-        splits.flat_map(|it| [None, Some(0), Some(6), Some(12)].map(|at| (it, at)))
+    for ((size, isolated), strong_from) in
+        splits.flat_map(|it| [None, Some(0), Some(6), Some(12)].map(|count| (it, count)))
     {
         let mut fleet = Fleet::without_backlog(size);
         let other = (isolated + 1) % size;
         let lines = ["mset|a|1|b|1", "sadd|members|a|b", "incr|set", "incr|deleted"].repeat(3);
         // The lines from `strong_from` on go through the log. Each batch ends with a switch to its `mode`.
-        let (early, late) = lines.split_at(strong.unwrap_or(lines.len()));
+        let (early, late) = lines.split_at(strong_from.unwrap_or(lines.len()));
         for (lines, mode) in [(early, Mode::Strong), (late, Mode::Eventual)] {
             for line in lines {
                 fleet.run(isolated, line);
                 fleet.restart_and_write(isolated);
             }
-            strong.into_iter().for_each(|_| fleet.command(0, mode));
+            strong_from.into_iter().for_each(|_| fleet.command(0, mode));
         }
         fleet.settle();
         assert!(fleet.shard(0).vector().floor() > 0);
-        let cut = |fleet: &mut Fleet, is_cut| {
+        let set_partitioned = |fleet: &mut Fleet, is_cut| {
             (0..size)
                 .filter(|it| *it != isolated)
                 .for_each(|it| fleet.cluster.set_cut(isolated, it, is_cut));
         };
-        cut(&mut fleet, true);
+        set_partitioned(&mut fleet, true);
         fleet.cluster.request(other, Request::Retire { node: Cluster::id(isolated) });
         for node in (0..size).filter(|it| *it != isolated) {
             fleet.cluster.request(isolated, Request::Retire { node: Cluster::id(node) });
@@ -267,14 +267,14 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
         fleet.run(other, "srem|members|b");
         (0..10).flat_map(|_| [isolated, other]).for_each(|it| fleet.restart_and_write(it));
         fleet.cluster.advance(60 * SECOND);
-        cut(&mut fleet, false);
+        set_partitioned(&mut fleet, false);
         fleet.settle();
         // `n` was incremented at 12 restarts before the split, and at 20 during it.
         let values = ["n", "set", "deleted", "a", "b"].map(|key| fleet.number(other, key));
         assert_eq!(
             (values, fleet.run(other, "scard|members")),
             ([32, 51, 0, 0, 0], Answer::Integer(0)),
-            "{size} {isolated} {strong:?}"
+            "{size} {isolated} {strong_from:?}"
         );
         assert!((0..size).all(|it| fleet.shard(it).orphans().next().is_none()));
     }
@@ -385,7 +385,7 @@ fn a_backup_of_a_folded_cluster_restores_into_another() {
     let [mut one, mut other] = [2, 3].map(|size| Fleet::new(size, None, false));
     (0..6).for_each(|_| one.restart_and_write(1));
     // Other seeds give the second cluster origins that the first has not used.
-    other.cluster.next += 1_000_000;
+    other.cluster.serial += 1_000_000;
     other.restart_together(None);
     one.settle();
     other.settle();
@@ -414,16 +414,17 @@ fn keys_of_dropped_origins_expire() {
 
 /// Injects crashes, partitions, switches, visitors, snapshots and restores at random instants of the folds. Checks that
 /// the counter `n` and the set `s` end up as in a model: `count` and `members`.
-fn churn(seed: u64) {
+fn inject_faults_during_folds(seed: u64) {
     let (mut rng, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::without_backlog(4));
     let (mut mode, mut count, mut backups) = (Mode::Eventual, 0, Vec::new());
     let (mut members, mut has_log) = (BTreeSet::new(), false);
     for _ in 0..40 {
         let machine = rng.usize(..4);
         // Stops at a step of a fold, or in the milliseconds in which its marker spreads.
-        let leader_state = |fleet: &Fleet| fleet.shard(0).summary().0;
-        let (before, end) = (leader_state(&fleet), fleet.cluster.now + rng.u32(..12) * SECOND);
-        while leader_state(&fleet) == before && fleet.cluster.now < end {
+        let leader_vector_hash = |fleet: &Fleet| fleet.shard(0).summary().0;
+        let (before, end) =
+            (leader_vector_hash(&fleet), fleet.cluster.now + rng.u32(..12) * SECOND);
+        while leader_vector_hash(&fleet) == before && fleet.cluster.now < end {
             fleet.cluster.advance(Duration::from_millis(2));
         }
         match rng.u8(..10) {
@@ -481,13 +482,13 @@ fn churn(seed: u64) {
 fn faults_during_folds_change_no_count_and_no_member() {
     for seed in 1..41 {
         println!("seed {seed}");
-        churn(seed);
+        inject_faults_during_folds(seed);
     }
 }
 
 /// Returns the bytes of memory, of a digest and of a minute's idle traffic, and the number of cells that a read of all
 /// counters must sum.
-fn footprint(fleet: &mut Fleet) -> [usize; 4] {
+fn measure_footprint(fleet: &mut Fleet) -> [usize; 4] {
     fleet.settle();
     let sent = std::rc::Rc::new(std::cell::Cell::new(0));
     let counted = sent.clone();
@@ -515,7 +516,7 @@ fn a_year_of_churn_for_minutes() {
         let (machine, counter) = (rng.usize(..30), rng.usize(..COUNTERS));
         totals[counter] += 1;
         if start % 3 == 0 {
-            aged.visit_with(&format!("incr|n{counter}"));
+            aged.run_at_visitor(&format!("incr|n{counter}"));
             // Free the visitor's disk, which is the last but one.
             aged.cluster.disks.last_chunk_mut::<2>().unwrap()[0] = Vec::new();
         } else {
@@ -531,21 +532,24 @@ fn a_year_of_churn_for_minutes() {
     for (counter, total) in totals.into_iter().enumerate() {
         fresh.run(0, &format!("incrby|n{counter}|{total}"));
     }
-    let (fresh, old) = (footprint(&mut fresh), footprint(&mut aged));
-    assert!(totals.into_iter().enumerate().all(|(at, it)| aged.number(2, &format!("n{at}")) == it));
-    for (at, name) in ["memory", "digest", "idle traffic", "cells read"].into_iter().enumerate() {
+    let (fresh, old) = (measure_footprint(&mut fresh), measure_footprint(&mut aged));
+    assert!(
+        totals.into_iter().enumerate().all(|(node, it)| aged.number(2, &format!("n{node}")) == it)
+    );
+    for (index, name) in ["memory", "digest", "idle traffic", "cells read"].into_iter().enumerate()
+    {
         println!(
             "{name}: {} against {}, {:.2} times",
-            old[at],
-            fresh[at],
-            old[at] as f64 / fresh[at] as f64
+            old[index],
+            fresh[index],
+            old[index] as f64 / fresh[index] as f64
         );
     }
 }
 
 impl Fleet {
     /// Returns the name that each machine reports for the writer of `key`.
-    fn writers(&self, key: &str) -> Vec<Option<String>> {
+    fn writer_names(&self, key: &str) -> Vec<Option<String>> {
         let name = |machine| {
             let why = self.shard(machine).why(self.cluster.now, WallTime(0), key.as_bytes(), None);
             why.winner.unwrap().writer.node.map(|(_, name)| name)
@@ -565,7 +569,7 @@ fn a_writer_keeps_its_name_through_restarts_and_folds() {
     fleet.settle();
     assert!(fleet.shard(0).state().has_dropped(origin));
     fleet.add(None);
-    assert_eq!(fleet.writers("old"), vec![Some("node-2".to_owned()); 3]);
+    assert_eq!(fleet.writer_names("old"), vec![Some("node-2".to_owned()); 3]);
 }
 
 #[test]
@@ -582,6 +586,6 @@ fn an_origin_started_offline_keeps_its_node_name_after_a_snapshot() {
     fleet.cluster.set_cut(0, 1, false);
     fleet.cluster.advance(3 * SECOND);
     for key in ["a", "b", "c"] {
-        assert_eq!(fleet.writers(key), vec![Some("node-2".to_owned()); 2], "{key}");
+        assert_eq!(fleet.writer_names(key), vec![Some("node-2".to_owned()); 2], "{key}");
     }
 }

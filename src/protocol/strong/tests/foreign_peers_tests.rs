@@ -5,10 +5,10 @@ use super::*;
 use crate::protocol::diagnosis::{Diagnoser, Service, Step};
 
 /// Starts two clusters that have never met: nodes 0 to 2, and nodes 3 to 5.
-fn halves(configure: fn(&mut Config)) -> Cluster {
+fn separate_halves(configure: fn(&mut Config)) -> Cluster {
     let mut cluster = Cluster::of(6, 0, configure);
     cluster.cut = (0..3).flat_map(|one| (3..6).map(move |other| (one, other))).collect();
-    (0..6).for_each(|at| cluster.start(at));
+    (0..6).for_each(|node| cluster.start(node));
     cluster.advance(Duration::from_secs(2));
     cluster
 }
@@ -24,31 +24,31 @@ fn connect_halves(cluster: &mut Cluster) {
 /// from it, and keeps serving.
 #[test]
 fn two_strong_clusters_that_meet_stay_apart() {
-    let mut cluster = halves(strong);
+    let mut cluster = separate_halves(strong);
     cluster.write(0, "k", "of the first");
     cluster.write(3, "k", "of the second");
     for _ in 0..2 {
         connect_halves(&mut cluster);
-        for at in 0..6 {
-            let expected = if at < 3 { "of the first" } else { "of the second" };
-            assert_eq!(cluster.value(at, "k").as_deref(), Some(expected), "at {at}");
-            let voters = &cluster.status()[at].voters;
-            assert!(voters.len() == 3 && voters.iter().all(|it| (it.node.0 <= 3) == (at < 3)));
+        for node in 0..6 {
+            let expected = if node < 3 { "of the first" } else { "of the second" };
+            assert_eq!(cluster.value(node, "k").as_deref(), Some(expected), "at {node}");
+            let voters = &cluster.status()[node].voters;
+            assert!(voters.len() == 3 && voters.iter().all(|it| (it.node.0 <= 3) == (node < 3)));
         }
         // `Strangers` names a member of the other cluster, and the voters of both.
-        for at in 0..6 {
-            let reports_other_cluster = |(node, event): &(NodeId, StrongEvent)| {
-                let is_other = |peer: &NodeId| (peer.0 <= 3) != (at < 3);
-                *node == Cluster::id(at)
+        for node in 0..6 {
+            let reports_other_cluster = |(reporter, event): &(NodeId, StrongEvent)| {
+                let is_other = |peer: &NodeId| (peer.0 <= 3) != (node < 3);
+                *reporter == Cluster::id(node)
                     && matches!(event, StrongEvent::Strangers { peer, ours, theirs }
                         if is_other(peer)
                             && ours.len() == 3 && !ours.iter().any(is_other)
                             && theirs.len() == 3 && theirs.iter().all(is_other))
             };
-            assert!(cluster.events.iter().any(reports_other_cluster), "at {at}");
+            assert!(cluster.events.iter().any(reports_other_cluster), "at {node}");
         }
-        for at in 0..6 {
-            let diagnosis = Diagnoser::new(cluster.shard(at), None, cluster.now).conclude(None);
+        for node in 0..6 {
+            let diagnosis = Diagnoser::new(cluster.shard(node), None, cluster.now).conclude(None);
             assert_eq!(
                 (diagnosis.service, diagnosis.step),
                 (Service::Degraded, Some(Step::Reunite))
@@ -67,7 +67,7 @@ fn two_strong_clusters_that_meet_stay_apart() {
 /// that conflict lose.
 #[test]
 fn a_cluster_that_was_never_strong_joins_one_that_was() {
-    let mut cluster = halves(plain);
+    let mut cluster = separate_halves(default_config);
     cluster.write(0, "k", "of the first");
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     cluster.write(4, "k", "of the second");
@@ -75,12 +75,12 @@ fn a_cluster_that_was_never_strong_joins_one_that_was() {
     cluster.advance(Duration::from_secs(1));
     connect_halves(&mut cluster);
     cluster.converge_after(Duration::from_secs(30));
-    for at in 0..6 {
-        assert_eq!(cluster.value(at, "k").as_deref(), Some("of the first"), "at {at}");
-        assert_eq!(cluster.value(at, "other").as_deref(), Some("of the second"), "at {at}");
+    for node in 0..6 {
+        assert_eq!(cluster.value(node, "k").as_deref(), Some("of the first"), "at {node}");
+        assert_eq!(cluster.value(node, "other").as_deref(), Some("of the second"), "at {node}");
     }
-    (3..6).for_each(|at| assert_eq!(cluster.shard(at).orphans().count(), 0));
-    assert!((3..6).any(|at| cluster.shard(at).conflicts().any(|it| &*it.key == b"k")));
+    (3..6).for_each(|node| assert_eq!(cluster.shard(node).orphans().count(), 0));
+    assert!((3..6).any(|node| cluster.shard(node).conflicts().any(|it| &*it.key == b"k")));
     cluster.write(5, "k", "of all");
     assert_eq!(cluster.value(1, "k").as_deref(), Some("of all"));
 }
@@ -163,12 +163,12 @@ fn a_consensus_message_is_accepted_only_from_its_sender() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     cluster.advance(Duration::from_secs(2));
-    let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
+    let primary = (0..3).find(|node| cluster.shard(*node).is_primary()).unwrap();
     cluster.on_strong_messages(|_, _, _| TestDelivery::Held);
     cluster.set(primary, "k", "2");
     let (_, to, frame) = cluster.held_messages[0].clone();
-    let at = to.0 as usize - 1;
-    let forger = 3 - primary - at;
+    let node = to.0 as usize - 1;
+    let forger = 3 - primary - node;
     let mut message = crate::protocol::wire::codec::decode(&frame).unwrap().message;
     let Message::Strong(strong_message) = &mut message else { panic!("not a strong-mode message") };
     let StrongMessage::Core { from, .. } = &mut **strong_message else {
@@ -176,13 +176,14 @@ fn a_consensus_message_is_accepted_only_from_its_sender() {
     };
     *from = (cluster.shard(forger).hard_state().voter.unwrap(), 0);
     // The receiver's `recorded_end` rises when it accepts the request to record the slot.
-    let mark = |cluster: &Cluster| cluster.shard(at).strong().log.group().unwrap().recorded_end();
-    let (before, forged) = (mark(&cluster), cluster.shard(forger).wrap(message));
-    cluster.handle(at, Input::Message(Cluster::id(forger), forged));
-    assert_eq!(mark(&cluster), before);
+    let recorded_end =
+        |cluster: &Cluster| cluster.shard(node).strong().log.group().unwrap().recorded_end();
+    let (before, forged) = (recorded_end(&cluster), cluster.shard(forger).wrap(message));
+    cluster.handle(node, Input::Message(Cluster::id(forger), forged));
+    assert_eq!(recorded_end(&cluster), before);
     cluster.release_messages();
     cluster.advance(Duration::from_millis(1));
-    assert_eq!(mark(&cluster), before + 1);
+    assert_eq!(recorded_end(&cluster), before + 1);
 }
 
 /// All consensus messages are replayed after the voters have restarted, and no operation is applied twice.
@@ -199,13 +200,13 @@ fn messages_from_an_earlier_incarnation_change_nothing() {
             TestDelivery::Arrives
         }
     });
-    for at in (0..3).cycle().take(9) {
-        cluster.execute(at, &Operation::Text(Text::Add { key: Argument(b"n"), by: 1 }));
-        cluster.restart(at);
+    for node in (0..3).cycle().take(9) {
+        cluster.execute(node, &Operation::Text(Text::Add { key: Argument(b"n"), by: 1 }));
+        cluster.restart(node);
         cluster.advance(Duration::from_secs(1));
     }
     assert!(cluster.held_messages.len() > 9);
     cluster.release_messages();
     cluster.advance(Duration::from_secs(1));
-    (0..3).for_each(|at| assert_eq!(cluster.value(at, "n").as_deref(), Some("9")));
+    (0..3).for_each(|node| assert_eq!(cluster.value(node, "n").as_deref(), Some("9")));
 }

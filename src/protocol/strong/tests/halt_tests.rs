@@ -35,8 +35,8 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
                 assert_eq!(shard.ledger().slot, slot);
                 assert!(shard.hard_state().votes() && shard.reader().contains(b"k", WallTime(0)));
             }
-            (0..3).for_each(|at| cluster.stop(at));
-            (0..3).for_each(|at| cluster.start(at));
+            (0..3).for_each(|node| cluster.stop(node));
+            (0..3).for_each(|node| cluster.start(node));
         }
     }
 }
@@ -44,7 +44,7 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
 /// A node that cannot read its consensus records halts, and keeps them. After a restart that can read them, it
 /// continues under the same voter id.
 #[test]
-fn refused_records_are_kept() {
+fn unreadable_consensus_records_are_kept() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     cluster.converge();

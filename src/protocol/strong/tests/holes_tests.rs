@@ -10,7 +10,7 @@ use crate::protocol::wire::record::Append;
 #[ignore = "needs the optimised build of tests/run"]
 fn a_hole_deletes_nothing() {
     let build_cluster = || {
-        let mut cluster = Cluster::new(3, plain);
+        let mut cluster = Cluster::new(3, default_config);
         for number in 0..12 {
             cluster.write(number % 3, &format!("k{number}"), "1");
             if number % 4 == 0 {
@@ -44,9 +44,9 @@ fn a_hole_deletes_nothing() {
             cluster.converge_after(Duration::from_secs(2));
             for number in 0..12 {
                 let expected = Some("1".to_owned()).filter(|_| !(3..6).contains(&number));
-                for at in 0..3 {
-                    let value = cluster.value(at, &format!("k{number}"));
-                    assert_eq!(value, expected, "k{number} at {at}, {length} from {first}");
+                for node in 0..3 {
+                    let value = cluster.value(node, &format!("k{number}"));
+                    assert_eq!(value, expected, "k{number} at {node}, {length} from {first}");
                 }
             }
         }
@@ -57,34 +57,34 @@ fn a_hole_deletes_nothing() {
 /// lost cells.
 #[test]
 fn a_hole_in_a_snapshot_deletes_nothing() {
-    let mut cluster = Cluster::new(2, plain);
+    let mut cluster = Cluster::new(2, default_config);
     for number in 0..12 {
         cluster.write(number % 2, &format!("k{number}"), "1");
     }
     cluster.converge();
-    let pieces = |cluster: &Cluster| {
+    let snapshot_pieces = |cluster: &Cluster| {
         let shard = cluster.shard(0);
         let mut pieces = Vec::new();
-        let mut piece = |fill: &mut dyn FnMut(&mut Append)| {
+        let mut add_piece = |fill: &mut dyn FnMut(&mut Append)| {
             let mut append = Append::default();
             fill(&mut append);
             pieces.push(append.records);
         };
         // The first piece has the node's incarnations and its version vector. Each further piece has a few cells.
-        piece(&mut |append| {
+        add_piece(&mut |append| {
             shard.export_life(append);
             shard.export_head(append);
         });
         let mut cursor = Some(Cursor::default());
         while let Some(from) = cursor.take() {
-            piece(&mut |append| cursor = shard.export_cells(&from, 1, append));
+            add_piece(&mut |append| cursor = shard.export_cells(&from, 1, append));
         }
         pieces
     };
-    let whole = pieces(&cluster);
+    let whole = snapshot_pieces(&cluster);
     assert!(whole.len() > 10, "{} pieces", whole.len());
     for hole in 1..whole.len() {
-        let mut snapshot = pieces(&cluster);
+        let mut snapshot = snapshot_pieces(&cluster);
         snapshot.remove(hole);
         cluster.stop(0);
         cluster.disks[0] = snapshot;
@@ -92,9 +92,9 @@ fn a_hole_in_a_snapshot_deletes_nothing() {
         cluster.advance(Duration::from_millis(hole as u64));
         cluster.restart(0);
         cluster.converge_after(Duration::from_secs(2));
-        for (at, number) in (0..2).flat_map(|at| (0..12).map(move |number| (at, number))) {
-            let value = cluster.value(at, &format!("k{number}"));
-            assert_eq!(value.as_deref(), Some("1"), "k{number} at {at} without piece {hole}");
+        for (node, number) in (0..2).flat_map(|node| (0..12).map(move |number| (node, number))) {
+            let value = cluster.value(node, &format!("k{number}"));
+            assert_eq!(value.as_deref(), Some("1"), "k{number} at {node} without piece {hole}");
         }
     }
 }

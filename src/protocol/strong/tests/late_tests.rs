@@ -26,7 +26,7 @@ fn switch(cluster: &mut Cluster, to: Mode, without: &[usize]) {
     assert!(matches!(outcome, Switched::Done { .. }), "{outcome:?}");
 }
 
-fn come_back(cluster: &mut Cluster) {
+fn go_online_and_converge(cluster: &mut Cluster) {
     set_away(cluster, false);
     cluster.converge_after(Duration::from_secs(5));
 }
@@ -79,7 +79,7 @@ fn a_large_return_merges_in_order_and_survives_an_interruption() {
     for number in 0..400 {
         if number == merged {
             cluster.release_messages();
-            come_back(&mut cluster);
+            go_online_and_converge(&mut cluster);
         }
         assert_eq!(cluster.run(1, 0, "lpop|jobs"), Answer::bulk(format!("{number:06000}")));
     }
@@ -108,7 +108,7 @@ fn a_voter_that_missed_the_slot_gets_late_writes_from_the_log() {
             && !cluster.shard(2).reader().has_stored_value(b"n")
     );
     cluster.release_messages();
-    come_back(&mut cluster);
+    go_online_and_converge(&mut cluster);
     cluster.assert_all_show_without_orphans("n", "11");
     // It has caught up without a resync.
     assert_eq!(cluster.shard(2).counters().rebuilds, 0);
@@ -129,13 +129,14 @@ fn a_late_delete_of_a_stream_that_has_grown_is_set_aside() {
         if grows {
             cluster.run(0, 0, "xadd|s|2-1|f|v");
         }
-        let stream = |cluster: &Cluster, at| cluster.shard(at).reader().version(b"s", WallTime(0));
-        let expected = if grows { stream(&cluster, 0) } else { Default::default() };
+        let stream_version =
+            |cluster: &Cluster, node| cluster.shard(node).reader().version(b"s", WallTime(0));
+        let expected = if grows { stream_version(&cluster, 0) } else { Default::default() };
         if mode == Mode::Eventual {
             switch(&mut cluster, mode, &[]);
         }
-        come_back(&mut cluster);
-        (0..4).for_each(|at| assert_eq!(stream(&cluster, at), expected, "{mode}"));
+        go_online_and_converge(&mut cluster);
+        (0..4).for_each(|node| assert_eq!(stream_version(&cluster, node), expected, "{mode}"));
         assert_eq!(cluster.shard(LAPTOP).orphans().count(), usize::from(grows));
         cluster.assert_all_show("k", "late");
     }
@@ -152,14 +153,14 @@ fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
         switch(&mut cluster, Mode::Strong, &[LAPTOP]);
         cluster.run(0, 0, "sadd|s|strong");
         cluster.level = LEVEL_MAX;
-        (0..4).for_each(|at| cluster.restart(at));
+        (0..4).for_each(|node| cluster.restart(node));
         if toggles_again {
             cluster.advance(Duration::from_secs(5));
             switch(&mut cluster, Mode::Eventual, &[]);
             switch(&mut cluster, Mode::Strong, &[]);
             assert!(cluster.shard(0).ledger().merges_late_writes());
         }
-        come_back(&mut cluster);
+        go_online_and_converge(&mut cluster);
         assert_eq!(cluster.orphans_and_conflicts(LAPTOP), (1, 0));
         assert_eq!(cluster.run(LAPTOP, 0, "scard|s"), Answer::Integer(1));
     }
@@ -177,6 +178,6 @@ fn a_key_that_is_created_while_another_database_is_flushed_merges_with_late_writ
     cluster.run(0, 1, "flushdb|async");
     cluster.run(0, 0, "rpush|jobs|strong");
     assert!(cluster.shard(0).store().is_flushing());
-    come_back(&mut cluster);
+    go_online_and_converge(&mut cluster);
     assert_eq!(cluster.run(0, 0, "llen|jobs"), Answer::Integer(2));
 }

@@ -7,7 +7,7 @@ use super::*;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Starts five voters. Node 4 has been cut off, and has just got its first link back, which is not enough for a quorum.
-fn returning_voter() -> Cluster {
+fn cluster_with_returning_voter() -> Cluster {
     let mut cluster = Cluster::new(5, |config| config.voters = 5);
     cluster.bootstrap_group(Mode::Strong);
     (0..4).for_each(|other| cluster.set_cut(4, other, true));
@@ -18,7 +18,7 @@ fn returning_voter() -> Cluster {
 
 #[test]
 fn a_returning_voter_waits_for_its_other_links() {
-    let mut cluster = returning_voter();
+    let mut cluster = cluster_with_returning_voter();
     let write = cluster.set(4, "k", "v");
     cluster.advance(SECOND / 2);
     cluster.set_cut(4, 1, false);
@@ -28,7 +28,7 @@ fn a_returning_voter_waits_for_its_other_links() {
 
 #[test]
 fn a_minority_refuses_once_no_more_links_come_up() {
-    let mut cluster = returning_voter();
+    let mut cluster = cluster_with_returning_voter();
     let start = cluster.now;
     for _ in 0..3 {
         assert_eq!(cluster.try_write(4, "k", "v"), Reply::Refused(Refusal::NoQuorum));

@@ -23,7 +23,7 @@ pub(super) struct Fleet {
     in_memory: bool,
     backlog_size: Option<usize>,
     /// How many keys `assert_healthy_in` has written. It deletes every third again.
-    keys: usize,
+    keys_written: usize,
 }
 
 impl Fleet {
@@ -50,7 +50,7 @@ impl Fleet {
             started: Vec::new(),
             in_memory,
             backlog_size,
-            keys: 0,
+            keys_written: 0,
         };
         (0..size).for_each(|_| fleet.add(flag));
         fleet
@@ -58,11 +58,11 @@ impl Fleet {
 
     /// Starts a new machine, and waits until it is ready.
     pub(super) fn add(&mut self, flag: Option<Mode>) {
-        self.start_new(flag);
+        self.add_without_waiting(flag);
         self.await_ready(self.nodes.len() - 1);
     }
 
-    fn start_new(&mut self, flag: Option<Mode>) {
+    fn add_without_waiting(&mut self, flag: Option<Mode>) {
         let node = self.new_identity();
         self.nodes.push(node);
         self.flags.push(flag);
@@ -70,7 +70,7 @@ impl Fleet {
     }
 
     /// Adds `visitors` new machines, shuts them down, and waits until the voter set has had time to shrink.
-    fn visit(&mut self, visitors: usize, mode: Mode) {
+    fn host_visitors(&mut self, visitors: usize, mode: Mode) {
         let size = self.nodes.len();
         (0..visitors).for_each(|_| self.add(None));
         self.check(mode);
@@ -195,16 +195,16 @@ impl Fleet {
             assert_eq!(shard.roster().actives().count(), self.nodes.len());
             let voters = shard.strong_status().voters;
             assert!(voters.iter().all(|voter| voter.up), "{voters:?}");
-            let key = self.keys.to_string();
+            let key = self.keys_written.to_string();
             self.cluster.write(node, &key, &key);
-            if self.keys.is_multiple_of(3) {
+            if self.keys_written.is_multiple_of(3) {
                 let token = self.cluster.request(node, Request::Delete(&[key.as_bytes()]));
                 assert!(matches!(self.cluster.answer(token), Reply::Written { .. }));
             }
-            self.keys += 1;
+            self.keys_written += 1;
         }
         self.cluster.converge();
-        for key in 0..self.keys {
+        for key in 0..self.keys_written {
             let node = self.nodes[key % self.nodes.len()];
             let expected = (!key.is_multiple_of(3)).then(|| key.to_string());
             assert_eq!(self.cluster.value(node, &key.to_string()), expected);
@@ -215,7 +215,7 @@ impl Fleet {
 /// Replacing the third node again and again leaves three voters and nothing that blocks collection.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn replaced_nodes_do_not_count() {
+fn replaced_nodes_neither_vote_nor_block_collection() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut fleet = Fleet::new(3, None, false);
         fleet.command(0, mode);
@@ -253,19 +253,19 @@ fn a_newcomer_without_a_quorum_replaces_nobody() {
     let mut fleet = Fleet::new(3, Some(Mode::Strong), false);
     fleet.check(Mode::Strong);
     (0..2).for_each(|it| fleet.stop(it, false));
-    fleet.start_new(None);
+    fleet.add_without_waiting(None);
     fleet.cluster.advance(Duration::from_secs(20));
     assert_eq!(fleet.shard(3).roster().actives().count(), 4);
 }
 
 /// A new node that loses its only peer before it has the data does not turn ready.
 #[test]
-fn a_node_that_lost_its_donor_is_not_ready() {
+fn a_new_node_that_loses_its_only_peer_is_not_ready() {
     let mut fleet = Fleet::new(2, None, true);
     fleet.check(Mode::Eventual);
     fleet.stop(1, true);
-    fleet.cluster.network = Box::new(|_, _, it| {
-        if it.message.brings_writes() { TestDelivery::Lost } else { TestDelivery::Arrives }
+    fleet.cluster.network = Box::new(|_, _, envelope| {
+        if envelope.message.brings_writes() { TestDelivery::Lost } else { TestDelivery::Arrives }
     });
     fleet.start(1);
     fleet.cluster.advance(Duration::from_secs(1));
@@ -278,30 +278,30 @@ fn a_node_that_lost_its_donor_is_not_ready() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn random_operator_actions_lose_nothing() {
-    (0..16).for_each(operate);
+    (0..16).for_each(run_random_actions);
 }
 
 /// The same on more seeds.
 #[test]
 #[ignore = "takes minutes"]
 fn random_operator_actions_on_many_seeds_for_minutes() {
-    (16..300).for_each(operate);
+    (16..300).for_each(run_random_actions);
 }
 
 /// Runs eight random actions of an operator, and checks the cluster after each.
 #[allow(clippy::disallowed_macros, reason = "a failure shows the seed and its actions")]
-fn operate(seed: u64) {
+fn run_random_actions(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let flags = [None, Some(Mode::Eventual), Some(Mode::Strong)];
-    let mut stored = flags[rng.usize(..3)];
-    let mut mode = stored.unwrap_or_default();
+    let mut last_flag = flags[rng.usize(..3)];
+    let mut mode = last_flag.unwrap_or_default();
     let size = rng.usize(3..=6);
-    let mut fleet = Fleet::new(size, stored, rng.u8(..3) == 0);
+    let mut fleet = Fleet::new(size, last_flag, rng.u8(..3) == 0);
     fleet.check(mode);
     for _ in 0..8 {
         let mut order: Vec<_> = (0..size).collect();
         rng.shuffle(&mut order);
-        let (action, flag, one) = (rng.u8(..12), flags[rng.usize(..3)], order[0]);
+        let (action, flag, machine) = (rng.u8(..12), flags[rng.usize(..3)], order[0]);
         eprintln!("seed {seed}: action {action}, {flag:?}, {order:?}, in {mode} mode");
         match action {
             0..=2 => {
@@ -310,23 +310,23 @@ fn operate(seed: u64) {
                 } else {
                     order.iter().for_each(|it| fleet.restart(*it, flag, action == 2))
                 }
-                if let Some(changed) = flag.filter(|_| flag != stored) {
-                    (mode, stored) = (changed, flag);
+                if let Some(changed) = flag.filter(|_| flag != last_flag) {
+                    (mode, last_flag) = (changed, flag);
                 }
             }
-            3 => fleet.restart(one, fleet.flags[one], true),
+            3 => fleet.restart(machine, fleet.flags[machine], true),
             4 => {
                 mode = flag.unwrap_or(Mode::Strong);
-                fleet.command(one, mode);
+                fleet.command(machine, mode);
             }
             5 => {
                 // A majority of the machines is lost, returns with its old data, and is then wiped.
                 let lost = &order[rng.usize(1..=(size - 1) / 2)..];
                 lost.iter().for_each(|it| fleet.stop(*it, false));
                 // The survivors may include most of the voters, and then need no `quorumor recover`.
-                if !fleet.shard(one).has_working_majority() {
+                if !fleet.shard(machine).has_working_majority() {
                     mode = flag.unwrap_or(mode);
-                    fleet.cluster.recover_to(fleet.nodes[one], mode);
+                    fleet.cluster.recover_to(fleet.nodes[machine], mode);
                 }
                 lost.iter().for_each(|it| fleet.start(*it));
                 fleet.cluster.advance(Duration::from_secs(10));
@@ -335,17 +335,17 @@ fn operate(seed: u64) {
             6 => {
                 // Switch to the other mode and back, as `compare --attach` does.
                 let other = if mode == Mode::Strong { Mode::Eventual } else { Mode::Strong };
-                [other, mode].into_iter().for_each(|to| fleet.command(one, to));
+                [other, mode].into_iter().for_each(|to| fleet.command(machine, to));
             }
             // The remaining actions need data directories.
             _ if fleet.in_memory => {}
             7 => {
                 // Visitors come and go, and one machine is off for long enough to be retired.
-                fleet.visit(rng.usize(1..=4), mode);
-                fleet.interrupt(one);
+                fleet.host_visitors(rng.usize(1..=4), mode);
+                fleet.interrupt(machine);
                 fleet.retire_absent_members(&order[1..2]);
-                fleet.start(one);
-                fleet.await_ready(one);
+                fleet.start(machine);
+                fleet.await_ready(machine);
             }
             8 => {
                 // All machines shut down, and start in another order.
@@ -356,36 +356,37 @@ fn operate(seed: u64) {
             }
             9 => {
                 // One machine is switched off for long, and the others toggle the flag meanwhile.
-                let to = if stored == Some(Mode::Strong) { Mode::Eventual } else { Mode::Strong };
-                fleet.stop(one, false);
+                let to =
+                    if last_flag == Some(Mode::Strong) { Mode::Eventual } else { Mode::Strong };
+                fleet.stop(machine, false);
                 order[1..].iter().for_each(|it| fleet.interrupt(*it));
                 fleet.flags.fill(Some(to));
                 order[1..].iter().for_each(|it| fleet.start(*it));
                 fleet.await_mode(&order[1..], to, Duration::from_secs(12));
-                (mode, stored) = (to, Some(to));
+                (mode, last_flag) = (to, Some(to));
                 fleet.retire_absent_members(&order[1..2]);
-                fleet.start(one);
-                fleet.await_ready(one);
+                fleet.start(machine);
+                fleet.await_ready(machine);
             }
             10 => {
                 // A machine is given an old copy of its directory.
-                let copy = fleet.cluster.disks[fleet.nodes[one]].clone();
+                let copy = fleet.cluster.disks[fleet.nodes[machine]].clone();
                 fleet.check(mode);
-                fleet.interrupt(one);
-                fleet.cluster.disks[fleet.nodes[one]] = copy;
-                fleet.start(one);
-                fleet.await_ready(one);
+                fleet.interrupt(machine);
+                fleet.cluster.disks[fleet.nodes[machine]] = copy;
+                fleet.start(machine);
+                fleet.await_ready(machine);
             }
             _ => {
                 // A machine is wiped, and then gets its old directory back. The interim node is retired.
-                let old = fleet.nodes[one];
-                fleet.restart(one, fleet.flags[one], true);
+                let old = fleet.nodes[machine];
+                fleet.restart(machine, fleet.flags[machine], true);
                 fleet.check(mode);
-                fleet.stop(one, false);
-                let node = Cluster::id(std::mem::replace(&mut fleet.nodes[one], old));
+                fleet.stop(machine, false);
+                let node = Cluster::id(std::mem::replace(&mut fleet.nodes[machine], old));
                 fleet.cluster.request(fleet.nodes[order[1]], Request::Retire { node });
-                fleet.start(one);
-                fleet.await_ready(one);
+                fleet.start(machine);
+                fleet.await_ready(machine);
             }
         }
         fleet.check(mode);
@@ -398,7 +399,7 @@ fn operate(seed: u64) {
 fn a_node_that_waited_for_strong_mode_is_ready_again_only_as_a_voter() {
     let mut fleet = Fleet::new(2, Some(Mode::Strong), false);
     fleet.cluster.advance(Duration::from_secs(5));
-    fleet.start_new(Some(Mode::Strong));
+    fleet.add_without_waiting(Some(Mode::Strong));
     let mut was_unready = false;
     while fleet.shard(0).ledger().mode() != Mode::Strong {
         was_unready |= fleet.shard(0).unready(fleet.cluster.now).is_some();

@@ -16,12 +16,12 @@ use crate::protocol::wire::record::Append;
 
 /// Builds a cluster that has switched to strong mode without the partitioned non-voter, node 3. That node has meanwhile
 /// overwritten `count` keys that all nodes have, from `k0` on, with the value "orphan".
-fn left_out(count: usize) -> Cluster {
-    left_out_with(count, |_| {})
+fn cluster_with_left_out_node(count: usize) -> Cluster {
+    cluster_with_late_writes(count, |_| {})
 }
 
 /// Like `cluster_with_left_out_node`, but calls `write` for further writes before the switch.
-fn left_out_with(count: usize, write: impl FnOnce(&mut Cluster)) -> Cluster {
+fn cluster_with_late_writes(count: usize, write: impl FnOnce(&mut Cluster)) -> Cluster {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     for key in ["lock", "hash", "number", "from", "to"] {
         cluster.write(0, key, "old");
@@ -46,7 +46,7 @@ fn reconnect(cluster: &mut Cluster) {
 
 #[test]
 fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
-    let mut cluster = left_out(200);
+    let mut cluster = cluster_with_left_out_node(200);
     let before = cluster.shard(3).store().cells_of(b"k0");
     for number in 190..200 {
         cluster.write(1, &format!("k{number}"), "strong");
@@ -56,7 +56,7 @@ fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
     let counters = cluster.shard(3).counters();
     // `rebuilds` counts resyncs.
     assert_eq!((counters.orphans, counters.conflicts, counters.rebuilds), (0, 10, 0));
-    (0..4).for_each(|at| assert_eq!(cluster.shard(at).store().cells_of(b"k0"), before));
+    (0..4).for_each(|node| assert_eq!(cluster.shard(node).store().cells_of(b"k0"), before));
     for number in [0, 100, 189] {
         assert_eq!(cluster.value(0, &format!("k{number}")).as_deref(), Some("orphan"));
     }
@@ -68,7 +68,7 @@ fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
 #[test]
 fn the_late_writes_of_a_key_win_or_lose_together() {
     for is_written in [false, true] {
-        let mut cluster = left_out_with(0, |cluster| {
+        let mut cluster = cluster_with_late_writes(0, |cluster| {
             let (hash, number) = (Argument::from("hash"), Argument::from("number"));
             let operations = [
                 Operation::set("lock", "mine", Expiry::Ends(Ends::At(1 << 50))),
@@ -102,8 +102,8 @@ fn the_late_writes_of_a_key_win_or_lose_together() {
 
 /// A log entry holds at most 16 MiB. The other late writes still merge.
 #[test]
-fn an_orphan_that_no_entry_can_hold_is_set_aside() {
-    let mut cluster = left_out(1);
+fn a_late_write_that_is_too_large_for_the_log_is_set_aside() {
+    let mut cluster = cluster_with_left_out_node(1);
     cluster.write(3, "lock", &"v".repeat(17 << 20));
     reconnect(&mut cluster);
     assert_eq!(
@@ -117,7 +117,7 @@ fn an_orphan_that_no_entry_can_hold_is_set_aside() {
 #[test]
 fn an_increment_that_is_sent_twice_counts_once() {
     let mut cluster =
-        left_out_with(0, |cluster| (0..5).for_each(|_| _ = cluster.run(3, 0, "incr|n")));
+        cluster_with_late_writes(0, |cluster| (0..5).for_each(|_| _ = cluster.run(3, 0, "incr|n")));
     cluster.drop_messages(|_, to, message| {
         to == 3 && matches!(message, StrongMessage::Forwarded { .. })
     });
@@ -135,7 +135,7 @@ fn an_increment_that_is_sent_twice_counts_once() {
 /// not overwrite a newer value.
 #[test]
 fn an_adoption_by_an_earlier_release_is_applied_once() {
-    let mut cluster = left_out(1);
+    let mut cluster = cluster_with_left_out_node(1);
     let (stamp, dot, cell) = cluster.shard(3).store().cells_of(b"k0").remove(0);
     for value in ["orphan", "strong"] {
         let entry = Entry::Adopt { stamp, dot, cell: cell.clone() };
@@ -151,7 +151,7 @@ fn an_adoption_by_an_earlier_release_is_applied_once() {
 /// with. There are normally very few such cells.
 #[test]
 fn late_writes_are_found_without_a_full_scan() {
-    let mut cluster = left_out(100);
+    let mut cluster = cluster_with_left_out_node(100);
     let scan_for_late = |shard: &Shard| -> BTreeSet<_> {
         let ledger = shard.ledger();
         let cells = shard.state().store().all();
@@ -163,28 +163,28 @@ fn late_writes_are_found_without_a_full_scan() {
     for round in 0..20 {
         cluster.write(round % 3, &format!("new{round}"), "strong");
     }
-    let roster = 4;
-    for at in 0..3 {
-        let examined = beyond_base(cluster.shard(at)).count();
-        assert!(examined <= roster, "{examined} cells at {at}");
-        assert!(scan_for_late(cluster.shard(at)).is_empty());
+    let roster_cells = 4;
+    for node in 0..3 {
+        let examined = dots_beyond_base(cluster.shard(node)).count();
+        assert!(examined <= roster_cells, "{examined} cells at {node}");
+        assert!(scan_for_late(cluster.shard(node)).is_empty());
     }
     // Simulate the moment at which the left-out member learns of the epoch.
     let ledger = cluster.shard(0).ledger().clone();
     let shard = cluster.shards[3].as_mut().unwrap();
     shard.hard_state_mut().ledger = ledger;
-    let examined: BTreeSet<_> = beyond_base(shard).collect();
+    let examined: BTreeSet<_> = dots_beyond_base(shard).collect();
     let late_cells = scan_for_late(shard);
     assert_eq!(late_cells.len(), 100);
     assert!(
-        late_cells.is_subset(&examined) && examined.len() <= 100 + roster,
+        late_cells.is_subset(&examined) && examined.len() <= 100 + roster_cells,
         "{}",
         examined.len()
     );
 }
 
 /// Returns the dots of the cells that the search for late writes examines.
-fn beyond_base(shard: &Shard) -> impl Iterator<Item = Dot> {
+fn dots_beyond_base(shard: &Shard) -> impl Iterator<Item = Dot> {
     let dots = late::beyond_base(shard.state(), shard.ledger());
     shard.store().all().map(|(_, dot, _)| dot).filter(move |dot| dots.contains(*dot))
 }

@@ -9,26 +9,26 @@ use crate::protocol::wire::notice::Notice;
 
 const MODES: [Mode; 2] = [Mode::Strong, Mode::Eventual];
 /// Long enough for members to meet, resync and rejoin the voters.
-const A_WHILE: Duration = Duration::from_secs(15);
+const SETTLE_TIME: Duration = Duration::from_secs(15);
 
 impl Cluster {
     /// Starts a recovery at a node, as `quorumor recover` does. The new generation will be in the mode `to`.
-    fn begin_recovery(&mut self, at: usize, to: Mode) -> Result<RecoveryPlan, RecoveryRefused> {
-        self.step(at, |shard, now, output| {
+    fn begin_recovery(&mut self, node: usize, to: Mode) -> Result<RecoveryPlan, RecoveryRefused> {
+        self.step(node, |shard, now, output| {
             shard.plan_recovery(Some(to)).inspect(|plan| shard.begin_recovery(now, plan, output))
         })
     }
 
     /// Runs a recovery at a node until it is complete.
-    pub(super) fn recover_to(&mut self, at: usize, to: Mode) {
-        self.begin_recovery(at, to).unwrap();
-        self.run_until("recovered", |it| !it.shard(at).is_recovering());
-        assert_eq!(self.shard(at).mode(), to);
+    pub(super) fn recover_to(&mut self, node: usize, to: Mode) {
+        self.begin_recovery(node, to).unwrap();
+        self.run_until("recovered", |it| !it.shard(node).is_recovering());
+        assert_eq!(self.shard(node).mode(), to);
     }
 
     /// Whether a node's own store has the key. This works even if the node refuses requests.
-    fn holds_key(&self, at: usize, key: &str) -> bool {
-        self.shard(at).reader().contains(key.as_bytes(), WallTime(0))
+    fn holds_key(&self, node: usize, key: &str) -> bool {
+        self.shard(node).reader().contains(key.as_bytes(), WallTime(0))
     }
 }
 
@@ -42,28 +42,28 @@ fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
         cluster.stop(1);
         assert_eq!(cluster.begin_recovery(0, mode), Err(RecoveryRefused::HasQuorum));
         cluster.stop(2);
-        for at in [1, 2].into_iter().filter(|_| retires) {
-            cluster.request(0, Request::Retire { node: Cluster::id(at) });
+        for node in [1, 2].into_iter().filter(|_| retires) {
+            cluster.request(0, Request::Retire { node: Cluster::id(node) });
         }
         cluster.recover_to(0, mode);
         cluster.write(0, "new", "v");
         cluster.request(0, Request::Delete(&[b"deleted"]));
-        cluster.advance(A_WHILE);
+        cluster.advance(SETTLE_TIME);
         cluster.stop(0);
-        (0..3).rev().for_each(|at| cluster.start(at));
-        cluster.advance(A_WHILE);
+        (0..3).rev().for_each(|node| cluster.start(node));
+        cluster.advance(SETTLE_TIME);
         assert_eq!(cluster.shard(0).strong_view().members_without(&[]), [Cluster::id(0)]);
-        for at in [1, 2] {
-            assert!(cluster.holds_key(at, "deleted") && !cluster.holds_key(at, "new"));
-            assert_eq!(cluster.begin_recovery(at, mode), Err(RecoveryRefused::Superseded));
-            assert_eq!(cluster.try_write(at, "stale", "v"), Reply::Refused(Refusal::NoQuorum));
-            let mut notices = cluster.shards[at].as_mut().unwrap().state_mut().take_notices();
+        for node in [1, 2] {
+            assert!(cluster.holds_key(node, "deleted") && !cluster.holds_key(node, "new"));
+            assert_eq!(cluster.begin_recovery(node, mode), Err(RecoveryRefused::Superseded));
+            assert_eq!(cluster.try_write(node, "stale", "v"), Reply::Refused(Refusal::NoQuorum));
+            let mut notices = cluster.shards[node].as_mut().unwrap().state_mut().take_notices();
             notices.retain(|it| matches!(it, Notice::Warning(text) if text.contains("To rejoin")));
             assert_eq!(notices.len(), 1);
         }
-        for at in [1, 2] {
-            cluster.restart_empty(at);
-            cluster.advance(A_WHILE);
+        for node in [1, 2] {
+            cluster.restart_empty(node);
+            cluster.advance(SETTLE_TIME);
         }
         cluster.converge();
         cluster.stop(0);
@@ -88,12 +88,12 @@ fn any_one_member_keeps_a_write_from_just_before_a_power_cut() {
 }
 
 /// Starts five voters, of which nodes 0 and 1 survive. Only node 1 has the key `late`.
-fn two_of_five() -> Cluster {
-    let mut cluster = Cluster::new(5, strong_with::<5>);
+fn two_survivors_of_five() -> Cluster {
+    let mut cluster = Cluster::new(5, strong_with_voters::<5>);
     cluster.write(0, "early", "v");
     cluster.stop(0);
     cluster.write(1, "late", "v");
-    (2..5).for_each(|at| cluster.stop(at));
+    (2..5).for_each(|node| cluster.stop(node));
     cluster.start(0);
     cluster.advance(Duration::from_millis(50));
     assert!(!cluster.holds_key(0, "late"));
@@ -104,18 +104,22 @@ fn two_of_five() -> Cluster {
 #[ignore = "needs the optimised build of tests/run"]
 fn survivors_merge_their_data_despite_a_restart_at_any_point() {
     for mode in MODES {
-        for (millis, restarts) in
+        for (millis, restarted_node) in
             [0, 1, 2, 4, 9, 50, 51, 200].into_iter().flat_map(|it| [(it, 0), (it, 1)])
         {
-            let mut cluster = two_of_five();
+            let mut cluster = two_survivors_of_five();
             assert_eq!(cluster.begin_recovery(0, mode).unwrap().lost.len(), 3);
             cluster.advance(Duration::from_millis(millis));
-            cluster.restart(restarts);
+            cluster.restart(restarted_node);
             cluster.advance(Duration::from_secs(3));
-            for at in 0..2 {
-                assert_eq!(cluster.value(at, "late").as_deref(), Some("v"), "{millis} {restarts}");
-                cluster.write(at, "next", "v");
-                assert_eq!(cluster.shard(at).mode(), mode);
+            for node in 0..2 {
+                assert_eq!(
+                    cluster.value(node, "late").as_deref(),
+                    Some("v"),
+                    "{millis} {restarted_node}"
+                );
+                cluster.write(node, "next", "v");
+                assert_eq!(cluster.shard(node).mode(), mode);
             }
             cluster.converge();
         }
@@ -124,8 +128,8 @@ fn survivors_merge_their_data_despite_a_restart_at_any_point() {
 
 #[test]
 fn a_recovery_outlives_the_loss_of_either_survivor() {
-    for (lost, left) in [(0, 1), (1, 0)] {
-        let mut cluster = two_of_five();
+    for (lost, remaining) in [(0, 1), (1, 0)] {
+        let mut cluster = two_survivors_of_five();
         cluster.begin_recovery(0, Mode::Strong).unwrap();
         cluster.run_until("joined", |it| it.shard(1).is_recovering());
         assert_eq!(cluster.begin_recovery(1, Mode::Strong), Err(RecoveryRefused::Underway));
@@ -133,36 +137,38 @@ fn a_recovery_outlives_the_loss_of_either_survivor() {
         if lost == 0 {
             cluster.recover_to(1, Mode::Strong);
         }
-        cluster.advance(A_WHILE);
-        assert_eq!(cluster.value(left, "early").as_deref(), Some("v"));
+        cluster.advance(SETTLE_TIME);
+        assert_eq!(cluster.value(remaining, "early").as_deref(), Some("v"));
     }
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_survivor_recovers_from_every_step_of_a_switch() {
-    let mut fenced = 0;
-    for (millis, is_first) in (0..30).flat_map(|it| [(it, true), (it, false)]) {
-        let mut cluster = Cluster::new(3, plain);
-        if !is_first {
+    let mut fenced_cases = 0;
+    for (millis, is_first_switch) in (0..30).flat_map(|it| [(it, true), (it, false)]) {
+        let mut cluster = Cluster::new(3, default_config);
+        if !is_first_switch {
             MODES.into_iter().for_each(|mode| drop(cluster.switch(0, mode, &[])));
         }
         cluster.write(0, "k", "old");
         cluster.converge();
         cluster.request_switch(1, Mode::Strong, &[]);
         cluster.advance(Duration::from_millis(millis));
-        (1..3).for_each(|at| cluster.stop(at));
-        fenced += usize::from(cluster.shard(0).strong_view().is_fenced());
+        (1..3).for_each(|node| cluster.stop(node));
+        fenced_cases += usize::from(cluster.shard(0).strong_view().is_fenced());
         cluster.recover_to(0, MODES[millis as usize % 2]);
         assert_eq!(cluster.value(0, "k").as_deref(), Some("old"));
         cluster.write(0, "k", "new");
-        (1..3).for_each(|at| cluster.start(at));
+        (1..3).for_each(|node| cluster.start(node));
         cluster.advance(Duration::from_secs(2));
         assert_eq!(cluster.value(0, "k").as_deref(), Some("new"));
-        assert!((1..3).all(|at| cluster.shard(at).is_superseded() && cluster.holds_key(at, "k")));
+        assert!(
+            (1..3).all(|node| cluster.shard(node).is_superseded() && cluster.holds_key(node, "k"))
+        );
     }
     // Some cases must have caught the survivor behind its fence.
-    assert!(fenced > 1);
+    assert!(fenced_cases > 1);
 }
 
 #[test]
@@ -170,22 +176,22 @@ fn a_superseded_majority_stops_and_a_new_node_does_not_bridge_generations() {
     for mode in MODES {
         let mut cluster = Cluster::of(4, 3, strong);
         cluster.write(0, "both", "v");
-        (1..3).for_each(|at| cluster.set_cut(0, at, true));
+        (1..3).for_each(|node| cluster.set_cut(0, node, true));
         cluster.recover_to(0, mode);
         cluster.write(0, "new", "v");
         cluster.write(1, "old", "v");
         cluster.start(3);
-        cluster.advance(A_WHILE);
-        for (at, is_new) in [true, false, false, true].into_iter().enumerate() {
-            assert_eq!(cluster.holds_key(at, "new"), is_new);
-            assert_eq!(cluster.holds_key(at, "old"), !is_new);
-            assert_eq!(cluster.shard(at).is_superseded(), !is_new);
+        cluster.advance(SETTLE_TIME);
+        for (node, is_new) in [true, false, false, true].into_iter().enumerate() {
+            assert_eq!(cluster.holds_key(node, "new"), is_new);
+            assert_eq!(cluster.holds_key(node, "old"), !is_new);
+            assert_eq!(cluster.shard(node).is_superseded(), !is_new);
         }
         // The operator can still choose the old side, after stopping the new one.
-        [0, 3].into_iter().for_each(|at| cluster.stop(at));
+        [0, 3].into_iter().for_each(|node| cluster.stop(node));
         cluster.recover_to(1, mode);
-        [0, 3].into_iter().for_each(|at| cluster.start(at));
-        cluster.advance(A_WHILE);
+        [0, 3].into_iter().for_each(|node| cluster.start(node));
+        cluster.advance(SETTLE_TIME);
         assert_eq!(cluster.value(2, "old").as_deref(), Some("v"));
         assert_eq!(cluster.value(3, "old"), None);
     }
@@ -197,25 +203,27 @@ fn voters_without_their_records_are_no_quorum() {
     for (wipes, coordinator) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         let mut cluster = Cluster::new(3, strong);
         (0..20).for_each(|key| cluster.write(0, &key.to_string(), "v"));
-        (1..3).for_each(|at| cluster.stop(at));
-        (1..3).for_each(|at| if wipes { cluster.restart_empty(at) } else { cluster.salvage(at) });
-        cluster.advance(A_WHILE);
+        (1..3).for_each(|node| cluster.stop(node));
+        (1..3).for_each(
+            |node| if wipes { cluster.restart_empty(node) } else { cluster.salvage(node) },
+        );
+        cluster.advance(SETTLE_TIME);
         cluster.recover_to(coordinator, Mode::Strong);
-        cluster.advance(A_WHILE);
+        cluster.advance(SETTLE_TIME);
         cluster.stop(coordinator);
         assert!((0..20).all(|key| cluster.value(2, &key.to_string()).is_some()));
     }
 }
 
 #[test]
-fn a_salvaged_survivor_keeps_what_it_could_read() {
+fn a_survivor_with_a_damaged_journal_keeps_what_it_could_read() {
     let mut cluster = Cluster::of(4, 3, strong);
     (0..20).for_each(|key| cluster.write(0, &key.to_string(), "v"));
-    (0..3).for_each(|at| cluster.stop(at));
+    (0..3).for_each(|node| cluster.stop(node));
     cluster.salvage(0);
     cluster.recover_to(0, Mode::Strong);
     cluster.start(3);
-    cluster.advance(A_WHILE);
+    cluster.advance(SETTLE_TIME);
     assert_eq!(cluster.value(3, "19").as_deref(), Some("v"));
 }
 
@@ -225,7 +233,7 @@ fn a_salvaged_survivor_keeps_what_it_could_read() {
 fn repeated_recoveries_keep_what_any_survivor_held() {
     for seed in 0..8 {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let mut cluster = Cluster::new(5, strong_with::<5>);
+        let mut cluster = Cluster::new(5, strong_with_voters::<5>);
         let mut kept = Vec::new();
         for round in 1..=3 {
             let mut nodes = [0, 1, 2, 3, 4];
@@ -240,30 +248,30 @@ fn repeated_recoveries_keep_what_any_survivor_held() {
                 2 | 3 => TestDelivery::ReplayedLater,
                 _ => TestDelivery::Arrives,
             });
-            lost.iter().for_each(|at| cluster.stop(*at));
+            lost.iter().for_each(|node| cluster.stop(*node));
             cluster.recover_to(survivors[0], MODES[rng.usize(..2)]);
             kept.push(format!("after {round}"));
             cluster.write(survivors[0], &format!("after {round}"), "v");
-            lost.iter().for_each(|at| cluster.start(*at));
+            lost.iter().for_each(|node| cluster.start(*node));
             cluster.advance(Duration::from_secs(3));
             cluster.release_messages();
             cluster.run_until("old members stop", |it| {
-                lost.iter().all(|at| it.shard(*at).is_superseded())
+                lost.iter().all(|node| it.shard(*node).is_superseded())
             });
             cluster.advance(Duration::from_millis(50));
-            lost.iter().for_each(|at| cluster.restart_empty(*at));
+            lost.iter().for_each(|node| cluster.restart_empty(*node));
             cluster.run_until("five voters", |it| {
                 let votes = |it: &StrongStatus| it.voters.iter().filter(|it| !it.joins).count();
                 it.status().iter().all(|it| it.following && votes(it) == 5)
             });
             cluster.converge();
-            for at in nodes {
+            for node in nodes {
                 assert_eq!(
-                    cluster.shard(at).hard_state().lineage.generation.number,
+                    cluster.shard(node).hard_state().lineage.generation.number,
                     round,
                     "seed {seed}"
                 );
-                assert!(kept.iter().all(|key| cluster.holds_key(at, key)), "seed {seed}");
+                assert!(kept.iter().all(|key| cluster.holds_key(node, key)), "seed {seed}");
             }
         }
     }

@@ -24,7 +24,7 @@ fn requests_on_keys_keep_their_replies() {
     let list = Lists::Push { key: "l".into(), elements: vec!["w".into()], end, present: false };
     let (create, length) = (Operation::Lists(list), Operation::Text(Text::Length("b".into())));
     // `Request::Push` must be answered at once, which strong mode cannot do.
-    let later = Some("Refused(Later)");
+    let refused_in_strong = Some("Refused(Later)");
     // Each request, its reply, and its reply in strong mode if that differs.
     let cases = [
         (Request::Set { key: b"a", value: b"1" }, "Written 0", None),
@@ -38,27 +38,27 @@ fn requests_on_keys_keep_their_replies() {
         (Request::Delete(&[b"a", &reserved]), "Reserved", None),
         (Request::Delete(&[b"a", b"c", b"a", b"none"]), "Written 2", None),
         (Request::Delete(&[b"a", &long]), "Nothing", None),
-        (push("l"), "Nothing", later),
+        (push("l"), "Nothing", refused_in_strong),
         (Request::Operate { operation: &create, moment }, "Integer(1) written", None),
-        (push("l"), "Integer(3) written", later),
-        (push("b"), "Refused(WrongKind)", later),
+        (push("l"), "Integer(3) written", refused_in_strong),
+        (push("b"), "Refused(WrongKind)", refused_in_strong),
     ];
     let when_full = [
         (Request::Set { key: b"a", value: b"1" }, "OutOfMemory", Some("Refused(OutOfMemory)")),
-        (push("l"), "OutOfMemory", later),
+        (push("l"), "OutOfMemory", refused_in_strong),
         (Request::Delete(&[b"b"]), "Written 1", None),
     ];
-    for (is_strong, at) in [(false, 0), (true, 0), (true, 3)] {
-        let mut cluster = Cluster::new(4, if is_strong { strong } else { plain });
-        cluster.write(at, "start", "1");
+    for (is_strong, node) in [(false, 0), (true, 0), (true, 3)] {
+        let mut cluster = Cluster::new(4, if is_strong { strong } else { default_config });
+        cluster.write(node, "start", "1");
         for (number, (request, reply, in_strong)) in cases.iter().chain(&when_full).enumerate() {
             if number == cases.len() {
-                cluster.step(at, |shard, _, _| shard.limit_memory(Some(1)));
+                cluster.step(node, |shard, _, _| shard.limit_memory(Some(1)));
             }
             let (token, expected) =
-                (cluster.request(at, *request), in_strong.filter(|_| is_strong));
+                (cluster.request(node, *request), in_strong.filter(|_| is_strong));
             let found = summarize(cluster.answer(token));
-            assert_eq!(found, expected.unwrap_or(reply), "case {number} at {at}, {is_strong}");
+            assert_eq!(found, expected.unwrap_or(reply), "case {number} at {node}, {is_strong}");
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::protocol::strong::requests::{Requester, WAITING_MAX};
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_large_slot_survives_a_restart() {
-    let mut cluster = Cluster::new(1, strong_with::<1>);
+    let mut cluster = Cluster::new(1, strong_with_voters::<1>);
     cluster.write(0, "a", "1");
     let keys: Vec<_> = (0..8).map(|key| format!("long{key}")).collect();
     let slot = cluster.shard(0).ledger().slot;
@@ -33,8 +33,8 @@ fn a_large_slot_survives_a_restart() {
     }
     cluster.process_output(0, output);
     let answers: Vec<_> = (0..8).map(|token| cluster.answer(Token(token))).collect();
-    let done = |reply: &Reply| matches!(reply, Reply::Operated { written: Some(_), .. });
-    assert!(answers.iter().all(done));
+    let has_written = |reply: &Reply| matches!(reply, Reply::Operated { written: Some(_), .. });
+    assert!(answers.iter().all(has_written));
     assert!(cluster.shard(0).ledger().slot > slot + 1);
     cluster.restart(0);
     for key in &keys {
@@ -83,9 +83,9 @@ fn overlong_keys_are_refused() {
 /// At the memory limit, writes that need memory are refused, and writes that free memory succeed.
 #[test]
 fn writes_that_free_memory_succeed_at_the_limit() {
-    let mut cluster = Cluster::new(1, strong_with::<1>);
+    let mut cluster = Cluster::new(1, strong_with_voters::<1>);
     let key = Argument(b"list");
-    let push = |present| {
+    let push = |only_if_present| {
         let elements = vec![Argument(b"v"), Argument(b"w")];
         Operation::Lists(Lists::Push { key, elements, end: End::Left, present })
     };
@@ -100,7 +100,7 @@ fn writes_that_free_memory_succeed_at_the_limit() {
 /// One `SCAN` request examines a bounded number of keys, whatever its `COUNT`.
 #[test]
 fn a_scan_is_bounded() {
-    let mut cluster = Cluster::new(1, strong_with::<1>);
+    let mut cluster = Cluster::new(1, strong_with_voters::<1>);
     let keys: Vec<_> = (0..SCANNED_MAX + 10).map(|key| key.to_string()).collect();
     let value = Argument(b"v");
     let pairs = keys.iter().map(|key| (Argument(key.as_bytes()), value)).collect();
@@ -118,7 +118,7 @@ fn a_scan_is_bounded() {
 /// The reply to a forwarded write waits until the write is durable, even if it ran locally instead of through the log.
 #[test]
 fn a_forwarded_write_is_answered_once_durable() {
-    let mut cluster = Cluster::new(2, plain);
+    let mut cluster = Cluster::new(2, default_config);
     let peer = Cluster::id(1);
     let shard = cluster.shards[0].as_mut().unwrap();
     let set = Operation::set("key", "value", Expiry::None);
@@ -166,12 +166,12 @@ fn a_voter_with_lost_records_gets_a_new_id() {
 fn pipelined_writes_are_applied_in_order() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    for at in 0..4 {
-        for token in push_at_once(&mut cluster, at) {
+    for node in 0..4 {
+        for token in submit_pipelined_pushes(&mut cluster, node) {
             let reply = cluster.answer(token);
             assert!(matches!(reply, Reply::Operated { written: Some(_), .. }), "{reply:?}");
         }
-        assert_eq!(pushed(&mut cluster, at), (0..20).collect::<Vec<_>>());
+        assert_eq!(applied_pushes(&mut cluster, node), (0..20).collect::<Vec<_>>());
     }
 }
 
@@ -181,16 +181,16 @@ fn pipelined_writes_are_applied_in_order() {
 fn requests_forwarded_to_a_non_voter_are_redirected() {
     let mut cluster = Cluster::new(5, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let votes = |at: &usize| cluster.shard(*at).hard_state().voter.is_some();
-    let outside: Vec<_> = (0..5).filter(|at| !votes(at)).collect();
-    let [at, other] = outside[..] else { panic!("{outside:?}") };
-    let ledger = &mut cluster.shards[at].as_mut().unwrap().hard_state_mut().ledger;
+    let votes = |node: &usize| cluster.shard(*node).hard_state().voter.is_some();
+    let non_voters: Vec<_> = (0..5).filter(|node| !votes(node)).collect();
+    let [node, other] = non_voters[..] else { panic!("{non_voters:?}") };
+    let ledger = &mut cluster.shards[node].as_mut().unwrap().hard_state_mut().ledger;
     (ledger.voter_set, ledger.slot) = ([(Voter(901), Cluster::id(other))].into(), 0);
-    for token in push_at_once(&mut cluster, at) {
+    for token in submit_pipelined_pushes(&mut cluster, node) {
         let reply = cluster.answer(token);
         assert!(matches!(reply, Reply::Operated { written: Some(_), .. }), "{reply:?}");
     }
-    assert_eq!(pushed(&mut cluster, at), (0..20).collect::<Vec<_>>());
+    assert_eq!(applied_pushes(&mut cluster, node), (0..20).collect::<Vec<_>>());
 }
 
 /// A pipeline runs in order at voters and non-voters: each read sees the write just before it, and no later one.
@@ -198,14 +198,14 @@ fn requests_forwarded_to_a_non_voter_are_redirected() {
 fn a_pipelined_read_keeps_its_position() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let voters = [0, 3].map(|at| cluster.shard(at).hard_state().voter.is_some());
+    let voters = [0, 3].map(|node| cluster.shard(node).hard_state().voter.is_some());
     assert_eq!(voters, [true, false]);
     let moment = Moment { wall: WallTime(5), dice: 0 };
-    for at in [0, 3] {
+    for node in [0, 3] {
         let mut output = Output::default();
-        let shard = cluster.shards[at].as_mut().unwrap();
+        let shard = cluster.shards[node].as_mut().unwrap();
         let get = Operation::Text(Text::Get(Argument(b"key")));
-        let token = |number: u64| Token(10_000 + 100 * at as u64 + number);
+        let token = |number: u64| Token(10_000 + 100 * node as u64 + number);
         for number in 0..20 {
             let value = number.to_string();
             let set = Request::Set { key: b"key", value: value.as_bytes() };
@@ -213,7 +213,7 @@ fn a_pipelined_read_keeps_its_position() {
             let get = Request::OperateInOrder { operation: &get, moment };
             shard.handle(cluster.now, Input::Request(token(2 * number + 1), get), &mut output);
         }
-        cluster.process_output(at, output);
+        cluster.process_output(node, output);
         for number in 0..20 {
             assert!(matches!(cluster.answer(token(2 * number)), Reply::Written { .. }));
             let answer = Answer::bulk(number.to_string());
@@ -228,12 +228,13 @@ fn a_pipelined_read_keeps_its_position() {
 fn a_non_voter_needs_only_one_voter() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let votes = |at: &usize| cluster.shard(*at).hard_state().voter.is_some();
+    let votes = |node: &usize| cluster.shard(*node).hard_state().voter.is_some();
     let (voters, others): (Vec<_>, Vec<_>) = (0..4).partition(votes);
     let ([first, second, third], [other]) = (&voters[..], &others[..]) else {
         panic!("{voters:?}")
     };
-    let reaches = |cluster: &Cluster| [*first, *other].map(|at| cluster.shard(at).reaches_voters());
+    let reaches =
+        |cluster: &Cluster| [*first, *other].map(|node| cluster.shard(node).reaches_voters());
     assert_eq!(reaches(&cluster), [true, true]);
     for (one, two) in [(*first, *second), (*first, *third), (*other, *second), (*other, *third)] {
         cluster.set_cut(one, two, true);
@@ -249,15 +250,15 @@ fn a_non_voter_needs_only_one_voter() {
 fn writes_behind_an_unknown_outcome_are_refused() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let voters = [0, 3].map(|at| cluster.shard(at).hard_state().voter.is_some());
+    let voters = [0, 3].map(|node| cluster.shard(node).hard_state().voter.is_some());
     assert_eq!(voters, [true, false]);
-    for at in [0, 3] {
+    for node in [0, 3] {
         cluster.on_strong_messages(move |from, _, message| match message {
-            StrongMessage::Core { .. } if from == at => TestDelivery::Lost,
-            StrongMessage::Forward { .. } if from == at => TestDelivery::Held,
+            StrongMessage::Core { .. } if from == node => TestDelivery::Lost,
+            StrongMessage::Forward { .. } if from == node => TestDelivery::Held,
             _ => TestDelivery::Arrives,
         });
-        let tokens = push_at_once(&mut cluster, at);
+        let tokens = submit_pipelined_pushes(&mut cluster, node);
         let replies: Vec<_> = tokens.into_iter().map(|token| cluster.answer(token)).collect();
         let unknown =
             replies.iter().take_while(|it| **it == Reply::Refused(Refusal::Unknown)).count();
@@ -266,17 +267,17 @@ fn writes_behind_an_unknown_outcome_are_refused() {
         assert!(replies[unknown..].iter().all(busy), "{replies:?}");
         cluster.release_messages();
         cluster.advance(Duration::from_secs(5));
-        assert_eq!(pushed(&mut cluster, at), (0..unknown).collect::<Vec<_>>());
+        assert_eq!(applied_pushes(&mut cluster, node), (0..unknown).collect::<Vec<_>>());
     }
 }
 
 /// Submits 20 pipelined pushes to a list that is named after the node. Each value begins with its number. The first
 /// nearly fills a log entry, so the pushes that do not fit are small and could overtake it.
-fn push_at_once(cluster: &mut Cluster, at: usize) -> Vec<Token> {
-    let key = format!("list{at}");
+fn submit_pipelined_pushes(cluster: &mut Cluster, node: usize) -> Vec<Token> {
+    let key = format!("list{node}");
     let mut output = Output::default();
-    let shard = cluster.shards[at].as_mut().unwrap();
-    let tokens: Vec<_> = (0..20).map(|number| Token(10_000 + 100 * at as u64 + number)).collect();
+    let shard = cluster.shards[node].as_mut().unwrap();
+    let tokens: Vec<_> = (0..20).map(|number| Token(10_000 + 100 * node as u64 + number)).collect();
     for (number, token) in tokens.iter().enumerate() {
         let value = "v".repeat(if number == 0 { 1_040_000 } else { 2_000 });
         let value = format!("{number:02}{value}");
@@ -286,15 +287,16 @@ fn push_at_once(cluster: &mut Cluster, at: usize) -> Vec<Token> {
         let request = Request::Operate { operation: &operation, moment };
         shard.handle(cluster.now, Input::Request(*token, request), &mut output);
     }
-    cluster.process_output(at, output);
+    cluster.process_output(node, output);
     tokens
 }
 
 /// Returns the numbers of the pushes from `submit_pipelined_pushes` that were applied, in list order.
-fn pushed(cluster: &mut Cluster, at: usize) -> Vec<usize> {
-    let key = format!("list{at}");
+fn applied_pushes(cluster: &mut Cluster, node: usize) -> Vec<usize> {
+    let key = format!("list{node}");
     let range = Operation::Lists(Lists::Range(key.as_str().into(), 0, -1));
-    let Reply::Operated { answer: Answer::Array(values), .. } = cluster.execute(at, &range) else {
+    let Reply::Operated { answer: Answer::Array(values), .. } = cluster.execute(node, &range)
+    else {
         panic!("no list");
     };
     let number = |value: &Answer| match value {
@@ -308,18 +310,20 @@ fn pushed(cluster: &mut Cluster, at: usize) -> Vec<usize> {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn one_wrong_clock_does_not_affect_expiry() {
-    let year = 365 * 86_400_000;
-    for clock_offsets in [[3 * year, year / 100, year / 100], [0, year, year]] {
+    let year_millis = 365 * 86_400_000;
+    for clock_offsets in
+        [[3 * year_millis, year_millis / 100, year_millis / 100], [0, year_millis, year_millis]]
+    {
         let mut cluster = Cluster::new(3, strong);
         cluster.clock_offsets = clock_offsets.to_vec();
         for round in 0..3 {
-            (0..3).for_each(|at| cluster.write(at, "a", &round.to_string()));
+            (0..3).for_each(|node| cluster.write(node, "a", &round.to_string()));
             cluster.advance(Duration::from_secs(2));
         }
-        for at in 0..3 {
-            let key = format!("key{at}");
+        for node in 0..3 {
+            let key = format!("key{node}");
             let expiry = Expiry::Ends(Ends::After(60_000));
-            cluster.execute(at, &Operation::set(key.as_str(), "value", expiry));
+            cluster.execute(node, &Operation::set(key.as_str(), "value", expiry));
             for other in 0..3 {
                 cluster.write(other, "a", "again");
                 assert_eq!(
@@ -332,7 +336,7 @@ fn one_wrong_clock_does_not_affect_expiry() {
             assert_eq!(cluster.value(0, &key).as_deref(), Some("value"), "{clock_offsets:?}");
             cluster.advance(Duration::from_secs(12));
             let size = Operation::Keys(Keys::Size);
-            let Reply::Operated { answer, .. } = cluster.execute(2 - at, &size) else {
+            let Reply::Operated { answer, .. } = cluster.execute(2 - node, &size) else {
                 panic!("no size")
             };
             assert_eq!(answer, Answer::Integer(1), "{clock_offsets:?}");
@@ -346,7 +350,7 @@ fn one_wrong_clock_does_not_affect_expiry() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn refusing_very_many_requests_is_cheap() {
-    let mut cluster = Cluster::new(3, plain);
+    let mut cluster = Cluster::new(3, default_config);
     cluster.on_drained(TestDelivery::Held);
     let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
     cluster.run_until("the drain", |cluster| cluster.shard(0).posture() == Posture::Held);
@@ -405,7 +409,7 @@ fn a_read_does_not_stall_on_an_abandoned_slot() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     cluster.advance(Duration::from_secs(1));
-    let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
+    let primary = (0..3).find(|node| cluster.shard(*node).is_primary()).unwrap();
     cluster.drop_messages(move |from, _, message| {
         from == primary && matches!(message, StrongMessage::Core { .. })
     });
@@ -435,11 +439,11 @@ fn a_large_value_is_sent_once_or_twice_to_each_voter() {
         TestDelivery::Arrives
     });
     let value = "x".repeat(3_000_000);
-    for at in 0..3 {
+    for node in 0..3 {
         sent.store(0, Ordering::Relaxed);
-        cluster.write(at, "note", &value);
+        cluster.write(node, "note", &value);
         let times = sent.load(Ordering::Relaxed) / value.len();
-        assert!(times <= 8, "sent {times} times from {at}");
+        assert!(times <= 8, "sent {times} times from {node}");
     }
 }
 
@@ -447,27 +451,27 @@ fn a_large_value_is_sent_once_or_twice_to_each_voter() {
 #[test]
 fn reads_fail_at_every_member_while_the_log_is_stuck() {
     for writer in 0..3 {
-        let mut cluster = Cluster::new(4, strong_with::<3>);
+        let mut cluster = Cluster::new(4, strong_with_voters::<3>);
         cluster.converge_after(Duration::from_secs(3));
         cluster.drop_messages(|_, _, message| matches!(message, StrongMessage::Core { .. }));
         cluster.set(writer, "k", "1");
         for _ in 0..2 {
-            (0..4).for_each(|at| _ = cluster.get(at, "k"));
+            (0..4).for_each(|node| _ = cluster.get(node, "k"));
             cluster.advance(Duration::from_secs(1));
         }
-        for read in [0, 1, 2, 3].map(|at| cluster.get(at, "k")) {
+        for read in [0, 1, 2, 3].map(|node| cluster.get(node, "k")) {
             assert_eq!(cluster.answer(read), Reply::Refused(Refusal::NoQuorum));
         }
         cluster.release_messages();
         cluster.advance(Duration::from_secs(1));
-        (0..4).for_each(|at| assert_eq!(cluster.value(at, "k").as_deref(), Some("1")));
+        (0..4).for_each(|node| assert_eq!(cluster.value(node, "k").as_deref(), Some("1")));
     }
 }
 
 /// One voter's disk is full, and the others are low on space, so none accepts a write that needs space. A non-voter
 /// tries each voter once, in whichever order, and then refuses the write without waiting for a timeout.
 #[test]
-fn growth_is_refused_at_once_if_no_voter_takes_it() {
+fn a_write_is_refused_at_once_if_no_voter_has_space() {
     use crate::protocol::strong::event::Disk;
     for full_voter in 0..3 {
         let mut cluster = Cluster::new(4, strong);

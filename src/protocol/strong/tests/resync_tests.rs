@@ -12,15 +12,15 @@ use crate::protocol::wire::record::Append;
 /// All voters resync in turn, before any of them follows the log again. No voter is left to send a state transfer, yet
 /// the log resumes.
 #[test]
-fn all_voters_resync() {
+fn the_log_resumes_after_all_voters_resync() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     cluster.converge();
     // `Install` is a state transfer, which a voter needs to follow the log again.
     cluster.drop_messages(|_, _, message| matches!(message, StrongMessage::Install(_)));
-    for at in 0..3 {
-        cluster.request(at, Request::Rebuild);
-        cluster.run_until("the resync ends", |cluster| !cluster.shard(at).is_filling());
+    for node in 0..3 {
+        cluster.request(node, Request::Rebuild);
+        cluster.run_until("the resync ends", |cluster| !cluster.shard(node).is_filling());
     }
     assert!(!cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some()));
     cluster.release_messages();
@@ -29,12 +29,12 @@ fn all_voters_resync() {
     });
     cluster.write(1, "k", "2");
     cluster.converge();
-    (0..3).for_each(|at| assert_eq!(cluster.value(at, "k").as_deref(), Some("2")));
+    (0..3).for_each(|node| assert_eq!(cluster.value(node, "k").as_deref(), Some("2")));
 }
 
 /// If the only remaining member resyncs, it continues with its own data.
 #[test]
-fn the_last_member_resyncs() {
+fn the_last_member_keeps_its_data_through_a_resync() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut cluster = Cluster::new(2, |config| config.voters = 1);
         cluster.switch(0, mode, &[]);
@@ -74,7 +74,7 @@ fn writes_during_a_resync_survive_a_missed_switch() {
 }
 
 #[test]
-fn a_fenced_member_resyncs() {
+fn a_fenced_member_loses_nothing_in_a_resync() {
     let mut cluster = Cluster::new(3, |config| config.eager = false);
     cluster.bootstrap_group(Mode::Eventual);
     cluster.converge();
@@ -169,7 +169,7 @@ fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
 
 #[test]
 fn a_member_that_resyncs_often_does_not_wait_longer() {
-    let mut cluster = Cluster::new(3, plain);
+    let mut cluster = Cluster::new(3, default_config);
     cluster.write(0, "k", "v");
     for resyncs in 1..=20 {
         cluster.request(2, Request::Rebuild);

@@ -8,10 +8,10 @@ use crate::protocol::strong::requests::Requester;
 use crate::protocol::wire::ledger::Call;
 
 /// The node that waits, for most of the reasons. It does not vote.
-const AT: usize = 3;
+const WAITING_NODE: usize = 3;
 
 fn isolate(cluster: &mut Cluster, is_cut: bool) {
-    (0..AT).for_each(|other| cluster.set_cut(AT, other, is_cut));
+    (0..WAITING_NODE).for_each(|other| cluster.set_cut(WAITING_NODE, other, is_cut));
 }
 
 /// Drops all deltas, so that no node can catch up by gossip.
@@ -23,7 +23,7 @@ fn lose_deltas(cluster: &mut Cluster) {
 }
 
 /// Builds a cluster in which one node holds requests for the reason `wait`. Returns the cluster and that node.
-fn reach(wait: Wait) -> (Cluster, usize) {
+fn cluster_waiting_for(wait: Wait) -> (Cluster, usize) {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.converge();
     match wait {
@@ -38,13 +38,13 @@ fn reach(wait: Wait) -> (Cluster, usize) {
         Wait::Switch => {
             cluster.on_drained(TestDelivery::Held);
             cluster.request_switch(0, Mode::Strong, &[]);
-            cluster.run_until("the fence", |it| it.shard(AT).strong_view().is_fenced());
+            cluster.run_until("the fence", |it| it.shard(WAITING_NODE).strong_view().is_fenced());
             isolate(&mut cluster, true);
         }
         Wait::LateWrites => {
             isolate(&mut cluster, true);
-            cluster.write(AT, "k", "late");
-            cluster.switch(0, Mode::Strong, &[AT]);
+            cluster.write(WAITING_NODE, "k", "late");
+            cluster.switch(0, Mode::Strong, &[WAITING_NODE]);
             lose_deltas(&mut cluster);
             isolate(&mut cluster, false);
         }
@@ -57,7 +57,7 @@ fn reach(wait: Wait) -> (Cluster, usize) {
         }
         Wait::OwnVote => {
             cluster.bootstrap_group(Mode::Strong);
-            (1..=AT).for_each(|other| cluster.stop(other));
+            (1..=WAITING_NODE).for_each(|other| cluster.stop(other));
             cluster.restart(0);
             return (cluster, 0);
         }
@@ -73,35 +73,38 @@ fn reach(wait: Wait) -> (Cluster, usize) {
             cluster.bootstrap_group(Mode::Eventual);
             cluster.converge();
             isolate(&mut cluster, true);
-            cluster.stop(AT);
-            cluster.salvage(AT);
+            cluster.stop(WAITING_NODE);
+            cluster.salvage(WAITING_NODE);
         }
         Wait::Superseded => {
             cluster.bootstrap_group(Mode::Strong);
-            cluster.write(AT, "k", "old");
+            cluster.write(WAITING_NODE, "k", "old");
             cluster.converge();
-            (1..=AT).for_each(|other| cluster.stop(other));
+            (1..=WAITING_NODE).for_each(|other| cluster.stop(other));
             cluster.step(0, |shard, now, output| {
                 shard.begin_recovery(now, &shard.plan_recovery(None).unwrap(), output)
             });
             cluster.advance(Duration::from_secs(5));
-            cluster.start(AT);
+            cluster.start(WAITING_NODE);
         }
         Wait::CatchUp => {
             lose_deltas(&mut cluster);
             // This starts a resync, which cannot finish.
-            cluster.request(AT, Request::Rebuild);
+            cluster.request(WAITING_NODE, Request::Rebuild);
         }
     }
-    (cluster, AT)
+    (cluster, WAITING_NODE)
 }
 
 #[test]
 fn every_wait_is_reached_and_explained() {
     for wait in Wait::ALL {
-        let (mut cluster, at) = reach(wait);
+        let (mut cluster, node) = cluster_waiting_for(wait);
         cluster.advance(Duration::from_secs(1));
-        assert_eq!(cluster.shard(at).replica_state().admit(Need::Value), ServiceState::Wait(wait));
+        assert_eq!(
+            cluster.shard(node).replica_state().admit(Need::Value),
+            ServiceState::Wait(wait)
+        );
         let (code, cause) = match wait {
             Wait::Superseded => ("NOQUORUM", "recovered without this node"),
             Wait::UnknownMode => ("NOQUORUM", "confirm the mode"),
@@ -115,20 +118,21 @@ fn every_wait_is_reached_and_explained() {
             // The listener holds these requests, and adds its own code.
             Wait::CatchUp => ("", "fetching from its peers"),
         };
-        let diagnosis = Diagnoser::new(cluster.shard(at), None, cluster.now).conclude(None);
+        let diagnosis = Diagnoser::new(cluster.shard(node), None, cluster.now).conclude(None);
         let has_remedy = !diagnosis.advice.is_empty() || diagnosis.service == Service::Waiting;
         assert!(!diagnosis.is_serving() && has_remedy, "{wait:?}: {diagnosis}");
-        let text = if code.is_empty() { wait.to_string() } else { refusal(&mut cluster, at) };
+        let text =
+            if code.is_empty() { wait.to_string() } else { timeout_error(&mut cluster, node) };
         assert!(text.starts_with(code) && text.contains(cause), "{wait:?}: {text}");
     }
 }
 
 /// Returns the error that a client gets when its held request times out.
-fn refusal(cluster: &mut Cluster, at: usize) -> String {
+fn timeout_error(cluster: &mut Cluster, node: usize) -> String {
     let call =
         StrongInput::Call(Requester::Client(Token(1 << 40), cluster.now), Call::tick(WallTime(0)));
     let (now, shard, output) =
-        (cluster.now, cluster.shards[at].as_mut().unwrap(), &mut Output::default());
+        (cluster.now, cluster.shards[node].as_mut().unwrap(), &mut Output::default());
     shard.feed(now, call, output);
     // A request is held for at most 20 s.
     shard.feed(now + Duration::from_secs(21), StrongInput::Poll, output);

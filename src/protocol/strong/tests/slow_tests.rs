@@ -3,8 +3,8 @@
 use super::*;
 
 /// The one-way latencies of a slow link and of a fast one.
-const LATENCY: Duration = Duration::from_secs(2);
-const LAN: Duration = Duration::from_millis(1);
+const SLOW_LATENCY: Duration = Duration::from_secs(2);
+const LAN_LATENCY: Duration = Duration::from_millis(1);
 
 /// Sets the latency of all links and reports it, as the server does.
 fn set_latency(cluster: &mut Cluster, latency: Duration) {
@@ -22,14 +22,14 @@ fn reply_within(cluster: &mut Cluster, token: Token, limit: Duration) -> Reply {
     cluster.answer(token)
 }
 
-fn write_within(cluster: &mut Cluster, at: usize, value: &str, limit: Duration) {
-    let token = cluster.set(at, "key", value);
+fn write_within(cluster: &mut Cluster, node: usize, value: &str, limit: Duration) {
+    let token = cluster.set(node, "key", value);
     let reply = reply_within(cluster, token, limit);
     assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
 }
 
-fn primary(cluster: &Cluster) -> usize {
-    (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap()
+fn find_primary(cluster: &Cluster) -> usize {
+    (0..3).find(|node| cluster.shard(*node).is_primary()).unwrap()
 }
 
 #[test]
@@ -39,14 +39,14 @@ fn requests_take_a_few_round_trips_after_the_links_slow_down() {
         let mut cluster = Cluster::new(nodes, strong);
         cluster.write(0, "key", "fast");
         cluster.advance(Duration::from_secs(2));
-        set_latency(&mut cluster, LATENCY);
-        for at in 0..nodes {
-            write_within(&mut cluster, at, &at.to_string(), 7 * LATENCY);
-            assert_eq!(cluster.value((at + 1) % nodes, "key"), Some(at.to_string()));
+        set_latency(&mut cluster, SLOW_LATENCY);
+        for node in 0..nodes {
+            write_within(&mut cluster, node, &node.to_string(), 7 * SLOW_LATENCY);
+            assert_eq!(cluster.value((node + 1) % nodes, "key"), Some(node.to_string()));
         }
-        let tokens: Vec<_> = (0..nodes).map(|at| cluster.set(at, "key", "contended")).collect();
+        let tokens: Vec<_> = (0..nodes).map(|node| cluster.set(node, "key", "contended")).collect();
         for token in tokens {
-            let reply = reply_within(&mut cluster, token, 8 * LATENCY);
+            let reply = reply_within(&mut cluster, token, 8 * SLOW_LATENCY);
             assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
         }
     }
@@ -57,13 +57,13 @@ fn requests_take_a_few_round_trips_after_the_links_slow_down() {
 fn the_mode_switches_both_ways_on_slow_links() {
     for nodes in [3, 5] {
         let mut cluster = Cluster::new(nodes, |config| config.voters = 3);
-        set_latency(&mut cluster, LATENCY);
+        set_latency(&mut cluster, SLOW_LATENCY);
         for (epoch, to) in (1..).zip([Mode::Strong, Mode::Eventual, Mode::Strong]) {
-            write_within(&mut cluster, 0, &epoch.to_string(), 7 * LATENCY);
+            write_within(&mut cluster, 0, &epoch.to_string(), 7 * SLOW_LATENCY);
             let token = cluster.request_switch(nodes - 1, to, &[]);
-            let reply = reply_within(&mut cluster, token, 24 * LATENCY);
+            let reply = reply_within(&mut cluster, token, 24 * SLOW_LATENCY);
             assert_eq!(reply, Reply::Switched(Switched::Done { epoch: Epoch(epoch) }));
-            cluster.advance(4 * LATENCY);
+            cluster.advance(4 * SLOW_LATENCY);
             assert_eq!(cluster.value(1, "key"), Some(epoch.to_string()));
         }
     }
@@ -74,10 +74,10 @@ fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "key", "fast");
     cluster.advance(Duration::from_secs(2));
-    set_latency(&mut cluster, LATENCY);
-    let lost = primary(&cluster);
+    set_latency(&mut cluster, SLOW_LATENCY);
+    let lost = find_primary(&cluster);
     cluster.stop(lost);
-    write_within(&mut cluster, (lost + 1) % 3, "slow", 20 * LATENCY);
+    write_within(&mut cluster, (lost + 1) % 3, "slow", 20 * SLOW_LATENCY);
 }
 
 /// The failover timers must follow the links, whether the log began before or after the links slowed down, and however
@@ -85,33 +85,33 @@ fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
 #[test]
 fn a_dead_primary_is_replaced_within_seconds_after_the_links_have_healed() {
     for begins_slow in [true, false] {
-        let mut cluster = Cluster::new(3, if begins_slow { plain } else { strong });
+        let mut cluster = Cluster::new(3, if begins_slow { default_config } else { strong });
         cluster.write(0, "key", "fast");
-        set_latency(&mut cluster, 100 * LAN);
+        set_latency(&mut cluster, 100 * LAN_LATENCY);
         cluster.switch(0, Mode::Strong, &[]);
-        (0..30).for_each(|at| cluster.write(at % 3, "key", "slow"));
-        set_latency(&mut cluster, LAN);
-        cluster.advance(LATENCY);
-        let lost = primary(&cluster);
+        (0..30).for_each(|number| cluster.write(number % 3, "key", "slow"));
+        set_latency(&mut cluster, LAN_LATENCY);
+        cluster.advance(SLOW_LATENCY);
+        let lost = find_primary(&cluster);
         cluster.stop(lost);
-        write_within(&mut cluster, (lost + 1) % 3, "at once", 300 * LAN);
-        cluster.advance(LATENCY);
-        for at in [1, 2] {
-            write_within(&mut cluster, (lost + at) % 3, "later", 10 * LAN);
+        write_within(&mut cluster, (lost + 1) % 3, "at once", 300 * LAN_LATENCY);
+        cluster.advance(SLOW_LATENCY);
+        for offset in [1, 2] {
+            write_within(&mut cluster, (lost + offset) % 3, "later", 10 * LAN_LATENCY);
         }
     }
 }
 
 #[test]
 fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
-    let mut cluster = Cluster::new(3, plain);
-    set_latency(&mut cluster, LATENCY);
+    let mut cluster = Cluster::new(3, default_config);
+    set_latency(&mut cluster, SLOW_LATENCY);
     let token = cluster.request_switch(0, Mode::Strong, &[]);
-    reply_within(&mut cluster, token, 24 * LATENCY);
-    set_latency(&mut cluster, LAN);
-    cluster.advance(4 * LATENCY);
-    write_within(&mut cluster, 1, "fast", 20 * LAN);
-    let lost = primary(&cluster);
+    reply_within(&mut cluster, token, 24 * SLOW_LATENCY);
+    set_latency(&mut cluster, LAN_LATENCY);
+    cluster.advance(4 * SLOW_LATENCY);
+    write_within(&mut cluster, 1, "fast", 20 * LAN_LATENCY);
+    let lost = find_primary(&cluster);
     cluster.stop(lost);
     write_within(&mut cluster, (lost + 1) % 3, "failover", Duration::from_secs(2));
 }
@@ -121,21 +121,21 @@ fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_silent_primary_is_replaced_after_one_slow_write() {
-    for (nodes, latency) in [(3, LAN), (3, 100 * LAN), (5, 100 * LAN)] {
+    for (nodes, latency) in [(3, LAN_LATENCY), (3, 100 * LAN_LATENCY), (5, 100 * LAN_LATENCY)] {
         for writer in 1..nodes {
             let mut cluster = Cluster::new(nodes, move |config| config.voters = nodes);
             set_latency(&mut cluster, latency);
             cluster.switch(0, Mode::Strong, &[]);
-            (0..10).for_each(|at| cluster.write(at % nodes, "key", "slow"));
-            set_latency(&mut cluster, LAN);
-            cluster.advance(4 * LATENCY);
-            let lost = (0..nodes).find(|at| cluster.shard(*at).is_primary()).unwrap();
+            (0..10).for_each(|number| cluster.write(number % nodes, "key", "slow"));
+            set_latency(&mut cluster, LAN_LATENCY);
+            cluster.advance(4 * SLOW_LATENCY);
+            let lost = (0..nodes).find(|node| cluster.shard(*node).is_primary()).unwrap();
             // Unlike `stop`, this does not tell the peers.
             cluster.shards[lost] = None;
-            write_within(&mut cluster, (lost + writer) % nodes, "at once", 300 * LAN);
-            cluster.advance(1_200 * LAN);
-            for at in 1..nodes {
-                write_within(&mut cluster, (lost + at) % nodes, "later", 10 * LAN);
+            write_within(&mut cluster, (lost + writer) % nodes, "at once", 300 * LAN_LATENCY);
+            cluster.advance(1_200 * LAN_LATENCY);
+            for offset in 1..nodes {
+                write_within(&mut cluster, (lost + offset) % nodes, "later", 10 * LAN_LATENCY);
             }
         }
     }
@@ -145,7 +145,9 @@ fn a_silent_primary_is_replaced_after_one_slow_write() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_voter_that_catches_up_fetches_the_data_once() {
     const BYTES: usize = 2_000_000;
-    for (latency, nanos_per_byte) in [(LAN, 0), (LAN, 160), (20 * LAN, 40), (100 * LAN, 0)] {
+    for (latency, nanos_per_byte) in
+        [(LAN_LATENCY, 0), (LAN_LATENCY, 160), (20 * LAN_LATENCY, 40), (100 * LAN_LATENCY, 0)]
+    {
         let mut cluster = Cluster::new(3, strong);
         cluster.write(0, "key", "before");
         cluster.stop(2);
@@ -165,7 +167,7 @@ fn a_voter_that_catches_up_fetches_the_data_once() {
         set_latency(&mut cluster, latency);
         assert_eq!(cluster.value(2, "key").as_deref(), Some("after"));
         cluster.run_until("the voter follows", |it| it.has_caught_up(2));
-        cluster.advance(LATENCY);
+        cluster.advance(SLOW_LATENCY);
         assert!((BYTES..BYTES * 3 / 2).contains(&fetched.get()), "{fetched:?} at {latency:?}");
     }
 }

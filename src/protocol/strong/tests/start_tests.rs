@@ -11,21 +11,26 @@ const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2,
 #[ignore = "needs the optimised build of tests/run"]
 fn one_member_started_strong_switches_the_cluster() {
     let flagged: [&[usize]; 6] = [&[0], &[1], &[2], &[1, 2], &[0, 2], &[0, 1]];
-    for (which, order) in flagged.into_iter().flat_map(|it| ORDERS.map(|order| (it, order))) {
-        let mut cluster = Cluster::of(3, 0, move |config| start_strong_as(config, which));
-        for at in order {
-            cluster.start(at);
+    for (flagged_nodes, order) in flagged.into_iter().flat_map(|it| ORDERS.map(|order| (it, order)))
+    {
+        let mut cluster =
+            Cluster::of(3, 0, move |config| start_strong_if_among(config, flagged_nodes));
+        for node in order {
+            cluster.start(node);
             cluster.advance(Duration::from_millis(50));
-            cluster.set(at, &format!("early {at}"), "1");
+            cluster.set(node, &format!("early {node}"), "1");
         }
         cluster.run_until("strong mode holds everywhere", |cluster| {
             cluster.status().iter().all(|it| it.mode == Mode::Strong && it.epoch == 1)
         });
         assert!(cluster.now.since(Time::START) < Duration::from_secs(3), "{order:?}");
-        for at in 0..3 {
-            cluster.write(at, "k", &at.to_string());
-            assert_eq!(cluster.value((at + 1) % 3, "k"), Some(at.to_string()));
-            assert_eq!(cluster.value((at + 2) % 3, &format!("early {at}")).as_deref(), Some("1"));
+        for node in 0..3 {
+            cluster.write(node, "k", &node.to_string());
+            assert_eq!(cluster.value((node + 1) % 3, "k"), Some(node.to_string()));
+            assert_eq!(
+                cluster.value((node + 2) % 3, &format!("early {node}")).as_deref(),
+                Some("1")
+            );
         }
     }
 }
@@ -34,7 +39,7 @@ fn one_member_started_strong_switches_the_cluster() {
 #[test]
 fn the_least_number_of_voters_suffices() {
     for voters in [[3, 5, 5], [5, 3, 5], [5, 5, 3]] {
-        let mut cluster = Cluster::new(3, move |config| start_strong_with(config, voters));
+        let mut cluster = Cluster::new(3, move |config| start_strong_with_counts(config, voters));
         cluster.write(0, "k", "v");
         assert!(cluster.status().iter().all(|it| it.mode == Mode::Strong && it.epoch == 1));
     }
@@ -44,36 +49,37 @@ fn the_least_number_of_voters_suffices() {
 /// everywhere, including at members that start or restart later.
 #[test]
 fn any_member_can_cancel_a_strong_start() {
-    let mut cluster = Cluster::of(4, 2, |config| start_strong_as(config, &[0, 3]));
-    let wait_events: Vec<_> = cluster.events.iter().filter(|(_, it)| is_awaited(it, 1)).collect();
+    let mut cluster = Cluster::of(4, 2, |config| start_strong_if_among(config, &[0, 3]));
+    let wait_events: Vec<_> =
+        cluster.events.iter().filter(|(_, it)| reports_missing(it, 1)).collect();
     assert_eq!(wait_events.len(), 1, "{:?}", cluster.events);
     assert!(cluster.status().iter().all(|it| it.is_awaited && it.missing_to_start == 1));
     assert_eq!(cluster.switch(1, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(0) });
     cluster.write(0, "k", "0");
-    for at in [2, 3] {
-        cluster.start(at);
+    for node in [2, 3] {
+        cluster.start(node);
     }
     cluster.restart(0);
-    for at in 0..4 {
-        cluster.write(at, "k", "1");
+    for node in 0..4 {
+        cluster.write(node, "k", "1");
     }
     cluster.advance(Duration::from_secs(20));
     assert!(cluster.status().iter().all(|it| it.mode == Mode::Eventual && !it.is_awaited));
 }
 
 /// Whether the event says that its node waits for `missing` more members.
-fn is_awaited(event: &StrongEvent, missing: usize) -> bool {
+fn reports_missing(event: &StrongEvent, missing: usize) -> bool {
     *event == StrongEvent::Awaits { missing, nodes: Vec::new() }
 }
 
 /// Starts every node in strong mode, each with its own number from `voters`.
-fn start_strong_with(config: &mut Config, voters: [usize; 3]) {
+fn start_strong_with_counts(config: &mut Config, voters: [usize; 3]) {
     config.voters = voters[config.node.0 as usize - 1];
     config.starts_strong = true;
 }
 
 /// Starts only the `flagged_nodes` in strong mode.
-fn start_strong_as(config: &mut Config, which: &[usize]) {
+fn start_strong_if_among(config: &mut Config, flagged_nodes: &[usize]) {
     config.voters = 3;
-    config.starts_strong = which.iter().any(|at| Cluster::id(*at) == config.node);
+    config.starts_strong = flagged_nodes.iter().any(|node| Cluster::id(*node) == config.node);
 }

@@ -14,7 +14,7 @@ use crate::protocol::model::digest::Digest;
 /// A left-out member's write that arrives after strong mode has begun loses to a strong write of the same key.
 #[test]
 fn a_late_write_loses_to_a_strong_write() {
-    let mut cluster = Cluster::new(3, plain);
+    let mut cluster = Cluster::new(3, default_config);
     cluster.write(0, "k", "old");
     cluster.converge();
     (0..2).for_each(|other| cluster.set_cut(2, other, true));
@@ -32,7 +32,7 @@ fn a_late_write_loses_to_a_strong_write() {
 /// A write with a huge Lamport counter does not beat a write of a later epoch.
 #[test]
 fn a_huge_counter_does_not_beat_a_later_epoch() {
-    let mut cluster = Cluster::new(3, plain);
+    let mut cluster = Cluster::new(3, default_config);
     cluster.shards[1].as_mut().unwrap().state_mut().raise_lamport(Lamport(1 << 43));
     cluster.write(1, "k", "huge");
     cluster.converge();
@@ -52,12 +52,12 @@ fn a_huge_counter_does_not_beat_a_later_epoch() {
 #[test]
 fn different_fingerprints_abort_a_switch() {
     for corrupted in [&[0usize, 1][..], &[1]] {
-        let mut cluster = Cluster::new(3, plain);
+        let mut cluster = Cluster::new(3, default_config);
         cluster.write(0, "k", "value");
         cluster.converge();
-        for at in corrupted {
-            let corrupt_value = format!("rotten {at}");
-            let shard = cluster.shards[*at].as_mut().unwrap();
+        for node in corrupted {
+            let corrupt_value = format!("rotten {node}");
+            let shard = cluster.shards[*node].as_mut().unwrap();
             shard.state_mut().store_mut().corrupt(b"k", Some(corrupt_value.as_bytes()));
         }
         let switched = cluster.switch(2, Mode::Strong, &[]);
@@ -80,8 +80,8 @@ fn different_fingerprints_abort_a_switch() {
 /// nothing.
 #[test]
 fn concurrent_requests_cause_one_switch() {
-    let mut cluster = Cluster::new(3, plain);
-    let tokens = [0, 1, 2, 0].map(|at| cluster.request_switch(at, Mode::Strong, &[]));
+    let mut cluster = Cluster::new(3, default_config);
+    let tokens = [0, 1, 2, 0].map(|node| cluster.request_switch(node, Mode::Strong, &[]));
     for token in tokens {
         let reply = cluster.answer(token);
         let acceptable = [
@@ -104,7 +104,7 @@ fn concurrent_requests_cause_one_switch() {
 #[ignore = "needs the optimised build of tests/run"]
 fn a_majority_that_fails_in_a_switch_loses_nothing() {
     for pause in [2, 5, 8, 12, 20, 40] {
-        let mut cluster = Cluster::new(3, plain);
+        let mut cluster = Cluster::new(3, default_config);
         cluster.write(0, "k", "kept");
         cluster.request_switch(0, Mode::Strong, &[]);
         cluster.advance(Duration::from_millis(pause));
@@ -114,8 +114,8 @@ fn a_majority_that_fails_in_a_switch_loses_nothing() {
         cluster.start(1);
         cluster.start(2);
         cluster.converge_after(Duration::from_secs(40));
-        for at in 0..3 {
-            assert_eq!(cluster.value(at, "k").as_deref(), Some("kept"), "{pause} ms");
+        for node in 0..3 {
+            assert_eq!(cluster.value(node, "k").as_deref(), Some("kept"), "{pause} ms");
         }
         cluster.write(1, "k", "goes on");
     }
@@ -134,8 +134,8 @@ fn a_member_that_joins_during_a_switch_holds_its_writes() {
         cluster.status().iter().take(4).all(|it| it.posture == Posture::Held)
     });
     // The new member links only with a non-voter, which knows of the switch only from its fence.
-    let learner = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_none()).unwrap();
-    cluster.cut.extend((0..4).filter(|at| *at != learner).map(|at| (at, 4)));
+    let non_voter = (0..4).find(|node| cluster.shard(*node).hard_state().voter.is_none()).unwrap();
+    cluster.cut.extend((0..4).filter(|node| *node != non_voter).map(|node| (node, 4)));
     cluster.start(4);
     cluster.advance(Duration::from_millis(20));
     let token = cluster.set(4, "new", "acknowledged");
@@ -143,7 +143,7 @@ fn a_member_that_joins_during_a_switch_holds_its_writes() {
     assert!(!cluster.replies.contains_key(&token), "{:?}", cluster.replies);
     cluster.release_messages();
     cluster.cut.clear();
-    (0..4).for_each(|at| cluster.set_cut(at, 4, false));
+    (0..4).for_each(|node| cluster.set_cut(node, 4, false));
     cluster.switched(switch_token);
     let reply = cluster.answer(token);
     assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
@@ -182,7 +182,7 @@ fn switch_with_unknown_member(unaware: &'static [usize]) {
     cluster.release_messages();
     let switched = cluster.switched(switch_token);
     assert_eq!(switched, Switched::Aborted { epoch: Epoch(4), nodes: vec![Cluster::id(3)] });
-    (0..2).for_each(|at| cluster.set_cut(at, 3, false));
+    (0..2).for_each(|node| cluster.set_cut(node, 3, false));
     cluster.advance(Duration::from_secs(5));
     let again = cluster.switch(0, Mode::Strong, &[]);
     assert_eq!(again, Switched::Done { epoch: Epoch(5) });
@@ -197,8 +197,9 @@ fn a_member_left_out_of_an_aborted_switch_stays_active() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.write(3, "k", "old");
     cluster.converge();
-    let out = Cluster::id(3);
-    let is_active = |cluster: &Cluster, at| cluster.shard(at).roster().active(out).is_some();
+    let left_out = Cluster::id(3);
+    let is_active =
+        |cluster: &Cluster, node| cluster.shard(node).roster().active(left_out).is_some();
     (0..3).for_each(|other| cluster.set_cut(3, other, true));
     cluster.write(3, "k", "meanwhile");
     cluster.on_drained(TestDelivery::Lost);
@@ -206,7 +207,7 @@ fn a_member_left_out_of_an_aborted_switch_stays_active() {
     let Switched::Aborted { epoch: Epoch(2), mut nodes } = switched else { panic!("{switched:?}") };
     nodes.sort_unstable();
     assert_eq!(nodes, [Cluster::id(1), Cluster::id(2)]);
-    assert!((0..3).all(|at| is_active(&cluster, at)));
+    assert!((0..3).all(|node| is_active(&cluster, node)));
     (0..3).for_each(|other| cluster.set_cut(3, other, false));
     cluster.converge_after(Duration::from_secs(5));
     assert_eq!(cluster.shard(3).orphans().count(), 0);
@@ -215,10 +216,13 @@ fn a_member_left_out_of_an_aborted_switch_stays_active() {
     cluster.release_messages();
     assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(3) });
     cluster.advance(Duration::from_secs(1));
-    assert!((0..3).all(|at| !is_active(&cluster, at)));
+    assert!((0..3).all(|node| !is_active(&cluster, node)));
     (0..3).for_each(|other| cluster.set_cut(3, other, false));
     cluster.converge_after(Duration::from_secs(5));
-    assert!((0..4).all(|at| is_active(&cluster, at)), "the member is back as a new incarnation");
+    assert!(
+        (0..4).all(|node| is_active(&cluster, node)),
+        "the member is back as a new incarnation"
+    );
     cluster.write(3, "k", "strong");
 }
 
@@ -226,26 +230,26 @@ fn a_member_left_out_of_an_aborted_switch_stays_active() {
 /// in eventual mode and so has not replaced it.
 #[test]
 fn a_primary_that_is_gone_can_be_left_out() {
-    let mut cluster = Cluster::new(3, plain);
+    let mut cluster = Cluster::new(3, default_config);
     cluster.write(0, "k", "kept");
     cluster.converge();
     cluster.bootstrap_group(Mode::Eventual);
     let primary = cluster.status()[0].primary.unwrap();
-    let at = (0..3).find(|at| Cluster::id(*at) == primary).unwrap();
-    let others = [(at + 1) % 3, (at + 2) % 3];
+    let node = (0..3).find(|node| Cluster::id(*node) == primary).unwrap();
+    let others = [(node + 1) % 3, (node + 2) % 3];
     for other in others {
-        let refused = cluster.switch(other, Mode::Strong, &[at]);
+        let refused = cluster.switch(other, Mode::Strong, &[node]);
         assert_eq!(refused, Switched::CannotLeaveOut { node: primary });
     }
-    cluster.stop(at);
+    cluster.stop(node);
     cluster.advance(Duration::from_secs(5));
-    let switched = cluster.switch(others[0], Mode::Strong, &[at]);
+    let switched = cluster.switch(others[0], Mode::Strong, &[node]);
     assert_eq!(switched, Switched::Done { epoch: Epoch(3) });
     cluster.write(others[1], "other", "without it");
-    cluster.start(at);
+    cluster.start(node);
     cluster.converge_after(Duration::from_secs(10));
-    assert_eq!(cluster.value(at, "k").as_deref(), Some("kept"));
-    assert_eq!(cluster.value(at, "other").as_deref(), Some("without it"));
+    assert_eq!(cluster.value(node, "k").as_deref(), Some("kept"));
+    assert_eq!(cluster.value(node, "other").as_deref(), Some("without it"));
 }
 
 /// Only an identical request joins a switch in progress. A dry run, or a request that leaves out different members, is
@@ -259,10 +263,10 @@ fn only_an_identical_request_joins_a_switch() {
     cluster.run_until("the drain", |cluster| !cluster.held_messages.is_empty());
     let all = SwitchOrder::to(Mode::Strong);
     let dry = SwitchOrder { without: vec![Cluster::id(3)], dry_run: true, ..all.clone() };
-    for at in 0..3 {
-        let token = cluster.request(at, Request::Switch(&all));
+    for node in 0..3 {
+        let token = cluster.request(node, Request::Switch(&all));
         assert_eq!(cluster.switched(token), Switched::LeavesOut { nodes: vec![Cluster::id(3)] });
-        let token = cluster.request(at, Request::Switch(&dry));
+        let token = cluster.request(node, Request::Switch(&dry));
         assert_eq!(cluster.switched(token), Switched::Underway);
     }
     let same = cluster.request_switch(1, Mode::Strong, &[3]);
@@ -302,7 +306,7 @@ fn a_member_cannot_impersonate_a_voter() {
 /// until it has all of the log's writes.
 #[test]
 fn reads_do_not_regress_when_eventual_mode_begins() {
-    let mut cluster = Cluster::new(5, by_rounds);
+    let mut cluster = Cluster::new(5, three_voters_without_push);
     cluster.write(0, "k", "old");
     cluster.converge();
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
@@ -322,8 +326,8 @@ fn the_log_decides_when_a_key_expires() {
     cluster.execute(1, &Operation::set("k", "short", Expiry::Ends(Ends::At(deadline as i64))));
     assert_eq!(cluster.value(2, "k").as_deref(), Some("short"));
     cluster.advance(Duration::from_secs(1));
-    for at in 0..3 {
-        assert_eq!(cluster.value(at, "k"), None);
+    for node in 0..3 {
+        assert_eq!(cluster.value(node, "k"), None);
     }
     cluster.advance(Duration::from_secs(1));
     cluster.assert_same_log_point();
@@ -332,7 +336,7 @@ fn the_log_decides_when_a_key_expires() {
 /// A left-out member returns with an empty disk during a switch. The switch completes or is refused, and the member
 /// converges with the others.
 #[test]
-fn members_come_and_go_during_a_switch() {
+fn a_left_out_member_may_return_empty_during_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.stop(3);
     cluster.write(0, "k", "kept");
@@ -362,20 +366,21 @@ const DELAYS_MILLISECONDS: [u64; 9] = [0, 1, 2, 4, 6, 8, 12, 20, 40];
 /// or aborts, and the leaver's acknowledged writes survive.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_member_leaves_during_a_switch() {
+fn a_member_that_leaves_during_a_switch_loses_no_write() {
     for (pause, leaver) in
-        DELAYS_MILLISECONDS.into_iter().flat_map(|pause| (0..4).map(move |at| (pause, at)))
+        DELAYS_MILLISECONDS.into_iter().flat_map(|pause| (0..4).map(move |node| (pause, node)))
     {
         let mut cluster = Cluster::new(4, |config| config.voters = 3);
-        let others: Vec<usize> = (0..4).filter(|at| *at != leaver).collect();
+        let others: Vec<usize> = (0..4).filter(|node| *node != leaver).collect();
         cluster.write(leaver, "k", "kept");
         let switch_token = cluster.request_switch(others[0], Mode::Strong, &[]);
         cluster.advance(Duration::from_millis(pause));
         cluster.request(leaver, Request::Leave);
         cluster.run_until("the member is no longer needed", |cluster| {
-            let leaves = cluster.shard(leaver);
-            let covers = |at: &usize| cluster.shard(*at).vector().covers(leaves.vector());
-            !leaves.has_vote() && others.iter().any(covers)
+            let leaving_shard = cluster.shard(leaver);
+            let covers =
+                |node: &usize| cluster.shard(*node).vector().covers(leaving_shard.vector());
+            !leaving_shard.has_vote() && others.iter().any(covers)
         });
         cluster.stop(leaver);
         assert_switch_completes(&mut cluster, switch_token, &others);
@@ -386,12 +391,12 @@ fn a_member_leaves_during_a_switch() {
 /// incarnation.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_member_is_retired_during_a_switch() {
+fn a_member_that_is_retired_during_a_switch_blocks_nothing() {
     for (pause, dead) in
-        DELAYS_MILLISECONDS.into_iter().flat_map(|pause| (0..4).map(move |at| (pause, at)))
+        DELAYS_MILLISECONDS.into_iter().flat_map(|pause| (0..4).map(move |node| (pause, node)))
     {
         let mut cluster = Cluster::new(4, |config| config.voters = 3);
-        let others: Vec<usize> = (0..4).filter(|at| *at != dead).collect();
+        let others: Vec<usize> = (0..4).filter(|node| *node != dead).collect();
         cluster.write(dead, "k", "kept");
         cluster.converge();
         let switch_token = cluster.request_switch(others[0], Mode::Strong, &[]);
@@ -412,9 +417,9 @@ fn assert_switch_completes(cluster: &mut Cluster, switch_token: Token, others: &
         let again = cluster.switch(others[1], Mode::Strong, &[]);
         assert!(matches!(again, Switched::Done { .. }), "{switched:?}, then {again:?}");
     }
-    for at in others {
-        assert_eq!(cluster.value(*at, "k").as_deref(), Some("kept"), "at {at}");
-        assert_eq!(cluster.shard(*at).orphans().count(), 0);
+    for node in others {
+        assert_eq!(cluster.value(*node, "k").as_deref(), Some("kept"), "at {node}");
+        assert_eq!(cluster.shard(*node).orphans().count(), 0);
     }
     cluster.write(others[2], "k", "strong");
 }
@@ -423,15 +428,15 @@ fn assert_switch_completes(cluster: &mut Cluster, switch_token: Token, others: &
 /// The switch aborts early, so clients do not wait for the full timeout.
 #[test]
 fn a_dead_member_aborts_a_switch_early() {
-    let mut cluster = Cluster::new(3, plain);
+    let mut cluster = Cluster::new(3, default_config);
     cluster.bootstrap_group(Mode::Eventual);
     // Unlike `stop`, this does not tell the peers.
     cluster.shards[2] = None;
     let (switch_token, began) = (cluster.request_switch(0, Mode::Strong, &[]), cluster.now);
     cluster.run_until("fences", |cluster| {
-        (0..2).all(|at| cluster.shard(at).strong_view().is_fenced())
+        (0..2).all(|node| cluster.shard(node).strong_view().is_fenced())
     });
-    (0..2).for_each(|at| cluster.handle(at, Input::PeerDown(Cluster::id(2))));
+    (0..2).for_each(|node| cluster.handle(node, Input::PeerDown(Cluster::id(2))));
     let nodes = vec![Cluster::id(2)];
     assert_eq!(cluster.switched(switch_token), Switched::Aborted { epoch: Epoch(4), nodes });
     assert!(cluster.now.since(began) < Duration::from_secs(3));
@@ -450,13 +455,13 @@ fn the_voter_count_can_change_at_runtime() {
     let mut epoch = Epoch(1);
     for (round, voters) in [5, 3, 1, 4, 1, 9].into_iter().enumerate() {
         let voter = |cluster: &Cluster, votes| {
-            (0..5).find(|at| cluster.shard(*at).has_vote() == votes).unwrap_or_default()
+            (0..5).find(|node| cluster.shard(*node).has_vote() == votes).unwrap_or_default()
         };
         let requester = voter(&cluster, false);
         if round % 2 == 1 {
             epoch.0 += 2;
-            let relaxed = Switched::Done { epoch: Epoch(epoch.0 - 1) };
-            assert_eq!(cluster.switch(requester, Mode::Eventual, &[]), relaxed);
+            let switched_back = Switched::Done { epoch: Epoch(epoch.0 - 1) };
+            assert_eq!(cluster.switch(requester, Mode::Eventual, &[]), switched_back);
         }
         let order = SwitchOrder { voters: Some(voters), ..SwitchOrder::to(Mode::Strong) };
         let switch_token = cluster.request(requester, Request::Switch(&order));
@@ -470,7 +475,7 @@ fn the_voter_count_can_change_at_runtime() {
         // The number is rounded down to an odd one, and capped by the five members.
         let wanted = [0, 1, 1, 3, 3, 5, 5, 5, 5, 5][voters as usize];
         cluster.run_until("that many voters", |cluster| {
-            let votes = |at: &usize| cluster.shard(*at).has_vote();
+            let votes = |node: &usize| cluster.shard(*node).has_vote();
             let count = (0..5).filter(votes).count();
             count == wanted && cluster.status().iter().all(|it| it.voters.len() == wanted)
         });
@@ -528,7 +533,7 @@ fn a_start_waits_for_its_voters() {
     cluster.start(2);
     cluster.write(0, "a", "1");
     assert_eq!(cluster.value(2, "a").as_deref(), Some("1"));
-    assert!((0..3).all(|at| cluster.shard(at).strong_status().missing_to_start == 0));
+    assert!((0..3).all(|node| cluster.shard(node).strong_status().missing_to_start == 0));
 }
 
 /// A request for eventual mode cancels the wait for a strong start at all members, including those that start later.
@@ -547,8 +552,8 @@ fn a_pending_strong_start_can_be_cancelled() {
 /// A member that has missed the cancellation of a bootstrap does not block the next one, whichever member initiates it.
 #[test]
 fn a_cancelled_bootstrap_does_not_block_the_next() {
-    for next in 0..3 {
-        let mut cluster = Cluster::new(3, plain);
+    for next_requester in 0..3 {
+        let mut cluster = Cluster::new(3, default_config);
         cluster.on_strong_messages(|_, to, message| match message {
             StrongMessage::Found { .. } if to == 2 => TestDelivery::Lost,
             StrongMessage::Unfound { .. } => TestDelivery::Lost,
@@ -558,7 +563,7 @@ fn a_cancelled_bootstrap_does_not_block_the_next() {
         assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(2)] });
         cluster.release_messages();
         assert!(cluster.shard(1).hard_state().initial_config.is_some());
-        let done = cluster.switch(next, Mode::Strong, &[]);
+        let done = cluster.switch(next_requester, Mode::Strong, &[]);
         assert_eq!(done, Switched::Done { epoch: Epoch(1) });
     }
 }
@@ -567,7 +572,7 @@ fn a_cancelled_bootstrap_does_not_block_the_next() {
 /// have consented to.
 #[test]
 fn only_its_initiator_resumes_a_bootstrap() {
-    let mut cluster = Cluster::new(4, plain);
+    let mut cluster = Cluster::new(4, default_config);
     cluster.on_strong_messages(|from, _, message| match message {
         StrongMessage::Founded { .. } if from == 2 => TestDelivery::Lost,
         StrongMessage::Unfound { .. } => TestDelivery::Lost,
@@ -576,11 +581,11 @@ fn only_its_initiator_resumes_a_bootstrap() {
     let refused = cluster.switch(0, Mode::Strong, &[]);
     assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(2)] });
     // Lose the first proposal from node 3 to node 0.
-    let mut lost = false;
+    let mut has_lost_one = false;
     cluster.drop_messages(move |from, to, message| {
         matches!(message, StrongMessage::Found { .. })
             && (from, to) == (3, 0)
-            && !std::mem::replace(&mut lost, true)
+            && !std::mem::replace(&mut has_lost_one, true)
     });
     assert_eq!(cluster.switch(3, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     for dead in 0..4 {
@@ -593,8 +598,8 @@ fn only_its_initiator_resumes_a_bootstrap() {
 /// An initiator that has restarted resumes its bootstrap when any member requests the switch again.
 #[test]
 fn a_restarted_initiator_resumes_its_bootstrap() {
-    for next in 0..3 {
-        let mut cluster = Cluster::new(3, plain);
+    for next_requester in 0..3 {
+        let mut cluster = Cluster::new(3, default_config);
         cluster.drop_messages(|_, to, message| {
             to == 2 && matches!(message, StrongMessage::Found { .. })
         });
@@ -603,8 +608,8 @@ fn a_restarted_initiator_resumes_its_bootstrap() {
         cluster.restart(0);
         cluster.release_messages();
         cluster.advance(Duration::from_millis(100));
-        let done = cluster.switch(next, Mode::Strong, &[]);
-        assert_eq!(done, Switched::Done { epoch: Epoch(1) }, "asked at {next}");
+        let done = cluster.switch(next_requester, Mode::Strong, &[]);
+        assert_eq!(done, Switched::Done { epoch: Epoch(1) }, "asked at {next_requester}");
         cluster.stop(1);
         cluster.write(2, "k", "without one of them");
     }
@@ -634,7 +639,7 @@ fn a_node_with_configured_peers_does_not_start_strong_alone() {
     });
     assert_eq!(cluster.try_write(0, "k", "0"), Reply::Refused(Refusal::NotBegun));
     cluster.start(1);
-    for at in 0..2 {
-        cluster.write(at, "k", "1");
+    for node in 0..2 {
+        cluster.write(node, "k", "1");
     }
 }

@@ -5,9 +5,9 @@ use super::*;
 use crate::protocol::lifecycle::budget::{Budget, Usage};
 
 /// The node's memory limit.
-const LIMIT: usize = 32 << 20;
+const MEMORY_LIMIT: usize = 32 << 20;
 /// The memory that the tails of all the node's logs share under that limit.
-const TAILS_BYTES_MAX: usize = LIMIT / 8;
+const TAILS_BYTES_MAX: usize = MEMORY_LIMIT / 8;
 const VALUE_BYTES: usize = 100_000;
 
 /// Starts three voters under [`MEMORY_LIMIT`], each beside 15 other shards whose tails take `other_bytes` each. Returns
@@ -17,24 +17,24 @@ fn memory_limited_cluster(other_bytes: usize) -> (Cluster, usize) {
     cluster.write(0, "k", "1");
     let other = Usage::default().with_log(other_bytes);
     let usage = (0..15).fold(Usage::default(), |sum, _| sum.replace(Usage::default(), other));
-    let budget = Budget { limit: Some(LIMIT), usage, ..Budget::default() };
+    let budget = Budget { limit: Some(MEMORY_LIMIT), usage, ..Budget::default() };
     cluster.shards.iter_mut().flatten().for_each(|it| it.apply_budget(&budget, Usage::default()));
     cluster.advance(Duration::from_secs(1));
     let is_primary = |it: &Shard| it.strong().log.is_primary(it.hard_state());
-    let backup = (0..3).rfind(|at| !is_primary(cluster.shard(*at))).unwrap();
+    let backup = (0..3).rfind(|node| !is_primary(cluster.shard(*node))).unwrap();
     (cluster, backup)
 }
 
-fn tail_bytes(cluster: &Cluster, at: usize) -> usize {
-    cluster.shard(at).strong().log.tail_bytes()
+fn tail_bytes(cluster: &Cluster, node: usize) -> usize {
+    cluster.shard(node).strong().log.tail_bytes()
 }
 
 /// Writes `count` large values at one voter. Returns the longest tail that any voter has had meanwhile, in bytes.
-fn burst(cluster: &mut Cluster, at: usize, count: usize) -> usize {
+fn write_burst(cluster: &mut Cluster, node: usize, count: usize) -> usize {
     let value = "v".repeat(VALUE_BYTES);
     let longest = (0..count).map(|_| {
-        cluster.write(at, "picture", &value);
-        (0..3).map(|at| tail_bytes(cluster, at)).max().unwrap()
+        cluster.write(node, "picture", &value);
+        (0..3).map(|node| tail_bytes(cluster, node)).max().unwrap()
     });
     longest.max().unwrap()
 }
@@ -46,7 +46,7 @@ fn slots_are_kept_for_a_slow_voter_only_within_the_tail_budget() {
         let ((mut cluster, slow), available_bytes) =
             (memory_limited_cluster(other_bytes), TAILS_BYTES_MAX - 15 * other_bytes);
         cluster.drop_messages(move |_, to, _| to == slow);
-        let longest = burst(&mut cluster, (slow + 1) % 3, 25);
+        let longest = write_burst(&mut cluster, (slow + 1) % 3, 25);
         assert!(
             longest.abs_diff(available_bytes) < 3 * VALUE_BYTES,
             "{longest} of {available_bytes} bytes"
@@ -66,7 +66,7 @@ fn tail_of_a_non_following_voter_is_capped_at_twice_its_budget() {
         to == slow && matches!(message, StrongMessage::Install(_))
     });
     cluster.step(slow, |shard, now, output| shard.feed(now, StrongInput::StopFollowing, output));
-    let longest = burst(&mut cluster, (slow + 1) % 3, 20);
+    let longest = write_burst(&mut cluster, (slow + 1) % 3, 20);
     assert!(longest.abs_diff(TAILS_BYTES_MAX / 2) < 3 * VALUE_BYTES, "{longest} bytes");
     cluster.release_messages();
     cluster.run_until("the voter follows the log", |cluster| {
@@ -90,8 +90,12 @@ fn tail_is_truncated_after_a_burst() {
         cluster.advance(Duration::from_secs(5));
         assert!(tail_bytes(&cluster, 0) > count * VALUE_BYTES);
         cluster.advance(Duration::from_secs(6));
-        for at in 0..2 {
-            assert_eq!(tail_bytes(&cluster, at) > VALUE_BYTES, is_kept, "{count} values at {at}");
+        for node in 0..2 {
+            assert_eq!(
+                tail_bytes(&cluster, node) > VALUE_BYTES,
+                is_kept,
+                "{count} values at {node}"
+            );
         }
     }
 }
@@ -107,7 +111,7 @@ fn a_voter_gets_the_replies_to_its_writes_in_truncated_slots() {
     cluster.advance(Duration::from_millis(20));
     assert_eq!(cluster.value(other, "k"), None);
     cluster.write(other, "k", "2");
-    burst(&mut cluster, other, 6);
+    write_burst(&mut cluster, other, 6);
     cluster.release_messages();
     let reply = cluster.answer(token);
     let one = Answer::Bulk(b"1".to_vec());

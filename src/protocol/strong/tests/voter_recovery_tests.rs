@@ -42,15 +42,15 @@ fn assert_recovered_allowing_orphans(cluster: &mut Cluster, mode: Mode, old_epoc
     cluster.run_until("all members enter the new epoch", |cluster| {
         cluster.shards.iter().flatten().all(|it| it.state().epoch() > old_epoch && !it.is_filling())
     });
-    for at in 0..cluster.shards.len() {
-        assert_eq!(cluster.shard(at).ledger().mode(), mode);
+    for node in 0..cluster.shards.len() {
+        assert_eq!(cluster.shard(node).ledger().mode(), mode);
         for (key, value) in [("old", "1"), ("k0", "18"), ("k1", "19"), ("k2", "17")] {
-            assert_eq!(cluster.value(at, key).as_deref(), Some(value), "{key} at {at}");
+            assert_eq!(cluster.value(node, key).as_deref(), Some(value), "{key} at {node}");
         }
-        cluster.write(at, "new", &at.to_string());
+        cluster.write(node, "new", &node.to_string());
         cluster.converge();
         for reader in 0..cluster.shards.len() {
-            assert_eq!(cluster.value(reader, "new"), Some(at.to_string()));
+            assert_eq!(cluster.value(reader, "new"), Some(node.to_string()));
         }
     }
     for to in [Mode::Eventual, Mode::Strong, Mode::Eventual] {
@@ -66,7 +66,7 @@ fn latest_epoch(cluster: &Cluster) -> Epoch {
 }
 
 #[test]
-fn the_only_voter_loses_its_disk() {
+fn the_cluster_recovers_after_the_only_voter_loses_its_disk() {
     for mode in [Mode::Strong, Mode::Eventual] {
         let (mut cluster, voter) = two_members(mode);
         let before = latest_epoch(&cluster);
@@ -76,7 +76,7 @@ fn the_only_voter_loses_its_disk() {
 }
 
 #[test]
-fn the_only_voter_has_gaps_in_its_journal() {
+fn the_cluster_recovers_from_gaps_in_the_only_voters_journal() {
     for mode in [Mode::Strong, Mode::Eventual] {
         let (mut cluster, voter) = two_members(mode);
         let before = latest_epoch(&cluster);
@@ -130,19 +130,19 @@ fn the_only_voter_keeps_its_writes_through_a_resync() {
 /// Recovery completes even if the initiator crashes and restarts at any point of it.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn the_initiator_crashes_during_recovery() {
+fn recovery_survives_a_crash_of_the_initiator() {
     for mode in [Mode::Strong, Mode::Eventual] {
-        for moment in 0..40 {
+        for delay_step in 0..40 {
             let (mut cluster, voter) = two_members(mode);
             let before = latest_epoch(&cluster);
             cluster.restart_empty(voter);
-            for is_slow in [false, true] {
+            for is_disk_stuck in [false, true] {
                 // With a stuck disk, the initiator's messages may arrive before its records are durable. The crash then
                 // loses the records.
-                cluster.advance(Duration::from_millis(7 * moment));
-                if is_slow {
+                cluster.advance(Duration::from_millis(7 * delay_step));
+                if is_disk_stuck {
                     cluster.stuck_disks.insert(voter);
-                    cluster.advance(Duration::from_millis(3 * moment));
+                    cluster.advance(Duration::from_millis(3 * delay_step));
                     cluster.stuck_disks.clear();
                 }
                 cluster.restart(voter);
@@ -210,7 +210,7 @@ fn recovery_needs_every_active_member() {
 /// A third member is down while the voter resyncs. The voter's records are intact, so it still reapplies the writes
 /// that only it held, and no write that others hold becomes an orphan.
 #[test]
-fn a_member_is_down_while_the_voter_resyncs() {
+fn the_voter_keeps_its_writes_if_it_resyncs_while_a_member_is_down() {
     for mode in [Mode::Strong, Mode::Eventual] {
         let (mut cluster, voter) = three_members(mode);
         let (other, away) = ((voter + 1) % 3, (voter + 2) % 3);
@@ -228,21 +228,21 @@ fn a_member_is_down_while_the_voter_resyncs() {
             cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
         });
         cluster.converge();
-        for at in 0..3 {
-            assert_eq!(cluster.value(at, "only").as_deref(), Some("here"));
-            assert_eq!(cluster.value(at, "k").as_deref(), Some("1"));
+        for node in 0..3 {
+            assert_eq!(cluster.value(node, "only").as_deref(), Some("here"));
+            assert_eq!(cluster.value(node, "k").as_deref(), Some("1"));
         }
     }
 }
 
 /// If both journals have gaps, neither member has a source to resync from. A write that either still holds is not lost.
 #[test]
-fn both_journals_have_gaps() {
+fn the_cluster_recovers_from_gaps_in_both_journals() {
     for mode in [Mode::Strong, Mode::Eventual] {
         let (mut cluster, voter) = two_members(mode);
         let other = 1 - voter;
         let before = latest_epoch(&cluster);
-        let pieces = [0, 1].map(|at| cluster.disks[at].len());
+        let pieces = [0, 1].map(|node| cluster.disks[node].len());
         cluster.write(voter, "last", "1");
         cluster.converge();
         cluster.stop(0);
@@ -250,7 +250,7 @@ fn both_journals_have_gaps() {
         // The voter loses the last write, and the other member an earlier record.
         cluster.disks[voter].drain(pieces[voter]..);
         cluster.disks[other].drain(pieces[other] - 2..pieces[other] - 1);
-        (0..2).for_each(|at| cluster.boot(at, true));
+        (0..2).for_each(|node| cluster.boot(node, true));
         // A resync without a sound source ends after `LONELY_MAX`.
         cluster.advance(LONELY_MAX);
         assert_recovered_allowing_orphans(&mut cluster, mode, before);
@@ -261,12 +261,12 @@ fn both_journals_have_gaps() {
 
 /// A member that loses its disk after consenting does not block the recovery forever.
 #[test]
-fn a_member_loses_its_disk_after_consenting() {
+fn recovery_survives_a_member_that_loses_its_disk_after_consenting() {
     let (mut cluster, voter) = three_members(Mode::Strong);
-    let (other, late) = ((voter + 1) % 3, (voter + 2) % 3);
+    let (other, wiped) = ((voter + 1) % 3, (voter + 2) % 3);
     cluster.stop(voter);
-    cluster.stop(late);
-    cluster.set_cut(other, late, true);
+    cluster.stop(wiped);
+    cluster.set_cut(other, wiped, true);
     cluster.disks[voter].clear();
     // Drop gossip to the initiator, so that it cannot fetch the members' data.
     cluster.network = Box::new(move |_, to, envelope| match &envelope.message {
@@ -275,17 +275,17 @@ fn a_member_loses_its_disk_after_consenting() {
         _ => TestDelivery::Arrives,
     });
     cluster.start(voter);
-    cluster.start(late);
-    cluster.run_until("consent", |cluster| cluster.shard(late).strong_view().is_fenced());
+    cluster.start(wiped);
+    cluster.run_until("consent", |cluster| cluster.shard(wiped).strong_view().is_fenced());
     cluster.advance(Duration::from_secs(1));
-    cluster.restart_empty(late);
+    cluster.restart_empty(wiped);
     cluster.release_messages();
-    cluster.set_cut(other, late, false);
+    cluster.set_cut(other, wiped, false);
     cluster.run_until("a voter", |cluster| {
         cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
     });
     cluster.converge();
-    assert_eq!(cluster.value(late, "k").as_deref(), Some("1"));
+    assert_eq!(cluster.value(wiped, "k").as_deref(), Some("1"));
 }
 
 /// The links between the first two members and those that joined later.
@@ -307,8 +307,8 @@ fn grown_cluster() -> (Cluster, usize, usize) {
     cluster.start(2);
     cluster.start(3);
     cluster.run_until("three voters", |cluster| {
-        let is_one_of_three_voters = |at: &usize| {
-            let shard = cluster.shard(*at);
+        let is_one_of_three_voters = |node: &usize| {
+            let shard = cluster.shard(*node);
             let slot = shard.ledger().slot;
             let group =
                 shard.strong().log.group().filter(|_| shard.strong_status().applied.is_some());
@@ -333,9 +333,9 @@ fn a_member_that_knows_other_voters_rejects_the_new_group() {
     });
     set_partitioned(&mut cluster, false);
     cluster.advance(Duration::from_secs(5));
-    for at in [2, 3] {
-        assert_eq!(cluster.value(at, "k").as_deref(), Some("acknowledged"));
-        assert_eq!(cluster.shard(at).orphans().count(), 0);
+    for node in [2, 3] {
+        assert_eq!(cluster.value(node, "k").as_deref(), Some("acknowledged"));
+        assert_eq!(cluster.shard(node).orphans().count(), 0);
     }
     let reports_split =
         |(_, event): &(NodeId, StrongEvent)| matches!(event, StrongEvent::Strangers { .. });
@@ -353,15 +353,15 @@ fn an_abandoned_recovery_lifts_its_fences() {
     cluster.start(voter);
     cluster.start(stale);
     cluster.run_until("fences", |cluster| {
-        [voter, stale].iter().all(|at| cluster.shard(*at).strong_view().is_fenced())
+        [voter, stale].iter().all(|node| cluster.shard(*node).strong_view().is_fenced())
     });
     set_partitioned(&mut cluster, false);
     cluster.release_messages();
     cluster.write(2, "k", "1");
     cluster.advance(Duration::from_secs(10));
-    for at in 0..4 {
-        cluster.write(at, "k", &at.to_string());
-        assert_eq!(cluster.value((at + 1) % 4, "k"), Some(at.to_string()));
+    for node in 0..4 {
+        cluster.write(node, "k", &node.to_string());
+        assert_eq!(cluster.value((node + 1) % 4, "k"), Some(node.to_string()));
     }
     cluster.converge();
 }
@@ -382,10 +382,10 @@ fn a_single_member_recovers_with_its_remaining_data() {
         cluster.start(1);
         cluster.start(2);
         cluster.converge_after(Duration::from_secs(40));
-        for at in 0..3 {
-            assert_eq!(cluster.shard(at).store().keys_live(), kept, "at {at}");
-            assert_eq!(cluster.value(at, "later").as_deref(), Some("1"));
-            cluster.write(at, "later", "1");
+        for node in 0..3 {
+            assert_eq!(cluster.shard(node).store().keys_live(), kept, "at {node}");
+            assert_eq!(cluster.value(node, "later").as_deref(), Some("1"));
+            cluster.write(node, "later", "1");
         }
         assert_eq!(cluster.shard(0).orphans().count(), 0);
     }

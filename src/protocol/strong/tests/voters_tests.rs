@@ -16,17 +16,22 @@ use crate::protocol::strong::log::{LONG_TAIL_BYTES, RECORDS_BYTES_MAX};
 use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Record};
 
-fn voter_count(cluster: &Cluster, at: usize) -> usize {
-    cluster.shard(at).ledger().voter_set.len()
+fn voter_count(cluster: &Cluster, node: usize) -> usize {
+    cluster.shard(node).ledger().voter_set.len()
 }
 
 /// Makes `proposer` propose to add `voter` at `node`, or to remove it if `node` is `None`.
-fn propose_voter(cluster: &mut Cluster, at: usize, voter: Voter, node: Option<NodeId>) {
-    let (now, shard) = (cluster.now, cluster.shards[at].as_mut().unwrap());
+fn propose_voter_change(
+    cluster: &mut Cluster,
+    proposer: usize,
+    voter: Voter,
+    node: Option<NodeId>,
+) {
+    let (now, shard) = (cluster.now, cluster.shards[proposer].as_mut().unwrap());
     let after = shard.ledger().reconfigurations;
     let entry = Entry::Seats { changes: vec![(voter, node)], after };
     assert!(shard.strong_mut().log.propose_entry(now, &entry));
-    cluster.handle(at, Input::Wake(WallTime(0)));
+    cluster.handle(proposer, Input::Wake(WallTime(0)));
 }
 
 /// Returns the recipient and the voter set of each handshake in `output`.
@@ -81,25 +86,25 @@ fn concurrent_additions_do_not_exceed_the_voter_count() {
     let mut cluster = Cluster::new(5, strong);
     cluster.write(0, "k", "1");
     let gone = *cluster.shard(0).ledger().voter_set.keys().next_back().unwrap();
-    let proposer = (0..5).find(|at| {
-        let voter = cluster.shard(*at).hard_state().voter;
+    let proposer = (0..5).find(|node| {
+        let voter = cluster.shard(*node).hard_state().voter;
         voter.is_some() && voter != Some(gone)
     });
     let proposer = proposer.unwrap();
     let non_voters: Vec<_> =
-        (0..5).filter(|at| cluster.shard(*at).hard_state().voter.is_none()).collect();
-    propose_voter(&mut cluster, proposer, gone, None);
+        (0..5).filter(|node| cluster.shard(*node).hard_state().voter.is_none()).collect();
+    propose_voter_change(&mut cluster, proposer, gone, None);
     cluster.advance(Duration::from_millis(5));
-    for (number, at) in (901..).zip(&non_voters) {
-        propose_voter(&mut cluster, proposer, Voter(number), Some(Cluster::id(*at)));
+    for (number, node) in (901..).zip(&non_voters) {
+        propose_voter_change(&mut cluster, proposer, Voter(number), Some(Cluster::id(*node)));
     }
     for _ in 0..200 {
         cluster.advance(Duration::from_millis(50));
-        assert!((0..5).all(|at| voter_count(&cluster, at) <= 3), "{:#?}", cluster.status());
+        assert!((0..5).all(|node| voter_count(&cluster, node) <= 3), "{:#?}", cluster.status());
     }
     assert_eq!(voter_count(&cluster, proposer), 3);
-    for at in 0..5 {
-        cluster.write(at, "k", "2");
+    for node in 0..5 {
+        cluster.write(node, "k", "2");
     }
 }
 
@@ -107,28 +112,32 @@ fn concurrent_additions_do_not_exceed_the_voter_count() {
 /// not released until a majority of the current voters has applied those slots. Until then, `settled_voters` is empty.
 #[test]
 fn a_removed_voter_is_needed_until_a_majority_has_applied_its_slots() {
-    let mut cluster = Cluster::new(3, strong_with::<1>);
+    let mut cluster = Cluster::new(3, strong_with_voters::<1>);
     cluster.write(0, "k", "0");
     let order = SwitchOrder { voters: Some(3), ..SwitchOrder::to(Mode::Strong) };
     let switch_token = cluster.request(0, Request::Switch(&order));
     assert_eq!(cluster.switched(switch_token), Switched::Already { epoch: Epoch(1) });
-    let votes = |cluster: &Cluster| voters::settled_voters(cluster.shard(0).strong_view()).len();
+    let settled_count =
+        |cluster: &Cluster| voters::settled_voters(cluster.shard(0).strong_view()).len();
     cluster.run_until("three to vote", |cluster| {
-        votes(cluster) == 3
+        settled_count(cluster) == 3
             && cluster.shard(0).deciding_voters().into_iter().all(|it| it.len() == 3)
     });
     let shard = cluster.shards[0].as_mut().unwrap();
     let strong = &mut shard.strong();
     let group = strong.log.group().unwrap();
-    let (own, since) = (group.voter(), group.configuration_start(strong.hard_state.ledger.slot));
-    assert!(since > 0);
+    let (own, first_slot) =
+        (group.voter(), group.configuration_start(strong.hard_state.ledger.slot));
+    assert!(first_slot > 0);
     let others: Vec<Voter> =
         strong.hard_state.ledger.voter_set.keys().copied().filter(|voter| *voter != own).collect();
-    for (applied, wanted) in [([since - 1; 2], 0), ([since - 1, since], 3), ([since; 2], 3)] {
+    for (applied, expected) in
+        [([first_slot - 1; 2], 0), ([first_slot - 1, first_slot], 3), ([first_slot; 2], 3)]
+    {
         for (voter, applied) in others.iter().zip(applied) {
             cluster.shards[0].as_mut().unwrap().strong_mut().log.set_applied(*voter, applied);
         }
-        assert_eq!(votes(&cluster), wanted, "{applied:?}");
+        assert_eq!(settled_count(&cluster), expected, "{applied:?}");
     }
 }
 
@@ -209,17 +218,17 @@ fn clients_do_not_notice_that_voters_change() {
         let switch_token = cluster.request(0, Request::Switch(&order));
         let mut waiting = Vec::new();
         for round in 0..800 {
-            for at in 0..5 {
+            for node in 0..5 {
                 waiting.push(match round % 4 {
-                    0 => cluster.get(at, "k"),
-                    _ => cluster.set(at, "k", &round.to_string()),
+                    0 => cluster.get(node, "k"),
+                    _ => cluster.set(node, "k", &round.to_string()),
                 });
             }
             cluster.advance(Duration::from_millis(5));
         }
         assert!(matches!(cluster.switched(switch_token), Switched::Already { .. }));
         assert!(
-            (0..5).all(|at| voter_count(&cluster, at) == voters as usize),
+            (0..5).all(|node| voter_count(&cluster, node) == voters as usize),
             "{:#?}",
             cluster.status()
         );
@@ -234,7 +243,7 @@ fn clients_do_not_notice_that_voters_change() {
 /// together, and must remove only one voter.
 #[test]
 fn repeated_removal_proposals_remove_one_voter() {
-    let mut cluster = Cluster::new(5, strong_with::<5>);
+    let mut cluster = Cluster::new(5, strong_with_voters::<5>);
     cluster.run_until("five to vote", |cluster| voter_count(cluster, 0) == 5);
     cluster.write(0, "k", "1");
     let shard = cluster.shards[0].as_mut().unwrap();
@@ -250,21 +259,21 @@ fn repeated_removal_proposals_remove_one_voter() {
 /// An even voter set shrinks to an odd one.
 #[test]
 fn a_surplus_voter_is_removed() {
-    let mut cluster = Cluster::new(4, strong_with::<5>);
+    let mut cluster = Cluster::new(4, strong_with_voters::<5>);
     // A start in strong mode would wait for five members, so switch explicitly.
     cluster.advance(Duration::from_millis(100));
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     assert_eq!(voter_count(&cluster, 0), 3);
-    let proposer = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_some()).unwrap();
-    let other = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_none()).unwrap();
-    let node = Some(Cluster::id(other));
-    propose_voter(&mut cluster, proposer, Voter(901), node);
+    let proposer = (0..4).find(|node| cluster.shard(*node).hard_state().voter.is_some()).unwrap();
+    let other = (0..4).find(|node| cluster.shard(*node).hard_state().voter.is_none()).unwrap();
+    let id = Some(Cluster::id(other));
+    propose_voter_change(&mut cluster, proposer, Voter(901), id);
     cluster.advance(Duration::from_millis(20));
     assert_eq!(voter_count(&cluster, proposer), 4);
     cluster.advance(Duration::from_secs(20));
-    for at in 0..4 {
-        assert_eq!(voter_count(&cluster, at), 3, "at {at}");
-        cluster.write(at, "k", "1");
+    for node in 0..4 {
+        assert_eq!(voter_count(&cluster, node), 3, "at {node}");
+        cluster.write(node, "k", "1");
     }
 }
 
@@ -277,7 +286,7 @@ fn the_voter_set_is_frozen_during_a_switch() {
     let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
     cluster.run_until("the drain", |cluster| !cluster.held_messages.is_empty());
     let (voter, proposer) = (*before.keys().next().unwrap(), 0);
-    propose_voter(&mut cluster, proposer, voter, None);
+    propose_voter_change(&mut cluster, proposer, voter, None);
     cluster.advance(Duration::from_millis(50));
     assert_eq!(cluster.shard(0).ledger().voter_set, before);
     cluster.release_messages();
@@ -352,7 +361,7 @@ fn a_large_checkpoint_is_recovered_atomically() {
     cluster.write(0, "k", "1");
     let value = "v".repeat(15 << 20);
     cluster.advance(Duration::from_secs(1));
-    let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
+    let primary = (0..3).find(|node| cluster.shard(*node).is_primary()).unwrap();
     // Make the backups record several slots before they learn that the first is decided.
     cluster.on_strong_messages(move |_, to, message| match message {
         StrongMessage::Core { bytes, .. }
@@ -365,41 +374,43 @@ fn a_large_checkpoint_is_recovered_atomically() {
     (0..3).for_each(|_| cluster.write(primary, "k", &value));
     cluster.release_messages();
     cluster.converge();
-    let units = (0..3).flat_map(|at| units(&cluster.disks[at]).map(move |unit| (at, unit)));
-    let bytes_of = |at: usize, unit: &Range<usize>| -> usize {
-        cluster.disks[at][unit.clone()].iter().map(Vec::len).sum()
+    let units = (0..3).flat_map(|node| units(&cluster.disks[node]).map(move |unit| (node, unit)));
+    let bytes_of = |node: usize, unit: &Range<usize>| -> usize {
+        cluster.disks[node][unit.clone()].iter().map(Vec::len).sum()
     };
-    let (at, unit) = units.max_by_key(|(at, unit)| bytes_of(*at, unit)).unwrap();
-    assert!(bytes_of(at, &unit) > value.len());
+    let (node, unit) = units.max_by_key(|(node, unit)| bytes_of(*node, unit)).unwrap();
+    assert!(bytes_of(node, &unit) > value.len());
     let recovered = |pieces| {
-        let recovery = Recovery::of(1, &cluster.disks[at][..pieces]);
-        recovery.into_shard(cluster.shard(at).config().clone(), 9).0.strong().log.records()
+        let recovery = Recovery::of(1, &cluster.disks[node][..pieces]);
+        recovery.into_shard(cluster.shard(node).config().clone(), 9).0.strong().log.records()
     };
     let (before, after) = (recovered(unit.start), recovered(unit.end));
     assert!(after.0 > before.0 && !after.1.starts_with(&before.1));
     for end in [unit.start + 1, unit.end - 1] {
         assert_eq!(recovered(end), before);
     }
-    (0..3).for_each(|at| cluster.stop(at));
-    (0..3).for_each(|at| cluster.start(at));
+    (0..3).for_each(|node| cluster.stop(node));
+    (0..3).for_each(|node| cluster.start(node));
     cluster.write(1, "k", "2");
     assert_eq!(cluster.value(2, "k").as_deref(), Some("2"));
     cluster.converge();
 }
 
 /// Returns the range of journal pieces of each atomic unit that spans more than one piece.
-fn units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
+fn multi_piece_units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
     let is_continuation = |piece: &Vec<u8>| {
         matches!(record::read(piece, &mut None).next(), Some(Ok(Record::UnitContinues)))
     };
     let continuations: Vec<bool> = disk.iter().map(is_continuation).chain([false]).collect();
     let starts = (0..disk.len())
-        .filter(|at| !continuations[*at] && continuations[at + 1])
+        .filter(|index| !continuations[*index] && continuations[index + 1])
         .collect::<Vec<_>>();
-    starts.into_iter().map(move |at| {
-        let count =
-            continuations[at + 1..].iter().take_while(|is_continuation| **is_continuation).count();
-        at..at + 1 + count
+    starts.into_iter().map(move |start| {
+        let count = continuations[start + 1..]
+            .iter()
+            .take_while(|is_continuation| **is_continuation)
+            .count();
+        start..start + 1 + count
     })
 }
 
@@ -409,7 +420,7 @@ fn units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
 fn a_candidate_does_not_follow_the_log() {
     let mut cluster = Cluster::new(4, strong);
     cluster.write(0, "k", "1");
-    let candidate = (0..4).find(|at| cluster.shard(*at).hard_state().voter.is_none()).unwrap();
+    let candidate = (0..4).find(|node| cluster.shard(*node).hard_state().voter.is_none()).unwrap();
     cluster.shards[candidate].as_mut().unwrap().hard_state_mut().voter = Some(Voter(77));
     cluster.events.clear();
     cluster.write(0, "k", "2");
@@ -435,15 +446,15 @@ fn known_fault_a_voter_falls_silent_as_it_reconfigures_and_another_is_replaced()
 ///
 /// A voter's consensus messages are held from `milliseconds` into its campaign. They arrive after the backup at
 /// `lost_position` has been stopped and replaced by node 5.
-fn restores_old_voters(milliseconds: u64, lost: usize) -> bool {
-    let mut cluster = Cluster::of(6, 5, strong_with::<5>);
+fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
+    let mut cluster = Cluster::of(6, 5, strong_with_voters::<5>);
     cluster.write(0, "k", "0");
     cluster.advance(Duration::from_secs(10));
     cluster.start(5);
     cluster.advance(Duration::from_secs(3));
-    let mut backups = Vec::from_iter((0..5).filter(|at| !cluster.shard(*at).is_primary()));
+    let mut backups = Vec::from_iter((0..5).filter(|node| !cluster.shard(*node).is_primary()));
     // The voter with the lowest id manages the voter set, so sort it last: it must keep running.
-    backups.sort_by_key(|at| std::cmp::Reverse(cluster.shard(*at).strong_status().voter));
+    backups.sort_by_key(|node| std::cmp::Reverse(cluster.shard(*node).strong_status().voter));
     let (campaigner, lost, witness) = (backups[0], backups[lost], backups[2]);
     let mute = |cluster: &mut Cluster| {
         cluster.on_strong_messages(move |from, _, message| match message {
@@ -455,8 +466,8 @@ fn restores_old_voters(milliseconds: u64, lost: usize) -> bool {
         mute(&mut cluster);
     }
     // Being the preferred primary makes a voter campaign.
-    cluster.step(campaigner, |it, now, output| {
-        it.feed(now, StrongInput::Prefer(&[Cluster::id(campaigner)]), output)
+    cluster.step(campaigner, |shard, now, output| {
+        shard.feed(now, StrongInput::Prefer(&[Cluster::id(campaigner)]), output)
     });
     cluster.report_round_trip(Duration::from_millis(1));
     cluster.advance(Duration::from_millis(milliseconds));

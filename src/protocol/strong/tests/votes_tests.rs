@@ -4,17 +4,18 @@ use super::*;
 
 /// Starts an idle cluster of voters. Returns it with the indexes of the primary and of two backups.
 pub(super) fn idle_cluster(voters: usize) -> (Cluster, [usize; 3]) {
-    let mut cluster = Cluster::new(voters, if voters == 5 { strong_with::<5> } else { strong });
+    let mut cluster =
+        Cluster::new(voters, if voters == 5 { strong_with_voters::<5> } else { strong });
     cluster.write(0, "key", "first");
     cluster.advance(Duration::from_secs(2));
-    let primary = (0..voters).find(|at| cluster.shard(*at).is_primary()).unwrap();
+    let primary = (0..voters).find(|node| cluster.shard(*node).is_primary()).unwrap();
     (cluster, [0, 1, 2].map(|after| (primary + after) % voters))
 }
 
 /// Writes at `node`, and returns the number of network hops until the acknowledgement. Returns `None` if the write is
 /// not acknowledged within 19 hops, which is too soon for a failover.
-fn hops(cluster: &mut Cluster, at: usize) -> Option<usize> {
-    let token = cluster.set(at, "key", "second");
+fn hops_until_written(cluster: &mut Cluster, node: usize) -> Option<usize> {
+    let token = cluster.set(node, "key", "second");
     (1..20).find(|_| {
         cluster.advance(cluster.hop);
         matches!(cluster.replies.get(&token), Some(Reply::Written { .. }))
@@ -26,18 +27,18 @@ fn hops(cluster: &mut Cluster, at: usize) -> Option<usize> {
 fn a_write_at_a_backup_takes_two_round_trips() {
     for (voters, expected) in [(3, [2, 4, 4]), (5, [2, 4, 4])] {
         let (mut cluster, indexes) = idle_cluster(voters);
-        assert_eq!(indexes.map(|at| hops(&mut cluster, at).unwrap()), expected);
+        assert_eq!(indexes.map(|node| hops_until_written(&mut cluster, node).unwrap()), expected);
     }
 }
 
 /// If the vote of the primary or of the writing backup is not durable, the write needs the third voter.
 #[test]
 fn only_durable_votes_count() {
-    for (slow, is_third_reachable) in [(0, true), (0, false), (1, true), (1, false)] {
+    for (stuck_position, is_third_reachable) in [(0, true), (0, false), (1, true), (1, false)] {
         let (mut cluster, indexes @ [_, backup, third]) = idle_cluster(3);
-        cluster.stuck_disks.insert(indexes[slow]);
+        cluster.stuck_disks.insert(indexes[stuck_position]);
         cluster.drop_messages(move |_, to, _| to == third && !is_third_reachable);
-        assert_eq!(hops(&mut cluster, backup), is_third_reachable.then_some(4));
+        assert_eq!(hops_until_written(&mut cluster, backup), is_third_reachable.then_some(4));
     }
 }
 
@@ -45,19 +46,19 @@ fn only_durable_votes_count() {
 #[test]
 fn a_switch_is_learned_from_the_primary() {
     let (mut cluster, [_, backup, _]) = idle_cluster(3);
-    assert_eq!(hops(&mut cluster, backup), Some(4));
+    assert_eq!(hops_until_written(&mut cluster, backup), Some(4));
     cluster.request_switch(backup, Mode::Eventual, &[]);
     let switched = (0..200).any(|_| {
         cluster.advance(cluster.hop);
         cluster.shard(backup).mode() == Mode::Eventual
     });
-    assert!(switched && (0..3).all(|at| cluster.shard(at).mode() == Mode::Eventual));
+    assert!(switched && (0..3).all(|node| cluster.shard(node).mode() == Mode::Eventual));
 }
 
 /// With 200 ms round trips, overlapping writes at any of five voters take two round trips at most.
 #[test]
 fn slow_links_cost_two_round_trips() {
-    let mut cluster = Cluster::new(5, plain);
+    let mut cluster = Cluster::new(5, default_config);
     cluster.hop = Duration::from_millis(100);
     cluster.report_round_trip(Duration::from_millis(200));
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
@@ -79,7 +80,7 @@ fn slow_links_cost_two_round_trips() {
 /// Writes are still batched on a LAN whose first round-trip estimates, taken from slow handshakes, were far too high.
 #[test]
 fn slow_handshakes_do_not_prevent_batching() {
-    let mut cluster = Cluster::new(5, plain);
+    let mut cluster = Cluster::new(5, default_config);
     cluster.report_round_trip(Duration::from_millis(200));
     cluster.switch(0, Mode::Strong, &[]);
     cluster.report_round_trip(Duration::from_millis(2));

@@ -76,7 +76,7 @@ impl Voters {
                 for node in nodes {
                     voters.insert(fresh_voter(cx, &voters), node);
                 }
-                let id = fresh_group(cx);
+                let id = new_group_id(cx);
                 let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
                 InitialConfig { id, voters, wanted, succeeds: Vec::new() }
             }
@@ -130,8 +130,9 @@ impl Voters {
             return;
         }
         let proposed_id = initial_config.id;
-        let ours = cx.hard_state.initial_config.as_ref().map(|initial_config| initial_config.id);
-        match ours {
+        let consented_id =
+            cx.hard_state.initial_config.as_ref().map(|initial_config| initial_config.id);
+        match consented_id {
             None => consent(cx, initial_config),
             Some(id) if id == proposed_id => {}
             // The handshake tells the peer about the existing group.
@@ -164,13 +165,13 @@ impl Voters {
         peer: NodeId,
         id: [u8; 16],
     ) {
-        let is_current = cx
+        let is_own_consent = cx
             .hard_state
             .initial_config
             .as_ref()
             .is_some_and(|initial_config| initial_config.id == id);
         if is_initiator(&id, cx.state.config().node) {
-            match (cx.hard_state.has_group(), is_current) {
+            match (cx.hard_state.has_group(), is_own_consent) {
                 // The peer has missed that the log began, or that the proposal was cancelled.
                 (true, true) => return cx.emit(Effect::Handshake(peer)),
                 (false, false) => return cx.send(peer, StrongMessage::Unfound { id }),
@@ -187,9 +188,9 @@ impl Voters {
             }
         } else if id < bootstrap.initial_config.id {
             // The competing proposal wins. Pending switch requests wait for its outcome.
-            let own = bootstrap.initial_config.id;
+            let own_id = bootstrap.initial_config.id;
             self.bootstrap = None;
-            cancel_bootstrap(cx, &own);
+            cancel_bootstrap(cx, &own_id);
         }
     }
 
@@ -205,7 +206,7 @@ impl Voters {
 }
 
 /// Returns a new group id: 8 random bytes, then 8 that identify the initiator.
-fn fresh_group(cx: &mut Context<'_>) -> [u8; 16] {
+fn new_group_id(cx: &mut Context<'_>) -> [u8; 16] {
     let mut id = initiator_tag(cx.state.config().node);
     cx.state.rng().fill(&mut id[..8]);
     id

@@ -43,8 +43,10 @@ impl Voters {
         let Some(initial_config) = initial_config else { return adopt_epoch(cx, epoch) };
         check_lost_records(cx, peer, last_seen);
         let Some(theirs) = ledger else { return };
-        let ours = cx.hard_state.initial_config.as_ref().map(|initial_config| initial_config.id);
-        if ours == Some(initial_config.id) && cx.hard_state.ledger.voter_of(peer).is_some() {
+        let our_group_id =
+            cx.hard_state.initial_config.as_ref().map(|initial_config| initial_config.id);
+        if our_group_id == Some(initial_config.id) && cx.hard_state.ledger.voter_of(peer).is_some()
+        {
             cx.log.on_handshake(peer);
         }
         match action {
@@ -60,7 +62,7 @@ impl Voters {
             Some(GroupAction::Adopt) => self.leave_group(cx),
             None => {}
         }
-        if ours != Some(initial_config.id) {
+        if our_group_id != Some(initial_config.id) {
             // Adopt the peer's group: this node had none, or its own has lost the comparison.
             self.bootstrap = None;
             cx.hard_state.consent(initial_config);
@@ -165,10 +167,10 @@ pub(crate) fn settled_voters(view: View<'_>) -> BTreeSet<Voter> {
     else {
         return BTreeSet::new();
     };
-    let since = group.configuration_start(slot);
+    let first_slot = group.configuration_start(slot);
     let has_caught_up = |voter: &&Voter| {
-        let last_seen = view.log.progress_of(**voter);
-        **voter == group.voter() || last_seen.is_some_and(|(_, applied)| applied >= since)
+        let progress = view.log.progress_of(**voter);
+        **voter == group.voter() || progress.is_some_and(|(_, applied)| applied >= first_slot)
     };
     let current_voters = group.configurations(slot).next().unwrap_or_default();
     let is_settled =

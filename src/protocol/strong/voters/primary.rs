@@ -37,7 +37,7 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 const CAMPAIGN_DELAY: Duration = Duration::from_secs(3);
 
 /// The time after which a report or a campaign is repeated.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The least time from one won campaign to the next. It doubles, up to `PAUSE_MAX`, each time that the log demotes this
 /// voter again, for example for a slow disk.
@@ -155,13 +155,13 @@ impl PrimaryChoice {
         // `better_since` is set again below only if this voter is still the better choice.
         let better_since = self.better_since.take().unwrap_or(cx.now);
         let (own, ledger) = (cx.state.config().node, &cx.hard_state.ledger);
-        let is_active = cx.hard_state.is_strong_mode()
+        let may_lead = cx.hard_state.is_strong_mode()
             && cx.log.follows(cx.hard_state)
             && cx.log.learns_own_outcomes(cx.hard_state);
         self.costs
             .retain(|node, _| cx.hard_state.is_strong_mode() && ledger.voter_of(*node).is_some());
-        self.confirmed.retain(|node, _| is_active && self.costs.contains_key(node));
-        let Some(cost) = own_cost(cx.view()).filter(|_| is_active) else {
+        self.confirmed.retain(|node, _| may_lead && self.costs.contains_key(node));
+        let Some(cost) = own_cost(cx.view()).filter(|_| may_lead) else {
             return (self.pause, self.campaign_at) = Default::default();
         };
         // Below wire level 28 the peers cannot decode reports.
@@ -182,7 +182,7 @@ impl PrimaryChoice {
             && self.campaign_at <= cx.now
             && may_campaign(cx.view())
         {
-            self.campaign_at = cx.now + RETRY + cx.gossip.peers().slack.times(3, cx.now);
+            self.campaign_at = cx.now + RETRY_INTERVAL + cx.gossip.peers().slack.times(3, cx.now);
             propose_voters(cx, Vec::from_iter(cx.hard_state.voter.map(|it| (it, Some(own)))));
         }
     }
@@ -191,8 +191,10 @@ impl PrimaryChoice {
     /// the voters since the proposal.
     pub(super) fn apply_campaign(&mut self, cx: &mut Context<'_>) {
         let order = self.order(cx.view());
-        let is_current = self.better_since.is_some() && cx.now < self.campaign_at;
-        if !is_current || !may_campaign(cx.view()) || order.first() != cx.hard_state.voter.as_ref()
+        let is_campaign_current = self.better_since.is_some() && cx.now < self.campaign_at;
+        if !is_campaign_current
+            || !may_campaign(cx.view())
+            || order.first() != cx.hard_state.voter.as_ref()
         {
             return;
         }
@@ -228,7 +230,7 @@ cx.roster.label(cx.state.config().node),
         }
         peers.retain(|it| self.confirmed.get(it) != Some(&reported));
         if !peers.is_empty() && self.report_at <= cx.now {
-            self.report_at = cx.now + RETRY;
+            self.report_at = cx.now + RETRY_INTERVAL;
             peers.iter().for_each(|it| self.send_report(cx, *it, None));
         }
         peers.is_empty()

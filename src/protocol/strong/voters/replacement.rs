@@ -36,12 +36,13 @@ impl Voters {
     /// missing votes belong to former members. Only the most senior member does so.
     pub(super) fn replace_lost_group(&mut self, cx: &mut Context<'_>) {
         let view = cx.view();
-        let is_lost = is_replaceable(view) && {
+        let should_replace = is_replaceable(view) && {
             let members = view.members_without(&[]);
-            let senior = members.iter().min_by_key(|node| view.roster.since(**node));
-            senior == Some(&cx.state.config().node) && members.iter().all(|it| view.is_open_to(*it))
+            let most_senior = members.iter().min_by_key(|node| view.roster.since(**node));
+            most_senior == Some(&cx.state.config().node)
+                && members.iter().all(|it| view.is_open_to(*it))
         };
-        self.quorum_lost_since = is_lost.then(|| self.quorum_lost_since.unwrap_or(cx.now));
+        self.quorum_lost_since = should_replace.then(|| self.quorum_lost_since.unwrap_or(cx.now));
         if self.quorum_lost_since.is_some_and(|since| cx.now.since(since) >= REPLACE_AFTER) {
             self.replace_group(cx);
         }

@@ -220,13 +220,13 @@ impl Voters {
 /// node's data as its base.
 fn begin_log_alone(cx: &mut Context<'_>, log_epoch: Epoch, epoch: Epoch) {
     let old = std::mem::take(&mut cx.hard_state.ledger);
-    let before = cx.hard_state.initial_config.clone();
-    let wanted = before.as_ref().map_or(old.wanted, |before| before.wanted);
+    let old_config = cx.hard_state.initial_config.clone();
+    let wanted = old_config.as_ref().map_or(old.wanted, |old_config| old_config.wanted);
     let mut id = [0; 16];
     cx.state.rng().fill(&mut id);
     let voter = fresh_voter(cx, &old.voter_set);
     let voters: BTreeMap<_, _> = [(voter, cx.state.config().node)].into();
-    let mut succeeds = before.map_or_else(Vec::new, |it| [it.succeeds, vec![it.id]].concat());
+    let mut succeeds = old_config.map_or_else(Vec::new, |it| [it.succeeds, vec![it.id]].concat());
     succeeds.drain(..succeeds.len().saturating_sub(SUCCEEDED_MAX));
     let origin = log_origin(&id, log_epoch);
     let base = Digest(cx.state.vector().clone());
@@ -263,12 +263,13 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
     if !takes_part(cx.state.config().node) || !takes_part(peer) || cannot_vouch {
         return;
     }
-    let is_ours = hard_state.initial_config.as_ref().is_some_and(|ours| ours.id == proposal.group);
+    let is_same_group =
+        hard_state.initial_config.as_ref().is_some_and(|ours| ours.id == proposal.group);
     let knows_more = (ledger.epoch, ledger.slot) > proposal.after
         || !ledger.voter_set.values().all(|node| *node == peer);
     // This node may have just become a voter, and may hold decisions that it voted for.
     let is_voter = cx.log.group().is_some_and(|it| it.members().contains(&it.voter()));
-    if !is_ours || knows_more || is_voter || proposal.epoch <= ledger.epoch {
+    if !is_same_group || knows_more || is_voter || proposal.epoch <= ledger.epoch {
         return cx.emit(Effect::RequestHandshake(peer));
     }
     if hard_state.voter.is_some() {

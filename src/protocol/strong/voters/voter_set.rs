@@ -32,11 +32,11 @@ use crate::protocol::wire::ledger::{Entry, Phase, Voter};
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// How often a member checks the voter set, and asks to become a voter if there is an opening.
-const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a removed voter keeps voting, so that its pending proposals are decided first. It would not learn their
 /// outcome afterwards, and its clients would get `-UNKNOWN`.
-const HANDOVER: Duration = Duration::from_millis(100);
+const HANDOVER_TIME: Duration = Duration::from_millis(100);
 
 /// How long a voter may be unreachable before a non-voter replaces it. It may never return, since a node that loses
 /// its directory gets a new identity. If it does return, it is a non-voter and may fill a later vacancy.
@@ -79,12 +79,12 @@ impl Voters {
 
     /// Returns a voter that has been unreachable for [`REPLACED_AFTER`].
     fn absent_voter(&self, view: View<'_>, now: Time) -> Option<Voter> {
-        let away = |node: &NodeId| {
+        let is_long_away = |node: &NodeId| {
             let since = self.unreachable_since.get(node);
             since.is_some_and(|since| now.since(*since) >= REPLACED_AFTER)
         };
         let mut voter_set = view.hard_state.ledger.voter_set.iter();
-        voter_set.find(|(_, node)| away(node)).map(|(voter, _)| *voter)
+        voter_set.find(|(_, node)| is_long_away(node)).map(|(voter, _)| *voter)
     }
 
     /// Returns an absent voter to remove, if the set should shrink to `SHRUNK_VOTERS`. With three of five voters left,
@@ -92,7 +92,7 @@ impl Voters {
     fn voter_to_remove(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let ledger = &view.hard_state.ledger;
         // `initial_voters` is set only if the node was started without `--voters`.
-        let is_automatic = view.launched().is_some_and(|it| it.initial_voters.is_some())
+        let has_no_requested_count = view.launched().is_some_and(|it| it.initial_voters.is_some())
             && ledger.wanted as usize == VOTERS_DEFAULT
             && !view.roster.are_voters_fixed();
         let stays_away = |node: &NodeId| {
@@ -100,9 +100,11 @@ impl Voters {
         };
         let may_stay =
             |node: &NodeId| view.votes(*node) || view.gossip.is_linked(view.state, *node);
-        let staying = || candidates(view).filter(|it| may_stay(it) && !stays_away(it)).count();
-        let shrinks =
-            is_automatic && ledger.voter_set.len() > SHRUNK_VOTERS && staying() <= SHRUNK_VOTERS;
+        let staying_count =
+            || eligible_members(view).filter(|it| may_stay(it) && !stays_away(it)).count();
+        let shrinks = has_no_requested_count
+            && ledger.voter_set.len() > SHRUNK_VOTERS
+            && staying_count() <= SHRUNK_VOTERS;
         ledger
             .voter_set
             .iter()
@@ -115,9 +117,9 @@ impl Voters {
     pub(crate) fn is_changing_voters(&self, view: View<'_>, now: Time) -> bool {
         let ledger = &view.hard_state.ledger;
         let Some(group) = view.log.group() else { return false };
-        let has_former =
+        let has_former_voter =
             |voters: &[Voter]| voters.iter().any(|it| !ledger.voter_set.contains_key(it));
-        let lags = |(voter, node): (&Voter, &NodeId)| {
+        let has_not_applied_change = |(voter, node): (&Voter, &NodeId)| {
             view.gossip.peers().live(*node).is_some()
                 && view
                     .log
@@ -127,8 +129,8 @@ impl Voters {
         view.votes(view.state.config().node)
             && view.has_quorum()
             && (self.voter_to_remove(view, now).is_some()
-                || group.configurations(ledger.slot).any(has_former)
-                || ledger.voter_set.iter().any(lags))
+                || group.configurations(ledger.slot).any(has_former_voter)
+                || ledger.voter_set.iter().any(has_not_applied_change))
     }
 
     /// Records which voters are unreachable, and since when.
@@ -154,7 +156,7 @@ impl Voters {
             cx.log.poll_later(cx.now);
         }
         let is_recent = |at: Option<Time>, pause| at.is_some_and(|at| cx.now.since(at) < pause);
-        if is_recent(self.checked_at, REQUEST_INTERVAL) || is_recent(self.removed_at, HANDOVER) {
+        if is_recent(self.checked_at, CHECK_INTERVAL) || is_recent(self.removed_at, HANDOVER_TIME) {
             return;
         }
         self.checked_at = Some(cx.now);
@@ -169,20 +171,20 @@ impl Voters {
         let abstains =
             cx.roster.is_leaving() || cx.roster.abstaining.contains(&cx.state.config().node);
         let ledger = &cx.hard_state.ledger;
-        let own = ledger.voter_of(cx.state.config().node);
-        let voter = cx.hard_state.voter;
-        if own.is_some() && (own == voter || abstains) {
+        let listed_id = ledger.voter_of(cx.state.config().node);
+        let own_id = cx.hard_state.voter;
+        if listed_id.is_some() && (listed_id == voter || abstains) {
             return;
         }
         let may_replace = || {
             voter_to_replace(cx.view()).or_else(|| self.absent_voter(cx.view(), cx.now)).is_some()
         };
         let has_opening = !abstains && (has_vacancy(cx.view()) || may_replace());
-        if own.is_none() && !has_opening {
+        if listed_id.is_none() && !has_opening {
             // This member has been removed, or another has filled the vacancy.
             return Self::release_voter_id(cx);
         }
-        if own.is_none() && is_outranked(cx.view()) {
+        if listed_id.is_none() && is_outranked(cx.view()) {
             self.yields_since = Some(yields_since);
             if cx.now.since(yields_since) < YIELD_TIME {
                 return cx.log.poll_later(cx.now);
@@ -235,44 +237,45 @@ impl Voters {
             return;
         }
         let ledger = &cx.hard_state.ledger;
-        let Some(mut members) = cx.log.group().map(Group::members) else {
+        let Some(mut library_voters) = cx.log.group().map(Group::members) else {
             return;
         };
-        if !manages_voters(cx.view(), &members) {
+        if !is_manager(cx.view(), &library_voters) {
             return;
         }
         let voter_set: Vec<Voter> = ledger.voter_set.keys().copied().collect();
         // An even set that cannot grow shrinks, unless it has only two voters.
-        let is_left_even = voter_set.len() > voters_among(cx.view(), voter_set.len()).max(2)
+        let is_stuck_even = voter_set.len() > voters_among(cx.view(), voter_set.len()).max(2)
             && !has_vacancy(cx.view());
         let removable = self.voter_to_remove(cx.view(), cx.now);
-        let too_many = ledger.voter_set.len() > voters_wanted(cx.view())
-            || is_left_even
+        let has_too_many = ledger.voter_set.len() > voters_wanted(cx.view())
+            || is_stuck_even
             || removable.is_some();
         let gone = voter_to_replace(cx.view()).or(removable);
         let can_decide = cx.view().has_quorum();
         // The next quorum may depend on the new voter. So it must be up, use this voter id, and have applied the
         // entry that added it.
         let is_ready = |voter: &Voter| {
-            let heard = cx.log.progress_of(*voter);
-            heard.is_some_and(|(_, applied)| applied >= self.reconfigured_at)
+            let progress = cx.log.progress_of(*voter);
+            progress.is_some_and(|(_, applied)| applied >= self.reconfigured_at)
         };
-        let mut joining = ledger.voter_set.iter().filter(|(voter, _)| !members.contains(voter));
-        let absent =
+        let mut joining =
+            ledger.voter_set.iter().filter(|(voter, _)| !library_voters.contains(voter));
+        let unready =
             joining.find(|(voter, _)| !is_ready(voter)).map(|(voter, node)| (*voter, *node));
-        members.sort_unstable();
-        if let Some((voter, node)) = absent {
+        library_voters.sort_unstable();
+        if let Some((voter, node)) = unready {
             if cx.gossip.peers().live(node).is_none() {
                 propose_voters(cx, vec![(voter, None)]);
             }
-        } else if members != voter_set {
+        } else if library_voters != voter_set {
             // The new set must have a quorum. If the library is busy with another change, the next poll retries.
             if can_decide {
                 // The first voter in the order becomes the primary.
                 let order = self.primary.order(cx.view());
                 cx.log.reconfigure(cx.now, &order);
             }
-        } else if too_many
+        } else if has_too_many
             && can_decide
             && let Some(voter) = gone.or_else(|| surplus_voter(cx.view()))
         {
@@ -295,15 +298,15 @@ impl Voters {
             return;
         }
         let Some(group) = cx.log.group() else { return };
-        let mut members = group.members();
-        members.sort_unstable();
-        if !members.iter().eq(ledger.voter_set.keys()) {
+        let mut library_voters = group.members();
+        library_voters.sort_unstable();
+        if !library_voters.iter().eq(ledger.voter_set.keys()) {
             // A change is under way. Revert it if it adds this peer under an id that the peer has given up, or if
             // it removes this peer and leaves the new set without a quorum.
-            let given_up = ledger.voter_of(peer).filter(|voter| !members.contains(voter));
+            let given_up = ledger.voter_of(peer).filter(|voter| !library_voters.contains(voter));
             if let Some(voter) = given_up {
                 propose_voters(cx, vec![(voter, None)]);
-            } else if members.contains(&voter) && !cx.view().has_quorum() {
+            } else if library_voters.contains(&voter) && !cx.view().has_quorum() {
                 propose_voters(cx, vec![(voter, Some(peer))]);
             }
             return;
@@ -314,7 +317,7 @@ impl Voters {
         }
         // Only the manager replaces absent voters and fills vacancies. With a link down, several voters would undo each
         // other's changes.
-        let manages_voters = manages_voters(cx.view(), &members);
+        let manages_voters = manages_voters(cx.view(), &library_voters);
         let away = self.absent_voter(cx.view(), cx.now).filter(|_| manages_voters);
         let old = ledger.voter_of(peer).or_else(|| voter_to_replace(cx.view())).or(away);
         let is_member = may_vote(cx.view(), peer);
@@ -396,13 +399,13 @@ fn may_vote(view: View<'_>, node: NodeId) -> bool {
 }
 
 /// Returns the members that may vote, whether or not they do.
-fn candidates(view: View<'_>) -> impl Iterator<Item = NodeId> {
+fn eligible_members(view: View<'_>) -> impl Iterator<Item = NodeId> {
     view.roster.actives().map(|(node, _)| node).filter(move |node| may_vote(view, *node))
 }
 
 /// Whether enough non-voters that are senior to this member are up to fill every vacancy.
 fn is_outranked(view: View<'_>) -> bool {
-    let live = || candidates(view).filter(|node| view.gossip.is_linked(view.state, *node));
+    let live = || eligible_members(view).filter(|node| view.gossip.is_linked(view.state, *node));
     let vacancies =
         voters_possible(view).saturating_sub(live().filter(|it| view.votes(*it)).count());
     let own = view.roster.since(view.state.config().node);
@@ -411,13 +414,13 @@ fn is_outranked(view: View<'_>) -> bool {
 
 /// Returns how many voters there should be, counting all eligible members, whether up or down.
 fn voters_wanted(view: View<'_>) -> usize {
-    voters_among(view, candidates(view).count())
+    voters_among(view, eligible_members(view).count())
 }
 
 /// Returns how many voters there could be now. Only live members count: a dead voter would raise the majority without
 /// adding a vote.
 fn voters_possible(view: View<'_>) -> usize {
-    let live = candidates(view).filter(|node| view.gossip.is_linked(view.state, *node));
+    let live = eligible_members(view).filter(|node| view.gossip.is_linked(view.state, *node));
     voters_among(view, live.count())
 }
 
@@ -479,12 +482,13 @@ pub(crate) fn has_two_voters(view: View<'_>) -> bool {
 
 /// Whether this voter is the manager: the first live voter that is also among `library_voters`, preferably one that is
 /// not leaving. If two voters act as manager, the first proposal in the log wins.
-fn manages_voters(view: View<'_>, members: &[Voter]) -> bool {
+fn is_manager(view: View<'_>, library_voters: &[Voter]) -> bool {
     // A voter that the library has not added yet cannot manage: it may have restarted without its voter id.
     let is_up =
         |node: NodeId| node == view.state.config().node || view.gossip.peers().live(node).is_some();
     let voter_set = view.hard_state.ledger.voter_set.iter();
-    let eligible = voter_set.filter(|(voter, node)| members.contains(voter) && is_up(**node));
+    let eligible =
+        voter_set.filter(|(voter, node)| library_voters.contains(voter) && is_up(**node));
     let stays = |(_, node): &(&Voter, &NodeId)| may_vote(view, **node);
     let first = eligible.clone().find(stays).or_else(|| eligible.clone().next());
     first.map(|(_, node)| *node) == Some(view.state.config().node)
@@ -505,8 +509,8 @@ pub(crate) fn absent_voters_needed(view: View<'_>) -> Vec<NodeId> {
     let others = voter_set.values().copied().filter(|node| *node != view.state.config().node);
     let (up, away): (Vec<_>, Vec<_>) =
         others.partition(|node| view.gossip.peers().live(*node).is_some());
-    let suffices = away.is_empty() || up.len() > away.len();
-    if suffices || !has_vote(view) || !needs_quorum(view) { Vec::new() } else { away }
+    let others_suffice = away.is_empty() || up.len() > away.len();
+    if others_suffice || !has_vote(view) || !needs_quorum(view) { Vec::new() } else { away }
 }
 
 /// Proposes changes of the voter set. They are ignored if another change is decided first.
