@@ -59,16 +59,16 @@ use crate::protocol::wire::ledger::Entry;
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::outcome::Token;
 use cluster_tests::{
-    Cluster, TestDelivery, default_config, strong, strong_with_voters, three_voters_without_push,
+    Cluster, TestDelivery, default_config, strong_with_voters, three_voters_without_push,
 };
 
 /// A cluster can start in strong mode, and every member then reads every other member's writes.
 #[test]
 fn a_cluster_starts_strong() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "a", "1");
     for node in 0..3 {
-        assert_eq!(cluster.value(node, "a").as_deref(), Some("1"));
+        assert_eq!(cluster.read(node, "a").as_deref(), Some("1"));
         cluster.write(node, "b", &node.to_string());
     }
     cluster.assert_all_show("b", "2");
@@ -83,12 +83,12 @@ fn a_non_voter_serves_clients() {
     });
     cluster.write(4, "a", "old");
     cluster.converge();
-    assert_eq!(cluster.switch(4, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(4, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     for node in 0..5 {
-        assert_eq!(cluster.value(node, "a").as_deref(), Some("old"));
+        assert_eq!(cluster.read(node, "a").as_deref(), Some("old"));
         let text = node.to_string();
         cluster.write(node, "a", &text);
-        assert_eq!(cluster.value((node + 1) % 5, "a"), Some(text));
+        assert_eq!(cluster.read((node + 1) % 5, "a"), Some(text));
         cluster.write(node, "a", "old");
     }
     cluster.converge();
@@ -111,11 +111,11 @@ fn a_cluster_switches_both_ways() {
     for round in 0..6u32 {
         let key = format!("key{round}");
         cluster.write(round as usize % 3, &key, "eventual");
-        let outcome = cluster.switch(round as usize % 3, Mode::Strong, &[]);
+        let outcome = cluster.switch(round as usize % 3, Mode::Strong);
         assert_eq!(outcome, Switched::Done { epoch: Epoch(2 * round + 1) });
-        assert_eq!(cluster.value((round as usize + 1) % 3, &key).as_deref(), Some("eventual"));
+        assert_eq!(cluster.read((round as usize + 1) % 3, &key).as_deref(), Some("eventual"));
         cluster.write((round as usize + 1) % 3, &key, "strong");
-        let outcome = cluster.switch((round as usize + 2) % 3, Mode::Eventual, &[]);
+        let outcome = cluster.switch((round as usize + 2) % 3, Mode::Eventual);
         assert_eq!(outcome, Switched::Done { epoch: Epoch(2 * round + 2) });
         cluster.converge();
         cluster.assert_all_show(&key, "strong");
@@ -125,7 +125,7 @@ fn a_cluster_switches_both_ways() {
 /// Any one of three voters may crash and return. Without a majority, writes are refused with `NoQuorum`.
 #[test]
 fn a_minority_may_fail() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "a", "0");
     for round in 0..9 {
         let (dead, node) = (round % 3, (round + 1) % 3);
@@ -133,13 +133,13 @@ fn a_minority_may_fail() {
         let text = round.to_string();
         cluster.write(node, "a", &text);
         cluster.start(dead);
-        assert_eq!(cluster.value(dead, "a"), Some(text));
+        assert_eq!(cluster.read(dead, "a"), Some(text));
     }
     cluster.stop(0);
     cluster.stop(1);
     assert_eq!(cluster.try_write(2, "a", "alone"), Reply::Refused(Refusal::NoQuorum));
     cluster.start(0);
-    assert_eq!(cluster.value(2, "a").as_deref(), Some("8"));
+    assert_eq!(cluster.read(2, "a").as_deref(), Some("8"));
 }
 
 /// A member that was left out of a switch brings its writes back, and counts those that conflict.
@@ -149,26 +149,26 @@ fn a_left_out_members_writes_merge_late() {
     cluster.write(3, "a", "old");
     cluster.write(3, "b", "old");
     cluster.converge();
-    (0..3).for_each(|other| cluster.set_cut(3, other, true));
+    (0..3).for_each(|other| cluster.disconnect(3, other));
     cluster.write(3, "a", "orphan");
     cluster.write(3, "b", "orphan");
     cluster.write(3, "new", "orphan");
-    let refused = cluster.switch(0, Mode::Strong, &[]);
+    let refused = cluster.switch(0, Mode::Strong);
     assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(3)] });
-    assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch_without(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
     cluster.write(1, "b", "strong");
-    (0..3).for_each(|other| cluster.set_cut(3, other, false));
+    (0..3).for_each(|other| cluster.connect(3, other));
     cluster.converge_after(Duration::from_secs(10));
     assert_eq!(cluster.orphans_and_conflicts(3), (0, 1));
-    assert_eq!(cluster.value(0, "a").as_deref(), Some("orphan"), "it had not been touched since");
-    assert_eq!(cluster.value(0, "b").as_deref(), Some("strong"));
-    assert_eq!(cluster.value(0, "new").as_deref(), Some("orphan"));
+    assert_eq!(cluster.read(0, "a").as_deref(), Some("orphan"), "it had not been touched since");
+    assert_eq!(cluster.read(0, "b").as_deref(), Some("strong"));
+    assert_eq!(cluster.read(0, "new").as_deref(), Some("orphan"));
 }
 
 /// A voter that has lost its disk rejoins under a new voter id, and recovers all data.
 #[test]
 fn a_voter_that_lost_its_disk_rejoins_under_a_new_id() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "a", "1");
     cluster.stop(1);
     cluster.disks[1].clear();
@@ -177,9 +177,9 @@ fn a_voter_that_lost_its_disk_rejoins_under_a_new_id() {
     cluster.advance(Duration::from_secs(10));
     let status = &cluster.status()[1];
     assert!(status.following, "{:#?}", cluster.status());
-    assert_eq!(voters.voters.len(), 3);
+    assert_eq!(status.voters.len(), 3);
     cluster.stop(0);
-    assert_eq!(cluster.value(1, "a").as_deref(), Some("2"));
+    assert_eq!(cluster.read(1, "a").as_deref(), Some("2"));
     cluster.write(1, "a", "3");
 }
 
@@ -200,7 +200,7 @@ fn every_replica_returns_an_acknowledged_write() {
 /// through any member.
 #[test]
 fn the_same_log_gives_the_same_state() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     let mut rng = fastrand::Rng::with_seed(11);
     for number in 0..200u64 {
         let (node, key) = (rng.usize(..3), [b'a' + rng.u8(..4)]);
@@ -218,9 +218,9 @@ fn the_same_log_gives_the_same_state() {
                 let (expires, only) = (Ends::After(i64::from(rng.u8(..))), Only::Always);
                 Operation::Keys(Keys::Expire { key, ends: expires, only })
             }
-            _ => Operation::set(key, value, Expiry::None),
+            _ => Operation::submit_set(key, value, Expiry::None),
         };
-        cluster.operate(node, &operation);
+        cluster.submit(node, &operation);
         if rng.usize(..10) == 0 {
             cluster.advance(Duration::from_millis(3));
         }
@@ -233,21 +233,21 @@ fn the_same_log_gives_the_same_state() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_log_brings_a_replica_back_that_was_away() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "note", "before");
     // Small values stay in the log, and large ones force a truncation, so the second return needs a state transfer.
     for (round, bytes) in [10, 60_000].into_iter().enumerate() {
         cluster.stop(2);
         for number in 0..500 {
-            cluster.set(round, "note", &number.to_string().repeat(bytes / 3));
+            cluster.submit_set(round, "note", &number.to_string().repeat(bytes / 3));
             cluster.advance(Duration::from_millis(2));
         }
         cluster.write(round, "note", &format!("after {bytes}"));
         cluster.start(2);
-        assert_eq!(cluster.value(2, "note"), Some(format!("after {bytes}")));
+        assert_eq!(cluster.read(2, "note"), Some(format!("after {bytes}")));
         cluster.converge();
     }
-    assert!(cluster.has_caught_up(2), "the second time from another's state");
+    assert!(cluster.has_caught_up(2), "the second return needs a state transfer");
 }
 
 /// "2f+1 replicas survive f failures", with f = 2, for every ordered pair of nodes in turn.
@@ -264,9 +264,9 @@ fn five_voters_survive_any_two_failures() {
         let text = format!("without {one} and {other}");
         cluster.write(node, "note", &text);
         cluster.start(other);
-        assert_eq!(cluster.value(other, "note"), Some(text.clone()));
+        assert_eq!(cluster.read(other, "note"), Some(text.clone()));
         cluster.start(one);
-        assert_eq!(cluster.value(one, "note"), Some(text));
+        assert_eq!(cluster.read(one, "note"), Some(text));
     }
 }
 

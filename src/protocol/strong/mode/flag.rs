@@ -31,6 +31,9 @@ use crate::text::counted;
 /// How long a switch to strong mode waits for a member before it leaves it out: long enough for a restart.
 pub(crate) const LEAVE_OUT_AFTER: Duration = Duration::from_secs(7);
 
+/// On slow links, `LEAVE_OUT_AFTER` is extended for this many round trips.
+const LEAVE_OUT_ROUND_TRIPS: u32 = 3;
+
 /// The condition that blocks a requested switch.
 #[derive(Debug)]
 pub(crate) enum SwitchBlocker {
@@ -50,9 +53,9 @@ impl Switch {
     pub(crate) fn flag_blocker(&self, view: View<'_>) -> Option<(Mode, SwitchBlocker)> {
         let (to, members) = (other_mode(view), view.members_without(&[]));
         let awaits_first_strong = self.awaits_first_strong(view);
-        if awaits_first_strong && members.len() == 1
-            || !has_changed_to(view, to) && requesters(view).is_empty()
-        {
+        let is_alone_in_new_cluster = awaits_first_strong && members.len() == 1;
+        let is_requested = || has_changed_to(view, to) || !requesters(view).is_empty();
+        if is_alone_in_new_cluster || !is_requested() {
             return None;
         }
         match self.switch_blocker(view)? {
@@ -133,11 +136,12 @@ impl Switch {
 
     /// Whether a switch is in progress, or is about to begin because the flags request it and nothing blocks it.
     pub(crate) fn is_switch_due(&self, view: View<'_>, voters: &Voters) -> bool {
-        is_switching(view, voters)
-            || self.blocker(view).is_none()
-            || self.is_awaited(view, voters)
+        let can_start_strong = || {
+            self.is_awaited(view, voters)
                 && self.missing_to_start(view, voters) == 0
                 && self.start_waits_for(view, voters).is_empty()
+        };
+        is_switching(view, voters) || self.switch_blocker(view).is_none() || can_start_strong()
     }
 
     /// Remembers across restarts that the cluster is not to start in strong mode.
@@ -191,10 +195,12 @@ impl Switch {
         absent.retain(|node| !view.gossip.is_linked(view.state, *node));
         let awaits_restarts =
             matches!(self.switch_blocker(view), Some(SwitchBlocker::Restarts { .. }));
+        let may_switch_without_absent =
+            || absent.is_empty() || awaits_restarts && may_leave_out(view, &absent);
         flag_awaits_strong(view)
             && is_flag_pending(view)
             && view.has_joined()
-            && !(absent.is_empty() || awaits_restarts && may_leave_out(view, &absent))
+            && !may_switch_without_absent()
     }
 
     /// Logs `flag_warning`, unless that text was the last one logged.
@@ -253,7 +259,8 @@ impl Switch {
         if first_requester != Some(cx.state.config().node) {
             return;
         }
-        let timeout = LEAVE_OUT_AFTER + cx.gossip.peers().slack.times(3, cx.now);
+        let timeout =
+            LEAVE_OUT_AFTER + cx.gossip.peers().slack.times(LEAVE_OUT_ROUND_TRIPS, cx.now);
         let stays_away = |node: &NodeId| {
             let since = cx.roster.away_since(*node).unwrap_or(first_polled_at);
             !cx.gossip.is_linked(cx.state, *node) && cx.now.since(since) >= timeout
@@ -346,8 +353,8 @@ pub(crate) fn is_flag_pending(view: View<'_>) -> bool {
 /// cancelled ids from this node's roster entry.
 pub(crate) fn cancel_requests(cx: &mut Context<'_>) {
     let declarations = cx.roster.actives().filter_map(|(node, _)| cx.roster.declaration(node));
-    let cancelled = declarations.filter_map(|it| it.request).filter(|it| is_current(cx.view(), it));
-    let cancelled = cancelled.map(|request| request.id).collect();
+    let requests = declarations.filter_map(|it| it.request).filter(|it| is_current(cx.view(), it));
+    let cancelled = requests.map(|request| request.id).collect();
     update_flag(cx, |stored| (stored.change, stored.cancelled) = (FlagChange::Settled, cancelled));
     cx.log.poll_now(cx.now);
 }

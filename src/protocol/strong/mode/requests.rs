@@ -32,6 +32,9 @@ const REQUEST_ROUND_TRIPS: u32 = 14;
 /// How long a request waits for the handshakes of newly linked members.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// On slow links, `HANDSHAKE_TIMEOUT` is extended for this many round trips.
+const HANDSHAKE_ROUND_TRIPS: u32 = 3;
+
 /// How long a switch waits for a replacement group, which begins with one voter, to reach its full size.
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,6 +43,9 @@ const REFUSALS_MAX: u32 = 10;
 
 /// How many requests may wait at one member.
 const REQUESTS_MAX: usize = 64;
+
+/// The least number that identifies a `ModeCheck` in the log. No real number of voters comes near it.
+const MODE_CHECK_NUMBER_MIN: u32 = 1 << 16;
 
 /// The source of a switch request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -177,7 +183,7 @@ impl SwitchRequest {
     /// Proposes the no-op entry of a `ModeCheck`.
     fn propose_mode_check(&mut self, cx: &mut Context<'_>) {
         // The entry changes the number of voters only if that number is `before`, which it never is.
-        let number = cx.state.rng().u32(1 << 16..);
+        let number = cx.state.rng().u32(MODE_CHECK_NUMBER_MIN..);
         let entry = Entry::Voters { wanted: number, before: number };
         let is_in_flight = cx.log.propose_entry(cx.now, &entry);
         self.mode_check =
@@ -373,7 +379,8 @@ impl Switch {
             && to == Mode::Strong
             && let Some(refused) = check_members(cx.view(), &request.order, &members)
         {
-            let timeout = HANDSHAKE_TIMEOUT + cx.gossip.peers().slack.times(3, cx.now);
+            let timeout =
+                HANDSHAKE_TIMEOUT + cx.gossip.peers().slack.times(HANDSHAKE_ROUND_TRIPS, cx.now);
             let may_succeed_soon =
                 request.is_younger_than(timeout, cx.now) && are_handshaking(cx.view(), &refused);
             return (!may_succeed_soon).then_some(refused);
@@ -398,7 +405,8 @@ impl Switch {
             request.propose_mode_check(cx);
             return None;
         }
-        if let Some(wanted) = wanted {
+        // The number of voters changes first, in an entry of its own. `voters_decided` then resumes the request.
+        if let Some(wanted) = new_voter_count {
             let before = cx.hard_state.ledger.wanted;
             request.begun = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });
             return None;

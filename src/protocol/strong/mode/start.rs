@@ -120,13 +120,13 @@ impl Switch {
         if self.requests.has_pending() {
             return self.starting.extend_attempt(cx.now);
         }
-        let since = *self.starting.since.get_or_insert(cx.now);
+        let since = *self.starting.awaits_since.get_or_insert(cx.now);
         if self.flag_blocker(cx.view()).is_none() {
             // If a changed flag is blocked, `flag_waits_for` describes the wait instead.
             self.report_start_wait(cx, voters);
         }
         let Some((members, starter)) = self.starter(cx.view(), voters) else { return };
-        let linked = linked(cx.view()).len();
+        let linked = linked_members(cx.view()).len();
         // Wait for discovery first: peers may already have a log, and two logs can never merge.
         let may_be_alone =
             cx.state.config().alone_after.is_some_and(|pause| cx.now.since(since) >= pause);

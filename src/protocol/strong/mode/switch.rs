@@ -50,6 +50,12 @@ use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 /// long, and so on.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(3);
 
+/// How long a driver waits for the log to decide its `Open` or `Abort` before it acts again.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// On slow links, `TAKEOVER_DELAY` and `PROPOSAL_TIMEOUT` are extended for this many round trips.
+const STEP_ROUND_TRIPS: u32 = 3;
+
 /// How long a switch may take before it is aborted.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -159,9 +165,9 @@ impl Switch {
         let epoch = drive.epoch;
         // The extra time per round trip on slow links.
         let slack = cx.gossip.peers().slack.times(1, cx.now);
-        let has_recent_proposal = drive
-            .proposed_at
-            .is_some_and(|at| cx.now.since(at) < Duration::from_secs(1) + 3 * slack);
+        let proposal_timeout = PROPOSAL_TIMEOUT + STEP_ROUND_TRIPS * slack;
+        let has_recent_proposal =
+            drive.proposed_at.is_some_and(|at| cx.now.since(at) < proposal_timeout);
         let (transfers, deadline) =
             (cx.state.transfers(), drive.began + SWITCH_TIMEOUT + ROUND_TRIPS_MAX * slack);
         // Fenced members make no writes, so any transfer of the shard is part of the drain and extends the deadline.
@@ -346,7 +352,8 @@ impl Switch {
             return cx.defer(FollowUp::SendDurably(peer, drained));
         }
         let fetched_at = self.fencing.fetched_at;
-        if fetched_at.is_some_and(|at| cx.now.since(at) < 2 * POLL_INTERVAL) {
+        let fetch_interval = 2 * POLL_INTERVAL;
+        if fetched_at.is_some_and(|at| cx.now.since(at) < fetch_interval) {
             return;
         }
         self.fencing.fetched_at = Some(cx.now);
@@ -369,8 +376,9 @@ impl Switch {
         let delay = if own_id == Some(*by) {
             Duration::ZERO
         } else {
-            (TAKEOVER_DELAY + peers.slack.times(3, now))
-                * (1 + u32::try_from(rank).unwrap_or(u32::MAX / 8))
+            let delay_per_rank = TAKEOVER_DELAY + peers.slack.times(STEP_ROUND_TRIPS, now);
+            // A rank always fits. The fallback only has to be small enough not to overflow.
+            delay_per_rank * (1 + u32::try_from(rank).unwrap_or(u32::MAX / 8))
         };
         self.drive = Some(Drive {
             epoch,

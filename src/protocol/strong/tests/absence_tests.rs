@@ -15,19 +15,30 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Starts machines without a flag, in eventual mode. With `was_strong` they have been in strong mode once, so they have
 /// voters.
 fn eventual_fleet(size: usize, was_strong: bool) -> Fleet {
-    let mut fleet = Fleet::new(size, None, false);
+    let mut fleet = Fleet::new(size, None);
     if was_strong {
-        fleet.command(0, Strong);
-        fleet.check(Strong);
-        fleet.command(0, Eventual);
+        fleet.switch_mode(0, Strong);
+        fleet.assert_healthy_in(Strong);
+        fleet.switch_mode(0, Eventual);
     }
-    fleet.check(Eventual);
+    fleet.assert_healthy_in(Eventual);
     fleet
 }
 
-fn split(fleet: &mut Fleet, one: Range<usize>, other: Range<usize>, is_cut: bool) {
+/// Arguments of `eventual_fleet`.
+const ONCE_STRONG: bool = true;
+const NEVER_STRONG: bool = false;
+
+/// Cuts all links between two ranges of machines.
+fn partition(fleet: &mut Fleet, one: Range<usize>, other: Range<usize>) {
     for (a, b) in one.flat_map(|a| other.clone().map(move |b| (a, b))) {
-        fleet.cluster.set_cut(a, b, is_cut);
+        fleet.cluster.disconnect(a, b);
+    }
+}
+
+fn heal(fleet: &mut Fleet, one: Range<usize>, other: Range<usize>) {
+    for (a, b) in one.flat_map(|a| other.clone().map(move |b| (a, b))) {
+        fleet.cluster.connect(a, b);
     }
 }
 
@@ -50,11 +61,11 @@ fn a_majority_with_a_changed_flag_leaves_out_absent_members() {
     for (size, away, was_strong) in [(3, 1, false), (3, 1, true), (6, 2, false), (6, 2, true)] {
         let mut fleet = eventual_fleet(size, was_strong);
         let present: Vec<_> = (away..size).collect();
-        split(&mut fleet, 0..1, 1..size, true);
+        partition(&mut fleet, 0..1, 1..size);
         fleet.cluster.write(0, "only here", "1");
-        (0..away).for_each(|it| fleet.interrupt(it));
-        split(&mut fleet, 0..1, 1..size, false);
-        present.iter().for_each(|it| fleet.interrupt(*it));
+        (0..away).for_each(|it| fleet.shut_down(it));
+        heal(&mut fleet, 0..1, 1..size);
+        present.iter().for_each(|it| fleet.shut_down(*it));
         for machine in &present {
             fleet.flags[*machine] = Some(Strong);
             fleet.start(*machine);
@@ -63,7 +74,7 @@ fn a_majority_with_a_changed_flag_leaves_out_absent_members() {
         fleet.cluster.write(away, "strong", "1");
         (0..away).for_each(|it| fleet.start(it));
         fleet.cluster.advance(10 * SECOND);
-        fleet.check(Strong);
+        fleet.assert_healthy_in(Strong);
         fleet.cluster.assert_all_show_without_orphans("only here", "1");
     }
 }
@@ -71,18 +82,18 @@ fn a_majority_with_a_changed_flag_leaves_out_absent_members() {
 /// A rolling restart has one member down at a time, which is not left out.
 #[test]
 fn a_member_that_restarts_promptly_is_not_left_out() {
-    let mut fleet = eventual_fleet(3, false);
-    (0..2).for_each(|it| fleet.interrupt(it));
+    let mut fleet = eventual_fleet(3, NEVER_STRONG);
+    (0..2).for_each(|it| fleet.shut_down(it));
     fleet.flags.fill(Some(Strong));
     fleet.start(0);
     fleet.await_ready(0);
     fleet.cluster.write(2, "late", "1");
-    fleet.interrupt(2);
+    fleet.shut_down(2);
     fleet.start(1);
     fleet.cluster.advance(4 * SECOND);
     assert_eq!(active_count(&fleet, 0), 3);
     fleet.start(2);
-    fleet.check(Strong);
+    fleet.assert_healthy_in(Strong);
 }
 
 #[test]
@@ -90,21 +101,22 @@ fn a_member_that_restarts_promptly_is_not_left_out() {
 fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() {
     for (was_strong, retires) in [(false, false), (true, false), (true, true)] {
         let mut fleet = eventual_fleet(5, was_strong);
-        (2..5).for_each(|it| fleet.stop(it, false));
+        (2..5).for_each(|it| fleet.crash(it));
         fleet.cluster.advance(SECOND);
         let nodes = (2..5).map(Cluster::id).collect();
-        assert_eq!(fleet.cluster.switch(0, Strong, &[]), Switched::Unreachable { nodes });
+        assert_eq!(fleet.cluster.switch(0, Strong), Switched::Unreachable { nodes });
         for node in (2..5).map(Cluster::id).filter(|_| retires) {
             fleet.cluster.request(0, Request::Retire { node });
         }
         fleet.cluster.advance(SECOND / 10);
-        let outcome = fleet.cluster.switch(1, Strong, if retires { &[] } else { &[2, 3, 4] });
+        let outcome =
+            fleet.cluster.switch_without(1, Strong, if retires { &[] } else { &[2, 3, 4] });
         assert!(matches!(outcome, Switched::Done { .. }), "{outcome:?}");
         fleet.cluster.write(0, "strong", "1");
         (2..5).for_each(|it| fleet.start(it));
         fleet.cluster.advance(20 * SECOND);
-        fleet.check(Strong);
-        assert_eq!(fleet.cluster.value(4, "strong").as_deref(), Some("1"));
+        fleet.assert_healthy_in(Strong);
+        assert_eq!(fleet.cluster.read(4, "strong").as_deref(), Some("1"));
         assert_eq!(voter_count(&fleet, 4), 5);
     }
 }
@@ -112,40 +124,40 @@ fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() 
 /// Replacing the voters is not a mode switch, so a retired voter's isolated writes merge as in any eventual cluster.
 #[test]
 fn retired_voters_are_replaced_in_eventual_mode_and_return_with_their_writes() {
-    let mut fleet = eventual_fleet(5, true);
-    split(&mut fleet, 0..2, 2..5, true);
+    let mut fleet = eventual_fleet(5, ONCE_STRONG);
+    partition(&mut fleet, 0..2, 2..5);
     fleet.cluster.write(4, "apart", "1");
     for node in (2..5).map(Cluster::id) {
         fleet.cluster.request(0, Request::Retire { node });
     }
     fleet.cluster.advance(10 * SECOND);
     assert!(fleet.shard(1).has_quorum());
-    (0..2).for_each(|it| fleet.restart(it, None, false));
-    split(&mut fleet, 0..2, 2..5, false);
+    (0..2).for_each(|it| fleet.restart(it, None));
+    heal(&mut fleet, 0..2, 2..5);
     fleet.cluster.advance(20 * SECOND);
-    fleet.command(3, Strong);
-    fleet.check(Strong);
-    assert_eq!(fleet.cluster.value(0, "apart").as_deref(), Some("1"));
+    fleet.switch_mode(3, Strong);
+    fleet.assert_healthy_in(Strong);
+    assert_eq!(fleet.cluster.read(0, "apart").as_deref(), Some("1"));
 }
 
 /// Several members replace the lost voters at once. One log results.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn concurrent_replacements_of_the_voters_agree() {
-    let mut fleet = eventual_fleet(7, true);
+    let mut fleet = eventual_fleet(7, ONCE_STRONG);
     let lost: Vec<_> = (0..7).filter(|it| fleet.shard(*it).has_vote()).take(4).collect();
     let rest: Vec<_> = (0..7).filter(|it| !lost.contains(it)).collect();
-    lost.iter().for_each(|it| fleet.stop(*it, false));
+    lost.iter().for_each(|it| fleet.crash(*it));
     let tokens: Vec<_> =
-        rest.iter().map(|it| fleet.cluster.request_switch(*it, Strong, &lost)).collect();
+        rest.iter().map(|it| fleet.cluster.request_switch_without(*it, Strong, &lost)).collect();
     for token in tokens {
-        fleet.cluster.switched(token);
+        fleet.cluster.await_switch(token);
     }
     fleet.await_mode(&rest, Strong, SECOND);
     assert_eq!(voter_count(&fleet, rest[0]), 3, "strong mode begins with all its voters");
     lost.iter().for_each(|it| fleet.start(*it));
     fleet.cluster.advance(20 * SECOND);
-    fleet.check(Strong);
+    fleet.assert_healthy_in(Strong);
     assert!(!has_split_logs(&fleet));
 }
 
@@ -155,21 +167,21 @@ fn concurrent_replacements_of_the_voters_agree() {
 #[ignore = "needs the optimised build of tests/run"]
 fn two_logs_that_were_both_used_stay_apart() {
     for both_switch in [false, true] {
-        let mut fleet = eventual_fleet(5, true);
-        split(&mut fleet, 0..2, 2..5, true);
-        assert!(matches!(fleet.cluster.switch(2, Strong, &[0, 1]), Switched::Done { .. }));
+        let mut fleet = eventual_fleet(5, ONCE_STRONG);
+        partition(&mut fleet, 0..2, 2..5);
+        assert!(matches!(fleet.cluster.switch_without(2, Strong, &[0, 1]), Switched::Done { .. }));
         fleet.cluster.write(2, "old voters", "1");
         for node in (2..5).map(Cluster::id) {
             fleet.cluster.request(0, Request::Retire { node });
         }
         fleet.cluster.advance(10 * SECOND);
         if both_switch {
-            fleet.command(0, Strong);
+            fleet.switch_mode(0, Strong);
         }
-        split(&mut fleet, 0..2, 2..5, false);
+        heal(&mut fleet, 0..2, 2..5);
         fleet.cluster.advance(20 * SECOND);
         assert_eq!(has_split_logs(&fleet), both_switch);
-        assert_eq!(fleet.cluster.value(0, "old voters").is_some(), !both_switch);
+        assert_eq!(fleet.cluster.read(0, "old voters").is_some(), !both_switch);
     }
 }
 
@@ -177,21 +189,21 @@ fn two_logs_that_were_both_used_stay_apart() {
 #[ignore = "needs the optimised build of tests/run"]
 fn voters_shrink_to_three_when_visitors_leave() {
     for is_orderly in [true, false] {
-        let mut fleet = Fleet::new(5, Some(Strong), false);
-        fleet.check(Strong);
+        let mut fleet = Fleet::new(5, Some(Strong));
+        fleet.assert_healthy_in(Strong);
         assert_eq!(voter_count(&fleet, 0), 5);
         for visitor in 3..5 {
-            if is_orderly { fleet.interrupt(visitor) } else { fleet.stop(visitor, false) }
+            if is_orderly { fleet.shut_down(visitor) } else { fleet.crash(visitor) }
         }
         fleet.cluster.advance(14 * SECOND);
         assert_eq!(voter_count(&fleet, 0), 3);
-        fleet.interrupt(2);
+        fleet.shut_down(2);
         fleet.cluster.advance(20 * SECOND);
         assert_eq!(voter_count(&fleet, 0), 3);
         fleet.cluster.write(0, "two of three", "1");
         (2..5).for_each(|it| fleet.start(it));
         fleet.cluster.advance(10 * SECOND);
-        fleet.check(Strong);
+        fleet.assert_healthy_in(Strong);
         assert_eq!(voter_count(&fleet, 0), 5);
     }
 }
@@ -200,10 +212,10 @@ fn voters_shrink_to_three_when_visitors_leave() {
 /// machines that stopped first could not start the cluster.
 #[test]
 fn any_majority_starts_after_a_prompt_shutdown() {
-    let mut fleet = Fleet::new(5, Some(Strong), false);
-    fleet.check(Strong);
+    let mut fleet = Fleet::new(5, Some(Strong));
+    fleet.assert_healthy_in(Strong);
     for machine in 0..5 {
-        fleet.interrupt(machine);
+        fleet.shut_down(machine);
         fleet.cluster.advance(2 * SECOND);
     }
     fleet.flags.fill(Some(Eventual));
@@ -214,14 +226,14 @@ fn any_majority_starts_after_a_prompt_shutdown() {
 /// A voter that was removed while away learns of its removal, even from voters that have no quorum.
 #[test]
 fn a_removed_voter_follows_the_cluster_without_a_quorum() {
-    let mut fleet = eventual_fleet(3, true);
+    let mut fleet = eventual_fleet(3, ONCE_STRONG);
     // Let tombstone collection finish first. A tombstone that is collected while machine 2 is away would make it
     // resync, and so hide the case.
     fleet.cluster.advance(30 * SECOND);
-    fleet.stop(2, false);
-    assert!(matches!(fleet.cluster.switch(0, Strong, &[2]), Switched::Done { .. }));
+    fleet.crash(2);
+    assert!(matches!(fleet.cluster.switch_without(0, Strong, &[2]), Switched::Done { .. }));
     fleet.cluster.advance(5 * SECOND);
-    (0..2).for_each(|it| fleet.stop(it, false));
+    (0..2).for_each(|it| fleet.crash(it));
     (1..3).for_each(|it| fleet.start(it));
     fleet.await_mode(&[2], Strong, 5 * SECOND);
     fleet.cluster.advance(5 * SECOND);
@@ -231,18 +243,18 @@ fn a_removed_voter_follows_the_cluster_without_a_quorum() {
     assert_eq!((fleet.shard(2).vector().dots(), fleet.shard(2).has_quorum()), (writes, false));
     fleet.start(0);
     fleet.cluster.advance(10 * SECOND);
-    fleet.check(Strong);
+    fleet.assert_healthy_in(Strong);
     assert_eq!(voter_count(&fleet, 2), 3);
 }
 
 #[test]
 fn an_explicit_voter_count_does_not_shrink() {
-    let mut fleet = Fleet::new(5, Some(Strong), false);
+    let mut fleet = Fleet::new(5, Some(Strong));
     let order = SwitchOrder { voters: Some(5), ..SwitchOrder::to(Strong) };
     fleet.cluster.request(1, Request::Switch(&order));
-    fleet.check(Strong);
-    fleet.restart(1, Some(Strong), false);
-    (3..5).for_each(|it| fleet.interrupt(it));
+    fleet.assert_healthy_in(Strong);
+    fleet.restart(1, Some(Strong));
+    (3..5).for_each(|it| fleet.shut_down(it));
     fleet.cluster.advance(20 * SECOND);
     assert_eq!(voter_count(&fleet, 0), 5);
 }
@@ -250,9 +262,9 @@ fn an_explicit_voter_count_does_not_shrink() {
 #[test]
 fn remaining_members_retire_any_number_of_visitors() {
     for (servers, visitors) in [(3, 3), (1, 3), (2, 5)] {
-        let mut fleet = eventual_fleet(servers + visitors, false);
+        let mut fleet = eventual_fleet(servers + visitors, NEVER_STRONG);
         fleet.cluster.keep_no_backlog();
-        (servers..servers + visitors).for_each(|it| fleet.interrupt(it));
+        (servers..servers + visitors).for_each(|it| fleet.shut_down(it));
         fleet.retire_absent_members(&[0]);
         assert_eq!((active_count(&fleet, 0), fleet.shard(0).store().tombstones()), (servers, 0));
     }
@@ -260,9 +272,9 @@ fn remaining_members_retire_any_number_of_visitors() {
 
 #[test]
 fn remaining_members_toggle_the_mode_by_flag() {
-    let mut fleet = eventual_fleet(7, false);
-    (3..7).for_each(|it| fleet.interrupt(it));
-    (0..3).for_each(|it| fleet.restart(it, Some(Strong), false));
+    let mut fleet = eventual_fleet(7, NEVER_STRONG);
+    (3..7).for_each(|it| fleet.shut_down(it));
+    (0..3).for_each(|it| fleet.restart(it, Some(Strong)));
     fleet.await_mode(&[0, 1, 2], Strong, 10 * SECOND);
 }
 
@@ -271,13 +283,13 @@ fn remaining_members_toggle_the_mode_by_flag() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
-    let mut fleet = eventual_fleet(7, false);
-    (3..7).for_each(|it| fleet.interrupt(it));
-    split(&mut fleet, 0..3, 3..7, true);
+    let mut fleet = eventual_fleet(7, NEVER_STRONG);
+    (3..7).for_each(|it| fleet.shut_down(it));
+    partition(&mut fleet, 0..3, 3..7);
     (3..7).for_each(|it| fleet.start(it));
     fleet.retire_absent_members(&[0, 3]);
     assert_eq!((active_count(&fleet, 0), active_count(&fleet, 3)), (3, 7));
-    (3..7).for_each(|it| fleet.restart(it, Some(Strong), false));
+    (3..7).for_each(|it| fleet.restart(it, Some(Strong)));
     fleet.cluster.advance(20 * SECOND);
     assert!(!fleet.shard(3).is_strong_mode());
     assert!(fleet.shard(3).flag_waits_for().unwrap().contains("shows how to leave them out"));
@@ -290,8 +302,8 @@ fn a_cluster_that_was_shut_down_starts_in_any_order() {
     for seed in 0..8 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mode = if seed % 2 == 0 { Strong } else { Eventual };
-        let mut fleet = Fleet::new(5, Some(mode), false);
-        fleet.check(mode);
+        let mut fleet = Fleet::new(5, Some(mode));
+        fleet.assert_healthy_in(mode);
         let mut order: Vec<_> = (0..5).collect();
         for is_start in [false, true] {
             rng.shuffle(&mut order);
@@ -299,14 +311,14 @@ fn a_cluster_that_was_shut_down_starts_in_any_order() {
                 if is_start {
                     fleet.start(*machine)
                 } else {
-                    fleet.interrupt(*machine)
+                    fleet.shut_down(*machine)
                 }
                 fleet.cluster.advance(Duration::from_millis([0, 300, 8_000][rng.usize(..3)]));
             }
         }
         fleet.cluster.advance(10 * SECOND);
-        fleet.check(mode);
-        fleet.stop(order[0], false);
+        fleet.assert_healthy_in(mode);
+        fleet.crash(order[0]);
         fleet.retire_absent_members(&order[1..2]);
         assert_eq!(active_count(&fleet, order[1]), 4, "seed {seed}");
     }
@@ -329,7 +341,7 @@ fn switches_among_changing_members_on_many_seeds_for_minutes() {
 
 fn switch_among_changing_members(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let mut fleet = eventual_fleet(5, true);
+    let mut fleet = eventual_fleet(5, ONCE_STRONG);
     let (mut down, mut writes) = (Vec::new(), Vec::new());
     for step in 0..40 {
         let machine = rng.usize(..5);
@@ -342,19 +354,21 @@ fn switch_among_changing_members(seed: u64) {
             (_, true) => {}
             (0 | 1, false) if machine > 0 => {
                 if rng.bool() {
-                    fleet.interrupt(machine)
+                    fleet.shut_down(machine)
                 } else {
-                    fleet.stop(machine, false)
+                    fleet.crash(machine)
                 }
                 down.push(machine);
             }
-            (2, _) => drop(fleet.cluster.request_switch(machine, Eventual, &[])),
+            (2, _) => drop(fleet.cluster.request_switch(machine, Eventual)),
             (3, _) => {
-                fleet.cluster.request_switch(machine, Strong, &down);
-                fleet.cluster.request_switch(0, Strong, &down);
+                fleet.cluster.request_switch_without(machine, Strong, &down);
+                fleet.cluster.request_switch_without(0, Strong, &down);
             }
-            _ => writes
-                .push((step.to_string(), fleet.cluster.set(machine, &format!("w{step}"), "1"))),
+            _ => writes.push((
+                step.to_string(),
+                fleet.cluster.submit_set(machine, &format!("w{step}"), "1"),
+            )),
         }
         fleet.cluster.advance(Duration::from_millis([1, 5, 60, 700, 3_000][rng.usize(..5)]));
     }
@@ -374,7 +388,7 @@ fn switch_among_changing_members(seed: u64) {
             let is_orphan =
                 stamp.epoch.0 % 2 == 0 && orphans.any(|it| &*it.cell.key == key.as_bytes());
             drop(orphans);
-            assert!(is_orphan || fleet.cluster.value(0, &key).is_some(), "seed {seed}: {key}");
+            assert!(is_orphan || fleet.cluster.read(0, &key).is_some(), "seed {seed}: {key}");
         }
     }
 }

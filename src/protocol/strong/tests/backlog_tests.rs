@@ -11,13 +11,13 @@ const BACKLOG_BYTES: usize = 256 << 10;
 
 /// Starts five machines, then stops and retires machines 3 and 4. `between` runs between the two retirements.
 fn fleet_with_two_retired(mode: Mode, between: impl FnOnce(&mut Fleet)) -> Fleet {
-    let mut fleet = Fleet::with_backlog(5, Some(mode), false, Some(BACKLOG_BYTES));
+    let mut fleet = Fleet::with_backlog(5, Some(mode), BACKLOG_BYTES);
     fleet.settle();
-    fleet.stop(3, false);
+    fleet.crash(3);
     fleet.retire(3);
     between(&mut fleet);
     fleet.cluster.advance(5 * SECOND);
-    fleet.stop(4, false);
+    fleet.crash(4);
     fleet.retire(4);
     fleet.cluster.advance(SECOND);
     fleet
@@ -35,8 +35,8 @@ fn grow_backlog(fleet: &mut Fleet, prefix: &str, bytes: usize) {
         if fleet.shard(0).backlog_bytes() >= goal {
             return;
         }
-        fleet.run(0, &format!("set|{key}|1"));
-        fleet.run(0, &format!("del|{key}"));
+        fleet.run_command(0, &format!("set|{key}|1"));
+        fleet.run_command(0, &format!("del|{key}"));
     }
 }
 
@@ -69,7 +69,9 @@ fn memory_stays_bounded_with_members_gone_for_good() {
     let loads: [fn(&mut Fleet, usize); 3] = [
         |fleet, step| grow_backlog(fleet, &format!("{step}:"), BACKLOG_BYTES / 50),
         |fleet, step| {
-            (0..5).for_each(|it| _ = fleet.run(0, &format!("set|{step}:{it}|{:>1000}|px|1", "v")))
+            (0..5).for_each(|it| {
+                _ = fleet.run_command(0, &format!("set|{step}:{it}|{:>1000}|px|1", "v"))
+            })
         },
         |fleet, step| fleet.restart_and_write(step % 3),
     ];

@@ -56,19 +56,26 @@ impl BusyCluster {
     fn write(&mut self) -> (Duration, usize) {
         self.contacted.borrow_mut().clear();
         self.writes += 1;
-        let token = self.cluster.set(self.primary, "key", &self.writes.to_string());
-        let (reply, took) = self.answer(token);
+        let token = self.cluster.submit_set(self.primary, "key", &self.writes.to_string());
+        let (reply, took) = self.timed_reply(token);
         assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
         (took, self.contacted.borrow().len())
     }
 
-    fn answer(&mut self, token: Token) -> (Reply, Duration) {
+    /// Writes once, and asserts that the primary asked only one backup.
+    fn write_with_one_backup(&mut self) {
+        let (_, contacted) = self.write();
+        assert_eq!(contacted, 1);
+    }
+
+    /// Waits for a reply. Returns it, and how long it took.
+    fn timed_reply(&mut self, token: Token) -> (Reply, Duration) {
         let began = self.cluster.now;
         while !self.cluster.replies.contains_key(&token) {
             assert!(self.cluster.now.since(began) < Duration::from_secs(10), "no answer");
             self.cluster.advance(HOP);
         }
-        (self.cluster.answer(token), self.cluster.now.since(began))
+        (self.cluster.await_reply(token), self.cluster.now.since(began))
     }
 
     /// Returns a backup that the primary skipped for the last write.
@@ -118,17 +125,18 @@ fn delayed_decisions_do_not_slow_a_backups_clients() {
     let mut busy = BusyCluster::new(3);
     let (skipped, needed) = (busy.skipped(), busy.contacted.borrow()[0]);
     for (node, hops) in [(skipped, 4), (skipped, 4), (needed, 4), (skipped, 4)] {
-        let token = busy.cluster.set(node, "other", "value");
-        assert_eq!(busy.answer(token).1, hops * HOP);
+        let token = busy.cluster.submit_set(node, "other", "value");
+        let (_, took) = busy.timed_reply(token);
+        assert_eq!(took, hops * HOP);
         busy.cluster.advance(HOP);
     }
 
     let mut busy = BusyCluster::new(3);
-    let token = busy.cluster.get(busy.skipped(), "key");
+    let token = busy.cluster.submit_get(busy.skipped(), "key");
     // Only the primary has recorded this slot, so the read does not wait for it.
-    busy.cluster.set(busy.primary, "other", "value");
+    busy.cluster.submit_set(busy.primary, "other", "value");
     let answer = Answer::Bulk(busy.writes.to_string().into());
-    assert_eq!(busy.answer(token), (Reply::Operated { answer, written: None }, 2 * HOP));
+    assert_eq!(busy.timed_reply(token), (Reply::Operated { answer, written: None }, 2 * HOP));
 }
 
 /// A query for copies of a write (`Request::Ask`), sent by or to the primary, releases the delayed decisions to all
@@ -154,7 +162,7 @@ fn writes_survive_a_primary_that_dies_with_delayed_decisions() {
         (0..8).flat_map(|extra_writes| [(extra_writes, false), (extra_writes, true)])
     {
         let mut busy = BusyCluster::new(3);
-        (0..extra_writes).for_each(|_| assert_eq!(busy.write().1, 1));
+        (0..extra_writes).for_each(|_| busy.write_with_one_backup());
         let (skipped, applied) = (busy.skipped(), busy.cluster.status()[busy.primary].applied);
         busy.cluster.stop(busy.primary);
         if is_idle {
@@ -162,7 +170,7 @@ fn writes_survive_a_primary_that_dies_with_delayed_decisions() {
                 |cluster: &Cluster| cluster.status().iter().all(|it| it.applied >= applied);
             busy.cluster.run_until("all to have it", has_all);
         }
-        assert_eq!(busy.cluster.value(skipped, "key"), Some(busy.writes.to_string()));
+        assert_eq!(busy.cluster.read(skipped, "key"), Some(busy.writes.to_string()));
     }
 }
 
@@ -174,15 +182,15 @@ fn a_skipped_backup_does_not_delay_a_takeover() {
         (0..24).flat_map(|extra_writes| [(extra_writes, false), (extra_writes, true)])
     {
         let mut busy = BusyCluster::new(3);
-        (0..extra_writes).for_each(|_| assert_eq!(busy.write().1, 1));
+        (0..extra_writes).for_each(|_| busy.write_with_one_backup());
         let node = if at_skipped { busy.skipped() } else { busy.contacted.borrow()[0] };
         busy.cluster.stop(busy.primary);
-        let token = busy.cluster.set(node, "key", "after");
-        let (reply, took) = busy.answer(token);
+        let token = busy.cluster.submit_set(node, "key", "after");
+        let (reply, took) = busy.timed_reply(token);
         assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
         assert!(
             took < Duration::from_millis(200),
-            "{took:?} after {extra_writes}, spared: {at_skipped}"
+            "{took:?} after {extra_writes}, skipped: {at_skipped}"
         );
     }
 }
@@ -191,11 +199,11 @@ fn a_skipped_backup_does_not_delay_a_takeover() {
 #[test]
 fn a_switch_is_not_held_back() {
     let mut busy = BusyCluster::new(3);
-    let token = busy.cluster.request_switch(busy.primary, Mode::Eventual, &[]);
+    let token = busy.cluster.request_switch(busy.primary, Mode::Eventual);
     while busy.cluster.shard(busy.primary).mode() == Mode::Strong {
         busy.write();
     }
     busy.cluster.advance(HOP);
     assert!((0..3).all(|node| busy.cluster.shard(node).mode() == Mode::Eventual));
-    assert_eq!(busy.cluster.switched(token), Switched::Done { epoch: Epoch(2) });
+    assert_eq!(busy.cluster.await_switch(token), Switched::Done { epoch: Epoch(2) });
 }

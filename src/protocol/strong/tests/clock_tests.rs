@@ -8,8 +8,8 @@ fn use_clock(cluster: &mut Cluster, clock: Clock) {
     cluster.shards.iter_mut().flatten().for_each(|shard| shard.use_clock(clock));
     cluster.advance(Duration::from_secs(1));
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
-        cluster.set_cut(one, other, true);
-        cluster.set_cut(one, other, false);
+        cluster.disconnect(one, other);
+        cluster.connect(one, other);
     }
     cluster.advance(Duration::from_secs(1));
 }
@@ -17,13 +17,13 @@ fn use_clock(cluster: &mut Cluster, clock: Clock) {
 /// Partitions node 0, which writes "older" many times and so gets the higher Lamport counter. Node 1 writes "newer"
 /// once, 3 s later. Returns the value that wins after the partition heals.
 fn winning_value(cluster: &mut Cluster) -> String {
-    (1..3).for_each(|other| cluster.set_cut(0, other, true));
+    (1..3).for_each(|other| cluster.disconnect(0, other));
     (0..50).for_each(|_| cluster.write(0, "key", "older"));
     cluster.advance(Duration::from_secs(3));
     cluster.write(1, "key", "newer");
-    (1..3).for_each(|other| cluster.set_cut(0, other, false));
+    (1..3).for_each(|other| cluster.connect(0, other));
     cluster.converge();
-    cluster.value(2, "key").unwrap()
+    cluster.read(2, "key").unwrap()
 }
 
 /// The hybrid clock lets the later write win, even if one node's clock is a day ahead or behind. It can be turned on
@@ -32,7 +32,7 @@ fn winning_value(cluster: &mut Cluster) -> String {
 fn the_clock_decides_which_write_wins() {
     const DAY_MILLIS: u64 = 86_400_000;
     for ahead in [[0, 0, 0], [DAY_MILLIS, 0, 0], [DAY_MILLIS, 0, DAY_MILLIS]] {
-        let mut cluster = Cluster::of(4, 3, default_config);
+        let mut cluster = Cluster::partly_started(4, 3, default_config);
         cluster.clock_offsets = ahead.to_vec();
         for (clock, expected) in
             [(Clock::Lamport, "older"), (Clock::Hybrid, "newer"), (Clock::Lamport, "older")]
@@ -43,8 +43,8 @@ fn the_clock_decides_which_write_wins() {
         cluster.stop(0);
         [0, 3].into_iter().for_each(|node| cluster.start(node));
         cluster.converge();
-        assert_eq!(cluster.switch(3, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+        assert_eq!(cluster.switch(3, Mode::Strong), Switched::Done { epoch: Epoch(1) });
         cluster.write(3, "key", "strong");
-        assert_eq!(cluster.value(0, "key").as_deref(), Some("strong"));
+        assert_eq!(cluster.read(0, "key").as_deref(), Some("strong"));
     }
 }

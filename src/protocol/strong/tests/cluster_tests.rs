@@ -92,11 +92,11 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts a cluster of `nodes` nodes, and runs it for 100 ms.
     pub(super) fn new(nodes: usize, configure: impl Fn(&mut Config) + 'static) -> Self {
-        Self::of(nodes, nodes, configure)
+        Self::partly_started(nodes, nodes, configure)
     }
 
     /// Like `new`, but starts only the first `started` nodes.
-    pub(super) fn of(
+    pub(super) fn partly_started(
         nodes: usize,
         started: usize,
         configure: impl Fn(&mut Config) + 'static,
@@ -135,26 +135,41 @@ impl Cluster {
 
     /// Returns a node's wall-clock time, or 0 if it has no clock.
     pub(super) fn wall(&self, node: usize) -> WallTime {
-        let since = self.now.as_nanos() / 1_000_000;
-        WallTime(self.clock_offsets.get(node).map_or(0, |offset| 1_000_000_000 + since + offset))
+        /// Where the clocks begin, in milliseconds. It leaves room for times in the past.
+        const START_MILLIS: u64 = 1_000_000_000;
+        let elapsed_millis = self.now.as_nanos() / 1_000_000;
+        WallTime(
+            self.clock_offsets.get(node).map_or(0, |offset| START_MILLIS + elapsed_millis + offset),
+        )
     }
 
     pub(super) fn id(node: usize) -> NodeId {
         NodeId(node as u128 + 1)
     }
 
+    /// The inverse of `id`.
+    pub(super) fn index_of(id: NodeId) -> usize {
+        id.0 as usize - 1
+    }
+
+    /// Starts a node from its disk, and links it with the running nodes that are not cut off from it.
     pub(super) fn start(&mut self, node: usize) {
         self.boot(node, false);
     }
 
-    /// Cuts a hole into a node's journal, and starts the node as damaged.
-    pub(super) fn salvage(&mut self, node: usize) {
-        let pieces = self.disks[node].len();
-        self.disks[node].drain(pieces / 2..pieces / 2 + 3);
+    /// Like `start`, but tells the node that its journal has lost records.
+    pub(super) fn start_damaged(&mut self, node: usize) {
         self.boot(node, true);
     }
 
-    pub(super) fn boot(&mut self, node: usize, is_damaged: bool) {
+    /// Removes three pieces from the middle of a node's journal, and starts the node as damaged.
+    pub(super) fn start_with_journal_hole(&mut self, node: usize) {
+        let pieces = self.disks[node].len();
+        self.disks[node].drain(pieces / 2..pieces / 2 + 3);
+        self.start_damaged(node);
+    }
+
+    fn boot(&mut self, node: usize, is_damaged: bool) {
         let id = Self::id(node);
         let seed = self.serial + 7 * node as u64;
         self.serial += 1;
@@ -227,13 +242,25 @@ impl Cluster {
     /// Tells every node that all its links have this round trip.
     pub(super) fn report_round_trip(&mut self, time: Duration) {
         let nodes = self.shards.len();
-        for (node, peer) in (0..nodes * nodes).map(|pair| (pair / nodes, pair % nodes)) {
-            self.handle(node, Input::PeerUp(Self::id(peer), time));
+        for node in 0..nodes {
+            for peer in 0..nodes {
+                self.handle(node, Input::PeerUp(Self::id(peer), time));
+            }
         }
     }
 
     fn is_cut(&self, one: usize, other: usize) -> bool {
         self.cut.contains(&(one.min(other), one.max(other)))
+    }
+
+    /// Takes the link between two nodes down. Both notice at once.
+    pub(super) fn disconnect(&mut self, one: usize, other: usize) {
+        self.set_cut(one, other, true);
+    }
+
+    /// Brings the link between two nodes up.
+    pub(super) fn connect(&mut self, one: usize, other: usize) {
+        self.set_cut(one, other, false);
     }
 
     pub(super) fn set_cut(&mut self, one: usize, other: usize, cut: bool) {
@@ -300,7 +327,7 @@ impl Cluster {
             let due = due + self.time_per_byte * frame.len() as u32;
             for to in send.to.iter() {
                 let frame = frame.clone();
-                match (self.network)(node, to.0 as usize - 1, &send.envelope) {
+                match (self.network)(node, Self::index_of(*to), &send.envelope) {
                     TestDelivery::Arrives => self.schedule_delivery(due, from, *to, frame),
                     TestDelivery::Twice => {
                         self.schedule_delivery(due, from, *to, frame.clone());
@@ -321,7 +348,9 @@ impl Cluster {
                 self.events.push((from, *event));
             }
         }
-        if let (Some(token), false) = (sync_token, is_stuck) {
+        if let Some(token) = sync_token
+            && !is_stuck
+        {
             self.handle(node, Input::Durable(token));
         }
     }
@@ -394,9 +423,10 @@ impl Cluster {
         token
     }
 
-    pub(super) fn operate(&mut self, node: usize, operation: &Operation<'_>) -> Token {
-        let since = self.now.as_nanos() / 1_000_000;
-        let wall = self.wall(node).max(WallTime(since));
+    /// Submits an operation, with the node's time and a new random seed (`dice`).
+    pub(super) fn submit(&mut self, node: usize, operation: &Operation<'_>) -> Token {
+        let elapsed_millis = self.now.as_nanos() / 1_000_000;
+        let wall = self.wall(node).max(WallTime(elapsed_millis));
         self.request(
             node,
             Request::Operate { operation, moment: Moment { wall, dice: self.serial } },
@@ -404,17 +434,17 @@ impl Cluster {
     }
 
     pub(super) fn execute(&mut self, node: usize, operation: &Operation<'_>) -> Reply {
-        let token = self.operate(node, operation);
-        self.answer(token)
+        let token = self.submit(node, operation);
+        self.await_reply(token)
     }
 
-    pub(super) fn set(&mut self, node: usize, key: &str, value: &str) -> Token {
+    pub(super) fn submit_set(&mut self, node: usize, key: &str, value: &str) -> Token {
         self.request(node, Request::Set { key: key.as_bytes(), value: value.as_bytes() })
     }
 
-    pub(super) fn get(&mut self, node: usize, key: &str) -> Token {
+    pub(super) fn submit_get(&mut self, node: usize, key: &str) -> Token {
         let get = Text::Get(Argument(key.as_bytes()));
-        self.operate(node, &Operation::Text(get))
+        self.submit(node, &Operation::Text(get))
     }
 
     /// Advances virtual time, delivering the messages and firing the timers that become due.
@@ -430,7 +460,7 @@ impl Cluster {
             self.now = self.now.max(next);
             if next_arrival.is_some_and(|time| time <= self.now) {
                 let Some((_, from, to, frame)) = self.in_flight.pop_front() else { break };
-                let (sender, node) = (from.0 as usize - 1, to.0 as usize - 1);
+                let (sender, node) = (Self::index_of(from), Self::index_of(to));
                 if self.shards[sender].is_some() && !self.is_cut(sender, node) {
                     match codec::decode(&frame) {
                         Ok(mut envelope) => {
@@ -451,7 +481,7 @@ impl Cluster {
     }
 
     /// Advances time until the request with `token` has a reply, and returns it. Panics after 30 s.
-    pub(super) fn answer(&mut self, token: Token) -> Reply {
+    pub(super) fn await_reply(&mut self, token: Token) -> Reply {
         for _ in 0..6_000 {
             if let Some(reply) = self.replies.remove(&token) {
                 return reply;
@@ -466,44 +496,68 @@ impl Cluster {
         self.shards.iter().flatten().map(Shard::strong_status).collect()
     }
 
+    /// Whether a node is a voter that applies the log's slots.
+    pub(super) fn follows_log(&self, node: usize) -> bool {
+        self.shard(node).strong_status().applied.is_some()
+    }
+
+    /// Whether any running node follows the log.
+    pub(super) fn has_following_voter(&self) -> bool {
+        self.shards.iter().flatten().any(|shard| shard.strong_status().applied.is_some())
+    }
+
     /// Whether a node has resumed following the log, as after a state transfer.
     pub(super) fn has_caught_up(&self, node: usize) -> bool {
         let mut own = self.events.iter().filter(|(id, _)| *id == Self::id(node));
         own.any(|(_, event)| matches!(event, StrongEvent::CaughtUp { .. }))
     }
 
-    pub(super) fn request_switch(&mut self, node: usize, to: Mode, without: &[usize]) -> Token {
-        let without = without.iter().map(|node| Self::id(*node)).collect();
+    pub(super) fn request_switch(&mut self, node: usize, to: Mode) -> Token {
+        self.request_switch_without(node, to, &[])
+    }
+
+    /// Requests a switch that leaves out the nodes in `without`.
+    pub(super) fn request_switch_without(
+        &mut self,
+        node: usize,
+        to: Mode,
+        without: &[usize],
+    ) -> Token {
+        let without = without.iter().map(|left_out| Self::id(*left_out)).collect();
         let order = SwitchOrder { without, ..SwitchOrder::to(to) };
         self.request(node, Request::Switch(&order))
     }
 
-    pub(super) fn switch(&mut self, node: usize, to: Mode, without: &[usize]) -> Switched {
-        let token = self.request_switch(node, to, without);
-        self.switched(token)
+    pub(super) fn switch(&mut self, node: usize, to: Mode) -> Switched {
+        self.switch_without(node, to, &[])
+    }
+
+    pub(super) fn switch_without(&mut self, node: usize, to: Mode, without: &[usize]) -> Switched {
+        let token = self.request_switch_without(node, to, without);
+        self.await_switch(token)
     }
 
     /// Switches a new cluster to strong mode, which bootstraps its voters, and then to `mode`. That leaves the cluster
     /// in epoch 1 (strong) or 2 (eventual).
     #[track_caller]
     pub(super) fn bootstrap_group(&mut self, mode: Mode) {
-        assert_eq!(self.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+        assert_eq!(self.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
         if mode == Mode::Eventual {
-            assert_eq!(self.switch(0, mode, &[]), Switched::Done { epoch: Epoch(2) });
+            assert_eq!(self.switch(0, mode), Switched::Done { epoch: Epoch(2) });
         }
     }
 
     /// Waits for the outcome of a switch request.
-    pub(super) fn switched(&mut self, token: Token) -> Switched {
-        match self.answer(token) {
+    pub(super) fn await_switch(&mut self, token: Token) -> Switched {
+        match self.await_reply(token) {
             Reply::Switched(outcome) => outcome,
             other => panic!("{other:?}"),
         }
     }
 
-    pub(super) fn value(&mut self, node: usize, key: &str) -> Option<String> {
-        let token = self.get(node, key);
-        match self.answer(token) {
+    pub(super) fn read(&mut self, node: usize, key: &str) -> Option<String> {
+        let token = self.submit_get(node, key);
+        match self.await_reply(token) {
             Reply::Operated { answer: Answer::Bulk(value), .. } => {
                 Some(String::from_utf8(value).unwrap())
             }
@@ -513,8 +567,8 @@ impl Cluster {
     }
 
     pub(super) fn try_write(&mut self, node: usize, key: &str, value: &str) -> Reply {
-        let token = self.set(node, key, value);
-        self.answer(token)
+        let token = self.submit_set(node, key, value);
+        self.await_reply(token)
     }
 
     pub(super) fn write(&mut self, node: usize, key: &str, value: &str) {
@@ -526,7 +580,7 @@ impl Cluster {
     #[track_caller]
     pub(super) fn assert_all_show(&mut self, key: &str, value: &str) {
         for node in 0..self.shards.len() {
-            assert_eq!(self.value(node, key).as_deref(), Some(value), "{key} at {node}");
+            assert_eq!(self.read(node, key).as_deref(), Some(value), "{key} at {node}");
         }
     }
 
@@ -544,7 +598,7 @@ impl Cluster {
 
     /// Starts four members, of which three vote, at the wire level of release 0.4.0.
     pub(super) fn at_level_23() -> Self {
-        let mut cluster = Self::of(4, 0, |config| config.voters = 3);
+        let mut cluster = Self::partly_started(4, 0, |config| config.voters = 3);
         cluster.level = LEVEL_23;
         (0..4).for_each(|node| cluster.start(node));
         cluster.converge_after(Duration::from_secs(1));
@@ -585,10 +639,7 @@ pub(super) fn three_voters_without_push(config: &mut Config) {
     (config.eager, config.voters) = (false, 3);
 }
 
-pub(super) fn strong(config: &mut Config) {
-    strong_with_voters::<3>(config);
-}
-
+/// Starts the cluster in strong mode, with this many voters. Further members do not vote.
 pub(super) fn strong_with_voters<const VOTERS: usize>(config: &mut Config) {
     (config.starts_strong, config.voters) = (true, VOTERS);
 }

@@ -12,7 +12,7 @@ use crate::protocol::wire::declaration::Dialect;
 impl Cluster {
     /// Runs Redis commands that arrive together at a node, and returns their answers. In each line, `|` separates the
     /// arguments.
-    fn run_all(&mut self, node: usize, database: i64, lines: &[&str]) -> Vec<Answer> {
+    fn run_pipeline(&mut self, node: usize, database: i64, lines: &[&str]) -> Vec<Answer> {
         let (mut output, first) = (Output::default(), 1000 + self.serial);
         let context =
             Context { database: Database::try_from(database).unwrap(), ..Context::default() };
@@ -32,22 +32,27 @@ impl Cluster {
             self.serial += 1;
         }
         self.process_output(node, output);
-        let answer = |(token, line)| match self.answer(Token(token)) {
+        let answer = |(token, line)| match self.await_reply(Token(token)) {
             Reply::Operated { answer, .. } => answer,
             other => panic!("{line}: {other:?}"),
         };
         (first..).zip(lines).map(answer).collect()
     }
 
-    pub(super) fn run(&mut self, node: usize, database: i64, line: &str) -> Answer {
-        self.run_all(node, database, &[line]).remove(0)
+    /// Runs one Redis command, such as `set|key|value`, in database 0.
+    pub(super) fn run_command(&mut self, node: usize, line: &str) -> Answer {
+        self.run_in_database(node, 0, line)
+    }
+
+    pub(super) fn run_in_database(&mut self, node: usize, database: i64, line: &str) -> Answer {
+        self.run_pipeline(node, database, &[line]).remove(0)
     }
 }
 
 /// Forty calls of two 8 KB scripts would add 320 KB to the journal if each carried its own code.
 #[test]
 fn calls_that_share_an_entry_share_their_script() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "n", "0");
     let mut rng = fastrand::Rng::with_seed(1);
     let scripts = [1, 100].map(|step| {
@@ -57,7 +62,7 @@ fn calls_that_share_an_entry_share_their_script() {
     let lines: Vec<_> = (0..40).map(|index| &scripts[index % 2][..]).collect();
     let journal_bytes = |cluster: &Cluster| cluster.disks[0].iter().map(Vec::len).sum::<usize>();
     let before = journal_bytes(&cluster);
-    assert_eq!(cluster.run_all(1, 0, &lines).last(), Some(&Answer::Integer(2_020)));
+    assert_eq!(cluster.run_pipeline(1, 0, &lines).last(), Some(&Answer::Integer(2_020)));
     cluster.converge();
     assert!(journal_bytes(&cluster) - before < 100_000, "{}", journal_bytes(&cluster) - before);
 }
@@ -70,7 +75,7 @@ fn a_call_that_waits_for_another_slot_keeps_its_script() {
     let mut cluster = Cluster::new(1, |config| (config.starts_strong, config.voters) = (true, 1));
     cluster.write(0, "a", "1");
     let increment = "eval|return redis.call('incr', 'a')|0";
-    let answers = cluster.run_all(
+    let answers = cluster.run_pipeline(
         0,
         0,
         &[increment, "setrange|b|40000000|v", "setrange|c|40000000|v", increment],
@@ -84,7 +89,7 @@ fn a_call_that_waits_for_another_slot_keeps_its_script() {
 /// The third member gets a build with another fingerprint, is switched off, and then gets a build like the others'.
 #[test]
 fn members_whose_scripts_may_differ_refuse_those_that_write() {
-    let mut fleet = super::operator_tests::Fleet::new(3, Some(Mode::Strong), false);
+    let mut fleet = super::operator_tests::Fleet::new(3, Some(Mode::Strong));
     let restart_with_build = |cluster: &mut Cluster, node: usize, platform: &str, fingerprint| {
         let dialect = Box::leak(Box::new(Dialect { platform: platform.to_owned(), fingerprint }));
         cluster.launches.get_mut(&node).unwrap().dialect = Some(dialect);
@@ -94,24 +99,24 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
     let (cluster, script) = (&mut fleet.cluster, "eval|return redis.call('incr', 'n')|0");
     restart_with_build(cluster, 0, "linux x86_64", 1);
     restart_with_build(cluster, 1, "linux aarch64", 1);
-    assert_eq!(cluster.run(0, 0, script), Answer::Integer(1));
+    assert_eq!(cluster.run_command(0, script), Answer::Integer(1));
     restart_with_build(cluster, 2, "windows x86_64", 2);
     cluster.stop(2);
     cluster.restart(1);
     cluster.advance(Duration::from_secs(5));
     for node in [0, 1] {
         // `Misread` is an error reply.
-        let Answer::Misread(text) = cluster.run(node, 0, script) else {
+        let Answer::Misread(text) = cluster.run_command(node, script) else {
             panic!("the script was run")
         };
         assert!(String::from_utf8_lossy(&text).contains("(windows x86_64) may compute"));
         assert_eq!(
-            cluster.run(node, 0, "eval_ro|return redis.call('get', 'n')|0"),
+            cluster.run_command(node, "eval_ro|return redis.call('get', 'n')|0"),
             Answer::bulk("1")
         );
     }
     restart_with_build(cluster, 2, "windows x86_64", 1);
-    assert_eq!(cluster.run(2, 0, script), Answer::Integer(2));
+    assert_eq!(cluster.run_command(2, script), Answer::Integer(2));
     // Wire level 21 compares the platforms instead, which still differ.
     assert!(cluster.shard(0).roster().script_conflict(21).unwrap().contains("wire level 22"));
 }
@@ -127,25 +132,27 @@ fn a_read_takes_a_slot_only_near_the_end_of_a_ttl() {
     let applied_slots =
         |cluster: &Cluster| cluster.shards.iter().flatten().map(|it| it.ledger().slot).max();
     for node in 0..4 {
-        assert_eq!(cluster.run(node, 0, "set|session|v|px|30000"), Answer::Ok);
+        assert_eq!(cluster.run_command(node, "set|session|v|px|30000"), Answer::Ok);
         cluster.advance(Duration::from_secs(20));
         let before = applied_slots(&cluster);
-        let answers = cluster.run_all(node, 0, &["get|session", "exists|session"]);
+        let answers = cluster.run_pipeline(node, 0, &["get|session", "exists|session"]);
         assert_eq!(
             (answers, applied_slots(&cluster)),
             (vec![Answer::bulk("v"), Answer::Integer(1)], before)
         );
-        let Answer::Integer(millis_left) = cluster.run(node, 0, "pttl|session") else { panic!() };
+        let Answer::Integer(millis_left) = cluster.run_command(node, "pttl|session") else {
+            panic!()
+        };
         assert!((9_000..=10_000).contains(&millis_left), "{millis_left}");
 
         cluster.advance(Duration::from_millis(millis_left.unsigned_abs() - 200));
-        assert_eq!(cluster.run(node, 0, "get|session"), Answer::bulk("v"));
+        assert_eq!(cluster.run_command(node, "get|session"), Answer::bulk("v"));
         cluster.advance(Duration::from_millis(250));
-        assert_eq!(cluster.run(node, 0, "get|session"), Answer::Nil);
+        assert_eq!(cluster.run_command(node, "get|session"), Answer::Nil);
         cluster.advance(Duration::from_millis(100));
         let before = applied_slots(&cluster);
         assert_eq!(
-            (cluster.run(node, 0, "get|session"), applied_slots(&cluster)),
+            (cluster.run_command(node, "get|session"), applied_slots(&cluster)),
             (Answer::Nil, before)
         );
     }

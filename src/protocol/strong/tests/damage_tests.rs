@@ -21,13 +21,13 @@ fn local_value(cluster: &Cluster, node: usize) -> Option<String> {
 #[ignore = "needs the optimised build of tests/run"]
 fn one_damaged_voter_is_outvoted() {
     for position in 0..3 {
-        let mut cluster = Cluster::new(4, strong);
+        let mut cluster = Cluster::new(4, strong_with_voters::<3>);
         cluster.write(0, "k", "value");
         cluster.converge();
         let votes =
             |cluster: &Cluster, node: usize| cluster.shard(node).hard_state().voter.is_some();
         let voters: Vec<usize> = (0..4).filter(|node| votes(&cluster, *node)).collect();
-        let [damaged, lagging] = [voters[damaged], voters[(damaged + 1) % 3]];
+        let [damaged, lagging] = [voters[position], voters[(position + 1) % 3]];
         corrupt(&mut cluster, damaged);
         let shard = cluster.shards[lagging].as_mut().unwrap();
         shard.feed(shard.state().now(), StrongInput::StopFollowing, &mut Output::default());
@@ -40,7 +40,7 @@ fn one_damaged_voter_is_outvoted() {
         }
         for (node, saw) in saw_corrupt_value.into_iter().enumerate() {
             assert_eq!(local_value(&cluster, node).as_deref(), Some("value"), "at {node}");
-            assert!(node == damaged || !saw, "{damaged} has spoilt {node}");
+            assert!(node == damaged || !saw, "{damaged} has corrupted {node}");
         }
         cluster.write(damaged, "k", "goes on");
         cluster.converge();

@@ -22,7 +22,7 @@ fn follow_advice(
 ) -> usize {
     for steps in 0..3 {
         fleet.cluster.advance(SETTLE_TIME);
-        let diagnosis = diagnosis(fleet, advised);
+        let diagnosis = diagnose(fleet, advised);
         assert_ne!(diagnosis.service, Service::Waiting, "{diagnosis}");
         let reply = fleet.cluster.try_write(fleet.nodes[advised], "key", "value");
         assert_eq!(
@@ -49,7 +49,7 @@ fn follow_advice(
         rng.shuffle(&mut named);
         for machine in named.into_iter().take(count) {
             if !down.contains(&machine) {
-                fleet.stop(machine, false);
+                fleet.crash(machine);
             }
             down.retain(|it| *it != machine);
             fleet.flags[machine] = flag.or(fleet.flags[machine]);
@@ -66,18 +66,18 @@ fn the_advice_on_a_changed_flag_ends_the_wait() {
     for seed in 0..48 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let size = rng.usize(3..=5);
-        let mut fleet = Fleet::new(size, None, false);
+        let mut fleet = Fleet::new(size, None);
         let modes = [Mode::Strong, Mode::Eventual];
         // The cluster has switched up to twice before. Machine 0 then restarts with a flag for the other mode.
         let history = &modes[..rng.usize(..=2)];
         history.iter().for_each(|mode| {
-            fleet.command(0, *mode);
-            fleet.check(*mode);
+            fleet.switch_mode(0, *mode);
+            fleet.assert_healthy_in(*mode);
         });
         let to = modes[history.len() % 2];
         let mut down = Vec::from_iter((1..size).filter(|_| rng.u8(..3) == 0));
-        down.iter().for_each(|machine| fleet.stop(*machine, false));
-        fleet.stop(0, false);
+        down.iter().for_each(|machine| fleet.crash(*machine));
+        fleet.crash(0);
         fleet.flags[0] = Some(to);
         fleet.start(0);
         steps_followed += follow_advice(&mut fleet, 0, &mut down, &mut rng);

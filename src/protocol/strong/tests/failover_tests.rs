@@ -6,7 +6,7 @@
 use super::*;
 
 /// Starts three voters and a non-voter. Returns the cluster, the non-voter and the voters.
-fn cluster() -> (Cluster, usize, Vec<usize>) {
+fn cluster_with_non_voter() -> (Cluster, usize, Vec<usize>) {
     let mut cluster = Cluster::new(4, strong_with_voters::<3>);
     cluster.converge_after(Duration::from_secs(3));
     let (voters, others): (Vec<_>, Vec<_>) =
@@ -22,7 +22,7 @@ fn max_increment_latency(
 ) -> Duration {
     let latencies = counts.map(|count| {
         let began = cluster.now;
-        assert_eq!(cluster.run(node, 0, "incr|n"), Answer::Integer(count));
+        assert_eq!(cluster.run_command(node, "incr|n"), Answer::Integer(count));
         cluster.now.since(began)
     });
     latencies.max().unwrap()
@@ -32,7 +32,7 @@ fn max_increment_latency(
 #[test]
 fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
     for (position, proposes) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
-        let (mut cluster, non_voter, voters) = cluster();
+        let (mut cluster, non_voter, voters) = cluster_with_non_voter();
         let silent = voters[position];
         max_increment_latency(&mut cluster, non_voter, 1..4);
         cluster.on_strong_messages(move |from, to, message| {
@@ -55,26 +55,26 @@ fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
 #[test]
 fn a_write_fails_over_when_the_link_to_its_voter_ends() {
     for position in 0..3 {
-        let (mut cluster, non_voter, voters) = cluster();
-        let token = cluster.set(non_voter, "k", "v");
+        let (mut cluster, non_voter, voters) = cluster_with_non_voter();
+        let token = cluster.submit_set(non_voter, "k", "v");
         cluster.stop(voters[position]);
-        let reply = cluster.answer(token);
+        let reply = cluster.await_reply(token);
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
-        assert_eq!(cluster.value(non_voter, "k").as_deref(), Some("v"));
+        assert_eq!(cluster.read(non_voter, "k").as_deref(), Some("v"));
     }
 }
 
 #[test]
 fn a_copy_that_arrives_after_a_switch_is_not_applied() {
     for position in 0..3 {
-        let (mut cluster, non_voter, voters) = cluster();
+        let (mut cluster, non_voter, voters) = cluster_with_non_voter();
         let slow = voters[position];
         cluster.on_strong_messages(move |_, to, message| match message {
             StrongMessage::Forward { .. } if to == slow => TestDelivery::Held,
             _ => TestDelivery::Arrives,
         });
         max_increment_latency(&mut cluster, non_voter, 1..2);
-        cluster.switch(slow, crate::protocol::command::operation::Mode::Eventual, &[]);
+        cluster.switch(slow, crate::protocol::command::operation::Mode::Eventual);
         cluster.release_messages();
         cluster.converge_after(Duration::from_secs(3));
         cluster.assert_all_show("n", "1");
@@ -83,40 +83,40 @@ fn a_copy_that_arrives_after_a_switch_is_not_applied() {
 
 #[test]
 fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
-    let (mut cluster, _, voters) = cluster();
+    let (mut cluster, _, voters) = cluster_with_non_voter();
     let asleep = voters[2];
     cluster.on_strong_messages(move |_, to, _| {
         if to == asleep { TestDelivery::Held } else { TestDelivery::Arrives }
     });
-    cluster.run(voters[0], 0, "set|k|v|px|100");
+    cluster.run_command(voters[0], "set|k|v|px|100");
     cluster.advance(Duration::from_millis(700));
-    let token = cluster.get(asleep, "k");
+    let token = cluster.submit_get(asleep, "k");
     // The read arrives before the messages that the voter has missed.
     cluster.release_messages();
-    let reply = cluster.answer(token);
+    let reply = cluster.await_reply(token);
     assert!(matches!(reply, Reply::Operated { answer: Answer::Nil, .. }), "{reply:?}");
 }
 
 #[test]
 fn a_voter_without_a_quorum_costs_no_error_while_another_has_one() {
     for position in 0..3 {
-        let (mut cluster, non_voter, mut voters) = cluster();
+        let (mut cluster, non_voter, mut voters) = cluster_with_non_voter();
         let alone = voters.remove(position);
-        voters.iter().for_each(|it| cluster.set_cut(alone, *it, true));
+        voters.iter().for_each(|it| cluster.disconnect(alone, *it));
         max_increment_latency(&mut cluster, non_voter, 1..3);
-        cluster.set_cut(voters[0], voters[1], true);
-        let token = cluster.set(non_voter, "k", "v");
-        assert_eq!(cluster.answer(token), Reply::Refused(Refusal::NoQuorum));
+        cluster.disconnect(voters[0], voters[1]);
+        let token = cluster.submit_set(non_voter, "k", "v");
+        assert_eq!(cluster.await_reply(token), Reply::Refused(Refusal::NoQuorum));
     }
 }
 
 #[test]
 fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
     for was_applied in [false, true] {
-        let (mut cluster, non_voter, voters) = cluster();
+        let (mut cluster, non_voter, voters) = cluster_with_non_voter();
         let lost = voters[(non_voter + 1) % 3];
         let others = Vec::from_iter(voters.into_iter().filter(|it| *it != lost));
-        others.iter().for_each(|it| cluster.set_cut(non_voter, *it, true));
+        others.iter().for_each(|it| cluster.disconnect(non_voter, *it));
         // The other voters lose their links to the non-voter, and so end its term: the log would ignore its older
         // writes. The non-voter learns its new term through this write.
         cluster.advance(Duration::from_millis(100));
@@ -126,13 +126,13 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
             StrongMessage::Forwarded { .. } => TestDelivery::Lost,
             _ => TestDelivery::Arrives,
         });
-        let token = cluster.set(non_voter, "k", "v");
+        let token = cluster.submit_set(non_voter, "k", "v");
         cluster.advance(Duration::from_millis(20));
-        others.iter().for_each(|it| cluster.set_cut(non_voter, *it, false));
-        cluster.switch(others[0], crate::protocol::command::operation::Mode::Eventual, &[]);
+        others.iter().for_each(|it| cluster.connect(non_voter, *it));
+        cluster.switch(others[0], crate::protocol::command::operation::Mode::Eventual);
         cluster.stop(lost);
         cluster.release_messages();
-        let reply = cluster.answer(token);
+        let reply = cluster.await_reply(token);
         assert!(
             matches!(reply, Reply::Written { stamp, .. } if stamp.epoch.is_strong() == was_applied),
             "{reply:?}"
@@ -146,17 +146,17 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
 #[test]
 fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
     for node in 0..4 {
-        let (mut cluster, ..) = cluster();
+        let (mut cluster, ..) = cluster_with_non_voter();
         cluster.write(node, "door", "shut");
         cluster.on_strong_messages(move |from, _, _| {
             if from == node { TestDelivery::Held } else { TestDelivery::Arrives }
         });
         assert_eq!(cluster.try_write(node, "door", "open"), Reply::Refused(Refusal::Unknown));
         cluster.on_strong_messages(|_, _, _| TestDelivery::Arrives);
-        let first_read = cluster.value(node, "door");
+        let first_read = cluster.read(node, "door");
         cluster.release_messages();
         cluster.converge_after(Duration::from_secs(5));
-        assert_eq!(cluster.value(node, "door"), first_read, "at {node}");
+        assert_eq!(cluster.read(node, "door"), first_read, "at {node}");
     }
 }
 
@@ -164,7 +164,7 @@ fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
 /// of 2 s that it sets next must still last 2 s.
 #[test]
 fn delayed_clock_readings_shorten_no_ttl() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.clock_offsets = vec![0; 3];
     cluster.advance(Duration::from_secs(2));
     cluster.on_strong_messages(|_, to, message| match message {
@@ -175,9 +175,9 @@ fn delayed_clock_readings_shorten_no_ttl() {
     cluster.advance(Duration::from_millis(2_500));
     cluster.release_messages();
     cluster.advance(Duration::from_millis(5));
-    cluster.execute(2, &Operation::set("lock", "held", Expiry::Ends(Ends::After(2_000))));
+    cluster.execute(2, &Operation::submit_set("lock", "held", Expiry::Ends(Ends::After(2_000))));
     for (millis, expected) in [(1_900, Some("held")), (200, None)] {
         cluster.advance(Duration::from_millis(millis));
-        assert_eq!(cluster.value(0, "lock").as_deref(), expected);
+        assert_eq!(cluster.read(0, "lock").as_deref(), expected);
     }
 }

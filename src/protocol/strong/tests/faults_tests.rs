@@ -42,7 +42,7 @@ fn writes_survive_a_crash_between_a_fence_and_its_sync() {
         TestDelivery::Arrives
     });
     cluster.stuck_disks.insert(2);
-    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    let switch_token = cluster.request_switch(0, Mode::Strong);
     cluster.run_until("the fence", |cluster| cluster.shard(2).hard_state().fenced == Epoch(3));
     cluster.advance(Duration::from_millis(200));
     assert!(!answered.get(), "the fence is not durable yet");
@@ -52,8 +52,8 @@ fn writes_survive_a_crash_between_a_fence_and_its_sync() {
     cluster.start(2);
     cluster.write(2, "late", "acknowledged");
     cluster.cut.clear();
-    (0..2).for_each(|node| cluster.set_cut(node, 2, false));
-    let switched = cluster.switched(switch_token);
+    (0..2).for_each(|node| cluster.connect(node, 2));
+    let switched = cluster.await_switch(switch_token);
     assert!(matches!(switched, Switched::Done { .. } | Switched::Aborted { .. }), "{switched:?}");
     cluster.converge_after(Duration::from_secs(5));
     cluster.assert_all_show_without_orphans("late", "acknowledged");
@@ -67,18 +67,18 @@ fn a_fenced_member_that_restarts_writes_nothing_in_the_old_epoch() {
         let mut cluster = Cluster::new(4, three_voters_without_push);
         cluster.bootstrap_group(Mode::Eventual);
         cluster.converge();
-        let driver = cluster.status()[0].primary.unwrap().0 as usize - 1;
+        let driver = Cluster::index_of(cluster.status()[0].primary.unwrap());
         let is_suitable = |node: &usize| {
             *node != driver && cluster.shard(*node).hard_state().voter.is_some() == votes
         };
         let crashed = (0..4).find(is_suitable).unwrap();
         cluster.on_drained(TestDelivery::Held);
         cluster.write(driver, "k", "old");
-        let switch_token = cluster.request_switch(driver, Mode::Strong, &[]);
+        let switch_token = cluster.request_switch(driver, Mode::Strong);
         cluster.run_until("the drain", |cluster| !cluster.held_messages.is_empty());
         cluster.stop(crashed);
         cluster.release_messages();
-        assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(3) });
+        assert_eq!(cluster.await_switch(switch_token), Switched::Done { epoch: Epoch(3) });
         cluster.write(driver, "k", "strong");
         let others = (0..4).filter(|node| *node != crashed);
         cluster.cut = others.map(|node| (node.min(crashed), node.max(crashed))).collect();
@@ -88,13 +88,13 @@ fn a_fenced_member_that_restarts_writes_nothing_in_the_old_epoch() {
             Epoch(2),
             "the node restarts in the old epoch"
         );
-        let token = cluster.set(crashed, "k", "too late");
+        let token = cluster.submit_set(crashed, "k", "too late");
         cluster.advance(Duration::from_secs(1));
         assert!(!cluster.replies.contains_key(&token), "{:?}", cluster.replies.get(&token));
         for (one, other) in std::mem::take(&mut cluster.cut) {
-            cluster.set_cut(one, other, false);
+            cluster.connect(one, other);
         }
-        let reply = cluster.answer(token);
+        let reply = cluster.await_reply(token);
         let Reply::Written { stamp, .. } = reply else { panic!("{reply:?}") };
         assert_eq!(stamp.epoch, Epoch(3), "through the log");
         cluster.converge();
@@ -175,10 +175,10 @@ fn crash_at_step(
         // Otherwise the voters could not drain the writes that only the primary has.
         cluster.converge();
     }
-    let primary = cluster.status()[0].primary.unwrap().0 as usize - 1;
+    let primary = Cluster::index_of(cluster.status()[0].primary.unwrap());
     // The voter that receives the request drives the switch.
     let driver = if target == CrashTarget::Primary { (primary + 1) % 3 } else { primary };
-    let token = cluster.request_switch(driver, Mode::Strong, &[]);
+    let token = cluster.request_switch(driver, Mode::Strong);
     cluster.run_until(name, |_| count.get() >= matches_needed);
     cluster.stop(primary);
     if target == CrashTarget::DriverShortly {
@@ -199,7 +199,7 @@ fn crash_at_step(
     }
     cluster.converge_after(Duration::from_secs(5));
     if target == CrashTarget::Primary {
-        let switched = cluster.switched(token);
+        let switched = cluster.await_switch(token);
         let done = switched == Switched::Done { epoch: epochs[0] };
         let is_aborted = matches!(switched, Switched::Aborted { epoch, .. } if epoch == epochs[0]);
         assert!(done || is_aborted, "{switched:?}");
@@ -229,12 +229,12 @@ fn a_switch_ignores_fence_replies_of_an_earlier_switch() {
         _ => TestDelivery::Arrives,
     });
     cluster.write(1, "k", "first");
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(3) });
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(3) });
     cluster.assert_all_show_without_orphans("k", "first");
     let old_replies = std::mem::take(&mut cluster.held_messages);
     assert!(!old_replies.is_empty(), "an answer of this switch");
     cluster.release_messages();
-    assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(4) });
+    assert_eq!(cluster.switch(0, Mode::Eventual), Switched::Done { epoch: Epoch(4) });
     cluster.converge();
     // Keep node 2's next write from the others, and drop its new fence replies.
     cluster.network = Box::new(|from, _, envelope| match &envelope.message {
@@ -245,7 +245,7 @@ fn a_switch_ignores_fence_replies_of_an_earlier_switch() {
         _ => TestDelivery::Arrives,
     });
     cluster.write(2, "k", "second");
-    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    let switch_token = cluster.request_switch(0, Mode::Strong);
     cluster.run_until("the fence", |cluster| cluster.shard(2).hard_state().fenced == Epoch(5));
     cluster.advance(Duration::from_millis(100));
     cluster.held_messages = old_replies;
@@ -256,7 +256,7 @@ fn a_switch_ignores_fence_replies_of_an_earlier_switch() {
     cluster.advance(Duration::from_millis(500));
     assert_eq!(cluster.shard(0).state().epoch(), Epoch(4), "the switch waits for the new answer");
     cluster.release_messages();
-    assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(5) });
+    assert_eq!(cluster.await_switch(switch_token), Switched::Done { epoch: Epoch(5) });
     cluster.converge();
     cluster.assert_all_show_without_orphans("k", "second");
 }
@@ -269,17 +269,17 @@ fn a_switch_is_aborted_if_a_majority_fails_in_the_drain() {
         cluster.write(node, &format!("k{node}"), "kept");
     }
     cluster.on_drained(TestDelivery::Held);
-    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    let switch_token = cluster.request_switch(0, Mode::Strong);
     cluster.run_until("the drain", |cluster| cluster.held_messages.len() >= 2);
     cluster.stop(1);
     cluster.stop(2);
-    let held = cluster.set(0, "held", "meanwhile");
+    let held = cluster.submit_set(0, "held", "meanwhile");
     cluster.advance(Duration::from_secs(18));
-    assert!(!cluster.replies.contains_key(&held), "no epoch has begun that it could be written in");
+    assert!(!cluster.replies.contains_key(&held), "the write is held until an epoch begins");
     // The two voters' held `Drained` reports arrive only after the switch has been aborted.
     cluster.start(1);
     cluster.start(2);
-    let switched = cluster.switched(switch_token);
+    let switched = cluster.await_switch(switch_token);
     assert!(matches!(switched, Switched::Aborted { epoch: Epoch(4), .. }), "{switched:?}");
     cluster.release_messages();
     cluster.converge_after(Duration::from_secs(5));
@@ -287,7 +287,7 @@ fn a_switch_is_aborted_if_a_majority_fails_in_the_drain() {
         assert_eq!(cluster.shard(node).state().epoch(), Epoch(4));
         cluster.assert_all_show_without_orphans(&format!("k{node}"), "kept");
     }
-    assert_eq!(cluster.switch(1, Mode::Strong, &[]), Switched::Done { epoch: Epoch(5) });
+    assert_eq!(cluster.switch(1, Mode::Strong), Switched::Done { epoch: Epoch(5) });
     cluster.assert_all_show_without_orphans("k2", "kept");
 }
 
@@ -299,11 +299,11 @@ fn the_epoch_survives_truncation_of_its_opening_entry() {
     let mut cluster = three_members();
     cluster.write(2, "k", "old");
     cluster.on_drained(TestDelivery::Held);
-    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    let switch_token = cluster.request_switch(0, Mode::Strong);
     cluster.run_until("the drain", |cluster| cluster.held_messages.len() >= 2);
     cluster.stop(2);
     cluster.release_messages();
-    assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(3) });
+    assert_eq!(cluster.await_switch(switch_token), Switched::Done { epoch: Epoch(3) });
     let records_bytes =
         |cluster: &Cluster| cluster.shard(0).strong().log.group().unwrap().records_bytes();
     let value = "v".repeat(500_000);
@@ -324,9 +324,9 @@ fn the_epoch_survives_truncation_of_its_opening_entry() {
     for node in 0..3 {
         cluster.restart(node);
         assert_eq!(cluster.shard(node).state().epoch(), Epoch(3), "at {node}");
-        assert_eq!(cluster.value(node, "k").as_deref(), Some("strong"));
+        assert_eq!(cluster.read(node, "k").as_deref(), Some("strong"));
     }
-    assert_eq!(cluster.switch(2, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(4) });
+    assert_eq!(cluster.switch(2, Mode::Eventual), Switched::Done { epoch: Epoch(4) });
     cluster.converge();
     cluster.assert_all_show_without_orphans("k", "strong");
 }
@@ -345,7 +345,7 @@ fn an_undrained_voter_does_not_answer_from_local_data() {
         _ if to == 2 => TestDelivery::Held,
         _ => TestDelivery::Arrives,
     });
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(3) });
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(3) });
     cluster.run_until("the epoch", |cluster| cluster.shard(2).state().epoch() == Epoch(3));
     let origin = cluster.shard(0).config().origin;
     let held = cluster.shard(2).vector().origin(origin).map_or(0, |held| held.last());
@@ -369,10 +369,10 @@ fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
     cluster.converge();
     // The driver cannot reach node 3, but another fenced member can.
     let voters: Vec<usize> = (0..3).collect();
-    cluster.set_cut(0, 3, true);
-    cluster.set_cut(2, 3, true);
+    cluster.disconnect(0, 3);
+    cluster.disconnect(2, 3);
     cluster.on_drained(TestDelivery::Held);
-    let switch_token = cluster.request_switch(0, Mode::Strong, &[3]);
+    let switch_token = cluster.request_switch_without(0, Mode::Strong, &[3]);
     cluster.run_until("the fences", |cluster| cluster.held_messages.len() >= 2);
     let before = cluster.shard(1).state().counters().messages_gated;
     // Node 3 does not know of the switch, so it acknowledges and pushes its write.
@@ -382,7 +382,7 @@ fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
     cluster.advance(Duration::from_secs(1));
     assert!(
         cluster.shard(1).state().counters().messages_gated > before,
-        "the message was sent and gated"
+        "the message was sent and ignored"
     );
     for node in voters {
         let reader = cluster.shard(node).reader();
@@ -390,13 +390,13 @@ fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
         assert_eq!(stored.as_deref(), Some(&b"old"[..]), "at {node}");
     }
     // Cut the last link too, or node 3's write could merge before the strong one, without a conflict.
-    cluster.set_cut(1, 3, true);
+    cluster.disconnect(1, 3);
     cluster.release_messages();
-    assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.await_switch(switch_token), Switched::Done { epoch: Epoch(1) });
     cluster.write(1, "k", "strong");
-    cluster.set_cut(0, 3, false);
-    cluster.set_cut(1, 3, false);
-    cluster.set_cut(2, 3, false);
+    cluster.connect(0, 3);
+    cluster.connect(1, 3);
+    cluster.connect(2, 3);
     cluster.converge_after(Duration::from_secs(5));
     cluster.assert_all_show("k", "strong");
     assert_eq!(cluster.orphans_and_conflicts(3), (0, 1));
@@ -417,10 +417,10 @@ fn session_tokens_stay_valid_across_epochs() {
     tokens.push(("e0", write_and_get_dot(&mut cluster, 1, "e0", "value")));
     tokens.push(("from 4", write_and_get_dot(&mut cluster, 4, "from 4", "value")));
     cluster.converge();
-    (0..4).for_each(|other| cluster.set_cut(4, other, true));
+    (0..4).for_each(|other| cluster.disconnect(4, other));
     tokens.push(("orphan", write_and_get_dot(&mut cluster, 4, "orphan", "value")));
     tokens.push(("late", write_and_get_dot(&mut cluster, 2, "late", "value")));
-    assert_eq!(cluster.switch(0, Mode::Strong, &[4]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch_without(0, Mode::Strong, &[4]), Switched::Done { epoch: Epoch(1) });
     tokens.push(("e1", write_and_get_dot(&mut cluster, 3, "e1", "value")));
     cluster.write(3, "orphan", "newer");
     let assert_tokens_valid = |cluster: &Cluster, tokens: &[(&str, Dot)]| {
@@ -434,12 +434,12 @@ fn session_tokens_stay_valid_across_epochs() {
         }
     };
     assert_tokens_valid(&cluster, &tokens);
-    (0..4).for_each(|other| cluster.set_cut(4, other, false));
+    (0..4).for_each(|other| cluster.connect(4, other));
     for _ in 0..200 {
         cluster.advance(Duration::from_millis(20));
         assert_tokens_valid(&cluster, &tokens);
     }
-    assert_eq!(cluster.switch(3, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(2) });
+    assert_eq!(cluster.switch(3, Mode::Eventual), Switched::Done { epoch: Epoch(2) });
     tokens.push(("e2", write_and_get_dot(&mut cluster, 4, "e2", "value")));
     for _ in 0..200 {
         cluster.advance(Duration::from_millis(20));
@@ -465,13 +465,13 @@ fn tombstones_are_collected_across_the_fence() {
         cluster.write(number % 4, &format!("k{number}"), "value");
     }
     cluster.converge();
-    (0..3).for_each(|other| cluster.set_cut(3, other, true));
+    (0..3).for_each(|other| cluster.disconnect(3, other));
     let keys: Vec<String> = (0..20).map(|number| format!("k{number}")).collect();
     let keys: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
     let token = cluster.request(1, Request::Delete(&keys));
-    let reply = cluster.answer(token);
+    let reply = cluster.await_reply(token);
     assert!(matches!(reply, Reply::Written { changed: 20, .. }), "{reply:?}");
-    assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch_without(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
     assert!((0..3).any(|node| cluster.shard(node).store().tombstones() > 0));
     cluster.write(0, "k3", "strong");
     cluster.run_until("they are collected", |cluster| {
@@ -480,13 +480,13 @@ fn tombstones_are_collected_across_the_fence() {
     let assert_only_k3_exists = |cluster: &mut Cluster| {
         for (node, number) in (0..4).flat_map(|node| (0..20).map(move |number| (node, number))) {
             let expected = (number == 3).then_some("strong");
-            assert_eq!(cluster.value(node, &format!("k{number}")).as_deref(), expected, "{node}");
+            assert_eq!(cluster.read(node, &format!("k{number}")).as_deref(), expected, "{node}");
         }
     };
-    (0..3).for_each(|other| cluster.set_cut(3, other, false));
+    (0..3).for_each(|other| cluster.connect(3, other));
     cluster.converge_after(Duration::from_secs(10));
     assert_only_k3_exists(&mut cluster);
-    assert_eq!(cluster.switch(3, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(2) });
+    assert_eq!(cluster.switch(3, Mode::Eventual), Switched::Done { epoch: Epoch(2) });
     cluster.converge();
     assert_only_k3_exists(&mut cluster);
 }
@@ -498,7 +498,7 @@ fn tombstones_are_collected_across_the_fence() {
 #[ignore = "needs the optimised build of tests/run"]
 fn the_log_survives_a_live_voter_with_a_stuck_disk() {
     for stuck in 0..3 {
-        let mut cluster = Cluster::new(3, strong);
+        let mut cluster = Cluster::new(3, strong_with_voters::<3>);
         cluster.write(0, "k", "before");
         cluster.advance(Duration::from_secs(1));
         cluster.stuck_disks.insert(stuck);
@@ -506,9 +506,9 @@ fn the_log_survives_a_live_voter_with_a_stuck_disk() {
         for number in 0..100 {
             cluster.write(others[number % 2], "k", &number.to_string());
         }
-        assert_eq!(cluster.value(stuck, "k").as_deref(), Some("99"));
+        assert_eq!(cluster.read(stuck, "k").as_deref(), Some("99"));
         cluster.write(stuck, "k", "100");
-        assert_eq!(cluster.value(others[0], "k").as_deref(), Some("100"));
+        assert_eq!(cluster.read(others[0], "k").as_deref(), Some("100"));
         cluster.stuck_disks.insert(others[0]);
         let reply = cluster.try_write(others[1], "k", "of one voter");
         assert_eq!(reply, Reply::Refused(Refusal::Unknown));
@@ -517,7 +517,7 @@ fn the_log_survives_a_live_voter_with_a_stuck_disk() {
         cluster.stuck_disks.clear();
         cluster.start(stuck);
         cluster.start(others[0]);
-        let value = cluster.value(stuck, "k").unwrap();
+        let value = cluster.read(stuck, "k").unwrap();
         assert!(value == "100" || value == "of one voter", "{value}");
         cluster.write(stuck, "k", "after");
         cluster.converge();

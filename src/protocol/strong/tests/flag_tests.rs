@@ -11,15 +11,15 @@ use super::*;
 #[ignore = "needs the optimised build of tests/run"]
 fn a_changed_flag_toggles_the_mode() {
     for (size, together) in [(2, true), (2, false), (3, true), (3, false), (5, false)] {
-        let mut fleet = Fleet::new(size, None, false);
-        fleet.check(Eventual);
+        let mut fleet = Fleet::new(size, None);
+        fleet.assert_healthy_in(Eventual);
         for mode in [Strong, Eventual, Strong, Eventual] {
             if together {
                 fleet.restart_together(Some(mode))
             } else {
-                (0..size).for_each(|it| fleet.restart(it, Some(mode), false))
+                (0..size).for_each(|it| fleet.restart(it, Some(mode)))
             }
-            fleet.check(mode);
+            fleet.assert_healthy_in(mode);
         }
     }
 }
@@ -28,21 +28,21 @@ fn a_changed_flag_toggles_the_mode() {
 /// `quorumor mode` cancels its request.
 #[test]
 fn a_minority_with_a_changed_flag_waits_until_it_is_cancelled() {
-    let mut fleet = Fleet::new(3, Some(Strong), false);
+    let mut fleet = Fleet::new(3, Some(Strong));
     fleet.restart_together(Some(Eventual));
-    fleet.check(Eventual);
+    fleet.assert_healthy_in(Eventual);
     for _ in 0..2 {
-        fleet.restart(0, Some(Strong), false);
-        let token = fleet.cluster.get(0, "1");
-        assert_eq!(fleet.cluster.answer(token), Reply::Refused(Refusal::NotBegun));
+        fleet.restart(0, Some(Strong));
+        let token = fleet.cluster.submit_get(0, "1");
+        assert_eq!(fleet.cluster.await_reply(token), Reply::Refused(Refusal::NotBegun));
         for machine in 0..3 {
             assert!(fleet.shard(machine).flag_waits_for().unwrap().starts_with("1 more member to"));
         }
     }
-    fleet.command(2, Eventual);
-    fleet.check(Eventual);
+    fleet.switch_mode(2, Eventual);
+    fleet.assert_healthy_in(Eventual);
     assert!(fleet.shard(0).flag_warning().unwrap().contains("`quorumor mode strong`"));
-    fleet.restart(1, Some(Strong), false);
+    fleet.restart(1, Some(Strong));
     fleet.cluster.advance(Duration::from_secs(5));
     assert_eq!(fleet.shard(2).mode(), Eventual);
 }
@@ -52,12 +52,12 @@ fn a_minority_with_a_changed_flag_waits_until_it_is_cancelled() {
 fn an_unchanged_flag_keeps_the_commanded_mode() {
     for (size, flag, mode) in [(3, Strong, Eventual), (3, Eventual, Strong), (2, Strong, Eventual)]
     {
-        let mut fleet = Fleet::new(size, Some(flag), false);
-        fleet.command(0, mode);
-        fleet.check(mode);
+        let mut fleet = Fleet::new(size, Some(flag));
+        fleet.switch_mode(0, mode);
+        fleet.assert_healthy_in(mode);
         for flag in [Some(flag), Some(flag), None] {
             fleet.restart_together(flag);
-            fleet.check(mode);
+            fleet.assert_healthy_in(mode);
             assert_eq!(fleet.shard(1).flag_warning().is_some(), flag.is_some());
         }
     }
@@ -66,10 +66,10 @@ fn an_unchanged_flag_keeps_the_commanded_mode() {
 /// Strong mode begins once there are three members. The number of voters stays odd, so it next grows with the fifth.
 #[test]
 fn voters_grow_from_three_to_five() {
-    let mut fleet = Fleet::new(2, Some(Strong), false);
+    let mut fleet = Fleet::new(2, Some(Strong));
     for voters in [3, 3, 5, 5] {
         fleet.add(Some(Strong));
-        fleet.check(Strong);
+        fleet.assert_healthy_in(Strong);
         assert_eq!(fleet.shard(0).strong_status().voters.len(), voters);
     }
 }
@@ -78,11 +78,11 @@ fn voters_grow_from_three_to_five() {
 #[test]
 fn a_flag_counts_again_after_a_start_without_it() {
     for (flag, mode) in [(Strong, Eventual), (Eventual, Strong)] {
-        let mut fleet = Fleet::new(3, Some(flag), false);
-        fleet.command(0, mode);
+        let mut fleet = Fleet::new(3, Some(flag));
+        fleet.switch_mode(0, mode);
         fleet.restart_together(None);
-        fleet.check(mode);
-        (0..3).for_each(|machine| fleet.stop(machine, false));
+        fleet.assert_healthy_in(mode);
+        (0..3).for_each(|machine| fleet.crash(machine));
         fleet.flags.fill(Some(flag));
         (0..2).for_each(|machine| fleet.start(machine));
         fleet.await_mode(&[0, 1], flag, Duration::from_secs(20));
@@ -92,10 +92,10 @@ fn a_flag_counts_again_after_a_start_without_it() {
 /// Starts machines of which the last reports the earliest start time, and so is the most senior. Restarts report the
 /// opposite order, which must not change the seniority.
 fn fleet_with_last_most_senior(size: u64) -> Fleet {
-    let mut fleet = Fleet::new(0, None, false);
+    let mut fleet = Fleet::new(0, None);
     fleet.started = (1..=size).rev().collect();
     (0..size).for_each(|_| fleet.add(None));
-    fleet.check(Eventual);
+    fleet.assert_healthy_in(Eventual);
     fleet.started.reverse();
     fleet
 }
@@ -116,9 +116,9 @@ fn the_most_senior_members_vote() {
             let mut fleet = fleet_with_last_most_senior(size);
             fleet.restart_together(flag);
             if flag.is_none() {
-                fleet.command(0, Strong);
+                fleet.switch_mode(0, Strong);
             }
-            fleet.check(Strong);
+            fleet.assert_healthy_in(Strong);
             assert_eq!(voting_machines(&mut fleet), voters);
             for shard in fleet.cluster.shards.iter_mut().flatten() {
                 assert!(format!("{:?}", shard.take_notices()).contains(text));
@@ -131,25 +131,26 @@ fn the_most_senior_members_vote() {
 #[test]
 fn every_change_of_the_voters_follows_seniority() {
     let mut fleet = fleet_with_last_most_senior(6);
+    let (dry_run, for_real) = (true, false);
     let request_voters = |fleet: &mut Fleet, voters, dry_run| {
         let order = SwitchOrder { voters: Some(voters), dry_run, ..SwitchOrder::to(Strong) };
         let token = fleet.cluster.request(0, Request::Switch(&order));
-        fleet.cluster.answer(token)
+        fleet.cluster.await_reply(token)
     };
-    let Reply::Switched(Switched::Possible { voters, .. }) = request_voters(&mut fleet, 3, true)
+    let Reply::Switched(Switched::Possible { voters, .. }) = request_voters(&mut fleet, 3, dry_run)
     else {
         panic!("refused")
     };
     assert_eq!(voters, [5, 4, 3].map(Cluster::id));
-    request_voters(&mut fleet, 3, false);
+    request_voters(&mut fleet, 3, for_real);
     assert_eq!(voting_machines(&mut fleet), [3, 4, 5]);
-    fleet.stop(4, false);
+    fleet.crash(4);
     assert_eq!(voting_machines(&mut fleet), [2, 3, 5]);
-    request_voters(&mut fleet, 1, false);
+    request_voters(&mut fleet, 1, for_real);
     assert_eq!(voting_machines(&mut fleet), [5]);
-    fleet.command(0, Eventual);
+    fleet.switch_mode(0, Eventual);
     fleet.cluster.advance(Duration::from_secs(1));
-    fleet.stop(5, false);
-    assert!(matches!(fleet.cluster.switch(0, Strong, &[4, 5]), Switched::Done { .. }));
+    fleet.crash(5);
+    assert!(matches!(fleet.cluster.switch_without(0, Strong, &[4, 5]), Switched::Done { .. }));
     assert_eq!(voting_machines(&mut fleet), [3]);
 }

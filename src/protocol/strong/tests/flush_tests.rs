@@ -21,12 +21,12 @@ impl Cluster {
 
 /// Starts three voters and a non-voter, with wall clocks. They hold the hashes `h1` to `h200`, a third with a TTL.
 fn cluster_with_hashes() -> Cluster {
-    let mut cluster = Cluster::new(4, strong);
+    let mut cluster = Cluster::new(4, strong_with_voters::<3>);
     cluster.clock_offsets = vec![0; 4];
     cluster.advance(Duration::from_secs(3));
     let fill = "for i = 1, 200 do redis.call('hset', 'h' .. i, 'a', 1, 'b', 2, 'c', 3) \
                 if i % 3 == 0 then redis.call('expire', 'h' .. i, 500) end end";
-    cluster.run(0, 0, &format!("eval|{fill}|0"));
+    cluster.run_command(0, &format!("eval|{fill}|0"));
     cluster
 }
 
@@ -69,10 +69,11 @@ fn an_async_flush_is_indistinguishable_from_a_sync_flush() {
             let (node, database) = (rng.usize(..4), i64::from(rng.u8(..4) == 0));
             let answers = pair.each_mut().map(|(cluster, mode)| {
                 [&line.replace("MODE", mode), "dbsize"]
-                    .map(|line| cluster.run(node, database, line))
+                    .map(|line| cluster.run_in_database(node, database, line))
             });
             assert_eq!(answers[0], answers[1], "seed {seed}, step {step}: {line}");
-            steps_during_sweep += usize::from(pair[1].0.is_flushing());
+            let [_, (async_cluster, _)] = &pair;
+            steps_during_sweep += usize::from(async_cluster.is_flushing());
             if rng.u8(..25) == 0 {
                 for (cluster, _) in &mut pair {
                     cluster.restart(node);
@@ -97,13 +98,14 @@ fn an_async_flush_is_indistinguishable_from_a_sync_flush() {
 fn an_async_flush_writes_one_cell_and_hides_its_keys_from_backups() {
     let mut cluster = cluster_with_hashes();
     let written = cluster.status()[0].written;
-    assert_eq!(cluster.run(0, 0, "flushall|async"), Answer::Ok);
+    assert_eq!(cluster.run_command(0, "flushall|async"), Answer::Ok);
     // The log has written only the mark and the first deletes of the sweep.
     assert!(cluster.status()[0].written < written + 20 && cluster.stored_keys(0) > 180);
-    cluster.run(0, 0, "hset|h200|new|1");
+    cluster.run_command(0, "hset|h200|new|1");
     let (cells, _) = cluster.shard(0).back_up(&Cursor::default(), usize::MAX);
-    let live = cells.iter().filter(|it| !it.0.cell.key.is_reserved() && !it.is_deletion());
-    assert_eq!(live.map(|it| &it.0.cell.key[..]).collect::<Vec<_>>(), [b"h200"]);
+    let live = cells.iter().filter(|saved| !saved.0.cell.key.is_reserved() && !saved.is_deletion());
+    let live_keys: Vec<_> = live.map(|saved| &saved.0.cell.key[..]).collect();
+    assert_eq!(live_keys, [b"h200"]);
 }
 
 #[test]
@@ -128,7 +130,7 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
         },
         // The cluster switches to eventual mode, which first finishes the sweep.
         |cluster| {
-            cluster.switch(0, Mode::Eventual, &[]);
+            cluster.switch(0, Mode::Eventual);
             assert!(!cluster.shard(0).store().is_flushing());
         },
         // Node 0 recovers alone: to eventual mode, with a damaged journal, and to strong mode.
@@ -138,7 +140,7 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
         },
         |cluster| {
             (0..4).for_each(|node| cluster.stop(node));
-            cluster.boot(0, true);
+            cluster.start_damaged(0);
             cluster.recover_to(0, Mode::Strong);
         },
         |cluster| {
@@ -148,18 +150,22 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
     ];
     for (number, interrupt) in interruptions.into_iter().enumerate() {
         let mut cluster = cluster_with_hashes();
-        cluster.run(0, 0, "flushall|async");
-        cluster.run(0, 0, "hset|h200|before|1");
+        cluster.run_command(0, "flushall|async");
+        cluster.run_command(0, "hset|h200|before|1");
         assert!(cluster.stored_keys(0) > 150);
         interrupt(&mut cluster);
         cluster.run_until("serving", |it| it.shard(0).reaches_voters());
-        assert_eq!(cluster.run(0, 0, "hset|h199|a|1"), Answer::Integer(1), "{number}");
-        assert_eq!(cluster.run(0, 0, "dbsize"), Answer::Integer(2), "{number}");
+        assert_eq!(cluster.run_command(0, "hset|h199|a|1"), Answer::Integer(1), "{number}");
+        assert_eq!(cluster.run_command(0, "dbsize"), Answer::Integer(2), "{number}");
         cluster.run_until("swept", |it| !it.is_flushing());
         cluster.converge();
         assert_eq!(cluster.stored_keys(0), 2, "{number}");
         for key in ["h199", "h200"] {
-            assert_eq!(cluster.run(0, 0, &format!("hlen|{key}")), Answer::Integer(1), "{number}");
+            assert_eq!(
+                cluster.run_command(0, &format!("hlen|{key}")),
+                Answer::Integer(1),
+                "{number}"
+            );
         }
     }
 }
@@ -167,7 +173,7 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
 #[test]
 fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
     let mut cluster = cluster_with_hashes();
-    cluster.run(0, 0, "flushall|async");
+    cluster.run_command(0, "flushall|async");
     cluster.advance(Duration::from_millis(10));
     let voters: Vec<_> = (0..4).filter(|node| cluster.shard(0).votes(Cluster::id(*node))).collect();
     let survivors = [voters[0], (0..4).find(|node| !voters.contains(node)).unwrap()];
@@ -176,13 +182,13 @@ fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
     cluster.recover_to(survivors[0], Mode::Eventual);
     for key in (150..200).rev() {
         for node in survivors {
-            cluster.run(node, 0, &format!("hset|h{key}|by{node}|1"));
+            cluster.run_command(node, &format!("hset|h{key}|by{node}|1"));
         }
     }
     cluster.converge();
-    assert_eq!(cluster.run(survivors[1], 0, "dbsize"), Answer::Integer(50));
+    assert_eq!(cluster.run_command(survivors[1], "dbsize"), Answer::Integer(50));
     for key in 150..200 {
-        assert_eq!(cluster.run(survivors[1], 0, &format!("hlen|h{key}")), Answer::Integer(2));
+        assert_eq!(cluster.run_command(survivors[1], &format!("hlen|h{key}")), Answer::Integer(2));
     }
 }
 
@@ -191,7 +197,7 @@ fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
 fn the_counts_do_not_depend_on_the_order_of_the_cells() {
     let mut cluster = cluster_with_hashes();
     for line in ["flushall|async", "hset|h200|a|1", "set|h199|v|px|100", "set|new|v|ex|9"] {
-        cluster.run(0, 0, line);
+        cluster.run_command(0, line);
     }
     let (mut cells, now) = (cluster.shard(0).store().all().collect::<Vec<_>>(), cluster.wall(0));
     for seed in 0..20 {

@@ -20,23 +20,25 @@ const SECOND: Duration = Duration::from_secs(1);
 impl Fleet {
     /// An eventual cluster with `--backlog-size 0`.
     pub(super) fn without_backlog(size: usize) -> Self {
-        Self::with_backlog(size, None, false, Some(0))
+        Self::with_backlog(size, None, 0)
     }
 
-    pub(super) fn run(&mut self, machine: usize, line: &str) -> Answer {
-        self.cluster.run(self.nodes[machine], 0, line)
+    /// Runs one Redis command, such as `set|key|value`, at a machine.
+    pub(super) fn run_command(&mut self, machine: usize, line: &str) -> Answer {
+        self.cluster.run_command(self.nodes[machine], line)
     }
 
-    pub(super) fn number(&mut self, machine: usize, key: &str) -> i64 {
-        self.cluster.value(self.nodes[machine], key).map_or(0, |it| it.parse().unwrap())
+    /// Reads a key as an integer. A missing key counts as 0.
+    pub(super) fn read_number(&mut self, machine: usize, key: &str) -> i64 {
+        self.cluster.read(self.nodes[machine], key).map_or(0, |it| it.parse().unwrap())
     }
 
     /// Restarts a machine, which gives it a new origin. It then increments a counter, adds a set member and overwrites
     /// a string.
     pub(super) fn restart_and_write(&mut self, machine: usize) {
-        self.restart(machine, None, false);
+        self.restart(machine, None);
         for line in ["incr|n", "sadd|s|m", "set|last|x"] {
-            self.run(machine, line);
+            self.run_command(machine, line);
         }
         self.cluster.advance(SECOND / 10);
     }
@@ -71,6 +73,7 @@ impl Fleet {
         append.records
     }
 
+    /// Restores a backup at a machine, and returns the counts of its cells.
     fn restore(&mut self, machine: usize, backup: &[u8]) -> Restored {
         let (mut cells, mut counts) =
             (VecDeque::from(restore::cells(backup).unwrap()), Restored::default());
@@ -95,7 +98,7 @@ impl Fleet {
     }
 
     /// Adds a machine that increments the counter once, vanishes and is retired.
-    pub(super) fn visitor(&mut self) {
+    pub(super) fn add_and_retire_visitor(&mut self) {
         self.run_at_visitor("incr|n");
     }
 
@@ -103,10 +106,10 @@ impl Fleet {
     fn run_at_visitor(&mut self, line: &str) {
         let machine = self.nodes.len();
         self.add(None);
-        self.run(machine, line);
+        self.run_command(machine, line);
         self.cluster.advance(SECOND / 10);
         let node = self.nodes[machine];
-        self.stop(machine, true);
+        self.crash_and_wipe(machine);
         self.nodes.pop();
         self.flags.pop();
         self.retire(node);
@@ -117,7 +120,7 @@ impl Fleet {
 #[ignore = "needs the optimised build of tests/run"]
 fn restarts_leave_no_trace_in_either_mode() {
     for mode in [Mode::Eventual, Mode::Strong] {
-        let mut fleet = Fleet::new(3, Some(mode), false);
+        let mut fleet = Fleet::new(3, Some(mode));
         (0..20).for_each(|incarnation| fleet.restart_and_write(incarnation % 3));
         let resyncs = fleet.resyncs();
         fleet.settle();
@@ -127,45 +130,53 @@ fn restarts_leave_no_trace_in_either_mode() {
         for key in [&b"n"[..], b"s"] {
             assert!(fleet.shard(1).store().live_dots(key).len() <= 4);
         }
-        assert!(fleet.shard(1).store().cells_of(b"last")[0].2.seen.iter().count() <= 3);
+        // The string's list of the writes that it has replaced is short too.
+        let (_, _, last_cell) = fleet.shard(1).store().cells_of(b"last").remove(0);
+        assert!(last_cell.seen.iter().count() <= 3);
         fleet.restart_together(None);
         fleet.add(None);
         fleet.settle();
-        assert_eq!([0, 1, 2, 3].map(|it| fleet.number(it, "n")), [20; 4]);
-        assert_eq!(fleet.run(3, "srem|s|m"), Answer::Integer(1));
-        fleet.command(0, if mode == Mode::Strong { Mode::Eventual } else { Mode::Strong });
+        assert_eq!([0, 1, 2, 3].map(|it| fleet.read_number(it, "n")), [20; 4]);
+        assert_eq!(fleet.run_command(3, "srem|s|m"), Answer::Integer(1));
+        fleet.switch_mode(0, if mode == Mode::Strong { Mode::Eventual } else { Mode::Strong });
         fleet.add(None);
         fleet.settle();
-        assert_eq!((fleet.number(4, "n"), fleet.run(4, "scard|s")), (20, Answer::Integer(0)));
+        assert_eq!(
+            (fleet.read_number(4, "n"), fleet.run_command(4, "scard|s")),
+            (20, Answer::Integer(0))
+        );
     }
 }
 
 #[test]
 fn nothing_is_folded_while_a_member_is_down() {
-    let mut fleet = Fleet::new(3, None, false);
-    fleet.stop(2, false);
+    let mut fleet = Fleet::new(3, None);
+    fleet.crash(2);
     (0..5).for_each(|_| fleet.restart_and_write(1));
     fleet.settle();
     assert_eq!(fleet.shard(0).vector().floor(), 0);
     fleet.start(2);
     fleet.settle();
-    assert_eq!((fleet.shard(2).vector().len(), fleet.number(2, "n"), fleet.resyncs()), (4, 5, 0));
+    assert_eq!(
+        (fleet.shard(2).vector().len(), fleet.read_number(2, "n"), fleet.resyncs()),
+        (4, 5, 0)
+    );
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
-    let (mut fleet, mut rng) = (Fleet::new(3, None, false), fastrand::Rng::with_seed(1));
+    let (mut fleet, mut rng) = (Fleet::new(3, None), fastrand::Rng::with_seed(1));
     for _ in 0..200 {
-        fleet.stop(2, false);
+        fleet.crash(2);
         fleet.cluster.advance(SECOND * rng.u32(2..5) / 10);
         fleet.start(2);
-        fleet.run(2, "incr|n");
+        fleet.run_command(2, "incr|n");
         fleet.cluster.advance(SECOND * rng.u32(3..9) / 10);
     }
     assert!(fleet.shard(0).vector().len() < 100, "{}", fleet.shard(0).vector().len());
     fleet.settle();
-    assert_eq!((fleet.number(1, "n"), fleet.resyncs()), (200, 0));
+    assert_eq!((fleet.read_number(1, "n"), fleet.resyncs()), (200, 0));
 }
 
 /// After many folds, brings back an old backup, an old data directory and a member that the roster has dropped. Returns
@@ -174,18 +185,18 @@ fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
 fn reintroduce_old_state(injected_bug: InjectedBug) -> (i64, bool, Fleet) {
     let mut fleet = Fleet::without_backlog(4);
     fleet.restart_and_write(3);
-    fleet.run(3, "set|doomed|1");
+    fleet.run_command(3, "set|doomed|1");
     (0..4).for_each(|incarnation| fleet.restart_and_write(incarnation % 3));
     let (backup, directory) = (fleet.backup(0), fleet.cluster.disks[fleet.nodes[1]].clone());
-    (0..3).for_each(|other| fleet.cluster.set_cut(fleet.nodes[3], other, true));
-    fleet.run(3, "set|offline|1");
-    fleet.stop(3, false);
+    (0..3).for_each(|other| fleet.cluster.disconnect(fleet.nodes[3], other));
+    fleet.run_command(3, "set|offline|1");
+    fleet.crash(3);
     fleet.cluster.cut.clear();
     fleet.retire(fleet.nodes[3]);
-    fleet.run(0, "del|doomed");
+    fleet.run_command(0, "del|doomed");
     for _ in 0..12 {
         fleet.settle();
-        fleet.visitor();
+        fleet.add_and_retire_visitor();
     }
     fleet.settle();
     // The roster keeps the 3 active members and the last 8 retired ones.
@@ -194,11 +205,11 @@ fn reintroduce_old_state(injected_bug: InjectedBug) -> (i64, bool, Fleet) {
 
     fleet.cluster.step(fleet.nodes[0], |shard, _, _| shard.state_mut().inject_bug(injected_bug));
     fleet.restore(0, &backup);
-    fleet.stop(1, false);
+    fleet.crash(1);
     fleet.cluster.disks[fleet.nodes[1]] = directory;
     [1, 3].into_iter().for_each(|machine| fleet.start(machine));
     fleet.cluster.advance(20 * SECOND);
-    (fleet.number(0, "n"), fleet.run(0, "exists|doomed") == Answer::Integer(1), fleet)
+    (fleet.read_number(0, "n"), fleet.run_command(0, "exists|doomed") == Answer::Integer(1), fleet)
 }
 
 #[test]
@@ -207,7 +218,7 @@ fn old_state_neither_doubles_a_count_nor_revives_a_deleted_key() {
     let (count, is_revived, mut fleet) = reintroduce_old_state(InjectedBug::No);
     assert_eq!((count, is_revived), (17, false));
     fleet.settle();
-    assert_eq!((fleet.number(0, "offline"), fleet.shard(3).orphans().count()), (1, 0));
+    assert_eq!((fleet.read_number(0, "offline"), fleet.shard(3).orphans().count()), (1, 0));
     // A node that takes the writes of dropped origins for new ones must fail this scenario.
     let (count, is_revived, _) = reintroduce_old_state(InjectedBug::ForgetsFolds);
     assert!(count > 17 || is_revived, "the defect goes unnoticed");
@@ -217,15 +228,15 @@ fn old_state_neither_doubles_a_count_nor_revives_a_deleted_key() {
 fn a_recently_retired_member_keeps_what_it_wrote_offline() {
     let mut fleet = Fleet::without_backlog(3);
     fleet.restart_and_write(2);
-    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
-    fleet.run(2, "incrby|n|100");
+    (0..2).for_each(|other| fleet.cluster.disconnect(2, other));
+    fleet.run_command(2, "incrby|n|100");
     fleet.retire(2);
     (0..4).for_each(|incarnation| fleet.restart_and_write(incarnation % 2));
     fleet.cluster.advance(30 * SECOND);
     assert!(fleet.shard(0).vector().floor() > 0);
-    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
+    (0..2).for_each(|other| fleet.cluster.connect(2, other));
     fleet.settle();
-    assert_eq!(fleet.number(0, "n"), 105);
+    assert_eq!(fleet.read_number(0, "n"), 105);
 }
 
 /// Two sides retire each other, write, restart and wait for a fold. Any of their writes may be collected or merged.
@@ -243,10 +254,12 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
         let (early, late) = lines.split_at(strong_from.unwrap_or(lines.len()));
         for (lines, mode) in [(early, Mode::Strong), (late, Mode::Eventual)] {
             for line in lines {
-                fleet.run(isolated, line);
+                fleet.run_command(isolated, line);
                 fleet.restart_and_write(isolated);
             }
-            strong_from.into_iter().for_each(|_| fleet.command(0, mode));
+            if strong_from.is_some() {
+                fleet.switch_mode(0, mode);
+            }
         }
         fleet.settle();
         assert!(fleet.shard(0).vector().floor() > 0);
@@ -261,18 +274,18 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
             fleet.cluster.request(isolated, Request::Retire { node: Cluster::id(node) });
         }
         for line in ["del|a|deleted", "srem|members|a", "set|set|50", "incr|set"] {
-            fleet.run(isolated, line);
+            fleet.run_command(isolated, line);
         }
-        fleet.run(other, "del|b");
-        fleet.run(other, "srem|members|b");
+        fleet.run_command(other, "del|b");
+        fleet.run_command(other, "srem|members|b");
         (0..10).flat_map(|_| [isolated, other]).for_each(|it| fleet.restart_and_write(it));
         fleet.cluster.advance(60 * SECOND);
         set_partitioned(&mut fleet, false);
         fleet.settle();
         // `n` was incremented at 12 restarts before the split, and at 20 during it.
-        let values = ["n", "set", "deleted", "a", "b"].map(|key| fleet.number(other, key));
+        let values = ["n", "set", "deleted", "a", "b"].map(|key| fleet.read_number(other, key));
         assert_eq!(
-            (values, fleet.run(other, "scard|members")),
+            (values, fleet.run_command(other, "scard|members")),
             ([32, 51, 0, 0, 0], Answer::Integer(0)),
             "{size} {isolated} {strong_from:?}"
         );
@@ -288,27 +301,30 @@ fn a_left_out_members_collected_delete_survives() {
         [("get|k", "del|z", false), ("set|a|1", "get|k", false), ("set|a|1", "set|a|2", true)];
     for (before, after, stays_strong) in cases {
         let mut fleet = Fleet::without_backlog(3);
-        fleet.run(0, "mset|k|1|z|1");
+        fleet.run_command(0, "mset|k|1|z|1");
         fleet.settle();
-        (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
-        fleet.run(2, "del|k");
+        (0..2).for_each(|other| fleet.cluster.disconnect(2, other));
+        fleet.run_command(2, "del|k");
         (0..2).for_each(|node| {
             _ = fleet.cluster.request(2, Request::Retire { node: Cluster::id(node) })
         });
-        fleet.run(0, before);
+        fleet.run_command(0, before);
         fleet.cluster.advance(10 * SECOND);
-        assert!(matches!(fleet.cluster.switch(0, Mode::Strong, &[2]), Switched::Done { .. }));
+        assert!(matches!(
+            fleet.cluster.switch_without(0, Mode::Strong, &[2]),
+            Switched::Done { .. }
+        ));
         if !stays_strong {
-            assert!(matches!(fleet.cluster.switch(0, Mode::Eventual, &[]), Switched::Done { .. }));
+            assert!(matches!(fleet.cluster.switch(0, Mode::Eventual), Switched::Done { .. }));
         }
-        fleet.run(0, after);
+        fleet.run_command(0, after);
         fleet.cluster.advance(if after == "del|z" { 10 * SECOND } else { SECOND / 10 });
-        (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
+        (0..2).for_each(|other| fleet.cluster.connect(2, other));
         fleet.settle();
         // In eventual mode both sides resync, as after any absence past the backlog. In strong mode a voter never does.
         // `rebuilds` counts the resyncs of machine 0.
         assert_eq!(
-            (fleet.number(0, "k"), fleet.shard(0).counters().rebuilds),
+            (fleet.read_number(0, "k"), fleet.shard(0).counters().rebuilds),
             (0, u64::from(!stays_strong)),
             "{before} {after}"
         );
@@ -319,70 +335,67 @@ fn a_left_out_members_collected_delete_survives() {
 fn an_offline_write_replaces_a_counter_that_was_merged_meanwhile() {
     let mut fleet = Fleet::without_backlog(3);
     (0..4).for_each(|_| fleet.restart_and_write(0));
-    fleet.stop(2, false);
+    fleet.crash(2);
     fleet.retire(2);
-    (0..9).for_each(|_| fleet.restart(1, None, false));
+    (0..9).for_each(|_| fleet.restart(1, None));
     fleet.settle();
-    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
+    (0..2).for_each(|other| fleet.cluster.disconnect(2, other));
     fleet.start(2);
     fleet.cluster.advance(5 * SECOND);
-    fleet.run(2, "set|n|50");
-    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
+    fleet.run_command(2, "set|n|50");
+    (0..2).for_each(|other| fleet.cluster.connect(2, other));
     fleet.settle();
-    assert_eq!(fleet.number(0, "n"), 50);
+    assert_eq!(fleet.read_number(0, "n"), 50);
 }
 
 #[test]
 fn two_nodes_that_have_folded_alone_add_up_their_counts() {
-    let mut fleet = Fleet::new(1, None, false);
+    let mut fleet = Fleet::new(1, None);
     fleet.cluster.cut.push((0, 1));
     fleet.add(None);
     (0..18).for_each(|incarnation| fleet.restart_and_write(incarnation % 2));
     (0..2).for_each(|it| fleet.raise_to_latest_level(it));
     fleet.cluster.advance(30 * SECOND);
-    assert!((0..2).all(|it| fleet.shard(it).vector().floor() > 0 && fleet.number(it, "n") == 9));
-    fleet.cluster.set_cut(0, 1, false);
+    assert!(
+        (0..2).all(|it| fleet.shard(it).vector().floor() > 0 && fleet.read_number(it, "n") == 9)
+    );
+    fleet.cluster.connect(0, 1);
     fleet.settle();
-    assert_eq!(fleet.number(0, "n"), 18);
+    assert_eq!(fleet.read_number(0, "n"), 18);
 }
 
 #[test]
 fn a_backup_brings_back_what_was_lost_before_a_fold() {
     for mode in [Mode::Eventual, Mode::Strong] {
-        let mut fleet = Fleet::new(1, None, false);
+        let mut fleet = Fleet::new(1, None);
         (0..10).for_each(|_| fleet.restart_and_write(0));
-        fleet.run(0, "set|kept|1");
+        fleet.run_command(0, "set|kept|1");
         let directory = fleet.cluster.disks[0].clone();
-        fleet.run(0, "set|lost|1");
+        fleet.run_command(0, "set|lost|1");
         let backup = fleet.backup(0);
-        fleet.stop(0, false);
+        fleet.crash(0);
         fleet.cluster.disks[0] = directory;
         fleet.start(0);
         fleet.raise_to_latest_level(0);
         fleet.settle();
         assert!(fleet.shard(0).vector().floor() > 0);
-        fleet.run(0, "del|kept");
+        fleet.run_command(0, "del|kept");
         if mode == Mode::Strong {
             // A restore in strong mode sends the log only the cells that `skip_known` leaves.
             let mut cells = VecDeque::from(restore::cells(&backup).unwrap());
             restore::skip_known(fleet.shard(0).state(), &mut cells, &mut Restored::default());
-            assert!(
-                cells
-                    .iter()
-                    .map(|it| &it.0.cell.key)
-                    .filter(|it| !it.is_reserved())
-                    .eq([&"lost".into()])
-            );
+            let keys = cells.iter().map(|saved| &saved.0.cell.key);
+            assert!(keys.filter(|key| !key.is_reserved()).eq([&"lost".into()]));
         } else {
             assert_eq!(fleet.restore(0, &backup).restored, 1);
-            assert_eq!(["lost", "kept", "n"].map(|key| fleet.number(0, key)), [1, 0, 10]);
+            assert_eq!(["lost", "kept", "n"].map(|key| fleet.read_number(0, key)), [1, 0, 10]);
         }
     }
 }
 
 #[test]
 fn a_backup_of_a_folded_cluster_restores_into_another() {
-    let [mut one, mut other] = [2, 3].map(|size| Fleet::new(size, None, false));
+    let [mut one, mut other] = [2, 3].map(|size| Fleet::new(size, None));
     (0..6).for_each(|_| one.restart_and_write(1));
     // Other seeds give the second cluster origins that the first has not used.
     other.cluster.serial += 1_000_000;
@@ -391,17 +404,17 @@ fn a_backup_of_a_folded_cluster_restores_into_another() {
     other.settle();
     for _ in 0..2 {
         other.restore(0, &one.backup(0));
-        assert_eq!(other.number(0, "n"), 6);
+        assert_eq!(other.read_number(0, "n"), 6);
     }
 }
 
 #[test]
 fn keys_of_dropped_origins_expire() {
-    let mut fleet = Fleet::new(3, None, false);
+    let mut fleet = Fleet::new(3, None);
     fleet.cluster.clock_offsets = vec![0; 3];
     fleet.restart_together(None);
     for round in 0..3 {
-        fleet.run(1, &format!("set|brief{round}|1|px|{}", 40_000 + 9_000 * round));
+        fleet.run_command(1, &format!("set|brief{round}|1|px|{}", 40_000 + 9_000 * round));
         fleet.restart_and_write(1);
         fleet.cluster.advance(25 * SECOND);
     }
@@ -420,7 +433,8 @@ fn inject_faults_during_folds(seed: u64) {
     let (mut members, mut has_log) = (BTreeSet::new(), false);
     for _ in 0..40 {
         let machine = rng.usize(..4);
-        // Stops at a step of a fold, or in the milliseconds in which its marker spreads.
+        // Machine 0 leads the folds. Wait until its vector changes, so that the fault comes at a step of a fold, or in
+        // the milliseconds in which its marker spreads.
         let leader_vector_hash = |fleet: &Fleet| fleet.shard(0).summary().0;
         let (before, end) =
             (leader_vector_hash(&fleet), fleet.cluster.now + rng.u32(..12) * SECOND);
@@ -428,23 +442,23 @@ fn inject_faults_during_folds(seed: u64) {
             fleet.cluster.advance(Duration::from_millis(2));
         }
         match rng.u8(..10) {
-            0 | 1 => fleet.restart(machine, None, false),
+            0 | 1 => fleet.restart(machine, None),
             2 => {
                 let other = (machine + rng.usize(1..4)) % 4;
-                fleet.cluster.set_cut(machine, other, true);
+                fleet.cluster.disconnect(machine, other);
                 fleet.cluster.advance(rng.u32(..3) * SECOND);
-                fleet.cluster.set_cut(machine, other, false);
+                fleet.cluster.connect(machine, other);
             }
             3 => {
                 let to = if mode == Mode::Strong { Mode::Eventual } else { Mode::Strong };
-                if let Switched::Done { .. } = fleet.cluster.switch(machine, to, &[]) {
+                if let Switched::Done { .. } = fleet.cluster.switch(machine, to) {
                     mode = to;
                 }
                 has_log = true;
                 fleet.cluster.advance(SECOND / 10);
             }
             4 if !has_log => {
-                fleet.visitor();
+                fleet.add_and_retire_visitor();
                 count += 1;
             }
             5 if !has_log => fleet.compact(machine),
@@ -455,10 +469,13 @@ fn inject_faults_during_folds(seed: u64) {
             }
             _ => {
                 let member = rng.u8(..3);
-                fleet.run(machine, "incr|n");
+                fleet.run_command(machine, "incr|n");
                 count += 1;
                 let adds = rng.u8(..4) > 0;
-                fleet.run(machine, &format!("{}|s|{member}", if adds { "sadd" } else { "srem" }));
+                fleet.run_command(
+                    machine,
+                    &format!("{}|s|{member}", if adds { "sadd" } else { "srem" }),
+                );
                 _ = if adds { members.insert(member) } else { members.remove(&member) };
                 fleet.cluster.converge();
             }
@@ -466,8 +483,8 @@ fn inject_faults_during_folds(seed: u64) {
     }
     fleet.settle();
     for machine in 0..4 {
-        assert_eq!(fleet.number(machine, "n"), count);
-        assert_eq!(fleet.run(machine, "scard|s"), Answer::Integer(members.len() as i64));
+        assert_eq!(fleet.read_number(machine, "n"), count);
+        assert_eq!(fleet.run_command(machine, "scard|s"), Answer::Integer(members.len() as i64));
         let (state, roster) = (fleet.shard(machine).state(), fleet.shard(machine).roster());
         // The vector has at most the 4 members, 8 further origins, the fold marker and the log's origin. A side that
         // may be a minority does not fold.
@@ -521,8 +538,8 @@ fn a_year_of_churn_for_minutes() {
             aged.cluster.disks.last_chunk_mut::<2>().unwrap()[0] = Vec::new();
         } else {
             aged.compact(machine);
-            aged.restart(machine, None, false);
-            aged.run(machine, &format!("incr|n{counter}"));
+            aged.restart(machine, None);
+            aged.run_command(machine, &format!("incr|n{counter}"));
         }
         // A day has 30 restarts and 15 visitors.
         if start % 45 == 44 {
@@ -530,12 +547,12 @@ fn a_year_of_churn_for_minutes() {
         }
     }
     for (counter, total) in totals.into_iter().enumerate() {
-        fresh.run(0, &format!("incrby|n{counter}|{total}"));
+        fresh.run_command(0, &format!("incrby|n{counter}|{total}"));
     }
     let (fresh, old) = (measure_footprint(&mut fresh), measure_footprint(&mut aged));
-    assert!(
-        totals.into_iter().enumerate().all(|(node, it)| aged.number(2, &format!("n{node}")) == it)
-    );
+    let has_total =
+        |(counter, total): (usize, i64)| aged.read_number(2, &format!("n{counter}")) == total;
+    assert!(totals.into_iter().enumerate().all(has_total));
     for (index, name) in ["memory", "digest", "idle traffic", "cells read"].into_iter().enumerate()
     {
         println!(
@@ -561,10 +578,10 @@ impl Fleet {
 #[test]
 fn a_writer_keeps_its_name_through_restarts_and_folds() {
     let mut fleet = Fleet::without_backlog(2);
-    fleet.run(1, "set|old|v");
+    fleet.run_command(1, "set|old|v");
     let origin = fleet.shard(1).config().origin;
     for _ in 0..36 {
-        fleet.restart(1, None, false);
+        fleet.restart(1, None);
     }
     fleet.settle();
     assert!(fleet.shard(0).state().has_dropped(origin));
@@ -574,16 +591,16 @@ fn a_writer_keeps_its_name_through_restarts_and_folds() {
 
 #[test]
 fn an_origin_started_offline_keeps_its_node_name_after_a_snapshot() {
-    let mut fleet = Fleet::new(2, None, false);
+    let mut fleet = Fleet::new(2, None);
     fleet.cluster.advance(SECOND);
-    fleet.cluster.set_cut(0, 1, true);
+    fleet.cluster.disconnect(0, 1);
     for key in ["a", "b", "c"] {
-        fleet.stop(1, false);
+        fleet.crash(1);
         fleet.start(1);
-        fleet.run(1, &format!("set|{key}|v"));
+        fleet.run_command(1, &format!("set|{key}|v"));
         fleet.compact(1);
     }
-    fleet.cluster.set_cut(0, 1, false);
+    fleet.cluster.connect(0, 1);
     fleet.cluster.advance(3 * SECOND);
     for key in ["a", "b", "c"] {
         assert_eq!(fleet.writer_names(key), vec![Some("node-2".to_owned()); 2], "{key}");

@@ -3,6 +3,9 @@
 use super::*;
 use crate::protocol::wire::ledger::CallRef;
 
+/// The MessagePack of an enum variant `Newer`, which this version does not have.
+const UNKNOWN_VARIANT: &[u8] = b"\x81\xa5Newer\x01";
+
 /// The log decides an entry, or an operation within an entry, that only a newer version could decode. The readable part
 /// of the slot is not applied either, and a restart stops at the same place.
 #[test]
@@ -15,12 +18,11 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
         ticket: None,
         author: None,
     };
-    let calls = vec![call(&delete[..]), call(b"\x81\xa5Newer\x01")];
+    let calls = vec![call(&delete[..]), call(UNKNOWN_VARIANT)];
     let calls = Entry::Calls { by: 1, number: 1, epoch: Epoch(1), calls, rewinds: 0, header: None };
-    for (entry, what) in
-        [(b"\x81\xa5Newer\x01".to_vec(), "an entry"), (calls.encode(), "an operation")]
+    for (entry, what) in [(UNKNOWN_VARIANT.to_vec(), "an entry"), (calls.encode(), "an operation")]
     {
-        let mut cluster = Cluster::new(3, strong);
+        let mut cluster = Cluster::new(3, strong_with_voters::<3>);
         cluster.write(0, "k", "1");
         cluster.converge();
         let strong = cluster.shards[0].as_mut().unwrap().strong_mut();
@@ -45,14 +47,15 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
 /// continues under the same voter id.
 #[test]
 fn unreadable_consensus_records_are_kept() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     cluster.converge();
     cluster.restart(1);
     let strong = cluster.shards[1].as_mut().unwrap().strong_mut();
-    let mut records = strong.log.records();
-    records.1.push(Bytes::from_static(b"a record of a newer version"));
-    strong.log = log::Log::of(records);
+    // The unreadable record is added only in memory, so the next restart does not see it.
+    let (last_number, mut records) = strong.log.records();
+    records.push(Bytes::from_static(b"a record of a newer version"));
+    strong.log = log::Log::of((last_number, records));
     let (voter, records) = (strong.hard_state.voter, strong.log.records());
     cluster.advance(Duration::from_secs(3));
     let shard = cluster.shard(1);
@@ -60,6 +63,6 @@ fn unreadable_consensus_records_are_kept() {
     assert_eq!(shard.strong().log.records(), records);
     assert_eq!(cluster.try_write(1, "k", "2"), Reply::Refused(Refusal::NoQuorum));
     cluster.restart(1);
-    assert_eq!(cluster.value(1, "k").as_deref(), Some("1"));
+    assert_eq!(cluster.read(1, "k").as_deref(), Some("1"));
     assert_eq!(cluster.shard(1).hard_state().voter, voter);
 }

@@ -15,11 +15,11 @@ fn a_hole_deletes_nothing() {
             cluster.write(number % 3, &format!("k{number}"), "1");
             if number % 4 == 0 {
                 // Make some writes arrive by anti-entropy rounds instead of pushes.
-                cluster.set_cut(0, 1, true);
+                cluster.disconnect(0, 1);
             }
             if number % 4 == 3 {
                 cluster.converge();
-                cluster.set_cut(0, 1, false);
+                cluster.connect(0, 1);
                 cluster.converge();
             }
         }
@@ -37,7 +37,7 @@ fn a_hole_deletes_nothing() {
             let mut cluster = build_cluster();
             cluster.stop(0);
             cluster.disks[0].drain(first..first + length);
-            cluster.boot(0, true);
+            cluster.start_damaged(0);
             // Restart again during the repair, so that the node knows of the damage only from its journal.
             cluster.advance(Duration::from_millis(first as u64 % 7));
             cluster.restart(0);
@@ -45,7 +45,7 @@ fn a_hole_deletes_nothing() {
             for number in 0..12 {
                 let expected = Some("1".to_owned()).filter(|_| !(3..6).contains(&number));
                 for node in 0..3 {
-                    let value = cluster.value(node, &format!("k{number}"));
+                    let value = cluster.read(node, &format!("k{number}"));
                     assert_eq!(value, expected, "k{number} at {node}, {length} from {first}");
                 }
             }
@@ -88,12 +88,12 @@ fn a_hole_in_a_snapshot_deletes_nothing() {
         snapshot.remove(hole);
         cluster.stop(0);
         cluster.disks[0] = snapshot;
-        cluster.boot(0, true);
+        cluster.start_damaged(0);
         cluster.advance(Duration::from_millis(hole as u64));
         cluster.restart(0);
         cluster.converge_after(Duration::from_secs(2));
         for (node, number) in (0..2).flat_map(|node| (0..12).map(move |number| (node, number))) {
-            let value = cluster.value(node, &format!("k{number}"));
+            let value = cluster.read(node, &format!("k{number}"));
             assert_eq!(value.as_deref(), Some("1"), "k{number} at {node} without piece {hole}");
         }
     }

@@ -10,99 +10,105 @@ use crate::protocol::model::level::LEVEL_MAX;
 /// The non-voter that goes offline and misses the switch.
 const LAPTOP: usize = 3;
 
-fn cluster() -> Cluster {
+/// Starts the three voters-to-be, nodes 0 to 2, and the laptop.
+fn cluster_with_laptop() -> Cluster {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.converge();
     cluster
 }
 
-fn set_away(cluster: &mut Cluster, is_away: bool) {
-    (0..LAPTOP).for_each(|server| cluster.set_cut(LAPTOP, server, is_away));
+fn go_offline(cluster: &mut Cluster) {
+    (0..LAPTOP).for_each(|server| cluster.disconnect(LAPTOP, server));
+}
+
+fn go_online(cluster: &mut Cluster) {
+    (0..LAPTOP).for_each(|server| cluster.connect(LAPTOP, server));
 }
 
 /// Switches at node 0, leaving out the nodes in `without`, and asserts that the switch completes.
 fn switch(cluster: &mut Cluster, to: Mode, without: &[usize]) {
-    let outcome = cluster.switch(0, to, without);
+    let outcome = cluster.switch_without(0, to, without);
     assert!(matches!(outcome, Switched::Done { .. }), "{outcome:?}");
 }
 
 fn go_online_and_converge(cluster: &mut Cluster) {
-    set_away(cluster, false);
+    go_online(cluster);
     cluster.converge_after(Duration::from_secs(5));
 }
 
 #[test]
 fn only_the_returning_members_clients_wait_and_for_five_seconds_at_most() {
-    let mut cluster = cluster();
-    set_away(&mut cluster, true);
+    let mut cluster = cluster_with_laptop();
+    go_offline(&mut cluster);
     cluster.write(LAPTOP, "k", "late");
     switch(&mut cluster, Mode::Strong, &[LAPTOP]);
     cluster.drop_messages(|from, _, message| {
         from == LAPTOP && matches!(message, StrongMessage::Forward { .. })
     });
-    set_away(&mut cluster, false);
+    go_online(&mut cluster);
     cluster.advance(Duration::from_secs(2));
     let began = cluster.now;
     assert_eq!(cluster.try_write(LAPTOP, "k", "new"), Reply::Refused(Refusal::Switching));
     assert_eq!(cluster.now.since(began).as_secs(), 5);
-    assert_eq!(cluster.value(0, "k"), None, "gossip has not brought it");
+    assert_eq!(cluster.read(0, "k"), None, "a late write must not spread by gossip");
     cluster.restart(LAPTOP);
     // The laptop still holds requests after a restart.
     assert_eq!(cluster.shard(LAPTOP).posture(), Posture::Held);
     cluster.release_messages();
-    assert_eq!(cluster.value(LAPTOP, "k").as_deref(), Some("late"));
+    assert_eq!(cluster.read(LAPTOP, "k").as_deref(), Some("late"));
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_large_return_merges_in_order_and_survives_an_interruption() {
-    let mut cluster = cluster();
-    set_away(&mut cluster, true);
+    let mut cluster = cluster_with_laptop();
+    go_offline(&mut cluster);
     // 400 elements of 6,000 bytes each, from four origins, need several batches.
     for number in 0..400 {
         if number % 100 == 0 {
             cluster.restart(LAPTOP);
         }
-        cluster.run(LAPTOP, 0, &format!("rpush|jobs|{number:06000}"));
+        cluster.run_command(LAPTOP, &format!("rpush|jobs|{number:06000}"));
     }
     switch(&mut cluster, Mode::Strong, &[LAPTOP]);
     // The laptop gets no outcome, so only its first batch merges.
     cluster.drop_messages(|_, to, message| {
         to == LAPTOP && matches!(message, StrongMessage::Forwarded { .. })
     });
-    set_away(&mut cluster, false);
+    go_online(&mut cluster);
     cluster.run_until("a batch", |it| it.shard(0).reader().has_stored_value(b"jobs"));
-    set_away(&mut cluster, true);
-    let Answer::Integer(merged @ 1..400) = cluster.run(0, 0, "llen|jobs") else {
-        panic!("not a part")
+    go_offline(&mut cluster);
+    let Answer::Integer(merged @ 1..400) = cluster.run_command(0, "llen|jobs") else {
+        panic!("only some of the elements should have merged")
     };
     for number in 0..400 {
         if number == merged {
             cluster.release_messages();
             go_online_and_converge(&mut cluster);
         }
-        assert_eq!(cluster.run(1, 0, "lpop|jobs"), Answer::bulk(format!("{number:06000}")));
+        assert_eq!(cluster.run_command(1, "lpop|jobs"), Answer::bulk(format!("{number:06000}")));
     }
-    assert_eq!(cluster.run(1, 0, "lpop|jobs"), Answer::Nil);
+    assert_eq!(cluster.run_command(1, "lpop|jobs"), Answer::Nil);
     assert_eq!(cluster.orphans_and_conflicts(LAPTOP), (0, 0));
 }
 
 #[test]
 fn a_voter_that_missed_the_slot_gets_late_writes_from_the_log() {
-    let mut cluster = cluster();
-    set_away(&mut cluster, true);
-    cluster.run(LAPTOP, 0, "incrby|n|10");
+    let mut cluster = cluster_with_laptop();
+    go_offline(&mut cluster);
+    cluster.run_command(LAPTOP, "incrby|n|10");
     switch(&mut cluster, Mode::Strong, &[LAPTOP]);
     cluster.advance(Duration::from_secs(1));
     cluster.drop_messages(|_, to, message| {
         to == 2 && matches!(message, StrongMessage::Core { .. } | StrongMessage::Forward { .. })
     });
-    assert_eq!(cluster.run(0, 0, "exists|n"), Answer::Integer(0));
-    cluster.set_cut(LAPTOP, 0, false);
+    assert_eq!(cluster.run_command(0, "exists|n"), Answer::Integer(0));
+    cluster.connect(LAPTOP, 0);
     cluster.advance(Duration::from_secs(5));
-    assert_eq!(cluster.run(0, 0, "incr|n"), Answer::Integer(11));
-    let (_, dot, _) =
-        cluster.shard(LAPTOP).store().cells_of(b"n").into_iter().min_by_key(|it| it.0).unwrap();
+    assert_eq!(cluster.run_command(0, "incr|n"), Answer::Integer(11));
+    // Voter 2 misses the consensus messages (`Core`), and must not get the late write by gossip.
+    let cells = cluster.shard(LAPTOP).store().cells_of(b"n");
+    let (_, dot, _) = cells.into_iter().min_by_key(|(stamp, ..)| *stamp).unwrap();
     assert!(
         !cluster.shard(2).vector().contains(dot)
             && !cluster.shard(2).reader().has_stored_value(b"n")
@@ -117,17 +123,17 @@ fn a_voter_that_missed_the_slot_gets_late_writes_from_the_log() {
 #[test]
 fn a_late_delete_of_a_stream_that_has_grown_is_set_aside() {
     for (mode, grows) in [(Mode::Strong, true), (Mode::Eventual, true), (Mode::Strong, false)] {
-        let mut cluster = cluster();
+        let mut cluster = cluster_with_laptop();
         switch(&mut cluster, Mode::Strong, &[]);
-        cluster.run(0, 0, "xadd|s|1-1|f|v");
+        cluster.run_command(0, "xadd|s|1-1|f|v");
         switch(&mut cluster, Mode::Eventual, &[]);
         cluster.converge();
-        set_away(&mut cluster, true);
-        assert_eq!(cluster.run(LAPTOP, 0, "del|s"), Answer::Integer(1));
+        go_offline(&mut cluster);
+        assert_eq!(cluster.run_command(LAPTOP, "del|s"), Answer::Integer(1));
         cluster.write(LAPTOP, "k", "late");
         switch(&mut cluster, Mode::Strong, &[LAPTOP]);
         if grows {
-            cluster.run(0, 0, "xadd|s|2-1|f|v");
+            cluster.run_command(0, "xadd|s|2-1|f|v");
         }
         let stream_version =
             |cluster: &Cluster, node| cluster.shard(node).reader().version(b"s", WallTime(0));
@@ -148,10 +154,10 @@ fn a_late_delete_of_a_stream_that_has_grown_is_set_aside() {
 fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
     for toggles_again in [false, true] {
         let mut cluster = Cluster::at_level_23();
-        set_away(&mut cluster, true);
-        cluster.run(LAPTOP, 0, "sadd|s|late");
+        go_offline(&mut cluster);
+        cluster.run_command(LAPTOP, "sadd|s|late");
         switch(&mut cluster, Mode::Strong, &[LAPTOP]);
-        cluster.run(0, 0, "sadd|s|strong");
+        cluster.run_command(0, "sadd|s|strong");
         cluster.level = LEVEL_MAX;
         (0..4).for_each(|node| cluster.restart(node));
         if toggles_again {
@@ -162,22 +168,22 @@ fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
         }
         go_online_and_converge(&mut cluster);
         assert_eq!(cluster.orphans_and_conflicts(LAPTOP), (1, 0));
-        assert_eq!(cluster.run(LAPTOP, 0, "scard|s"), Answer::Integer(1));
+        assert_eq!(cluster.run_command(LAPTOP, "scard|s"), Answer::Integer(1));
     }
 }
 
 #[test]
 fn a_key_that_is_created_while_another_database_is_flushed_merges_with_late_writes() {
-    let mut cluster = cluster();
+    let mut cluster = cluster_with_laptop();
     let fill = "for i = 1, 2000 do redis.call('set', 'k' .. i, 1) end";
-    cluster.run(0, 1, &format!("eval|{fill}|0"));
+    cluster.run_in_database(0, 1, &format!("eval|{fill}|0"));
     cluster.converge();
-    set_away(&mut cluster, true);
-    cluster.run(LAPTOP, 0, "rpush|jobs|offline");
+    go_offline(&mut cluster);
+    cluster.run_command(LAPTOP, "rpush|jobs|offline");
     switch(&mut cluster, Mode::Strong, &[LAPTOP]);
-    cluster.run(0, 1, "flushdb|async");
-    cluster.run(0, 0, "rpush|jobs|strong");
+    cluster.run_in_database(0, 1, "flushdb|async");
+    cluster.run_command(0, "rpush|jobs|strong");
     assert!(cluster.shard(0).store().is_flushing());
     go_online_and_converge(&mut cluster);
-    assert_eq!(cluster.run(0, 0, "llen|jobs"), Answer::Integer(2));
+    assert_eq!(cluster.run_command(0, "llen|jobs"), Answer::Integer(2));
 }

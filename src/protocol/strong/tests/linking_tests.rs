@@ -10,20 +10,20 @@ const SECOND: Duration = Duration::from_secs(1);
 fn cluster_with_returning_voter() -> Cluster {
     let mut cluster = Cluster::new(5, |config| config.voters = 5);
     cluster.bootstrap_group(Mode::Strong);
-    (0..4).for_each(|other| cluster.set_cut(4, other, true));
+    (0..4).for_each(|other| cluster.disconnect(4, other));
     cluster.advance(2 * SECOND);
-    cluster.set_cut(4, 0, false);
+    cluster.connect(4, 0);
     cluster
 }
 
 #[test]
 fn a_returning_voter_waits_for_its_other_links() {
     let mut cluster = cluster_with_returning_voter();
-    let write = cluster.set(4, "k", "v");
+    let write = cluster.submit_set(4, "k", "v");
     cluster.advance(SECOND / 2);
-    cluster.set_cut(4, 1, false);
-    assert!(!matches!(cluster.answer(write), Reply::Refused(_)));
-    assert_eq!(cluster.value(0, "k").as_deref(), Some("v"));
+    cluster.connect(4, 1);
+    assert!(!matches!(cluster.await_reply(write), Reply::Refused(_)));
+    assert_eq!(cluster.read(0, "k").as_deref(), Some("v"));
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn a_minority_refuses_once_no_more_links_come_up() {
         assert_eq!(cluster.try_write(4, "k", "v"), Reply::Refused(Refusal::NoQuorum));
     }
     assert!(cluster.now.since(start) < 3 * SECOND / 2);
-    assert_eq!(cluster.value(0, "k"), None);
+    assert_eq!(cluster.read(0, "k"), None);
 }
 
 #[test]
@@ -48,12 +48,12 @@ fn a_forwarded_write_does_not_overtake_the_handshake() {
         _ => TestDelivery::Arrives,
     });
     cluster.restart(3);
-    let write = cluster.set(3, "k", "v");
+    let write = cluster.submit_set(3, "k", "v");
     cluster.advance(SECOND / 2);
     cluster.network = Box::new(|_, _, _| TestDelivery::Arrives);
     cluster.release_messages();
-    assert!(!matches!(cluster.answer(write), Reply::Refused(_)));
-    assert_eq!(cluster.value(0, "k").as_deref(), Some("v"));
+    assert!(!matches!(cluster.await_reply(write), Reply::Refused(_)));
+    assert_eq!(cluster.read(0, "k").as_deref(), Some("v"));
 }
 
 /// With `--seed`, a node draws the same random numbers at each start, and must still get a new voter id.

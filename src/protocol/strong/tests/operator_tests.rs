@@ -27,17 +27,25 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    pub(super) fn new(size: usize, flag: Option<Mode>, in_memory: bool) -> Self {
-        Self::with_backlog(size, flag, in_memory, None)
+    /// Starts `size` machines with `flag`, each once the previous one is ready.
+    pub(super) fn new(size: usize, flag: Option<Mode>) -> Self {
+        let in_memory = false;
+        Self::with_options(size, flag, in_memory, None)
     }
 
-    pub(super) fn with_backlog(
+    /// Like `new`, with a `--backlog-size` in bytes.
+    pub(super) fn with_backlog(size: usize, flag: Option<Mode>, backlog_size: usize) -> Self {
+        let in_memory = false;
+        Self::with_options(size, flag, in_memory, Some(backlog_size))
+    }
+
+    fn with_options(
         size: usize,
         flag: Option<Mode>,
         in_memory: bool,
         backlog_size: Option<usize>,
     ) -> Self {
-        let cluster = Cluster::of(0, 0, |config| {
+        let cluster = Cluster::partly_started(0, 0, |config| {
             // These are the settings of a server with configured peers.
             config.name = format!("node-{}", config.node.0);
             (config.interval, config.hesitates) = (INTERVAL_DEFAULT, Some(HESITATION));
@@ -73,8 +81,8 @@ impl Fleet {
     fn host_visitors(&mut self, visitors: usize, mode: Mode) {
         let size = self.nodes.len();
         (0..visitors).for_each(|_| self.add(None));
-        self.check(mode);
-        (size..size + visitors).for_each(|machine| self.interrupt(machine));
+        self.assert_healthy_in(mode);
+        (size..size + visitors).for_each(|machine| self.shut_down(machine));
         self.nodes.truncate(size);
         self.flags.truncate(size);
         self.cluster.advance(Duration::from_secs(14));
@@ -84,11 +92,9 @@ impl Fleet {
     /// deletes a key to bring that about.
     pub(super) fn retire_absent_members(&mut self, writers: &[usize]) {
         let set_retire_after = |cluster: &mut Cluster, timeout| {
-            cluster
-                .shards
-                .iter_mut()
-                .flatten()
-                .for_each(|it| it.state_mut().config_mut().retire_after = timeout);
+            for shard in cluster.shards.iter_mut().flatten() {
+                shard.state_mut().config_mut().retire_after = timeout;
+            }
         };
         let usual = self.shard(writers[0]).config().retire_after;
         set_retire_after(&mut self.cluster, Duration::from_secs(5));
@@ -96,7 +102,7 @@ impl Fleet {
         for node in writers.iter().map(|machine| self.nodes[*machine]) {
             self.cluster.write(node, "gone", "soon");
             let token = self.cluster.request(node, Request::Delete(&[b"gone"]));
-            self.cluster.answer(token);
+            self.cluster.await_reply(token);
         }
         self.cluster.advance(Duration::from_secs(30));
         set_retire_after(&mut self.cluster, usual);
@@ -131,19 +137,26 @@ impl Fleet {
         self.cluster.start(self.nodes[machine]);
     }
 
-    pub(super) fn stop(&mut self, machine: usize, wipe: bool) {
+    /// Stops a machine without warning its peers. It keeps its data directory, if it has one.
+    pub(super) fn crash(&mut self, machine: usize) {
         self.cluster.stop(self.nodes[machine]);
-        if wipe || self.in_memory {
+        if self.in_memory {
             self.nodes[machine] = self.new_identity();
         }
     }
 
+    /// Like `crash`, but the machine loses its data directory, and next starts as a new node.
+    pub(super) fn crash_and_wipe(&mut self, machine: usize) {
+        self.cluster.stop(self.nodes[machine]);
+        self.nodes[machine] = self.new_identity();
+    }
+
     /// Stops a machine as Ctrl-C does: it first tells its peers, so that it no longer counts towards their majorities.
-    pub(super) fn interrupt(&mut self, machine: usize) {
+    pub(super) fn shut_down(&mut self, machine: usize) {
         self.cluster
             .step(self.nodes[machine], |shard, now, output| shard.announce_shutdown(now, output));
         self.cluster.advance(Duration::from_millis(20));
-        self.stop(machine, false);
+        self.crash(machine);
     }
 
     /// Waits until these machines are in `mode`.
@@ -164,9 +177,19 @@ impl Fleet {
         }
     }
 
-    /// Restarts one machine, and returns as soon as it is ready.
-    pub(super) fn restart(&mut self, machine: usize, flag: Option<Mode>, wipe: bool) {
-        self.stop(machine, wipe);
+    /// Crashes one machine, starts it with `flag`, and returns as soon as it is ready.
+    pub(super) fn restart(&mut self, machine: usize, flag: Option<Mode>) {
+        self.crash(machine);
+        self.start_with_flag(machine, flag);
+    }
+
+    /// Like `restart`, but the machine loses its data directory.
+    fn restart_wiped(&mut self, machine: usize, flag: Option<Mode>) {
+        self.crash_and_wipe(machine);
+        self.start_with_flag(machine, flag);
+    }
+
+    fn start_with_flag(&mut self, machine: usize, flag: Option<Mode>) {
         self.flags[machine] = flag;
         self.start(machine);
         self.await_ready(machine);
@@ -175,19 +198,20 @@ impl Fleet {
     /// Crashes all machines, starts them with `flag`, and waits until they are ready.
     pub(super) fn restart_together(&mut self, flag: Option<Mode>) {
         let machines = 0..self.nodes.len();
-        machines.clone().for_each(|machine| self.stop(machine, false));
+        machines.clone().for_each(|machine| self.crash(machine));
         self.flags.fill(flag);
         machines.clone().for_each(|machine| self.start(machine));
         machines.for_each(|machine| self.await_ready(machine));
     }
 
-    pub(super) fn command(&mut self, machine: usize, to: Mode) {
-        let outcome = self.cluster.switch(self.nodes[machine], to, &[]);
+    /// Runs `quorumor mode` at a machine, and asserts that it succeeds.
+    pub(super) fn switch_mode(&mut self, machine: usize, to: Mode) {
+        let outcome = self.cluster.switch(self.nodes[machine], to);
         assert!(matches!(outcome, Switched::Done { .. } | Switched::Already { .. }), "{outcome:?}");
     }
 
     /// Asserts that the cluster settles in `mode`, accepts writes at every node, and has all data and no dead member.
-    pub(super) fn check(&mut self, mode: Mode) {
+    pub(super) fn assert_healthy_in(&mut self, mode: Mode) {
         self.cluster.advance(Duration::from_secs(5));
         for &node in &self.nodes {
             let shard = self.cluster.shard(node);
@@ -199,7 +223,7 @@ impl Fleet {
             self.cluster.write(node, &key, &key);
             if self.keys_written.is_multiple_of(3) {
                 let token = self.cluster.request(node, Request::Delete(&[key.as_bytes()]));
-                assert!(matches!(self.cluster.answer(token), Reply::Written { .. }));
+                assert!(matches!(self.cluster.await_reply(token), Reply::Written { .. }));
             }
             self.keys_written += 1;
         }
@@ -207,7 +231,7 @@ impl Fleet {
         for key in 0..self.keys_written {
             let node = self.nodes[key % self.nodes.len()];
             let expected = (!key.is_multiple_of(3)).then(|| key.to_string());
-            assert_eq!(self.cluster.value(node, &key.to_string()), expected);
+            assert_eq!(self.cluster.read(node, &key.to_string()), expected);
         }
     }
 }
@@ -217,11 +241,11 @@ impl Fleet {
 #[ignore = "needs the optimised build of tests/run"]
 fn replaced_nodes_neither_vote_nor_block_collection() {
     for mode in [Mode::Eventual, Mode::Strong] {
-        let mut fleet = Fleet::new(3, None, false);
-        fleet.command(0, mode);
+        let mut fleet = Fleet::new(3, None);
+        fleet.switch_mode(0, mode);
         for _ in 0..4 {
-            fleet.restart(2, None, true);
-            fleet.check(mode);
+            fleet.restart_wiped(2, None);
+            fleet.assert_healthy_in(mode);
         }
         assert_eq!(
             fleet.shard(0).strong_status().voters.len(),
@@ -236,23 +260,23 @@ fn replaced_nodes_neither_vote_nor_block_collection() {
 #[test]
 fn a_newcomer_elsewhere_replaces_only_a_dead_voter() {
     for (mode, members) in [(Mode::Eventual, 4), (Mode::Strong, 3)] {
-        let mut fleet = Fleet::new(3, Some(mode), false);
-        fleet.check(mode);
-        fleet.stop(2, false);
+        let mut fleet = Fleet::new(3, Some(mode));
+        fleet.assert_healthy_in(mode);
+        fleet.crash(2);
         fleet.add(None);
         fleet.cluster.converge();
         assert_eq!(fleet.shard(0).roster().actives().count(), members);
         fleet.start(2);
-        fleet.check(mode);
+        fleet.assert_healthy_in(mode);
     }
 }
 
 /// A newcomer on the minority side retires no voter.
 #[test]
 fn a_newcomer_without_a_quorum_replaces_nobody() {
-    let mut fleet = Fleet::new(3, Some(Mode::Strong), false);
-    fleet.check(Mode::Strong);
-    (0..2).for_each(|it| fleet.stop(it, false));
+    let mut fleet = Fleet::new(3, Some(Mode::Strong));
+    fleet.assert_healthy_in(Mode::Strong);
+    (0..2).for_each(|it| fleet.crash(it));
     fleet.add_without_waiting(None);
     fleet.cluster.advance(Duration::from_secs(20));
     assert_eq!(fleet.shard(3).roster().actives().count(), 4);
@@ -261,15 +285,16 @@ fn a_newcomer_without_a_quorum_replaces_nobody() {
 /// A new node that loses its only peer before it has the data does not turn ready.
 #[test]
 fn a_new_node_that_loses_its_only_peer_is_not_ready() {
-    let mut fleet = Fleet::new(2, None, true);
-    fleet.check(Mode::Eventual);
-    fleet.stop(1, true);
+    let in_memory = true;
+    let mut fleet = Fleet::with_options(2, None, in_memory, None);
+    fleet.assert_healthy_in(Mode::Eventual);
+    fleet.crash_and_wipe(1);
     fleet.cluster.network = Box::new(|_, _, envelope| {
         if envelope.message.brings_writes() { TestDelivery::Lost } else { TestDelivery::Arrives }
     });
     fleet.start(1);
     fleet.cluster.advance(Duration::from_secs(1));
-    fleet.stop(0, true);
+    fleet.crash_and_wipe(0);
     fleet.cluster.advance(Duration::from_secs(20));
     assert!(fleet.shard(1).unready(fleet.cluster.now).is_some());
 }
@@ -293,11 +318,13 @@ fn random_operator_actions_on_many_seeds_for_minutes() {
 fn run_random_actions(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let flags = [None, Some(Mode::Eventual), Some(Mode::Strong)];
+    // The flag that last changed the mode, and the mode that the cluster should be in.
     let mut last_flag = flags[rng.usize(..3)];
     let mut mode = last_flag.unwrap_or_default();
     let size = rng.usize(3..=6);
-    let mut fleet = Fleet::new(size, last_flag, rng.u8(..3) == 0);
-    fleet.check(mode);
+    let in_memory = rng.u8(..3) == 0;
+    let mut fleet = Fleet::with_options(size, last_flag, in_memory, None);
+    fleet.assert_healthy_in(mode);
     for _ in 0..8 {
         let mut order: Vec<_> = (0..size).collect();
         rng.shuffle(&mut order);
@@ -305,24 +332,27 @@ fn run_random_actions(seed: u64) {
         eprintln!("seed {seed}: action {action}, {flag:?}, {order:?}, in {mode} mode");
         match action {
             0..=2 => {
+                // All machines restart with `flag`: together, in turn, or in turn with wiped directories.
                 if action == 0 && !fleet.in_memory {
                     fleet.restart_together(flag)
+                } else if action == 2 {
+                    order.iter().for_each(|it| fleet.restart_wiped(*it, flag))
                 } else {
-                    order.iter().for_each(|it| fleet.restart(*it, flag, action == 2))
+                    order.iter().for_each(|it| fleet.restart(*it, flag))
                 }
                 if let Some(changed) = flag.filter(|_| flag != last_flag) {
                     (mode, last_flag) = (changed, flag);
                 }
             }
-            3 => fleet.restart(machine, fleet.flags[machine], true),
+            3 => fleet.restart_wiped(machine, fleet.flags[machine]),
             4 => {
                 mode = flag.unwrap_or(Mode::Strong);
-                fleet.command(machine, mode);
+                fleet.switch_mode(machine, mode);
             }
             5 => {
                 // A majority of the machines is lost, returns with its old data, and is then wiped.
                 let lost = &order[rng.usize(1..=(size - 1) / 2)..];
-                lost.iter().for_each(|it| fleet.stop(*it, false));
+                lost.iter().for_each(|it| fleet.crash(*it));
                 // The survivors may include most of the voters, and then need no `quorumor recover`.
                 if !fleet.shard(machine).has_working_majority() {
                     mode = flag.unwrap_or(mode);
@@ -330,26 +360,26 @@ fn run_random_actions(seed: u64) {
                 }
                 lost.iter().for_each(|it| fleet.start(*it));
                 fleet.cluster.advance(Duration::from_secs(10));
-                lost.iter().for_each(|it| fleet.restart(*it, fleet.flags[*it], true));
+                lost.iter().for_each(|it| fleet.restart_wiped(*it, fleet.flags[*it]));
             }
             6 => {
                 // Switch to the other mode and back, as `compare --attach` does.
                 let other = if mode == Mode::Strong { Mode::Eventual } else { Mode::Strong };
-                [other, mode].into_iter().for_each(|to| fleet.command(machine, to));
+                [other, mode].into_iter().for_each(|to| fleet.switch_mode(machine, to));
             }
             // The remaining actions need data directories.
             _ if fleet.in_memory => {}
             7 => {
                 // Visitors come and go, and one machine is off for long enough to be retired.
                 fleet.host_visitors(rng.usize(1..=4), mode);
-                fleet.interrupt(machine);
+                fleet.shut_down(machine);
                 fleet.retire_absent_members(&order[1..2]);
                 fleet.start(machine);
                 fleet.await_ready(machine);
             }
             8 => {
                 // All machines shut down, and start in another order.
-                order.iter().for_each(|it| fleet.interrupt(*it));
+                order.iter().for_each(|it| fleet.shut_down(*it));
                 rng.shuffle(&mut order);
                 order.iter().for_each(|it| fleet.start(*it));
                 order.iter().for_each(|it| fleet.await_ready(*it));
@@ -358,8 +388,8 @@ fn run_random_actions(seed: u64) {
                 // One machine is switched off for long, and the others toggle the flag meanwhile.
                 let to =
                     if last_flag == Some(Mode::Strong) { Mode::Eventual } else { Mode::Strong };
-                fleet.stop(machine, false);
-                order[1..].iter().for_each(|it| fleet.interrupt(*it));
+                fleet.crash(machine);
+                order[1..].iter().for_each(|it| fleet.shut_down(*it));
                 fleet.flags.fill(Some(to));
                 order[1..].iter().for_each(|it| fleet.start(*it));
                 fleet.await_mode(&order[1..], to, Duration::from_secs(12));
@@ -371,8 +401,8 @@ fn run_random_actions(seed: u64) {
             10 => {
                 // A machine is given an old copy of its directory.
                 let copy = fleet.cluster.disks[fleet.nodes[machine]].clone();
-                fleet.check(mode);
-                fleet.interrupt(machine);
+                fleet.assert_healthy_in(mode);
+                fleet.shut_down(machine);
                 fleet.cluster.disks[fleet.nodes[machine]] = copy;
                 fleet.start(machine);
                 fleet.await_ready(machine);
@@ -380,16 +410,16 @@ fn run_random_actions(seed: u64) {
             _ => {
                 // A machine is wiped, and then gets its old directory back. The interim node is retired.
                 let old = fleet.nodes[machine];
-                fleet.restart(machine, fleet.flags[machine], true);
-                fleet.check(mode);
-                fleet.stop(machine, false);
+                fleet.restart_wiped(machine, fleet.flags[machine]);
+                fleet.assert_healthy_in(mode);
+                fleet.crash(machine);
                 let node = Cluster::id(std::mem::replace(&mut fleet.nodes[machine], old));
                 fleet.cluster.request(fleet.nodes[order[1]], Request::Retire { node });
                 fleet.start(machine);
                 fleet.await_ready(machine);
             }
         }
-        fleet.check(mode);
+        fleet.assert_healthy_in(mode);
     }
 }
 
@@ -397,7 +427,7 @@ fn run_random_actions(seed: u64) {
 /// be unready until it votes, or an operator could stop another voter too early.
 #[test]
 fn a_node_that_waited_for_strong_mode_is_ready_again_only_as_a_voter() {
-    let mut fleet = Fleet::new(2, Some(Mode::Strong), false);
+    let mut fleet = Fleet::new(2, Some(Mode::Strong));
     fleet.cluster.advance(Duration::from_secs(5));
     fleet.add_without_waiting(Some(Mode::Strong));
     let mut was_unready = false;
@@ -408,6 +438,6 @@ fn a_node_that_waited_for_strong_mode_is_ready_again_only_as_a_voter() {
     }
     assert!(was_unready);
     (0..3).for_each(|machine| fleet.await_ready(machine));
-    fleet.stop(0, false);
+    fleet.crash(0);
     fleet.cluster.write(fleet.nodes[1], "key", "value");
 }

@@ -30,17 +30,17 @@ fn cluster_with_late_writes(count: usize, write: impl FnOnce(&mut Cluster)) -> C
         cluster.write(3, &format!("k{number}"), "old");
     }
     cluster.converge();
-    (0..3).for_each(|other| cluster.set_cut(3, other, true));
+    (0..3).for_each(|other| cluster.disconnect(3, other));
     for number in 0..count {
         cluster.write(3, &format!("k{number}"), "orphan");
     }
     write(&mut cluster);
-    assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch_without(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
     cluster
 }
 
 fn reconnect(cluster: &mut Cluster) {
-    (0..3).for_each(|other| cluster.set_cut(3, other, false));
+    (0..3).for_each(|other| cluster.connect(3, other));
     cluster.converge_after(Duration::from_secs(10));
 }
 
@@ -58,9 +58,9 @@ fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
     assert_eq!((counters.orphans, counters.conflicts, counters.rebuilds), (0, 10, 0));
     (0..4).for_each(|node| assert_eq!(cluster.shard(node).store().cells_of(b"k0"), before));
     for number in [0, 100, 189] {
-        assert_eq!(cluster.value(0, &format!("k{number}")).as_deref(), Some("orphan"));
+        assert_eq!(cluster.read(0, &format!("k{number}")).as_deref(), Some("orphan"));
     }
-    assert_eq!(cluster.value(0, "k195").as_deref(), Some("strong"));
+    assert_eq!(cluster.read(0, "k195").as_deref(), Some("strong"));
 }
 
 /// Node 3 writes several cells of each key. They all win if strong mode has not written the key, and otherwise all
@@ -71,31 +71,31 @@ fn the_late_writes_of_a_key_win_or_lose_together() {
         let mut cluster = cluster_with_late_writes(0, |cluster| {
             let (hash, number) = (Argument::from("hash"), Argument::from("number"));
             let operations = [
-                Operation::set("lock", "mine", Expiry::Ends(Ends::At(1 << 50))),
+                Operation::submit_set("lock", "mine", Expiry::Ends(Ends::At(1 << 50))),
                 Operation::Keys(Keys::Delete(vec![hash])),
                 Operation::Hash(Hash::Set(hash, vec![("field".into(), "new".into())])),
-                Operation::set(number, "100", Expiry::None),
+                Operation::submit_set(number, "100", Expiry::None),
                 Operation::Text(Text::Add { key: number, by: 5 }),
             ];
             for operation in operations {
-                cluster.operate(3, &operation);
+                cluster.submit(3, &operation);
             }
         });
         for key in ["lock", "hash", "number"].into_iter().filter(|_| is_written) {
             cluster.write(0, key, "7");
         }
         reconnect(&mut cluster);
-        let values = ["lock", "number"].map(|key| cluster.value(0, key).unwrap());
-        let (field, store) = (cluster.run(0, 0, "hget|hash|field"), cluster.shard(0).store());
-        let rest = (
-            field == Answer::bulk("new"),
-            store.keys_with_deadline(),
-            cluster.shard(3).orphans().count(),
-        );
+        let values = ["lock", "number"].map(|key| cluster.read(0, key).unwrap());
+        let (field, store) = (cluster.run_command(0, "hget|hash|field"), cluster.shard(0).store());
+        let has_late_field = field == Answer::bulk("new");
+        let keys_with_ttl = store.keys_with_deadline();
+        assert_eq!(cluster.shard(3).orphans().count(), 0);
         if is_written {
-            assert_eq!((values, rest), (["7", "7"].map(String::from), (false, 0, 0)))
+            assert_eq!(values, ["7", "7"]);
+            assert_eq!((has_late_field, keys_with_ttl), (false, 0));
         } else {
-            assert_eq!((values, rest), (["mine", "105"].map(String::from), (true, 1, 0)))
+            assert_eq!(values, ["mine", "105"]);
+            assert_eq!((has_late_field, keys_with_ttl), (true, 1));
         }
     }
 }
@@ -110,19 +110,20 @@ fn a_late_write_that_is_too_large_for_the_log_is_set_aside() {
         (cluster.shard(3).orphans().count(), cluster.shard(3).orphan_store().unapplied()),
         (1, 1)
     );
-    assert_eq!(cluster.value(0, "k0").as_deref(), Some("orphan"));
+    assert_eq!(cluster.read(0, "k0").as_deref(), Some("orphan"));
 }
 
 /// The replies are lost and the member restarts, so it sends its late writes again.
 #[test]
 fn an_increment_that_is_sent_twice_counts_once() {
-    let mut cluster =
-        cluster_with_late_writes(0, |cluster| (0..5).for_each(|_| _ = cluster.run(3, 0, "incr|n")));
+    let mut cluster = cluster_with_late_writes(0, |cluster| {
+        (0..5).for_each(|_| _ = cluster.run_command(3, "incr|n"))
+    });
     cluster.drop_messages(|_, to, message| {
         to == 3 && matches!(message, StrongMessage::Forwarded { .. })
     });
     reconnect(&mut cluster);
-    assert_eq!(cluster.run(0, 0, "incr|n"), Answer::Integer(6));
+    assert_eq!(cluster.run_command(0, "incr|n"), Answer::Integer(6));
     cluster.restart(3);
     cluster.advance(Duration::from_secs(10));
 
@@ -142,7 +143,7 @@ fn an_adoption_by_an_earlier_release_is_applied_once() {
         cluster.step(0, |shard, now, _| shard.strong_mut().log.propose_entry(now, &entry));
         cluster.handle(0, Input::Wake(WallTime(0)));
         cluster.advance(Duration::from_secs(1));
-        assert_eq!(cluster.value(1, "k0").as_deref(), Some(value));
+        assert_eq!(cluster.read(1, "k0").as_deref(), Some(value));
         cluster.write(0, "k0", "strong");
     }
 }
@@ -205,7 +206,7 @@ fn add_orphans(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, ou
 /// journal. Recovery restores them from those pieces.
 #[test]
 fn very_many_orphans_are_recorded_in_short_pieces() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     let shard = cluster.shards[0].as_mut().unwrap();
     let mut output = Output::default();
@@ -224,7 +225,7 @@ fn very_many_orphans_are_recorded_in_short_pieces() {
 /// are recovered from the journal.
 #[test]
 fn orphans_are_exported_in_slices() {
-    let mut cluster = Cluster::new(1, strong);
+    let mut cluster = Cluster::new(1, strong_with_voters::<3>);
     let shard = cluster.shards[0].as_mut().unwrap();
     let mut journal = Output::default();
     add_orphans(shard, 1..=40, 30_000, &mut journal);
@@ -256,7 +257,7 @@ fn orphans_are_exported_in_slices() {
 #[test]
 fn all_orphans_are_kept_and_reported_in_one_event() {
     const MANY: u64 = 100_000;
-    let mut cluster = Cluster::new(1, strong);
+    let mut cluster = Cluster::new(1, strong_with_voters::<3>);
     let shard = cluster.shards[0].as_mut().unwrap();
     let mut output = Output::default();
     let before = shard.memory_bytes();
@@ -271,12 +272,12 @@ fn all_orphans_are_kept_and_reported_in_one_event() {
 /// Dismissed orphans stay gone after a recovery from the journal, while a later orphan is recovered.
 #[test]
 fn dismissed_orphans_are_gone() {
-    let mut cluster = Cluster::new(1, strong);
+    let mut cluster = Cluster::new(1, strong_with_voters::<3>);
     let shard = cluster.shards[0].as_mut().unwrap();
     let mut output = Output::default();
     let before = (shard.memory_bytes(), shard.orphan_bytes());
     add_orphans(shard, 1..=10, 100, &mut output);
-    assert!(!shard.dismiss_orphans(9, &mut output), "one has come since");
+    assert!(!shard.dismiss_orphans(9, &mut output), "the operator has not seen the tenth");
     assert!(shard.dismiss_orphans(10, &mut output));
     assert_eq!((shard.memory_bytes(), shard.orphan_bytes()), before);
     add_orphans(shard, 20..=20, 100, &mut output);

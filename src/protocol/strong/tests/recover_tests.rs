@@ -36,7 +36,7 @@ impl Cluster {
 #[ignore = "needs the optimised build of tests/run"]
 fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
     for (mode, retires) in MODES.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
-        let mut cluster = Cluster::new(3, strong);
+        let mut cluster = Cluster::new(3, strong_with_voters::<3>);
         cluster.write(0, "deleted", "v");
         cluster.converge();
         cluster.stop(1);
@@ -67,15 +67,15 @@ fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
         }
         cluster.converge();
         cluster.stop(0);
-        assert_eq!(cluster.value(1, "new").as_deref(), Some("v"));
-        assert_eq!(cluster.value(2, "deleted"), None);
+        assert_eq!(cluster.read(1, "new").as_deref(), Some("v"));
+        assert_eq!(cluster.read(2, "deleted"), None);
     }
 }
 
 #[test]
 fn any_one_member_keeps_a_write_from_just_before_a_power_cut() {
     for survivor in 0..4 {
-        let mut cluster = Cluster::new(4, strong);
+        let mut cluster = Cluster::new(4, strong_with_voters::<3>);
         cluster.converge();
         cluster.write(0, "last", "v");
         cluster.advance(Duration::from_millis(100));
@@ -83,7 +83,7 @@ fn any_one_member_keeps_a_write_from_just_before_a_power_cut() {
         cluster.start(survivor);
         cluster.advance(Duration::from_secs(1));
         cluster.recover_to(survivor, Mode::Strong);
-        assert_eq!(cluster.value(survivor, "last").as_deref(), Some("v"), "at {survivor}");
+        assert_eq!(cluster.read(survivor, "last").as_deref(), Some("v"), "at {survivor}");
     }
 }
 
@@ -114,7 +114,7 @@ fn survivors_merge_their_data_despite_a_restart_at_any_point() {
             cluster.advance(Duration::from_secs(3));
             for node in 0..2 {
                 assert_eq!(
-                    cluster.value(node, "late").as_deref(),
+                    cluster.read(node, "late").as_deref(),
                     Some("v"),
                     "{millis} {restarted_node}"
                 );
@@ -138,7 +138,7 @@ fn a_recovery_outlives_the_loss_of_either_survivor() {
             cluster.recover_to(1, Mode::Strong);
         }
         cluster.advance(SETTLE_TIME);
-        assert_eq!(cluster.value(remaining, "early").as_deref(), Some("v"));
+        assert_eq!(cluster.read(remaining, "early").as_deref(), Some("v"));
     }
 }
 
@@ -149,20 +149,20 @@ fn a_survivor_recovers_from_every_step_of_a_switch() {
     for (millis, is_first_switch) in (0..30).flat_map(|it| [(it, true), (it, false)]) {
         let mut cluster = Cluster::new(3, default_config);
         if !is_first_switch {
-            MODES.into_iter().for_each(|mode| drop(cluster.switch(0, mode, &[])));
+            MODES.into_iter().for_each(|mode| drop(cluster.switch(0, mode)));
         }
         cluster.write(0, "k", "old");
         cluster.converge();
-        cluster.request_switch(1, Mode::Strong, &[]);
+        cluster.request_switch(1, Mode::Strong);
         cluster.advance(Duration::from_millis(millis));
         (1..3).for_each(|node| cluster.stop(node));
         fenced_cases += usize::from(cluster.shard(0).strong_view().is_fenced());
         cluster.recover_to(0, MODES[millis as usize % 2]);
-        assert_eq!(cluster.value(0, "k").as_deref(), Some("old"));
+        assert_eq!(cluster.read(0, "k").as_deref(), Some("old"));
         cluster.write(0, "k", "new");
         (1..3).for_each(|node| cluster.start(node));
         cluster.advance(Duration::from_secs(2));
-        assert_eq!(cluster.value(0, "k").as_deref(), Some("new"));
+        assert_eq!(cluster.read(0, "k").as_deref(), Some("new"));
         assert!(
             (1..3).all(|node| cluster.shard(node).is_superseded() && cluster.holds_key(node, "k"))
         );
@@ -174,9 +174,9 @@ fn a_survivor_recovers_from_every_step_of_a_switch() {
 #[test]
 fn a_superseded_majority_stops_and_a_new_node_does_not_bridge_generations() {
     for mode in MODES {
-        let mut cluster = Cluster::of(4, 3, strong);
+        let mut cluster = Cluster::partly_started(4, 3, strong_with_voters::<3>);
         cluster.write(0, "both", "v");
-        (1..3).for_each(|node| cluster.set_cut(0, node, true));
+        (1..3).for_each(|node| cluster.disconnect(0, node));
         cluster.recover_to(0, mode);
         cluster.write(0, "new", "v");
         cluster.write(1, "old", "v");
@@ -192,8 +192,8 @@ fn a_superseded_majority_stops_and_a_new_node_does_not_bridge_generations() {
         cluster.recover_to(1, mode);
         [0, 3].into_iter().for_each(|node| cluster.start(node));
         cluster.advance(SETTLE_TIME);
-        assert_eq!(cluster.value(2, "old").as_deref(), Some("v"));
-        assert_eq!(cluster.value(3, "old"), None);
+        assert_eq!(cluster.read(2, "old").as_deref(), Some("v"));
+        assert_eq!(cluster.read(3, "old"), None);
     }
 }
 
@@ -201,30 +201,30 @@ fn a_superseded_majority_stops_and_a_new_node_does_not_bridge_generations() {
 #[ignore = "needs the optimised build of tests/run"]
 fn voters_without_their_records_are_no_quorum() {
     for (wipes, coordinator) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
-        let mut cluster = Cluster::new(3, strong);
+        let mut cluster = Cluster::new(3, strong_with_voters::<3>);
         (0..20).for_each(|key| cluster.write(0, &key.to_string(), "v"));
         (1..3).for_each(|node| cluster.stop(node));
-        (1..3).for_each(
-            |node| if wipes { cluster.restart_empty(node) } else { cluster.salvage(node) },
-        );
+        (1..3).for_each(|node| {
+            if wipes { cluster.restart_empty(node) } else { cluster.start_with_journal_hole(node) }
+        });
         cluster.advance(SETTLE_TIME);
         cluster.recover_to(coordinator, Mode::Strong);
         cluster.advance(SETTLE_TIME);
         cluster.stop(coordinator);
-        assert!((0..20).all(|key| cluster.value(2, &key.to_string()).is_some()));
+        assert!((0..20).all(|key| cluster.read(2, &key.to_string()).is_some()));
     }
 }
 
 #[test]
 fn a_survivor_with_a_damaged_journal_keeps_what_it_could_read() {
-    let mut cluster = Cluster::of(4, 3, strong);
+    let mut cluster = Cluster::partly_started(4, 3, strong_with_voters::<3>);
     (0..20).for_each(|key| cluster.write(0, &key.to_string(), "v"));
     (0..3).for_each(|node| cluster.stop(node));
-    cluster.salvage(0);
+    cluster.start_with_journal_hole(0);
     cluster.recover_to(0, Mode::Strong);
     cluster.start(3);
     cluster.advance(SETTLE_TIME);
-    assert_eq!(cluster.value(3, "19").as_deref(), Some("v"));
+    assert_eq!(cluster.read(3, "19").as_deref(), Some("v"));
 }
 
 /// Repeated recoveries with random survivors, while messages are lost, duplicated and replayed late.
@@ -255,14 +255,17 @@ fn repeated_recoveries_keep_what_any_survivor_held() {
             lost.iter().for_each(|node| cluster.start(*node));
             cluster.advance(Duration::from_secs(3));
             cluster.release_messages();
-            cluster.run_until("old members stop", |it| {
-                lost.iter().all(|node| it.shard(*node).is_superseded())
+            cluster.run_until("old members stop", |cluster| {
+                lost.iter().all(|node| cluster.shard(*node).is_superseded())
             });
             cluster.advance(Duration::from_millis(50));
             lost.iter().for_each(|node| cluster.restart_empty(*node));
-            cluster.run_until("five voters", |it| {
-                let votes = |it: &StrongStatus| it.voters.iter().filter(|it| !it.joins).count();
-                it.status().iter().all(|it| it.following && votes(it) == 5)
+            cluster.run_until("five voters", |cluster| {
+                // `joins` marks a voter that is still being added.
+                let full_voters = |status: &StrongStatus| {
+                    status.voters.iter().filter(|voter| !voter.joins).count()
+                };
+                cluster.status().iter().all(|status| status.following && full_voters(status) == 5)
             });
             cluster.converge();
             for node in nodes {

@@ -49,7 +49,8 @@ fn requests_on_keys_keep_their_replies() {
         (Request::Delete(&[b"b"]), "Written 1", None),
     ];
     for (is_strong, node) in [(false, 0), (true, 0), (true, 3)] {
-        let mut cluster = Cluster::new(4, if is_strong { strong } else { default_config });
+        let mut cluster =
+            Cluster::new(4, if is_strong { strong_with_voters::<3> } else { default_config });
         cluster.write(node, "start", "1");
         for (number, (request, reply, in_strong)) in cases.iter().chain(&when_full).enumerate() {
             if number == cases.len() {
@@ -57,7 +58,7 @@ fn requests_on_keys_keep_their_replies() {
             }
             let (token, expected) =
                 (cluster.request(node, *request), in_strong.filter(|_| is_strong));
-            let found = summarize(cluster.answer(token));
+            let found = summarize(cluster.await_reply(token));
             assert_eq!(found, expected.unwrap_or(reply), "case {number} at {node}, {is_strong}");
         }
     }
@@ -65,7 +66,7 @@ fn requests_on_keys_keep_their_replies() {
 
 #[test]
 fn pending_requests_may_share_a_token() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "a", "1");
     let (operation, moment) = (&Operation::Text(Text::Length("a".into())), Moment::default());
     cluster.step(0, |shard, now, output| {
@@ -76,5 +77,5 @@ fn pending_requests_may_share_a_token() {
     });
     cluster.advance(Duration::from_secs(1));
     // The harness keeps the last reply to a token.
-    assert_eq!(summarize(cluster.answer(Token(7))), "Written 0");
+    assert_eq!(summarize(cluster.await_reply(Token(7))), "Written 0");
 }

@@ -32,7 +32,7 @@ fn a_large_slot_survives_a_restart() {
         shard.handle(cluster.now, Input::Request(Token(token), request), &mut output);
     }
     cluster.process_output(0, output);
-    let answers: Vec<_> = (0..8).map(|token| cluster.answer(Token(token))).collect();
+    let answers: Vec<_> = (0..8).map(|token| cluster.await_reply(Token(token))).collect();
     let has_written = |reply: &Reply| matches!(reply, Reply::Operated { written: Some(_), .. });
     assert!(answers.iter().all(has_written));
     assert!(cluster.shard(0).ledger().slot > slot + 1);
@@ -51,13 +51,13 @@ fn a_large_slot_survives_a_restart() {
 /// catch up.
 #[test]
 fn overlong_keys_are_refused() {
-    let mut cluster = Cluster::new(4, strong);
+    let mut cluster = Cluster::new(4, strong_with_voters::<3>);
     cluster.write(0, "a", "1");
     let long = vec![b'k'; KEY_BYTES_MAX + 1];
     let (key, value) = (Argument(&long), Argument(b"v"));
     let (from, to) = (Argument(b"a"), key);
     let operations = [
-        Operation::set(key, value, Expiry::None),
+        Operation::submit_set(key, value, Expiry::None),
         Operation::Text(Text::SetMany(vec![(Argument(b"b"), value), (key, value)])),
         Operation::Keys(Keys::Rename { from, to, absent: false }),
         Operation::push(key, vec![value], End::Left),
@@ -74,8 +74,8 @@ fn overlong_keys_are_refused() {
     cluster.write(2, "c", "2");
     cluster.advance(Duration::from_secs(5));
     for node in 0..4 {
-        assert_eq!(cluster.value(node, "a").as_deref(), Some("1"));
-        assert_eq!(cluster.value(node, "b"), None);
+        assert_eq!(cluster.read(node, "a").as_deref(), Some("1"));
+        assert_eq!(cluster.read(node, "b"), None);
         assert_eq!(cluster.shard(node).counters().quarantined, 0);
     }
 }
@@ -87,7 +87,7 @@ fn writes_that_free_memory_succeed_at_the_limit() {
     let key = Argument(b"list");
     let push = |only_if_present| {
         let elements = vec![Argument(b"v"), Argument(b"w")];
-        Operation::Lists(Lists::Push { key, elements, end: End::Left, present })
+        Operation::Lists(Lists::Push { key, elements, end: End::Left, present: only_if_present })
     };
     // `LPUSH` creates the list. At the limit, even `LPUSHX` to that list is refused.
     assert!(matches!(cluster.execute(0, &push(false)), Reply::Operated { written: Some(_), .. }));
@@ -121,7 +121,7 @@ fn a_forwarded_write_is_answered_once_durable() {
     let mut cluster = Cluster::new(2, default_config);
     let peer = Cluster::id(1);
     let shard = cluster.shards[0].as_mut().unwrap();
-    let set = Operation::set("key", "value", Expiry::None);
+    let set = Operation::submit_set("key", "value", Expiry::None);
     let call = Call::new(set.encode(), Moment::default());
     let mut output = Output::default();
     shard.feed(
@@ -130,7 +130,10 @@ fn a_forwarded_write_is_answered_once_durable() {
         &mut output,
     );
     shard.finish(cluster.now, &mut output);
-    let is_outcome = |send: &crate::protocol::wire::boundary::Send| matches!(&send.envelope.message, Message::Strong(message) if matches!(**message, StrongMessage::Forwarded { .. }));
+    let is_outcome = |send: &crate::protocol::wire::boundary::Send| match &send.envelope.message {
+        Message::Strong(message) => matches!(**message, StrongMessage::Forwarded { .. }),
+        _ => false,
+    };
     assert!(!output.append.records.is_empty() && !output.send.iter().any(is_outcome));
     // The shard has asked to be told, under this token, when its records are durable.
     let token = output.append.tell.unwrap();
@@ -143,21 +146,21 @@ fn a_forwarded_write_is_answered_once_durable() {
 /// votes. The cluster keeps serving, and the voter recovers all data.
 #[test]
 fn a_voter_with_lost_records_gets_a_new_id() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     (0..20).for_each(|number| cluster.write(number % 3, "a", &number.to_string()));
     let before = cluster.shard(2).strong_status().voter;
     assert!(before.is_some());
     cluster.stop(2);
-    cluster.salvage(2);
-    assert_eq!(cluster.value(0, "a").as_deref(), Some("19"));
+    cluster.start_with_journal_hole(2);
+    assert_eq!(cluster.read(0, "a").as_deref(), Some("19"));
     cluster.write(0, "a", "20");
-    assert_eq!(cluster.value(2, "a").as_deref(), Some("20"));
+    assert_eq!(cluster.read(2, "a").as_deref(), Some("20"));
     cluster.advance(Duration::from_secs(5));
     let after = cluster.shard(2).strong_status().voter;
     assert!(after.is_some() && after != before, "{:#?}", cluster.status());
     cluster.stop(0);
     cluster.write(1, "a", "21");
-    assert_eq!(cluster.value(2, "a").as_deref(), Some("21"));
+    assert_eq!(cluster.read(2, "a").as_deref(), Some("21"));
 }
 
 /// Pipelined writes are applied in order even if they exceed one log entry or one forwarded message, both at a voter
@@ -165,10 +168,10 @@ fn a_voter_with_lost_records_gets_a_new_id() {
 #[test]
 fn pipelined_writes_are_applied_in_order() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     for node in 0..4 {
         for token in submit_pipelined_pushes(&mut cluster, node) {
-            let reply = cluster.answer(token);
+            let reply = cluster.await_reply(token);
             assert!(matches!(reply, Reply::Operated { written: Some(_), .. }), "{reply:?}");
         }
         assert_eq!(applied_pushes(&mut cluster, node), (0..20).collect::<Vec<_>>());
@@ -180,14 +183,14 @@ fn pipelined_writes_are_applied_in_order() {
 #[test]
 fn requests_forwarded_to_a_non_voter_are_redirected() {
     let mut cluster = Cluster::new(5, |config| config.voters = 3);
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     let votes = |node: &usize| cluster.shard(*node).hard_state().voter.is_some();
     let non_voters: Vec<_> = (0..5).filter(|node| !votes(node)).collect();
     let [node, other] = non_voters[..] else { panic!("{non_voters:?}") };
     let ledger = &mut cluster.shards[node].as_mut().unwrap().hard_state_mut().ledger;
     (ledger.voter_set, ledger.slot) = ([(Voter(901), Cluster::id(other))].into(), 0);
     for token in submit_pipelined_pushes(&mut cluster, node) {
-        let reply = cluster.answer(token);
+        let reply = cluster.await_reply(token);
         assert!(matches!(reply, Reply::Operated { written: Some(_), .. }), "{reply:?}");
     }
     assert_eq!(applied_pushes(&mut cluster, node), (0..20).collect::<Vec<_>>());
@@ -197,7 +200,7 @@ fn requests_forwarded_to_a_non_voter_are_redirected() {
 #[test]
 fn a_pipelined_read_keeps_its_position() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     let voters = [0, 3].map(|node| cluster.shard(node).hard_state().voter.is_some());
     assert_eq!(voters, [true, false]);
     let moment = Moment { wall: WallTime(5), dice: 0 };
@@ -215,9 +218,9 @@ fn a_pipelined_read_keeps_its_position() {
         }
         cluster.process_output(node, output);
         for number in 0..20 {
-            assert!(matches!(cluster.answer(token(2 * number)), Reply::Written { .. }));
+            assert!(matches!(cluster.await_reply(token(2 * number)), Reply::Written { .. }));
             let answer = Answer::bulk(number.to_string());
-            let reply = cluster.answer(token(2 * number + 1));
+            let reply = cluster.await_reply(token(2 * number + 1));
             assert_eq!(reply, Reply::Operated { answer, written: None });
         }
     }
@@ -227,7 +230,7 @@ fn a_pipelined_read_keeps_its_position() {
 #[test]
 fn a_non_voter_needs_only_one_voter() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     let votes = |node: &usize| cluster.shard(*node).hard_state().voter.is_some();
     let (voters, others): (Vec<_>, Vec<_>) = (0..4).partition(votes);
     let ([first, second, third], [other]) = (&voters[..], &others[..]) else {
@@ -237,10 +240,10 @@ fn a_non_voter_needs_only_one_voter() {
         |cluster: &Cluster| [*first, *other].map(|node| cluster.shard(node).reaches_voters());
     assert_eq!(reaches(&cluster), [true, true]);
     for (one, two) in [(*first, *second), (*first, *third), (*other, *second), (*other, *third)] {
-        cluster.set_cut(one, two, true);
+        cluster.disconnect(one, two);
     }
     assert_eq!(reaches(&cluster), [false, true]);
-    cluster.set_cut(*other, *first, true);
+    cluster.disconnect(*other, *first);
     assert_eq!(reaches(&cluster), [false, false]);
 }
 
@@ -249,7 +252,7 @@ fn a_non_voter_needs_only_one_voter() {
 #[test]
 fn writes_behind_an_unknown_outcome_are_refused() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     let voters = [0, 3].map(|node| cluster.shard(node).hard_state().voter.is_some());
     assert_eq!(voters, [true, false]);
     for node in [0, 3] {
@@ -259,7 +262,7 @@ fn writes_behind_an_unknown_outcome_are_refused() {
             _ => TestDelivery::Arrives,
         });
         let tokens = submit_pipelined_pushes(&mut cluster, node);
-        let replies: Vec<_> = tokens.into_iter().map(|token| cluster.answer(token)).collect();
+        let replies: Vec<_> = tokens.into_iter().map(|token| cluster.await_reply(token)).collect();
         let unknown =
             replies.iter().take_while(|it| **it == Reply::Refused(Refusal::Unknown)).count();
         assert!(unknown > 0 && unknown < 20, "{replies:?}");
@@ -314,7 +317,7 @@ fn one_wrong_clock_does_not_affect_expiry() {
     for clock_offsets in
         [[3 * year_millis, year_millis / 100, year_millis / 100], [0, year_millis, year_millis]]
     {
-        let mut cluster = Cluster::new(3, strong);
+        let mut cluster = Cluster::new(3, strong_with_voters::<3>);
         cluster.clock_offsets = clock_offsets.to_vec();
         for round in 0..3 {
             (0..3).for_each(|node| cluster.write(node, "a", &round.to_string()));
@@ -323,24 +326,24 @@ fn one_wrong_clock_does_not_affect_expiry() {
         for node in 0..3 {
             let key = format!("key{node}");
             let expiry = Expiry::Ends(Ends::After(60_000));
-            cluster.execute(node, &Operation::set(key.as_str(), "value", expiry));
+            cluster.execute(node, &Operation::submit_set(key.as_str(), "value", expiry));
             for other in 0..3 {
                 cluster.write(other, "a", "again");
                 assert_eq!(
-                    cluster.value(other, &key).as_deref(),
+                    cluster.read(other, &key).as_deref(),
                     Some("value"),
                     "{clock_offsets:?}"
                 );
             }
             cluster.advance(Duration::from_secs(50));
-            assert_eq!(cluster.value(0, &key).as_deref(), Some("value"), "{clock_offsets:?}");
+            assert_eq!(cluster.read(0, &key).as_deref(), Some("value"), "{clock_offsets:?}");
             cluster.advance(Duration::from_secs(12));
             let size = Operation::Keys(Keys::Size);
             let Reply::Operated { answer, .. } = cluster.execute(2 - node, &size) else {
                 panic!("no size")
             };
             assert_eq!(answer, Answer::Integer(1), "{clock_offsets:?}");
-            assert_eq!(cluster.value(0, &key), None, "{clock_offsets:?}");
+            assert_eq!(cluster.read(0, &key), None, "{clock_offsets:?}");
         }
     }
 }
@@ -352,7 +355,7 @@ fn one_wrong_clock_does_not_affect_expiry() {
 fn refusing_very_many_requests_is_cheap() {
     let mut cluster = Cluster::new(3, default_config);
     cluster.on_drained(TestDelivery::Held);
-    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    let switch_token = cluster.request_switch(0, Mode::Strong);
     cluster.run_until("the drain", |cluster| cluster.shard(0).posture() == Posture::Held);
     let set = Request::Set { key: b"k", value: b"v" };
     let mut output = Output::default();
@@ -368,12 +371,12 @@ fn refusing_very_many_requests_is_cheap() {
         let before = cluster.shard(0).strong().requests.recounts;
         (0..10_000).for_each(|token| submit(&mut cluster, &mut output, 1 << 20 | token));
         assert!(output.reply.drain(..).all(|(_, reply)| reply == Reply::Refused(Refusal::Busy)));
-        assert_eq!(cluster.shard(0).strong().requests.recounts, before + 1, "look {poll}");
+        assert_eq!(cluster.shard(0).strong().requests.recounts, before + 1, "poll {poll}");
         cluster.now = cluster.now + POLL_INTERVAL;
     }
     cluster.process_output(0, output);
     cluster.release_messages();
-    assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.await_switch(switch_token), Switched::Done { epoch: Epoch(1) });
     cluster.advance(Duration::from_secs(2));
     let replies =
         (0..WAITING_MAX as u64).filter_map(|token| cluster.replies.get(&Token(1 << 40 | token)));
@@ -384,7 +387,7 @@ fn refusing_very_many_requests_is_cheap() {
 /// The consensus library's state does not grow with the number of past reads and writes.
 #[test]
 fn consensus_state_stays_bounded() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     let state_bytes = |cluster: &Cluster| {
         let bytes_of = |shard: &Option<Shard>| {
             shard.as_ref().unwrap().strong().log.group().unwrap().core().len()
@@ -396,7 +399,7 @@ fn consensus_state_stays_bounded() {
     for round in 0..300 {
         let text = round.to_string();
         cluster.write(round % 3, "a", &text);
-        assert_eq!(cluster.value((round + 1) % 3, "a"), Some(text));
+        assert_eq!(cluster.read((round + 1) % 3, "a"), Some(text));
     }
     let after = state_bytes(&cluster);
     assert!(after < before + 200, "{before} bytes have become {after}");
@@ -406,19 +409,19 @@ fn consensus_state_stays_bounded() {
 /// slot. Another voter completes the slot, and the waiting reads are answered.
 #[test]
 fn a_read_does_not_stall_on_an_abandoned_slot() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     cluster.advance(Duration::from_secs(1));
     let primary = (0..3).find(|node| cluster.shard(*node).is_primary()).unwrap();
     cluster.drop_messages(move |from, _, message| {
         from == primary && matches!(message, StrongMessage::Core { .. })
     });
-    cluster.set(primary, "k", "2");
-    let read = cluster.get((primary + 1) % 3, "k");
+    cluster.submit_set(primary, "k", "2");
+    let read = cluster.submit_get((primary + 1) % 3, "k");
     cluster.advance(Duration::from_millis(10));
     cluster.stop(primary);
     let since = cluster.now;
-    let reply = cluster.answer(read);
+    let reply = cluster.await_reply(read);
     assert!(matches!(reply, Reply::Operated { answer: Answer::Bulk(_), .. }), "{reply:?}");
     assert!(cluster.now.since(since) < Duration::from_secs(1));
 }
@@ -427,7 +430,7 @@ fn a_read_does_not_stall_on_an_abandoned_slot() {
 /// retransmitted repeatedly meanwhile.
 #[test]
 fn a_large_value_is_sent_once_or_twice_to_each_voter() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "note", "small");
     cluster.time_per_byte = Duration::from_nanos(100);
     let sent = Arc::new(AtomicUsize::new(0));
@@ -454,17 +457,17 @@ fn reads_fail_at_every_member_while_the_log_is_stuck() {
         let mut cluster = Cluster::new(4, strong_with_voters::<3>);
         cluster.converge_after(Duration::from_secs(3));
         cluster.drop_messages(|_, _, message| matches!(message, StrongMessage::Core { .. }));
-        cluster.set(writer, "k", "1");
+        cluster.submit_set(writer, "k", "1");
         for _ in 0..2 {
-            (0..4).for_each(|node| _ = cluster.get(node, "k"));
+            (0..4).for_each(|node| _ = cluster.submit_get(node, "k"));
             cluster.advance(Duration::from_secs(1));
         }
-        for read in [0, 1, 2, 3].map(|node| cluster.get(node, "k")) {
-            assert_eq!(cluster.answer(read), Reply::Refused(Refusal::NoQuorum));
+        for read in [0, 1, 2, 3].map(|node| cluster.submit_get(node, "k")) {
+            assert_eq!(cluster.await_reply(read), Reply::Refused(Refusal::NoQuorum));
         }
         cluster.release_messages();
         cluster.advance(Duration::from_secs(1));
-        (0..4).for_each(|node| assert_eq!(cluster.value(node, "k").as_deref(), Some("1")));
+        (0..4).for_each(|node| assert_eq!(cluster.read(node, "k").as_deref(), Some("1")));
     }
 }
 
@@ -474,7 +477,7 @@ fn reads_fail_at_every_member_while_the_log_is_stuck() {
 fn a_write_is_refused_at_once_if_no_voter_has_space() {
     use crate::protocol::strong::event::Disk;
     for full_voter in 0..3 {
-        let mut cluster = Cluster::new(4, strong);
+        let mut cluster = Cluster::new(4, strong_with_voters::<3>);
         cluster.write(3, "a", "1");
         cluster.converge();
         let voters = Vec::from_iter((0..4).filter(|node| cluster.status()[*node].following));
@@ -486,7 +489,7 @@ fn a_write_is_refused_at_once_if_no_voter_has_space() {
         }
         let began = cluster.now;
         assert_eq!(cluster.try_write(non_voter, "b", "2"), Reply::Unwritable);
-        assert_eq!(cluster.value(non_voter, "a").as_deref(), Some("1"));
+        assert_eq!(cluster.read(non_voter, "a").as_deref(), Some("1"));
         assert!(cluster.now.since(began) < Duration::from_millis(500));
     }
 }

@@ -13,7 +13,7 @@ use crate::protocol::wire::record::Append;
 /// the log resumes.
 #[test]
 fn the_log_resumes_after_all_voters_resync() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     cluster.converge();
     // `Install` is a state transfer, which a voter needs to follow the log again.
@@ -22,14 +22,12 @@ fn the_log_resumes_after_all_voters_resync() {
         cluster.request(node, Request::Rebuild);
         cluster.run_until("the resync ends", |cluster| !cluster.shard(node).is_filling());
     }
-    assert!(!cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some()));
+    assert!(!cluster.has_following_voter());
     cluster.release_messages();
-    cluster.run_until("a voter", |cluster| {
-        cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
-    });
+    cluster.run_until("a voter", |cluster| cluster.has_following_voter());
     cluster.write(1, "k", "2");
     cluster.converge();
-    (0..3).for_each(|node| assert_eq!(cluster.value(node, "k").as_deref(), Some("2")));
+    (0..3).for_each(|node| assert_eq!(cluster.read(node, "k").as_deref(), Some("2")));
 }
 
 /// If the only remaining member resyncs, it continues with its own data.
@@ -37,7 +35,7 @@ fn the_log_resumes_after_all_voters_resync() {
 fn the_last_member_keeps_its_data_through_a_resync() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut cluster = Cluster::new(2, |config| config.voters = 1);
-        cluster.switch(0, mode, &[]);
+        cluster.switch(0, mode);
         // The voter remains, if there is one.
         let remaining = cluster.status()[0].voter.map_or(1, |_| 0);
         let departing = 1 - remaining;
@@ -45,12 +43,12 @@ fn the_last_member_keeps_its_data_through_a_resync() {
         cluster.stop(departing);
         let node = Cluster::id(departing);
         let retired = cluster.request(remaining, Request::Retire { node });
-        cluster.answer(retired);
+        cluster.await_reply(retired);
         cluster.request(remaining, Request::Rebuild);
         // A resync without any source ends after `LONELY_MAX`.
         cluster.advance(LONELY_MAX + Duration::from_secs(5));
         assert!(!cluster.shard(remaining).is_filling(), "{mode}");
-        assert_eq!(cluster.value(remaining, "k").as_deref(), Some("v"), "{mode}");
+        assert_eq!(cluster.read(remaining, "k").as_deref(), Some("v"), "{mode}");
     }
 }
 
@@ -61,13 +59,13 @@ fn writes_during_a_resync_survive_a_missed_switch() {
     let mut cluster = Cluster::new(2, |config| config.voters = 1);
     cluster.write(1, "k", "1");
     cluster.converge();
-    cluster.set_cut(0, 1, true);
+    cluster.disconnect(0, 1);
     cluster.request(0, Request::Rebuild);
     cluster.request(1, Request::Retire { node: Cluster::id(0) });
-    assert_eq!(cluster.switch(1, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    cluster.set(0, "k", "2");
-    cluster.set(0, "late", "2");
-    cluster.set_cut(0, 1, false);
+    assert_eq!(cluster.switch(1, Mode::Strong), Switched::Done { epoch: Epoch(1) });
+    cluster.submit_set(0, "k", "2");
+    cluster.submit_set(0, "late", "2");
+    cluster.connect(0, 1);
     cluster.run_until("the resync ends", |cluster| !cluster.shard(0).is_filling());
     cluster.converge_after(Duration::from_secs(2));
     ["k", "late"].into_iter().for_each(|key| cluster.assert_all_show_without_orphans(key, "2"));
@@ -82,13 +80,13 @@ fn a_fenced_member_loses_nothing_in_a_resync() {
         from == 2 && matches!(message, StrongMessage::Fenced { .. })
     });
     cluster.write(0, "k", "v");
-    let switch_token = cluster.request_switch(1, Mode::Strong, &[]);
+    let switch_token = cluster.request_switch(1, Mode::Strong);
     cluster.run_until("the fence", |cluster| cluster.shard(0).strong_view().is_fenced());
     cluster.request(0, Request::Rebuild);
     cluster.advance(Duration::from_millis(500));
     assert!(cluster.shard(0).strong_view().is_fenced());
     cluster.release_messages();
-    cluster.switched(switch_token);
+    cluster.await_switch(switch_token);
     cluster.run_until("the resync ends", |cluster| !cluster.shard(0).is_filling());
     cluster.converge();
     cluster.assert_all_show_without_orphans("k", "v");
@@ -99,41 +97,41 @@ fn a_fenced_member_loses_nothing_in_a_resync() {
 #[test]
 fn a_resync_that_an_older_release_began_shows_and_keeps_all_data() {
     let mut fleet = Fleet::without_backlog(3);
-    fleet.run(0, "mset|kept|1|deleted|1");
+    fleet.run_command(0, "mset|kept|1|deleted|1");
     fleet.settle();
-    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
-    fleet.run(2, "incrby|offline|5");
+    (0..2).for_each(|other| fleet.cluster.disconnect(2, other));
+    fleet.run_command(2, "incrby|offline|5");
     fleet.retire(2);
-    fleet.run(0, "del|deleted");
+    fleet.run_command(0, "del|deleted");
     fleet.cluster.advance(Duration::from_secs(30));
-    fleet.stop(2, false);
+    fleet.crash(2);
     let mut append = Append::default();
     append.emptied();
     fleet.cluster.disks[2].push(append.records);
     fleet.start(2);
     fleet.await_ready(2);
-    assert_eq!(fleet.run(2, "incr|offline"), Answer::Integer(6));
-    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
+    assert_eq!(fleet.run_command(2, "incr|offline"), Answer::Integer(6));
+    (0..2).for_each(|other| fleet.cluster.connect(2, other));
     fleet.settle();
-    assert_eq!(["kept", "deleted", "offline"].map(|key| fleet.number(0, key)), [1, 0, 6]);
+    assert_eq!(["kept", "deleted", "offline"].map(|key| fleet.read_number(0, key)), [1, 0, 6]);
 }
 
 #[test]
 fn a_damaged_directory_deletes_nothing() {
     let mut fleet = Fleet::without_backlog(3);
     for key in 0..40 {
-        fleet.run(0, &format!("set|k{key}|1"));
+        fleet.run_command(0, &format!("set|k{key}|1"));
         fleet.cluster.advance(Duration::from_millis(50));
     }
     fleet.settle();
     let held = fleet.shard(2).store().keys_live();
-    fleet.stop(2, false);
-    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
+    fleet.crash(2);
+    (0..2).for_each(|other| fleet.cluster.disconnect(2, other));
     let mentions = |piece: &Vec<u8>| piece.windows(3).any(|it| it == b"k17");
     fleet.cluster.disks[2].retain(|piece| !mentions(piece));
-    fleet.cluster.boot(2, true);
+    fleet.cluster.start_damaged(2);
     assert!(fleet.shard(2).store().keys_live() < held);
-    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
+    (0..2).for_each(|other| fleet.cluster.connect(2, other));
     fleet.settle();
     assert_eq!([0, 2].map(|it| fleet.shard(it).store().keys_live()), [held; 2]);
 }
@@ -147,24 +145,27 @@ fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
     (0..3).for_each(|_| fleet.add(None));
     fleet.restart_and_write(2);
     fleet.settle();
-    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
-    fleet.run(2, "set|offline|1");
-    fleet.stop(2, false);
+    (0..2).for_each(|other| fleet.cluster.disconnect(2, other));
+    fleet.run_command(2, "set|offline|1");
+    fleet.crash(2);
     fleet.cluster.cut.clear();
     fleet.retire(2);
     for _ in 0..12 {
         fleet.settle();
-        fleet.visitor();
+        fleet.add_and_retire_visitor();
     }
     fleet.settle();
     fleet.start(2);
     fleet.cluster.advance(Duration::from_secs(30));
-    assert_eq!([0, 2].map(|it| fleet.number(it, "offline")), [0, 1]);
+    assert_eq!([0, 2].map(|it| fleet.read_number(it, "offline")), [0, 1]);
     fleet.cluster.level = LEVEL_MAX;
-    (0..3).for_each(|it| fleet.restart(it, None, false));
+    (0..3).for_each(|it| fleet.restart(it, None));
     fleet.settle();
     // `n` was incremented by machine 2 and by the 12 visitors.
-    assert_eq!([0, 2].map(|it| (fleet.number(it, "offline"), fleet.number(it, "n"))), [(1, 13); 2]);
+    assert_eq!(
+        [0, 2].map(|it| (fleet.read_number(it, "offline"), fleet.read_number(it, "n"))),
+        [(1, 13); 2]
+    );
 }
 
 #[test]
@@ -184,15 +185,15 @@ fn a_member_that_resyncs_often_does_not_wait_longer() {
 #[test]
 fn a_crash_after_a_join_loses_no_orphan() {
     let mut cluster = Cluster::at_level_23();
-    (0..3).for_each(|other| cluster.set_cut(3, other, true));
+    (0..3).for_each(|other| cluster.disconnect(3, other));
     cluster.write(3, "k", "offline");
-    assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch_without(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "newer");
     cluster.network = Box::new(|_, to, envelope| match envelope.message {
         Message::Delta { .. } if to == 3 => TestDelivery::Held,
         _ => TestDelivery::Arrives,
     });
-    (0..3).for_each(|other| cluster.set_cut(3, other, false));
+    (0..3).for_each(|other| cluster.connect(3, other));
     cluster.run_until("a copy", |cluster| !cluster.held_messages.is_empty());
     cluster.stuck_disks.insert(3);
     cluster.release_messages();

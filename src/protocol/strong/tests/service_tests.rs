@@ -10,8 +10,12 @@ use crate::protocol::wire::ledger::Call;
 /// The node that waits, for most of the reasons. It does not vote.
 const WAITING_NODE: usize = 3;
 
-fn isolate(cluster: &mut Cluster, is_cut: bool) {
-    (0..WAITING_NODE).for_each(|other| cluster.set_cut(WAITING_NODE, other, is_cut));
+fn isolate(cluster: &mut Cluster) {
+    (0..WAITING_NODE).for_each(|other| cluster.disconnect(WAITING_NODE, other));
+}
+
+fn reconnect(cluster: &mut Cluster) {
+    (0..WAITING_NODE).for_each(|other| cluster.connect(WAITING_NODE, other));
 }
 
 /// Drops all deltas, so that no node can catch up by gossip.
@@ -30,23 +34,25 @@ fn cluster_waiting_for(wait: Wait) -> (Cluster, usize) {
         Wait::UnknownMode => {
             return (
                 // `hesitates` is how long a starting node waits for a peer to report the mode.
-                Cluster::of(2, 1, |config| config.hesitates = Some(Duration::from_secs(60))),
+                Cluster::partly_started(2, 1, |config| {
+                    config.hesitates = Some(Duration::from_secs(60))
+                }),
                 0,
             );
         }
-        Wait::StrongStart => return (Cluster::of(3, 1, strong), 0),
+        Wait::StrongStart => return (Cluster::partly_started(3, 1, strong_with_voters::<3>), 0),
         Wait::Switch => {
             cluster.on_drained(TestDelivery::Held);
-            cluster.request_switch(0, Mode::Strong, &[]);
+            cluster.request_switch(0, Mode::Strong);
             cluster.run_until("the fence", |it| it.shard(WAITING_NODE).strong_view().is_fenced());
-            isolate(&mut cluster, true);
+            isolate(&mut cluster);
         }
         Wait::LateWrites => {
-            isolate(&mut cluster, true);
+            isolate(&mut cluster);
             cluster.write(WAITING_NODE, "k", "late");
-            cluster.switch(0, Mode::Strong, &[WAITING_NODE]);
+            cluster.switch_without(0, Mode::Strong, &[WAITING_NODE]);
             lose_deltas(&mut cluster);
-            isolate(&mut cluster, false);
+            reconnect(&mut cluster);
         }
         Wait::MoreVoters => {
             cluster.bootstrap_group(Mode::Strong);
@@ -63,18 +69,18 @@ fn cluster_waiting_for(wait: Wait) -> (Cluster, usize) {
         }
         Wait::StrongWrites => {
             cluster.bootstrap_group(Mode::Strong);
-            isolate(&mut cluster, true);
+            isolate(&mut cluster);
             cluster.write(0, "k", "strong");
-            cluster.switch(0, Mode::Eventual, &[]);
+            cluster.switch(0, Mode::Eventual);
             lose_deltas(&mut cluster);
-            isolate(&mut cluster, false);
+            reconnect(&mut cluster);
         }
         Wait::Repair => {
             cluster.bootstrap_group(Mode::Eventual);
             cluster.converge();
-            isolate(&mut cluster, true);
+            isolate(&mut cluster);
             cluster.stop(WAITING_NODE);
-            cluster.salvage(WAITING_NODE);
+            cluster.start_with_journal_hole(WAITING_NODE);
         }
         Wait::Superseded => {
             cluster.bootstrap_group(Mode::Strong);
@@ -136,5 +142,6 @@ fn timeout_error(cluster: &mut Cluster, node: usize) -> String {
     shard.feed(now, call, output);
     // A request is held for at most 20 s.
     shard.feed(now + Duration::from_secs(21), StrongInput::Poll, output);
-    shard.answered().pop().unwrap().1.answer.unwrap_err().to_string()
+    let (_, outcome) = shard.answered().pop().unwrap();
+    outcome.answer.unwrap_err().to_string()
 }

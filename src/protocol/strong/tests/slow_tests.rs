@@ -19,11 +19,11 @@ fn reply_within(cluster: &mut Cluster, token: Token, limit: Duration) -> Reply {
         assert!(cluster.now <= deadline, "no reply in {limit:?}: {:#?}", cluster.status());
         cluster.advance(Duration::from_millis(10));
     }
-    cluster.answer(token)
+    cluster.await_reply(token)
 }
 
 fn write_within(cluster: &mut Cluster, node: usize, value: &str, limit: Duration) {
-    let token = cluster.set(node, "key", value);
+    let token = cluster.submit_set(node, "key", value);
     let reply = reply_within(cluster, token, limit);
     assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
 }
@@ -36,15 +36,16 @@ fn find_primary(cluster: &Cluster) -> usize {
 #[ignore = "needs the optimised build of tests/run"]
 fn requests_take_a_few_round_trips_after_the_links_slow_down() {
     for nodes in [3, 5] {
-        let mut cluster = Cluster::new(nodes, strong);
+        let mut cluster = Cluster::new(nodes, strong_with_voters::<3>);
         cluster.write(0, "key", "fast");
         cluster.advance(Duration::from_secs(2));
         set_latency(&mut cluster, SLOW_LATENCY);
         for node in 0..nodes {
             write_within(&mut cluster, node, &node.to_string(), 7 * SLOW_LATENCY);
-            assert_eq!(cluster.value((node + 1) % nodes, "key"), Some(node.to_string()));
+            assert_eq!(cluster.read((node + 1) % nodes, "key"), Some(node.to_string()));
         }
-        let tokens: Vec<_> = (0..nodes).map(|node| cluster.set(node, "key", "contended")).collect();
+        let tokens: Vec<_> =
+            (0..nodes).map(|node| cluster.submit_set(node, "key", "contended")).collect();
         for token in tokens {
             let reply = reply_within(&mut cluster, token, 8 * SLOW_LATENCY);
             assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
@@ -60,18 +61,18 @@ fn the_mode_switches_both_ways_on_slow_links() {
         set_latency(&mut cluster, SLOW_LATENCY);
         for (epoch, to) in (1..).zip([Mode::Strong, Mode::Eventual, Mode::Strong]) {
             write_within(&mut cluster, 0, &epoch.to_string(), 7 * SLOW_LATENCY);
-            let token = cluster.request_switch(nodes - 1, to, &[]);
+            let token = cluster.request_switch(nodes - 1, to);
             let reply = reply_within(&mut cluster, token, 24 * SLOW_LATENCY);
             assert_eq!(reply, Reply::Switched(Switched::Done { epoch: Epoch(epoch) }));
             cluster.advance(4 * SLOW_LATENCY);
-            assert_eq!(cluster.value(1, "key"), Some(epoch.to_string()));
+            assert_eq!(cluster.read(1, "key"), Some(epoch.to_string()));
         }
     }
 }
 
 #[test]
 fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "key", "fast");
     cluster.advance(Duration::from_secs(2));
     set_latency(&mut cluster, SLOW_LATENCY);
@@ -85,10 +86,11 @@ fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
 #[test]
 fn a_dead_primary_is_replaced_within_seconds_after_the_links_have_healed() {
     for begins_slow in [true, false] {
-        let mut cluster = Cluster::new(3, if begins_slow { default_config } else { strong });
+        let mut cluster =
+            Cluster::new(3, if begins_slow { default_config } else { strong_with_voters::<3> });
         cluster.write(0, "key", "fast");
         set_latency(&mut cluster, 100 * LAN_LATENCY);
-        cluster.switch(0, Mode::Strong, &[]);
+        cluster.switch(0, Mode::Strong);
         (0..30).for_each(|number| cluster.write(number % 3, "key", "slow"));
         set_latency(&mut cluster, LAN_LATENCY);
         cluster.advance(SLOW_LATENCY);
@@ -106,7 +108,7 @@ fn a_dead_primary_is_replaced_within_seconds_after_the_links_have_healed() {
 fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
     let mut cluster = Cluster::new(3, default_config);
     set_latency(&mut cluster, SLOW_LATENCY);
-    let token = cluster.request_switch(0, Mode::Strong, &[]);
+    let token = cluster.request_switch(0, Mode::Strong);
     reply_within(&mut cluster, token, 24 * SLOW_LATENCY);
     set_latency(&mut cluster, LAN_LATENCY);
     cluster.advance(4 * SLOW_LATENCY);
@@ -125,7 +127,7 @@ fn a_silent_primary_is_replaced_after_one_slow_write() {
         for writer in 1..nodes {
             let mut cluster = Cluster::new(nodes, move |config| config.voters = nodes);
             set_latency(&mut cluster, latency);
-            cluster.switch(0, Mode::Strong, &[]);
+            cluster.switch(0, Mode::Strong);
             (0..10).for_each(|number| cluster.write(number % nodes, "key", "slow"));
             set_latency(&mut cluster, LAN_LATENCY);
             cluster.advance(4 * SLOW_LATENCY);
@@ -148,7 +150,7 @@ fn a_voter_that_catches_up_fetches_the_data_once() {
     for (latency, nanos_per_byte) in
         [(LAN_LATENCY, 0), (LAN_LATENCY, 160), (20 * LAN_LATENCY, 40), (100 * LAN_LATENCY, 0)]
     {
-        let mut cluster = Cluster::new(3, strong);
+        let mut cluster = Cluster::new(3, strong_with_voters::<3>);
         cluster.write(0, "key", "before");
         cluster.stop(2);
         (0..100).for_each(|key| cluster.write(0, &key.to_string(), &"x".repeat(BYTES / 100)));
@@ -158,14 +160,20 @@ fn a_voter_that_catches_up_fetches_the_data_once() {
         let fetched = std::rc::Rc::new(std::cell::Cell::new(0));
         let count = fetched.clone();
         cluster.network = Box::new(move |_, to, envelope| {
-            let is_log = matches!(&envelope.message, Message::Strong(it) if matches!(**it, StrongMessage::Core { .. }));
-            count.set(count.get() + if to == 2 && !is_log { envelope.message.bytes() } else { 0 });
+            // Count the bytes that node 2 receives, apart from consensus messages (`Core`).
+            let is_consensus = match &envelope.message {
+                Message::Strong(message) => matches!(**message, StrongMessage::Core { .. }),
+                _ => false,
+            };
+            count.set(
+                count.get() + if to == 2 && !is_consensus { envelope.message.bytes() } else { 0 },
+            );
             TestDelivery::Arrives
         });
         (cluster.hop, cluster.time_per_byte) = (latency, Duration::from_nanos(nanos_per_byte));
         cluster.start(2);
         set_latency(&mut cluster, latency);
-        assert_eq!(cluster.value(2, "key").as_deref(), Some("after"));
+        assert_eq!(cluster.read(2, "key").as_deref(), Some("after"));
         cluster.run_until("the voter follows", |it| it.has_caught_up(2));
         cluster.advance(SLOW_LATENCY);
         assert!((BYTES..BYTES * 3 / 2).contains(&fetched.get()), "{fetched:?} at {latency:?}");

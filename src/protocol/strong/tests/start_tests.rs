@@ -13,12 +13,13 @@ fn one_member_started_strong_switches_the_cluster() {
     let flagged: [&[usize]; 6] = [&[0], &[1], &[2], &[1, 2], &[0, 2], &[0, 1]];
     for (flagged_nodes, order) in flagged.into_iter().flat_map(|it| ORDERS.map(|order| (it, order)))
     {
-        let mut cluster =
-            Cluster::of(3, 0, move |config| start_strong_if_among(config, flagged_nodes));
+        let mut cluster = Cluster::partly_started(3, 0, move |config| {
+            start_strong_if_among(config, flagged_nodes)
+        });
         for node in order {
             cluster.start(node);
             cluster.advance(Duration::from_millis(50));
-            cluster.set(node, &format!("early {node}"), "1");
+            cluster.submit_set(node, &format!("early {node}"), "1");
         }
         cluster.run_until("strong mode holds everywhere", |cluster| {
             cluster.status().iter().all(|it| it.mode == Mode::Strong && it.epoch == 1)
@@ -26,9 +27,9 @@ fn one_member_started_strong_switches_the_cluster() {
         assert!(cluster.now.since(Time::START) < Duration::from_secs(3), "{order:?}");
         for node in 0..3 {
             cluster.write(node, "k", &node.to_string());
-            assert_eq!(cluster.value((node + 1) % 3, "k"), Some(node.to_string()));
+            assert_eq!(cluster.read((node + 1) % 3, "k"), Some(node.to_string()));
             assert_eq!(
-                cluster.value((node + 2) % 3, &format!("early {node}")).as_deref(),
+                cluster.read((node + 2) % 3, &format!("early {node}")).as_deref(),
                 Some("1")
             );
         }
@@ -49,12 +50,13 @@ fn the_least_number_of_voters_suffices() {
 /// everywhere, including at members that start or restart later.
 #[test]
 fn any_member_can_cancel_a_strong_start() {
-    let mut cluster = Cluster::of(4, 2, |config| start_strong_if_among(config, &[0, 3]));
+    let mut cluster =
+        Cluster::partly_started(4, 2, |config| start_strong_if_among(config, &[0, 3]));
     let wait_events: Vec<_> =
         cluster.events.iter().filter(|(_, it)| reports_missing(it, 1)).collect();
     assert_eq!(wait_events.len(), 1, "{:?}", cluster.events);
     assert!(cluster.status().iter().all(|it| it.is_awaited && it.missing_to_start == 1));
-    assert_eq!(cluster.switch(1, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(0) });
+    assert_eq!(cluster.switch(1, Mode::Eventual), Switched::Done { epoch: Epoch(0) });
     cluster.write(0, "k", "0");
     for node in [2, 3] {
         cluster.start(node);
@@ -74,7 +76,7 @@ fn reports_missing(event: &StrongEvent, missing: usize) -> bool {
 
 /// Starts every node in strong mode, each with its own number from `voters`.
 fn start_strong_with_counts(config: &mut Config, voters: [usize; 3]) {
-    config.voters = voters[config.node.0 as usize - 1];
+    config.voters = voters[Cluster::index_of(config.node)];
     config.starts_strong = true;
 }
 

@@ -17,13 +17,13 @@ fn a_late_write_loses_to_a_strong_write() {
     let mut cluster = Cluster::new(3, default_config);
     cluster.write(0, "k", "old");
     cluster.converge();
-    (0..2).for_each(|other| cluster.set_cut(2, other, true));
+    (0..2).for_each(|other| cluster.disconnect(2, other));
     cluster.write(2, "k", "straggler");
     cluster.in_flight.clear();
     // The messages in flight are lost, so node 2's write arrives only when it reconnects.
-    assert_eq!(cluster.switch(0, Mode::Strong, &[2]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch_without(0, Mode::Strong, &[2]), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "strong");
-    (0..2).for_each(|other| cluster.set_cut(2, other, false));
+    (0..2).for_each(|other| cluster.connect(2, other));
     cluster.converge_after(Duration::from_secs(10));
     cluster.assert_all_show("k", "strong");
     assert_eq!(cluster.orphans_and_conflicts(2), (0, 1));
@@ -37,10 +37,10 @@ fn a_huge_counter_does_not_beat_a_later_epoch() {
     cluster.write(1, "k", "huge");
     cluster.converge();
     cluster.shards[2].as_mut().unwrap().state_mut().raise_lamport(Lamport(1 << 20));
-    assert_eq!(cluster.switch(2, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(2, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "strong");
     cluster.assert_all_show("k", "strong");
-    assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(2) });
+    assert_eq!(cluster.switch(0, Mode::Eventual), Switched::Done { epoch: Epoch(2) });
     cluster.assert_all_show("k", "strong");
     cluster.write(2, "k", "eventual");
     cluster.converge();
@@ -60,7 +60,7 @@ fn different_fingerprints_abort_a_switch() {
             let shard = cluster.shards[*node].as_mut().unwrap();
             shard.state_mut().store_mut().corrupt(b"k", Some(corrupt_value.as_bytes()));
         }
-        let switched = cluster.switch(2, Mode::Strong, &[]);
+        let switched = cluster.switch(2, Mode::Strong);
         if corrupted.len() == 2 {
             assert_eq!(switched, Switched::Aborted { epoch: Epoch(2), nodes: Vec::new() });
             cluster.write(0, "other", "goes on");
@@ -71,7 +71,7 @@ fn different_fingerprints_abort_a_switch() {
         assert!(opened || is_aborted, "{switched:?}");
         cluster.converge_after(Duration::from_secs(20));
         if opened {
-            assert_eq!(cluster.value(1, "k").as_deref(), Some("value"));
+            assert_eq!(cluster.read(1, "k").as_deref(), Some("value"));
         }
     }
 }
@@ -81,9 +81,9 @@ fn different_fingerprints_abort_a_switch() {
 #[test]
 fn concurrent_requests_cause_one_switch() {
     let mut cluster = Cluster::new(3, default_config);
-    let tokens = [0, 1, 2, 0].map(|node| cluster.request_switch(node, Mode::Strong, &[]));
+    let tokens = [0, 1, 2, 0].map(|node| cluster.request_switch(node, Mode::Strong));
     for token in tokens {
-        let reply = cluster.answer(token);
+        let reply = cluster.await_reply(token);
         let acceptable = [
             Switched::Done { epoch: Epoch(1) },
             Switched::Already { epoch: Epoch(1) },
@@ -94,7 +94,7 @@ fn concurrent_requests_cause_one_switch() {
     assert!(cluster.status().iter().all(|it| it.epoch == 1), "{:?}", cluster.status());
     let dry = SwitchOrder { dry_run: true, ..SwitchOrder::to(Mode::Eventual) };
     let token = cluster.request(1, Request::Switch(&dry));
-    assert!(matches!(cluster.answer(token), Reply::Switched(Switched::Possible { .. })));
+    assert!(matches!(cluster.await_reply(token), Reply::Switched(Switched::Possible { .. })));
     assert!(cluster.status().iter().all(|it| it.epoch == 1));
 }
 
@@ -106,7 +106,7 @@ fn a_majority_that_fails_in_a_switch_loses_nothing() {
     for pause in [2, 5, 8, 12, 20, 40] {
         let mut cluster = Cluster::new(3, default_config);
         cluster.write(0, "k", "kept");
-        cluster.request_switch(0, Mode::Strong, &[]);
+        cluster.request_switch(0, Mode::Strong);
         cluster.advance(Duration::from_millis(pause));
         cluster.stop(1);
         cluster.stop(2);
@@ -115,7 +115,7 @@ fn a_majority_that_fails_in_a_switch_loses_nothing() {
         cluster.start(2);
         cluster.converge_after(Duration::from_secs(40));
         for node in 0..3 {
-            assert_eq!(cluster.value(node, "k").as_deref(), Some("kept"), "{pause} ms");
+            assert_eq!(cluster.read(node, "k").as_deref(), Some("kept"), "{pause} ms");
         }
         cluster.write(1, "k", "goes on");
     }
@@ -125,11 +125,11 @@ fn a_majority_that_fails_in_a_switch_loses_nothing() {
 /// would miss the switch.
 #[test]
 fn a_member_that_joins_during_a_switch_holds_its_writes() {
-    let mut cluster = Cluster::of(5, 4, |config| config.voters = 3);
+    let mut cluster = Cluster::partly_started(5, 4, |config| config.voters = 3);
     cluster.write(0, "k", "old");
     cluster.converge();
     cluster.on_drained(TestDelivery::Lost);
-    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    let switch_token = cluster.request_switch(0, Mode::Strong);
     cluster.run_until("the drain", |cluster| {
         cluster.status().iter().take(4).all(|it| it.posture == Posture::Held)
     });
@@ -138,14 +138,14 @@ fn a_member_that_joins_during_a_switch_holds_its_writes() {
     cluster.cut.extend((0..4).filter(|node| *node != non_voter).map(|node| (node, 4)));
     cluster.start(4);
     cluster.advance(Duration::from_millis(20));
-    let token = cluster.set(4, "new", "acknowledged");
+    let token = cluster.submit_set(4, "new", "acknowledged");
     cluster.advance(Duration::from_millis(20));
     assert!(!cluster.replies.contains_key(&token), "{:?}", cluster.replies);
     cluster.release_messages();
     cluster.cut.clear();
-    (0..4).for_each(|node| cluster.set_cut(node, 4, false));
-    cluster.switched(switch_token);
-    let reply = cluster.answer(token);
+    (0..4).for_each(|node| cluster.connect(node, 4));
+    cluster.await_switch(switch_token);
+    let reply = cluster.await_reply(token);
     assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
     cluster.converge_after(Duration::from_secs(5));
     cluster.assert_all_show_without_orphans("new", "acknowledged");
@@ -163,7 +163,7 @@ fn an_unfenced_member_aborts_a_switch() {
 
 /// Node 3 joins through voter 2 just before node 0 drives a switch. The `unaware` voters have not heard of node 3.
 fn switch_with_unknown_member(unaware: &'static [usize]) {
-    let mut cluster = Cluster::of(4, 3, |config| config.eager = false);
+    let mut cluster = Cluster::partly_started(4, 3, |config| config.eager = false);
     cluster.write(0, "k", "old");
     cluster.converge();
     cluster.bootstrap_group(Mode::Eventual);
@@ -176,15 +176,15 @@ fn switch_with_unknown_member(unaware: &'static [usize]) {
     });
     cluster.start(3);
     cluster.advance(Duration::from_millis(20));
-    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    let switch_token = cluster.request_switch(0, Mode::Strong);
     cluster.write(3, "first", "acknowledged");
     cluster.advance(Duration::from_millis(500));
     cluster.release_messages();
-    let switched = cluster.switched(switch_token);
+    let switched = cluster.await_switch(switch_token);
     assert_eq!(switched, Switched::Aborted { epoch: Epoch(4), nodes: vec![Cluster::id(3)] });
-    (0..2).for_each(|node| cluster.set_cut(node, 3, false));
+    (0..2).for_each(|node| cluster.connect(node, 3));
     cluster.advance(Duration::from_secs(5));
-    let again = cluster.switch(0, Mode::Strong, &[]);
+    let again = cluster.switch(0, Mode::Strong);
     assert_eq!(again, Switched::Done { epoch: Epoch(5) });
     cluster.converge();
     cluster.assert_all_show_without_orphans("first", "acknowledged");
@@ -200,24 +200,24 @@ fn a_member_left_out_of_an_aborted_switch_stays_active() {
     let left_out = Cluster::id(3);
     let is_active =
         |cluster: &Cluster, node| cluster.shard(node).roster().active(left_out).is_some();
-    (0..3).for_each(|other| cluster.set_cut(3, other, true));
+    (0..3).for_each(|other| cluster.disconnect(3, other));
     cluster.write(3, "k", "meanwhile");
     cluster.on_drained(TestDelivery::Lost);
-    let switched = cluster.switch(0, Mode::Strong, &[3]);
+    let switched = cluster.switch_without(0, Mode::Strong, &[3]);
     let Switched::Aborted { epoch: Epoch(2), mut nodes } = switched else { panic!("{switched:?}") };
     nodes.sort_unstable();
     assert_eq!(nodes, [Cluster::id(1), Cluster::id(2)]);
     assert!((0..3).all(|node| is_active(&cluster, node)));
-    (0..3).for_each(|other| cluster.set_cut(3, other, false));
+    (0..3).for_each(|other| cluster.connect(3, other));
     cluster.converge_after(Duration::from_secs(5));
     assert_eq!(cluster.shard(3).orphans().count(), 0);
     cluster.assert_all_show("k", "meanwhile");
-    (0..3).for_each(|other| cluster.set_cut(3, other, true));
+    (0..3).for_each(|other| cluster.disconnect(3, other));
     cluster.release_messages();
-    assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(3) });
+    assert_eq!(cluster.switch_without(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(3) });
     cluster.advance(Duration::from_secs(1));
     assert!((0..3).all(|node| !is_active(&cluster, node)));
-    (0..3).for_each(|other| cluster.set_cut(3, other, false));
+    (0..3).for_each(|other| cluster.connect(3, other));
     cluster.converge_after(Duration::from_secs(5));
     assert!(
         (0..4).all(|node| is_active(&cluster, node)),
@@ -238,18 +238,18 @@ fn a_primary_that_is_gone_can_be_left_out() {
     let node = (0..3).find(|node| Cluster::id(*node) == primary).unwrap();
     let others = [(node + 1) % 3, (node + 2) % 3];
     for other in others {
-        let refused = cluster.switch(other, Mode::Strong, &[node]);
+        let refused = cluster.switch_without(other, Mode::Strong, &[node]);
         assert_eq!(refused, Switched::CannotLeaveOut { node: primary });
     }
     cluster.stop(node);
     cluster.advance(Duration::from_secs(5));
-    let switched = cluster.switch(others[0], Mode::Strong, &[node]);
+    let switched = cluster.switch_without(others[0], Mode::Strong, &[node]);
     assert_eq!(switched, Switched::Done { epoch: Epoch(3) });
     cluster.write(others[1], "other", "without it");
     cluster.start(node);
     cluster.converge_after(Duration::from_secs(10));
-    assert_eq!(cluster.value(node, "k").as_deref(), Some("kept"));
-    assert_eq!(cluster.value(node, "other").as_deref(), Some("without it"));
+    assert_eq!(cluster.read(node, "k").as_deref(), Some("kept"));
+    assert_eq!(cluster.read(node, "other").as_deref(), Some("without it"));
 }
 
 /// Only an identical request joins a switch in progress. A dry run, or a request that leaves out different members, is
@@ -257,22 +257,25 @@ fn a_primary_that_is_gone_can_be_left_out() {
 #[test]
 fn only_an_identical_request_joins_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
-    (0..3).for_each(|other| cluster.set_cut(3, other, true));
+    (0..3).for_each(|other| cluster.disconnect(3, other));
     cluster.on_drained(TestDelivery::Held);
-    let first = cluster.request_switch(0, Mode::Strong, &[3]);
+    let first = cluster.request_switch_without(0, Mode::Strong, &[3]);
     cluster.run_until("the drain", |cluster| !cluster.held_messages.is_empty());
     let all = SwitchOrder::to(Mode::Strong);
     let dry = SwitchOrder { without: vec![Cluster::id(3)], dry_run: true, ..all.clone() };
     for node in 0..3 {
         let token = cluster.request(node, Request::Switch(&all));
-        assert_eq!(cluster.switched(token), Switched::LeavesOut { nodes: vec![Cluster::id(3)] });
+        assert_eq!(
+            cluster.await_switch(token),
+            Switched::LeavesOut { nodes: vec![Cluster::id(3)] }
+        );
         let token = cluster.request(node, Request::Switch(&dry));
-        assert_eq!(cluster.switched(token), Switched::Underway);
+        assert_eq!(cluster.await_switch(token), Switched::Underway);
     }
-    let same = cluster.request_switch(1, Mode::Strong, &[3]);
+    let same = cluster.request_switch_without(1, Mode::Strong, &[3]);
     cluster.release_messages();
     for token in [first, same] {
-        assert_eq!(cluster.switched(token), Switched::Done { epoch: Epoch(1) });
+        assert_eq!(cluster.await_switch(token), Switched::Done { epoch: Epoch(1) });
     }
 }
 
@@ -280,7 +283,7 @@ fn only_an_identical_request_joins_a_switch() {
 /// that it has lost records.
 #[test]
 fn a_member_cannot_impersonate_a_voter() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     let voter = cluster.shard(2).hard_state().voter.unwrap();
     let to = cluster.shard(0).hard_state().voter.unwrap();
@@ -294,8 +297,8 @@ fn a_member_cannot_impersonate_a_voter() {
         let envelope = cluster.shard(1).wrap(Message::Strong(Box::new(message)));
         cluster.handle(0, Input::Message(Cluster::id(1), envelope));
     }
-    cluster.set_cut(0, 2, true);
-    cluster.set_cut(0, 2, false);
+    cluster.disconnect(0, 2);
+    cluster.connect(0, 2);
     cluster.advance(Duration::from_secs(2));
     assert_eq!(cluster.shard(2).hard_state().voter, Some(voter));
     assert!(cluster.status()[0].voters.iter().all(|it| it.applied < Some(1 << 40)));
@@ -309,25 +312,26 @@ fn reads_do_not_regress_when_eventual_mode_begins() {
     let mut cluster = Cluster::new(5, three_voters_without_push);
     cluster.write(0, "k", "old");
     cluster.converge();
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     for number in 0..20 {
         cluster.write(0, "k", &number.to_string());
     }
-    assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(2) });
+    assert_eq!(cluster.switch(0, Mode::Eventual), Switched::Done { epoch: Epoch(2) });
     cluster.assert_all_show("k", "19");
 }
 
 /// A key expires at all voters at once, by the log's time.
 #[test]
 fn the_log_decides_when_a_key_expires() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "other", "1");
     let deadline = cluster.now.as_nanos() / 1_000_000 + 500;
-    cluster.execute(1, &Operation::set("k", "short", Expiry::Ends(Ends::At(deadline as i64))));
-    assert_eq!(cluster.value(2, "k").as_deref(), Some("short"));
+    cluster
+        .execute(1, &Operation::submit_set("k", "short", Expiry::Ends(Ends::At(deadline as i64))));
+    assert_eq!(cluster.read(2, "k").as_deref(), Some("short"));
     cluster.advance(Duration::from_secs(1));
     for node in 0..3 {
-        assert_eq!(cluster.value(node, "k"), None);
+        assert_eq!(cluster.read(node, "k"), None);
     }
     cluster.advance(Duration::from_secs(1));
     cluster.assert_same_log_point();
@@ -340,22 +344,22 @@ fn a_left_out_member_may_return_empty_during_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.stop(3);
     cluster.write(0, "k", "kept");
-    let token = cluster.request_switch(0, Mode::Strong, &[3]);
+    let token = cluster.request_switch_without(0, Mode::Strong, &[3]);
     cluster.advance(Duration::from_millis(6));
     cluster.disks[3].clear();
     cluster.start(3);
-    let reply = cluster.answer(token);
+    let reply = cluster.await_reply(token);
     // Node 3 may have returned before the switch began.
     let acceptable =
         matches!(reply, Reply::Switched(Switched::Done { .. } | Switched::CannotLeaveOut { .. }));
     assert!(acceptable, "{reply:?}");
     cluster.advance(Duration::from_secs(15));
-    let switched = cluster.switch(1, Mode::Strong, &[]);
+    let switched = cluster.switch(1, Mode::Strong);
     assert!(matches!(switched, Switched::Done { .. } | Switched::Already { .. }), "{switched:?}");
     cluster.converge();
-    assert_eq!(cluster.value(3, "k").as_deref(), Some("kept"));
+    assert_eq!(cluster.read(3, "k").as_deref(), Some("kept"));
     cluster.write(3, "k", "from the new one");
-    assert_eq!(cluster.value(0, "k").as_deref(), Some("from the new one"));
+    assert_eq!(cluster.read(0, "k").as_deref(), Some("from the new one"));
 }
 
 /// The delays, in milliseconds after a switch request, at which tests inject an event. They range from before the log
@@ -373,14 +377,14 @@ fn a_member_that_leaves_during_a_switch_loses_no_write() {
         let mut cluster = Cluster::new(4, |config| config.voters = 3);
         let others: Vec<usize> = (0..4).filter(|node| *node != leaver).collect();
         cluster.write(leaver, "k", "kept");
-        let switch_token = cluster.request_switch(others[0], Mode::Strong, &[]);
+        let switch_token = cluster.request_switch(others[0], Mode::Strong);
         cluster.advance(Duration::from_millis(pause));
         cluster.request(leaver, Request::Leave);
         cluster.run_until("the member is no longer needed", |cluster| {
             let leaving_shard = cluster.shard(leaver);
-            let covers =
+            let has_its_writes =
                 |node: &usize| cluster.shard(*node).vector().covers(leaving_shard.vector());
-            !leaving_shard.has_vote() && others.iter().any(covers)
+            !leaving_shard.has_vote() && others.iter().any(has_its_writes)
         });
         cluster.stop(leaver);
         assert_switch_completes(&mut cluster, switch_token, &others);
@@ -399,26 +403,26 @@ fn a_member_that_is_retired_during_a_switch_blocks_nothing() {
         let others: Vec<usize> = (0..4).filter(|node| *node != dead).collect();
         cluster.write(dead, "k", "kept");
         cluster.converge();
-        let switch_token = cluster.request_switch(others[0], Mode::Strong, &[]);
+        let switch_token = cluster.request_switch(others[0], Mode::Strong);
         cluster.advance(Duration::from_millis(pause));
         cluster.stop(dead);
         cluster.request(others[1], Request::Retire { node: Cluster::id(dead) });
         assert_switch_completes(&mut cluster, switch_token, &others);
         cluster.start(dead);
         cluster.converge_after(Duration::from_secs(10));
-        assert_eq!(cluster.value(dead, "k").as_deref(), Some("strong"), "{dead} at {pause} ms");
+        assert_eq!(cluster.read(dead, "k").as_deref(), Some("strong"), "{dead} at {pause} ms");
     }
 }
 
 /// Asserts that the switch or its retry completes, and that the `others` then serve all earlier data in strong mode.
 fn assert_switch_completes(cluster: &mut Cluster, switch_token: Token, others: &[usize]) {
-    let switched = cluster.switched(switch_token);
+    let switched = cluster.await_switch(switch_token);
     if !matches!(switched, Switched::Done { .. }) {
-        let again = cluster.switch(others[1], Mode::Strong, &[]);
+        let again = cluster.switch(others[1], Mode::Strong);
         assert!(matches!(again, Switched::Done { .. }), "{switched:?}, then {again:?}");
     }
     for node in others {
-        assert_eq!(cluster.value(*node, "k").as_deref(), Some("kept"), "at {node}");
+        assert_eq!(cluster.read(*node, "k").as_deref(), Some("kept"), "at {node}");
         assert_eq!(cluster.shard(*node).orphans().count(), 0);
     }
     cluster.write(others[2], "k", "strong");
@@ -432,13 +436,13 @@ fn a_dead_member_aborts_a_switch_early() {
     cluster.bootstrap_group(Mode::Eventual);
     // Unlike `stop`, this does not tell the peers.
     cluster.shards[2] = None;
-    let (switch_token, began) = (cluster.request_switch(0, Mode::Strong, &[]), cluster.now);
+    let (switch_token, began) = (cluster.request_switch(0, Mode::Strong), cluster.now);
     cluster.run_until("fences", |cluster| {
         (0..2).all(|node| cluster.shard(node).strong_view().is_fenced())
     });
     (0..2).for_each(|node| cluster.handle(node, Input::PeerDown(Cluster::id(2))));
     let nodes = vec![Cluster::id(2)];
-    assert_eq!(cluster.switched(switch_token), Switched::Aborted { epoch: Epoch(4), nodes });
+    assert_eq!(cluster.await_switch(switch_token), Switched::Aborted { epoch: Epoch(4), nodes });
     assert!(cluster.now.since(began) < Duration::from_secs(3));
     let is_named = |(_, event): &(NodeId, StrongEvent)| matches!(event, StrongEvent::Away { nodes } if *nodes == [Cluster::id(2)]);
     assert!(cluster.events.iter().any(is_named));
@@ -451,24 +455,23 @@ fn a_dead_member_aborts_a_switch_early() {
 #[ignore = "needs the optimised build of tests/run"]
 fn the_voter_count_can_change_at_runtime() {
     let mut cluster = Cluster::new(5, |config| config.voters = 1);
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     let mut epoch = Epoch(1);
     for (round, voters) in [5, 3, 1, 4, 1, 9].into_iter().enumerate() {
-        let voter = |cluster: &Cluster, votes| {
-            (0..5).find(|node| cluster.shard(*node).has_vote() == votes).unwrap_or_default()
-        };
-        let requester = voter(&cluster, false);
-        if round % 2 == 1 {
+        // With five voters there is no non-voter, so node 0 asks.
+        let requester = (0..5).find(|node| !cluster.shard(*node).has_vote()).unwrap_or_default();
+        let starts_eventual = round % 2 == 1;
+        if starts_eventual {
             epoch.0 += 2;
             let switched_back = Switched::Done { epoch: Epoch(epoch.0 - 1) };
-            assert_eq!(cluster.switch(requester, Mode::Eventual, &[]), switched_back);
+            assert_eq!(cluster.switch(requester, Mode::Eventual), switched_back);
         }
         let order = SwitchOrder { voters: Some(voters), ..SwitchOrder::to(Mode::Strong) };
         let switch_token = cluster.request(requester, Request::Switch(&order));
-        let switched = cluster.switched(switch_token);
+        let switched = cluster.await_switch(switch_token);
         let is_as_wanted = match switched {
-            Switched::Done { epoch: begun } => round % 2 == 1 && begun == epoch,
-            Switched::Already { epoch: present } => round % 2 == 0 && present == epoch,
+            Switched::Done { epoch: begun } => starts_eventual && begun == epoch,
+            Switched::Already { epoch: present } => !starts_eventual && present == epoch,
             _ => false,
         };
         assert!(is_as_wanted, "{voters} voters: {switched:?}");
@@ -481,14 +484,14 @@ fn the_voter_count_can_change_at_runtime() {
         });
         let value = format!("at {voters} voters");
         cluster.write(round % 5, "k", &value);
-        assert_eq!(cluster.value((round + 2) % 5, "k"), Some(value));
+        assert_eq!(cluster.read((round + 2) % 5, "k"), Some(value));
     }
 }
 
 /// Invalid messages from a member change nothing, and never reach the log.
 #[test]
 fn invalid_messages_are_ignored() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     let call = Call {
         age: None,
@@ -525,28 +528,28 @@ fn invalid_messages_are_ignored() {
 /// instead of holding them as for a switch. It begins once the last member arrives.
 #[test]
 fn a_start_waits_for_its_voters() {
-    let mut cluster = Cluster::of(3, 2, strong);
+    let mut cluster = Cluster::partly_started(3, 2, strong_with_voters::<3>);
     assert_eq!(cluster.shard(0).strong_status().missing_to_start, 1);
-    let (token, sent_at) = (cluster.set(0, "a", "early"), cluster.now);
-    assert_eq!(cluster.answer(token), Reply::Refused(Refusal::NotBegun));
+    let (token, sent_at) = (cluster.submit_set(0, "a", "early"), cluster.now);
+    assert_eq!(cluster.await_reply(token), Reply::Refused(Refusal::NotBegun));
     assert!(cluster.now.since(sent_at) < Duration::from_secs(6));
     cluster.start(2);
     cluster.write(0, "a", "1");
-    assert_eq!(cluster.value(2, "a").as_deref(), Some("1"));
+    assert_eq!(cluster.read(2, "a").as_deref(), Some("1"));
     assert!((0..3).all(|node| cluster.shard(node).strong_status().missing_to_start == 0));
 }
 
 /// A request for eventual mode cancels the wait for a strong start at all members, including those that start later.
 #[test]
 fn a_pending_strong_start_can_be_cancelled() {
-    let mut cluster = Cluster::of(3, 2, strong);
-    assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(0) });
+    let mut cluster = Cluster::partly_started(3, 2, strong_with_voters::<3>);
+    assert_eq!(cluster.switch(0, Mode::Eventual), Switched::Done { epoch: Epoch(0) });
     cluster.write(0, "a", "0");
     cluster.write(1, "a", "1");
     cluster.start(2);
     cluster.write(2, "a", "2");
     cluster.converge();
-    assert_eq!(cluster.switch(2, Mode::Eventual, &[]), Switched::Already { epoch: Epoch(0) });
+    assert_eq!(cluster.switch(2, Mode::Eventual), Switched::Already { epoch: Epoch(0) });
 }
 
 /// A member that has missed the cancellation of a bootstrap does not block the next one, whichever member initiates it.
@@ -559,11 +562,11 @@ fn a_cancelled_bootstrap_does_not_block_the_next() {
             StrongMessage::Unfound { .. } => TestDelivery::Lost,
             _ => TestDelivery::Arrives,
         });
-        let refused = cluster.switch(0, Mode::Strong, &[]);
+        let refused = cluster.switch(0, Mode::Strong);
         assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(2)] });
         cluster.release_messages();
         assert!(cluster.shard(1).hard_state().initial_config.is_some());
-        let done = cluster.switch(next_requester, Mode::Strong, &[]);
+        let done = cluster.switch(next_requester, Mode::Strong);
         assert_eq!(done, Switched::Done { epoch: Epoch(1) });
     }
 }
@@ -578,7 +581,7 @@ fn only_its_initiator_resumes_a_bootstrap() {
         StrongMessage::Unfound { .. } => TestDelivery::Lost,
         _ => TestDelivery::Arrives,
     });
-    let refused = cluster.switch(0, Mode::Strong, &[]);
+    let refused = cluster.switch(0, Mode::Strong);
     assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(2)] });
     // Lose the first proposal from node 3 to node 0.
     let mut has_lost_one = false;
@@ -587,7 +590,7 @@ fn only_its_initiator_resumes_a_bootstrap() {
             && (from, to) == (3, 0)
             && !std::mem::replace(&mut has_lost_one, true)
     });
-    assert_eq!(cluster.switch(3, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(3, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     for dead in 0..4 {
         cluster.stop(dead);
         cluster.write((dead + 1) % 4, "k", &dead.to_string());
@@ -603,12 +606,12 @@ fn a_restarted_initiator_resumes_its_bootstrap() {
         cluster.drop_messages(|_, to, message| {
             to == 2 && matches!(message, StrongMessage::Found { .. })
         });
-        cluster.request_switch(0, Mode::Strong, &[]);
+        cluster.request_switch(0, Mode::Strong);
         cluster.advance(Duration::from_millis(100));
         cluster.restart(0);
         cluster.release_messages();
         cluster.advance(Duration::from_millis(100));
-        let done = cluster.switch(next_requester, Mode::Strong, &[]);
+        let done = cluster.switch(next_requester, Mode::Strong);
         assert_eq!(done, Switched::Done { epoch: Epoch(1) }, "asked at {next_requester}");
         cluster.stop(1);
         cluster.write(2, "k", "without one of them");
@@ -618,11 +621,11 @@ fn a_restarted_initiator_resumes_its_bootstrap() {
 /// A cluster keeps the mode that it was switched to, whatever mode a new member is started with.
 #[test]
 fn a_node_started_strong_adopts_a_switched_clusters_mode() {
-    let mut cluster = Cluster::of(4, 3, |config| {
+    let mut cluster = Cluster::partly_started(4, 3, |config| {
         (config.starts_strong, config.voters) = (config.node == Cluster::id(3), 3);
     });
-    cluster.switch(0, Mode::Strong, &[]);
-    assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(2) });
+    cluster.switch(0, Mode::Strong);
+    assert_eq!(cluster.switch(0, Mode::Eventual), Switched::Done { epoch: Epoch(2) });
     cluster.write(0, "k", "1");
     cluster.start(3);
     cluster.write(3, "k", "2");
@@ -633,7 +636,7 @@ fn a_node_started_strong_adopts_a_switched_clusters_mode() {
 /// A node with configured peers does not bootstrap a log alone, because that log could never merge with theirs.
 #[test]
 fn a_node_with_configured_peers_does_not_start_strong_alone() {
-    let mut cluster = Cluster::of(2, 1, |config| {
+    let mut cluster = Cluster::partly_started(2, 1, |config| {
         // `alone_after` is `None` for a node with configured peers.
         (config.starts_strong, config.voters, config.alone_after) = (true, 1, None);
     });

@@ -13,7 +13,7 @@ const VALUE_BYTES: usize = 100_000;
 /// Starts three voters under [`MEMORY_LIMIT`], each beside 15 other shards whose tails take `other_bytes` each. Returns
 /// the cluster and the index of a backup.
 fn memory_limited_cluster(other_bytes: usize) -> (Cluster, usize) {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     let other = Usage::default().with_log(other_bytes);
     let usage = (0..15).fold(Usage::default(), |sum, _| sum.replace(Usage::default(), other));
@@ -80,7 +80,7 @@ fn tail_of_a_non_following_voter_is_capped_at_twice_its_budget() {
 #[test]
 fn tail_is_truncated_after_a_burst() {
     for (is_one_down, count, is_kept) in [(false, 3, false), (true, 3, true), (true, 12, false)] {
-        let mut cluster = Cluster::new(3, strong);
+        let mut cluster = Cluster::new(3, strong_with_voters::<3>);
         cluster.write(0, "k", "1");
         if is_one_down {
             cluster.stop(2);
@@ -107,13 +107,13 @@ fn a_voter_gets_the_replies_to_its_writes_in_truncated_slots() {
     cluster.drop_messages(move |_, to, _| to == slow);
     // This is `GETDEL`, whose reply the voter could not compute again later.
     let take = Operation::Text(Text::Take(Argument(b"k")));
-    let token = cluster.operate(slow, &take);
+    let token = cluster.submit(slow, &take);
     cluster.advance(Duration::from_millis(20));
-    assert_eq!(cluster.value(other, "k"), None);
+    assert_eq!(cluster.read(other, "k"), None);
     cluster.write(other, "k", "2");
     write_burst(&mut cluster, other, 6);
     cluster.release_messages();
-    let reply = cluster.answer(token);
+    let reply = cluster.await_reply(token);
     let one = Answer::Bulk(b"1".to_vec());
     assert!(matches!(&reply, Reply::Operated { answer, .. } if *answer == one), "{reply:?}");
     assert!(cluster.events.contains(&(Cluster::id(slow), StrongEvent::Lagging)));

@@ -6,25 +6,25 @@ use super::*;
 /// cluster back instead.
 #[test]
 fn a_switch_request_is_not_answered_from_a_stale_mode() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "v");
     cluster.converge();
     // Node 2 hangs, so all messages to it are held.
     cluster.network =
         Box::new(|_, to, _| if to == 2 { TestDelivery::Held } else { TestDelivery::Arrives });
-    assert_eq!(cluster.switch(0, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(2) });
-    let token = cluster.request_switch(2, Mode::Strong, &[]);
+    assert_eq!(cluster.switch(0, Mode::Eventual), Switched::Done { epoch: Epoch(2) });
+    let token = cluster.request_switch(2, Mode::Strong);
     cluster.advance(Duration::from_secs(1));
     assert!(cluster.replies.is_empty());
     cluster.release_messages();
-    assert_eq!(cluster.switched(token), Switched::Done { epoch: Epoch(3) });
-    assert_eq!(cluster.switch(2, Mode::Strong, &[]), Switched::Already { epoch: Epoch(3) });
+    assert_eq!(cluster.await_switch(token), Switched::Done { epoch: Epoch(3) });
+    assert_eq!(cluster.switch(2, Mode::Strong), Switched::Already { epoch: Epoch(3) });
 }
 
 /// A switch request is forwarded to another voter if the first one goes down.
 #[test]
 fn a_forwarded_switch_request_survives_the_loss_of_its_voter() {
-    let mut cluster = Cluster::new(4, strong);
+    let mut cluster = Cluster::new(4, strong_with_voters::<3>);
     cluster.write(3, "k", "v");
     assert!(cluster.shard(3).hard_state().voter.is_none(), "node 3 does not vote");
     let first_voter = std::sync::Arc::new(std::sync::Mutex::new(None));
@@ -36,12 +36,12 @@ fn a_forwarded_switch_request_survives_the_loss_of_its_voter() {
         }
         _ => TestDelivery::Arrives,
     });
-    let token = cluster.request_switch(3, Mode::Eventual, &[]);
+    let token = cluster.request_switch(3, Mode::Eventual);
     cluster.advance(Duration::from_millis(100));
     let voter = first_voter.lock().unwrap().unwrap();
     cluster.stop(voter);
     let began = cluster.now;
-    assert_eq!(cluster.switched(token), Switched::Done { epoch: Epoch(2) });
+    assert_eq!(cluster.await_switch(token), Switched::Done { epoch: Epoch(2) });
     assert!(cluster.now.since(began) < Duration::from_secs(2));
 }
 
@@ -56,19 +56,21 @@ fn a_starting_node_waits_to_learn_the_mode() {
             config.hesitates = Some(Duration::from_secs(1));
         }
     };
-    let mut cluster = Cluster::of(4, 3, waits_for_mode);
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    let mut cluster = Cluster::partly_started(4, 3, waits_for_mode);
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "strong");
     cluster.start(3);
-    let (write, read) = (cluster.set(3, "new", "1"), cluster.get(3, "k"));
+    let (write, read) = (cluster.submit_set(3, "new", "1"), cluster.submit_get(3, "k"));
     assert!(
-        matches!(cluster.answer(write), Reply::Written { stamp, .. } if stamp.epoch == Epoch(1))
+        matches!(cluster.await_reply(write), Reply::Written { stamp, .. } if stamp.epoch == Epoch(1))
     );
     let strong = Answer::Bulk(b"strong".to_vec());
-    assert!(matches!(cluster.answer(read), Reply::Operated { answer, .. } if answer == strong));
+    assert!(
+        matches!(cluster.await_reply(read), Reply::Operated { answer, .. } if answer == strong)
+    );
     assert_eq!(cluster.shard(3).orphans().count(), 0);
     // Without a peer, the node serves once that time has passed.
-    let mut alone = Cluster::of(4, 0, waits_for_mode);
+    let mut alone = Cluster::partly_started(4, 0, waits_for_mode);
     alone.start(3);
     let began = alone.now;
     alone.write(3, "k", "v");

@@ -24,7 +24,7 @@ fn two_members(mode: Mode) -> (Cluster, usize) {
 fn with_only_voter(cluster: Cluster) -> (Cluster, usize) {
     let voter_set = &cluster.shard(0).ledger().voter_set;
     assert_eq!(voter_set.len(), 1);
-    let voter = voter_set.values().next().unwrap().0 as usize - 1;
+    let voter = Cluster::index_of(*voter_set.values().next().unwrap());
     (cluster, voter)
 }
 
@@ -36,25 +36,24 @@ fn assert_recovered(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
 /// Asserts that the cluster has recovered: every member accepts writes and reads the values that `two_members` wrote,
 /// and the mode can be switched. Members may hold orphans.
 fn assert_recovered_allowing_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
-    cluster.run_until("a voter", |cluster| {
-        cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
-    });
+    cluster.run_until("a voter", |cluster| cluster.has_following_voter());
     cluster.run_until("all members enter the new epoch", |cluster| {
-        cluster.shards.iter().flatten().all(|it| it.state().epoch() > old_epoch && !it.is_filling())
+        let has_entered = |shard: &Shard| shard.state().epoch() > old_epoch && !shard.is_filling();
+        cluster.shards.iter().flatten().all(has_entered)
     });
     for node in 0..cluster.shards.len() {
         assert_eq!(cluster.shard(node).ledger().mode(), mode);
         for (key, value) in [("old", "1"), ("k0", "18"), ("k1", "19"), ("k2", "17")] {
-            assert_eq!(cluster.value(node, key).as_deref(), Some(value), "{key} at {node}");
+            assert_eq!(cluster.read(node, key).as_deref(), Some(value), "{key} at {node}");
         }
         cluster.write(node, "new", &node.to_string());
         cluster.converge();
         for reader in 0..cluster.shards.len() {
-            assert_eq!(cluster.value(reader, "new"), Some(node.to_string()));
+            assert_eq!(cluster.read(reader, "new"), Some(node.to_string()));
         }
     }
     for to in [Mode::Eventual, Mode::Strong, Mode::Eventual] {
-        let switched = cluster.switch(1, to, &[]);
+        let switched = cluster.switch(1, to);
         let is_done = matches!(switched, Switched::Done { .. } | Switched::Already { .. });
         assert!(is_done, "{switched:?}");
     }
@@ -81,7 +80,7 @@ fn the_cluster_recovers_from_gaps_in_the_only_voters_journal() {
         let (mut cluster, voter) = two_members(mode);
         let before = latest_epoch(&cluster);
         cluster.stop(voter);
-        cluster.salvage(voter);
+        cluster.start_with_journal_hole(voter);
         assert_recovered(&mut cluster, mode, before);
     }
 }
@@ -93,8 +92,8 @@ fn a_damaged_voter_waits_for_all_members() {
         let (mut cluster, voter) = two_members(mode);
         cluster.stop(0);
         cluster.stop(1);
-        cluster.salvage(voter);
-        let token = cluster.set(voter, "k0", "lost");
+        cluster.start_with_journal_hole(voter);
+        let token = cluster.submit_set(voter, "k0", "lost");
         cluster.advance(Duration::from_secs(20));
         let reply = cluster.replies.remove(&token);
         assert!(matches!(reply, None | Some(Reply::Refused(_))), "{reply:?}");
@@ -123,7 +122,7 @@ fn the_only_voter_keeps_its_writes_through_a_resync() {
         });
         cluster.release_messages();
         assert_recovered(&mut cluster, mode, before);
-        assert_eq!(cluster.value(other, "only").as_deref(), Some("here"));
+        assert_eq!(cluster.read(other, "only").as_deref(), Some("here"));
     }
 }
 
@@ -194,16 +193,14 @@ fn recovery_needs_every_active_member() {
         } else {
             cluster.start(away);
         }
-        cluster.run_until("a voter", |cluster| {
-            cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
-        });
+        cluster.run_until("a voter", |cluster| cluster.has_following_voter());
         cluster.write(other, "k", "3");
         assert!(latest_epoch(&cluster) > before);
         if retires {
             cluster.start(away);
         }
         cluster.converge_after(Duration::from_secs(10));
-        assert_eq!(cluster.value(away, "k").as_deref(), Some("3"));
+        assert_eq!(cluster.read(away, "k").as_deref(), Some("3"));
     }
 }
 
@@ -215,22 +212,20 @@ fn the_voter_keeps_its_writes_if_it_resyncs_while_a_member_is_down() {
         let (mut cluster, voter) = three_members(mode);
         let (other, away) = ((voter + 1) % 3, (voter + 2) % 3);
         cluster.stop(away);
-        cluster.set_cut(voter, other, true);
+        cluster.disconnect(voter, other);
         cluster.write(voter, "only", "here");
-        cluster.set_cut(voter, other, false);
+        cluster.connect(voter, other);
         cluster.step(voter, |shard, now, output| {
             shard.begin_resync(now, Distrust::Asked, None, output)
         });
         cluster.run_until("the resync ends", |cluster| !cluster.shard(voter).is_filling());
         assert_eq!(cluster.shard(voter).orphans().count(), 0);
         cluster.start(away);
-        cluster.run_until("a voter", |cluster| {
-            cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
-        });
+        cluster.run_until("a voter", |cluster| cluster.has_following_voter());
         cluster.converge();
         for node in 0..3 {
-            assert_eq!(cluster.value(node, "only").as_deref(), Some("here"));
-            assert_eq!(cluster.value(node, "k").as_deref(), Some("1"));
+            assert_eq!(cluster.read(node, "only").as_deref(), Some("here"));
+            assert_eq!(cluster.read(node, "k").as_deref(), Some("1"));
         }
     }
 }
@@ -250,12 +245,12 @@ fn the_cluster_recovers_from_gaps_in_both_journals() {
         // The voter loses the last write, and the other member an earlier record.
         cluster.disks[voter].drain(pieces[voter]..);
         cluster.disks[other].drain(pieces[other] - 2..pieces[other] - 1);
-        (0..2).for_each(|node| cluster.boot(node, true));
+        (0..2).for_each(|node| cluster.start_damaged(node));
         // A resync without a sound source ends after `LONELY_MAX`.
         cluster.advance(LONELY_MAX);
         assert_recovered_allowing_orphans(&mut cluster, mode, before);
         let orphaned = cluster.shard(other).orphans().any(|it| &*it.cell.key == b"last");
-        assert!(orphaned || cluster.value(other, "last").as_deref() == Some("1"), "{mode}");
+        assert!(orphaned || cluster.read(other, "last").as_deref() == Some("1"), "{mode}");
     }
 }
 
@@ -266,7 +261,7 @@ fn recovery_survives_a_member_that_loses_its_disk_after_consenting() {
     let (other, wiped) = ((voter + 1) % 3, (voter + 2) % 3);
     cluster.stop(voter);
     cluster.stop(wiped);
-    cluster.set_cut(other, wiped, true);
+    cluster.disconnect(other, wiped);
     cluster.disks[voter].clear();
     // Drop gossip to the initiator, so that it cannot fetch the members' data.
     cluster.network = Box::new(move |_, to, envelope| match &envelope.message {
@@ -280,27 +275,29 @@ fn recovery_survives_a_member_that_loses_its_disk_after_consenting() {
     cluster.advance(Duration::from_secs(1));
     cluster.restart_empty(wiped);
     cluster.release_messages();
-    cluster.set_cut(other, wiped, false);
-    cluster.run_until("a voter", |cluster| {
-        cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
-    });
+    cluster.connect(other, wiped);
+    cluster.run_until("a voter", |cluster| cluster.has_following_voter());
     cluster.converge();
-    assert_eq!(cluster.value(wiped, "k").as_deref(), Some("1"));
+    assert_eq!(cluster.read(wiped, "k").as_deref(), Some("1"));
 }
 
 /// The links between the first two members and those that joined later.
 const LINKS_BETWEEN_HALVES: [(usize, usize); 4] = [(0, 2), (0, 3), (1, 2), (1, 3)];
 
-fn set_partitioned(cluster: &mut Cluster, is_cut: bool) {
-    LINKS_BETWEEN_HALVES.iter().for_each(|(one, other)| cluster.set_cut(*one, *other, is_cut));
+fn partition_halves(cluster: &mut Cluster) {
+    LINKS_BETWEEN_HALVES.iter().for_each(|(one, other)| cluster.disconnect(*one, *other));
+}
+
+fn connect_halves(cluster: &mut Cluster) {
+    LINKS_BETWEEN_HALVES.iter().for_each(|(one, other)| cluster.connect(*one, *other));
 }
 
 /// Grows a cluster from two members with one voter to four members with three. Returns the cluster, the original voter,
 /// and the other original member, which is down and knows only of that voter.
 fn grown_cluster() -> (Cluster, usize, usize) {
-    let mut cluster = Cluster::of(4, 2, |config| config.voters = 3);
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let voter = cluster.shard(0).ledger().voter_set.values().next().unwrap().0 as usize - 1;
+    let mut cluster = Cluster::partly_started(4, 2, |config| config.voters = 3);
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
+    let voter = Cluster::index_of(*cluster.shard(0).ledger().voter_set.values().next().unwrap());
     let stale = 1 - voter;
     cluster.converge();
     cluster.stop(stale);
@@ -324,17 +321,15 @@ fn grown_cluster() -> (Cluster, usize, usize) {
 #[test]
 fn a_member_that_knows_other_voters_rejects_the_new_group() {
     let (mut cluster, voter, stale) = grown_cluster();
-    set_partitioned(&mut cluster, true);
+    partition_halves(&mut cluster);
     cluster.write(2, "k", "acknowledged");
     cluster.restart_empty(voter);
     cluster.start(stale);
-    cluster.run_until("another group", |cluster| {
-        cluster.shard(voter).strong_status().applied.is_some()
-    });
-    set_partitioned(&mut cluster, false);
+    cluster.run_until("another group", |cluster| cluster.follows_log(voter));
+    connect_halves(&mut cluster);
     cluster.advance(Duration::from_secs(5));
     for node in [2, 3] {
-        assert_eq!(cluster.value(node, "k").as_deref(), Some("acknowledged"));
+        assert_eq!(cluster.read(node, "k").as_deref(), Some("acknowledged"));
         assert_eq!(cluster.shard(node).orphans().count(), 0);
     }
     let reports_split =
@@ -355,13 +350,13 @@ fn an_abandoned_recovery_lifts_its_fences() {
     cluster.run_until("fences", |cluster| {
         [voter, stale].iter().all(|node| cluster.shard(*node).strong_view().is_fenced())
     });
-    set_partitioned(&mut cluster, false);
+    connect_halves(&mut cluster);
     cluster.release_messages();
     cluster.write(2, "k", "1");
     cluster.advance(Duration::from_secs(10));
     for node in 0..4 {
         cluster.write(node, "k", &node.to_string());
-        assert_eq!(cluster.value((node + 1) % 4, "k"), Some(node.to_string()));
+        assert_eq!(cluster.read((node + 1) % 4, "k"), Some(node.to_string()));
     }
     cluster.converge();
 }
@@ -370,12 +365,12 @@ fn an_abandoned_recovery_lifts_its_fences() {
 #[test]
 fn a_single_member_recovers_with_its_remaining_data() {
     for mode in [Mode::Strong, Mode::Eventual] {
-        let mut cluster = Cluster::of(3, 1, |config| config.voters = 1);
+        let mut cluster = Cluster::partly_started(3, 1, |config| config.voters = 1);
         cluster.bootstrap_group(mode);
         (0..20).for_each(|number| cluster.write(0, &format!("k{number}"), "1"));
         cluster.stop(0);
-        cluster.salvage(0);
-        cluster.run_until("a voter", |cluster| cluster.shard(0).strong_status().applied.is_some());
+        cluster.start_with_journal_hole(0);
+        cluster.run_until("a voter", |cluster| cluster.follows_log(0));
         cluster.write(0, "later", "1");
         let kept = cluster.shard(0).store().keys_live();
         assert!((16..=20).contains(&kept), "{kept}");
@@ -384,7 +379,7 @@ fn a_single_member_recovers_with_its_remaining_data() {
         cluster.converge_after(Duration::from_secs(40));
         for node in 0..3 {
             assert_eq!(cluster.shard(node).store().keys_live(), kept, "at {node}");
-            assert_eq!(cluster.value(node, "later").as_deref(), Some("1"));
+            assert_eq!(cluster.read(node, "later").as_deref(), Some("1"));
             cluster.write(node, "later", "1");
         }
         assert_eq!(cluster.shard(0).orphans().count(), 0);

@@ -50,7 +50,7 @@ fn announced_voter_sets(output: &Output) -> Vec<(NodeId, BTreeMap<Voter, NodeId>
 /// after the whole slot has been applied.
 #[test]
 fn handshakes_never_announce_a_half_applied_slot() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     let (now, node) = (cluster.now, Cluster::id(2));
     let shard = cluster.shards[0].as_mut().unwrap();
@@ -83,7 +83,7 @@ fn handshakes_never_announce_a_half_applied_slot() {
 /// Concurrent proposals to add voters never grow the set beyond the requested size.
 #[test]
 fn concurrent_additions_do_not_exceed_the_voter_count() {
-    let mut cluster = Cluster::new(5, strong);
+    let mut cluster = Cluster::new(5, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     let gone = *cluster.shard(0).ledger().voter_set.keys().next_back().unwrap();
     let proposer = (0..5).find(|node| {
@@ -116,7 +116,7 @@ fn a_removed_voter_is_needed_until_a_majority_has_applied_its_slots() {
     cluster.write(0, "k", "0");
     let order = SwitchOrder { voters: Some(3), ..SwitchOrder::to(Mode::Strong) };
     let switch_token = cluster.request(0, Request::Switch(&order));
-    assert_eq!(cluster.switched(switch_token), Switched::Already { epoch: Epoch(1) });
+    assert_eq!(cluster.await_switch(switch_token), Switched::Already { epoch: Epoch(1) });
     let settled_count =
         |cluster: &Cluster| voters::settled_voters(cluster.shard(0).strong_view()).len();
     cluster.run_until("three to vote", |cluster| {
@@ -146,7 +146,7 @@ fn a_removed_voter_is_needed_until_a_majority_has_applied_its_slots() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_absent_voter_is_replaced() {
-    let mut cluster = Cluster::of(5, 3, strong);
+    let mut cluster = Cluster::partly_started(5, 3, strong_with_voters::<3>);
     cluster.write(0, "k", "0");
     for (gone, new) in [(0, 3), (1, 4)] {
         cluster.stop(gone);
@@ -167,7 +167,7 @@ fn an_absent_voter_is_replaced() {
 #[ignore = "needs the optimised build of tests/run"]
 fn no_voter_is_replaced_without_a_quorum() {
     for returning in [1, 2] {
-        let mut cluster = Cluster::of(4, 3, strong);
+        let mut cluster = Cluster::partly_started(4, 3, strong_with_voters::<3>);
         cluster.write(0, "k", "0");
         cluster.start(3);
         cluster.advance(Duration::from_secs(1));
@@ -188,10 +188,10 @@ fn no_voter_is_replaced_without_a_quorum() {
 #[ignore = "needs the optimised build of tests/run"]
 fn the_voter_set_does_not_flap_when_links_are_down() {
     for (one, [other, third]) in [(0, [1, 2]), (1, [0, 2]), (2, [0, 1])] {
-        let mut cluster = Cluster::of(4, 3, strong);
+        let mut cluster = Cluster::partly_started(4, 3, strong_with_voters::<3>);
         cluster.write(0, "k", "0");
-        cluster.set_cut(one, 3, true);
-        cluster.set_cut(other, third, true);
+        cluster.disconnect(one, 3);
+        cluster.disconnect(other, third);
         cluster.start(3);
         cluster.advance(Duration::from_secs(60));
         cluster.events.clear();
@@ -211,7 +211,7 @@ fn the_voter_set_does_not_flap_when_links_are_down() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn clients_do_not_notice_that_voters_change() {
-    let mut cluster = Cluster::new(5, strong);
+    let mut cluster = Cluster::new(5, strong_with_voters::<3>);
     cluster.write(0, "k", "0");
     for voters in [1, 3, 5, 3, 1] {
         let order = SwitchOrder { voters: Some(voters), ..SwitchOrder::to(Mode::Strong) };
@@ -220,20 +220,20 @@ fn clients_do_not_notice_that_voters_change() {
         for round in 0..800 {
             for node in 0..5 {
                 waiting.push(match round % 4 {
-                    0 => cluster.get(node, "k"),
-                    _ => cluster.set(node, "k", &round.to_string()),
+                    0 => cluster.submit_get(node, "k"),
+                    _ => cluster.submit_set(node, "k", &round.to_string()),
                 });
             }
             cluster.advance(Duration::from_millis(5));
         }
-        assert!(matches!(cluster.switched(switch_token), Switched::Already { .. }));
+        assert!(matches!(cluster.await_switch(switch_token), Switched::Already { .. }));
         assert!(
             (0..5).all(|node| voter_count(&cluster, node) == voters as usize),
             "{:#?}",
             cluster.status()
         );
         for token in waiting {
-            let reply = cluster.answer(token);
+            let reply = cluster.await_reply(token);
             assert!(!matches!(reply, Reply::Refused(_)), "{voters} voters: {reply:?}");
         }
     }
@@ -262,7 +262,7 @@ fn a_surplus_voter_is_removed() {
     let mut cluster = Cluster::new(4, strong_with_voters::<5>);
     // A start in strong mode would wait for five members, so switch explicitly.
     cluster.advance(Duration::from_millis(100));
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     assert_eq!(voter_count(&cluster, 0), 3);
     let proposer = (0..4).find(|node| cluster.shard(*node).hard_state().voter.is_some()).unwrap();
     let other = (0..4).find(|node| cluster.shard(*node).hard_state().voter.is_none()).unwrap();
@@ -283,14 +283,14 @@ fn the_voter_set_is_frozen_during_a_switch() {
     cluster.bootstrap_group(Mode::Eventual);
     cluster.on_drained(TestDelivery::Held);
     let before = cluster.shard(0).ledger().voter_set.clone();
-    let switch_token = cluster.request_switch(0, Mode::Strong, &[]);
+    let switch_token = cluster.request_switch(0, Mode::Strong);
     cluster.run_until("the drain", |cluster| !cluster.held_messages.is_empty());
     let (voter, proposer) = (*before.keys().next().unwrap(), 0);
     propose_voter_change(&mut cluster, proposer, voter, None);
     cluster.advance(Duration::from_millis(50));
     assert_eq!(cluster.shard(0).ledger().voter_set, before);
     cluster.release_messages();
-    assert_eq!(cluster.switched(switch_token), Switched::Done { epoch: Epoch(3) });
+    assert_eq!(cluster.await_switch(switch_token), Switched::Done { epoch: Epoch(3) });
 }
 
 /// A voter that does not follow the log cannot truncate its records. At the size limit it stops taking part in
@@ -298,7 +298,7 @@ fn the_voter_set_is_frozen_during_a_switch() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     cluster.drop_messages(|_, to, message| to == 2 && matches!(message, StrongMessage::Install(_)));
     let mut output = Output::default();
@@ -320,7 +320,7 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
     cluster.write(1, "k", "2");
     cluster
         .run_until("the voter follows the log", |cluster| cluster.shard(2).hard_state().following);
-    assert_eq!(cluster.value(2, "k").as_deref(), Some("2"));
+    assert_eq!(cluster.read(2, "k").as_deref(), Some("2"));
     cluster.converge();
 }
 
@@ -328,7 +328,7 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
 /// the snapshot.
 #[test]
 fn the_records_of_the_log_are_exported_in_pieces() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     for number in 0..40 {
         cluster.write(0, &format!("k{number}"), &"v".repeat(200_000));
     }
@@ -357,7 +357,7 @@ fn the_records_of_the_log_are_exported_in_pieces() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_large_checkpoint_is_recovered_atomically() {
-    let mut cluster = Cluster::new(3, strong);
+    let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     let value = "v".repeat(15 << 20);
     cluster.advance(Duration::from_secs(1));
@@ -374,25 +374,30 @@ fn a_large_checkpoint_is_recovered_atomically() {
     (0..3).for_each(|_| cluster.write(primary, "k", &value));
     cluster.release_messages();
     cluster.converge();
-    let units = (0..3).flat_map(|node| units(&cluster.disks[node]).map(move |unit| (node, unit)));
+    let units = (0..3)
+        .flat_map(|node| multi_piece_units(&cluster.disks[node]).map(move |unit| (node, unit)));
     let bytes_of = |node: usize, unit: &Range<usize>| -> usize {
         cluster.disks[node][unit.clone()].iter().map(Vec::len).sum()
     };
     let (node, unit) = units.max_by_key(|(node, unit)| bytes_of(*node, unit)).unwrap();
     assert!(bytes_of(node, &unit) > value.len());
+    // Returns the consensus records that a restart finds in the first `pieces` pieces.
     let recovered = |pieces| {
         let recovery = Recovery::of(1, &cluster.disks[node][..pieces]);
-        recovery.into_shard(cluster.shard(node).config().clone(), 9).0.strong().log.records()
+        let (shard, _) = recovery.into_shard(cluster.shard(node).config().clone(), 9);
+        shard.strong().log.records()
     };
     let (before, after) = (recovered(unit.start), recovered(unit.end));
-    assert!(after.0 > before.0 && !after.1.starts_with(&before.1));
+    // The checkpoint has replaced the records, rather than added to them.
+    let ((number_before, records_before), (number_after, records_after)) = (&before, &after);
+    assert!(number_after > number_before && !records_after.starts_with(records_before));
     for end in [unit.start + 1, unit.end - 1] {
         assert_eq!(recovered(end), before);
     }
     (0..3).for_each(|node| cluster.stop(node));
     (0..3).for_each(|node| cluster.start(node));
     cluster.write(1, "k", "2");
-    assert_eq!(cluster.value(2, "k").as_deref(), Some("2"));
+    assert_eq!(cluster.read(2, "k").as_deref(), Some("2"));
     cluster.converge();
 }
 
@@ -418,7 +423,7 @@ fn multi_piece_units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
 /// filled the vacancies, it would receive no more slots, and would wrongly consider itself up to date.
 #[test]
 fn a_candidate_does_not_follow_the_log() {
-    let mut cluster = Cluster::new(4, strong);
+    let mut cluster = Cluster::new(4, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     let candidate = (0..4).find(|node| cluster.shard(*node).hard_state().voter.is_none()).unwrap();
     cluster.shards[candidate].as_mut().unwrap().hard_state_mut().voter = Some(Voter(77));
@@ -426,20 +431,24 @@ fn a_candidate_does_not_follow_the_log() {
     cluster.write(0, "k", "2");
     cluster.advance(Duration::from_secs(3));
     assert!(!cluster.has_caught_up(candidate), "{:?}", cluster.events);
-    assert_eq!(cluster.value(candidate, "k").as_deref(), Some("2"));
+    assert_eq!(cluster.read(candidate, "k").as_deref(), Some("2"));
 }
+
+/// Which backup `restores_old_voters` stops, by its position in that function's list.
+const CAMPAIGNER: usize = 0;
+const OTHER_BACKUP: usize = 1;
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_delayed_campaign_does_not_restore_old_voters() {
-    assert!(!(0..8).any(|milliseconds| restores_old_voters(milliseconds, 0)));
-    assert!(!restores_old_voters(0, 1));
+    assert!(!(0..8).any(|milliseconds| restores_old_voters(milliseconds, CAMPAIGNER)));
+    assert!(!restores_old_voters(0, OTHER_BACKUP));
 }
 
 #[test]
 #[ignore = "known to fail: the library cannot withdraw a reconfiguration, so the old voters return until the manager repairs that"]
 fn known_fault_a_voter_falls_silent_as_it_reconfigures_and_another_is_replaced() {
-    assert!(!(1..8).any(|milliseconds| restores_old_voters(milliseconds, 1)));
+    assert!(!(1..8).any(|milliseconds| restores_old_voters(milliseconds, OTHER_BACKUP)));
 }
 
 /// Returns whether a delayed campaign for primary brings back an old voter set.
@@ -447,7 +456,7 @@ fn known_fault_a_voter_falls_silent_as_it_reconfigures_and_another_is_replaced()
 /// A voter's consensus messages are held from `milliseconds` into its campaign. They arrive after the backup at
 /// `lost_position` has been stopped and replaced by node 5.
 fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
-    let mut cluster = Cluster::of(6, 5, strong_with_voters::<5>);
+    let mut cluster = Cluster::partly_started(6, 5, strong_with_voters::<5>);
     cluster.write(0, "k", "0");
     cluster.advance(Duration::from_secs(10));
     cluster.start(5);
@@ -455,7 +464,7 @@ fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
     let mut backups = Vec::from_iter((0..5).filter(|node| !cluster.shard(*node).is_primary()));
     // The voter with the lowest id manages the voter set, so sort it last: it must keep running.
     backups.sort_by_key(|node| std::cmp::Reverse(cluster.shard(*node).strong_status().voter));
-    let (campaigner, lost, witness) = (backups[0], backups[lost], backups[2]);
+    let (campaigner, lost, witness) = (backups[CAMPAIGNER], backups[lost_position], backups[2]);
     let mute = |cluster: &mut Cluster| {
         cluster.on_strong_messages(move |from, _, message| match message {
             StrongMessage::Core { .. } if from == campaigner => TestDelivery::Held,

@@ -4,8 +4,10 @@ use super::*;
 
 /// Starts an idle cluster of voters. Returns it with the indexes of the primary and of two backups.
 pub(super) fn idle_cluster(voters: usize) -> (Cluster, [usize; 3]) {
-    let mut cluster =
-        Cluster::new(voters, if voters == 5 { strong_with_voters::<5> } else { strong });
+    let mut cluster = Cluster::new(
+        voters,
+        if voters == 5 { strong_with_voters::<5> } else { strong_with_voters::<3> },
+    );
     cluster.write(0, "key", "first");
     cluster.advance(Duration::from_secs(2));
     let primary = (0..voters).find(|node| cluster.shard(*node).is_primary()).unwrap();
@@ -15,7 +17,7 @@ pub(super) fn idle_cluster(voters: usize) -> (Cluster, [usize; 3]) {
 /// Writes at `node`, and returns the number of network hops until the acknowledgement. Returns `None` if the write is
 /// not acknowledged within 19 hops, which is too soon for a failover.
 fn hops_until_written(cluster: &mut Cluster, node: usize) -> Option<usize> {
-    let token = cluster.set(node, "key", "second");
+    let token = cluster.submit_set(node, "key", "second");
     (1..20).find(|_| {
         cluster.advance(cluster.hop);
         matches!(cluster.replies.get(&token), Some(Reply::Written { .. }))
@@ -47,7 +49,7 @@ fn only_durable_votes_count() {
 fn a_switch_is_learned_from_the_primary() {
     let (mut cluster, [_, backup, _]) = idle_cluster(3);
     assert_eq!(hops_until_written(&mut cluster, backup), Some(4));
-    cluster.request_switch(backup, Mode::Eventual, &[]);
+    cluster.request_switch(backup, Mode::Eventual);
     let switched = (0..200).any(|_| {
         cluster.advance(cluster.hop);
         cluster.shard(backup).mode() == Mode::Eventual
@@ -61,11 +63,11 @@ fn slow_links_cost_two_round_trips() {
     let mut cluster = Cluster::new(5, default_config);
     cluster.hop = Duration::from_millis(100);
     cluster.report_round_trip(Duration::from_millis(200));
-    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(1) });
     cluster.advance(Duration::from_secs(3));
     let mut tokens = Vec::new();
     for write in 0..100 {
-        tokens.push(cluster.set(write % 5, "key", "value"));
+        tokens.push(cluster.submit_set(write % 5, "key", "value"));
         cluster.advance(Duration::from_millis(41));
         // Ten steps of 41 ms have passed since that write, just over two round trips.
         if let Some(due) = write.checked_sub(9) {
@@ -82,11 +84,13 @@ fn slow_links_cost_two_round_trips() {
 fn slow_handshakes_do_not_prevent_batching() {
     let mut cluster = Cluster::new(5, default_config);
     cluster.report_round_trip(Duration::from_millis(200));
-    cluster.switch(0, Mode::Strong, &[]);
+    cluster.switch(0, Mode::Strong);
     cluster.report_round_trip(Duration::from_millis(2));
     cluster.write(0, "key", "value");
     let before = cluster.status()[0].committed;
-    let tokens: Vec<_> = (0..50).map(|_| cluster.set(0, "key", "value")).collect();
-    tokens.into_iter().for_each(|it| assert!(matches!(cluster.answer(it), Reply::Written { .. })));
+    let tokens: Vec<_> = (0..50).map(|_| cluster.submit_set(0, "key", "value")).collect();
+    tokens
+        .into_iter()
+        .for_each(|it| assert!(matches!(cluster.await_reply(it), Reply::Written { .. })));
     assert!(cluster.status()[0].committed <= before + 3);
 }

@@ -28,6 +28,9 @@ use crate::protocol::wire::switch::SwitchOrder;
 /// How long members may take to consent.
 const CONSENT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// On slow links, `CONSENT_TIMEOUT` is extended for this many round trips.
+const CONSENT_ROUND_TRIPS: u32 = 2;
+
 /// This node's proposal of a group, while it waits for consents.
 #[derive(Debug)]
 pub(super) struct Bootstrap {
@@ -91,7 +94,7 @@ impl Voters {
 
     /// Requests the missing consents, and begins the log once all have arrived. Cancels the proposal after a timeout.
     pub(crate) fn poll_bootstrap(&mut self, cx: &mut Context<'_>) {
-        let slack = cx.gossip.peers().slack.times(2, cx.now);
+        let slack = cx.gossip.peers().slack.times(CONSENT_ROUND_TRIPS, cx.now);
         let Some(bootstrap) = &self.bootstrap else { return };
         if bootstrap.waits_for.is_empty() {
             let initial_config = bootstrap.initial_config.clone();
@@ -122,10 +125,9 @@ impl Voters {
         peer: NodeId,
         initial_config: InitialConfig,
     ) {
-        let is_valid = !initial_config.voters.is_empty()
-            && initial_config.voters.len() <= VOTERS_MAX
-            && initial_config.voters.values().collect::<BTreeSet<_>>().len()
-                == initial_config.voters.len();
+        let voters = &initial_config.voters;
+        let has_distinct_nodes = || voters.values().collect::<BTreeSet<_>>().len() == voters.len();
+        let is_valid = !voters.is_empty() && voters.len() <= VOTERS_MAX && has_distinct_nodes();
         if !is_valid || !cx.state.may(Duty::Consensus) || cx.view().is_recovering() {
             return;
         }

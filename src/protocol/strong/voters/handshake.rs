@@ -121,7 +121,11 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     }
     let ledger = &view.hard_state.ledger;
     let voter_id = ledger.voter_of(peer);
-    let last_seen = voter_id.and_then(|voter| Some((voter, view.log.progress_of(voter)?.0)));
+    // The peer compares this record number with its own, in `check_lost_records`.
+    let last_seen = voter_id.and_then(|voter| {
+        let (last_record, _) = view.log.progress_of(voter)?;
+        Some((voter, last_record))
+    });
     let mut ledger = view.hard_state.has_group().then(|| ledger.clone());
     let hard_state = view.hard_state;
     if let Some(ledger) = &mut ledger
@@ -215,10 +219,11 @@ fn adopt_ledger(cx: &mut Context<'_>, theirs: Ledger) {
 ///
 /// `last_seen` has the voter id that the peer knows for this node, and the number of the last record it saw from it.
 fn check_lost_records(cx: &mut Context<'_>, peer: NodeId, last_seen: Option<(Voter, u64)>) {
-    let own = cx.log.last_record_known_to(peer);
-    if last_seen
-        .is_some_and(|(voter, last_seen)| cx.hard_state.voter == Some(voter) && last_seen > own)
-    {
+    let last_own_record = cx.log.last_record_known_to(peer);
+    let has_lost_records = last_seen.is_some_and(|(voter, record)| {
+        cx.hard_state.voter == Some(voter) && record > last_own_record
+    });
+    if has_lost_records {
         cx.forget_voter(StrongEvent::Forgot);
     }
 }

@@ -39,6 +39,9 @@ const CAMPAIGN_DELAY: Duration = Duration::from_secs(3);
 /// The time after which a report or a campaign is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
+/// On slow links, a campaign's `RETRY_INTERVAL` is extended for this many round trips.
+const CAMPAIGN_ROUND_TRIPS: u32 = 3;
+
 /// The least time from one won campaign to the next. It doubles, up to `PAUSE_MAX`, each time that the log demotes this
 /// voter again, for example for a slow disk.
 const PAUSE_MIN: Duration = Duration::from_secs(15);
@@ -162,14 +165,17 @@ impl PrimaryChoice {
             .retain(|node, _| cx.hard_state.is_strong_mode() && ledger.voter_of(*node).is_some());
         self.confirmed.retain(|node, _| may_lead && self.costs.contains_key(node));
         let Some(cost) = own_cost(cx.view()).filter(|_| may_lead) else {
-            return (self.pause, self.campaign_at) = Default::default();
+            (self.pause, self.campaign_at) = (Duration::ZERO, Time::START);
+            return;
         };
         // Below wire level 28 the peers cannot decode reports.
         self.is_pending = cx.state.level().get() >= LEVEL_28 && !self.report_cost(cx, cost);
         let Some(primary) = cx.log.primary_node(cx.hard_state) else { return };
         let is_first = self.order(cx.view()).first() == cx.hard_state.voter.as_ref();
-        if !is_first || primary == own && self.campaign_at + self.pause <= cx.now {
-            (self.pause, self.campaign_at) = Default::default();
+        // The back-off ends once this voter is no longer the best choice, or has stayed primary for a further pause.
+        let has_stayed_primary = || primary == own && self.campaign_at + self.pause <= cx.now;
+        if !is_first || has_stayed_primary() {
+            (self.pause, self.campaign_at) = (Duration::ZERO, Time::START);
         }
         let is_preferred = self.preference.first() == Some(&own);
         // The preferred voter waits until its peers know its cost, so that all compute the same order.
@@ -182,8 +188,11 @@ impl PrimaryChoice {
             && self.campaign_at <= cx.now
             && may_campaign(cx.view())
         {
-            self.campaign_at = cx.now + RETRY_INTERVAL + cx.gossip.peers().slack.times(3, cx.now);
-            propose_voters(cx, Vec::from_iter(cx.hard_state.voter.map(|it| (it, Some(own)))));
+            self.campaign_at = cx.now
+                + RETRY_INTERVAL
+                + cx.gossip.peers().slack.times(CAMPAIGN_ROUND_TRIPS, cx.now);
+            // The campaign's entry adds this voter, although it is in the set already.
+            propose_voters(cx, Vec::from_iter(cx.hard_state.voter.map(|id| (id, Some(own)))));
         }
     }
 
@@ -201,8 +210,9 @@ impl PrimaryChoice {
         self.pause = (2 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX);
         self.campaign_at = cx.now + self.pause;
         if let Some(primary) = cx.log.primary_node(cx.hard_state).filter(|it| self.is_far(*it)) {
-            let [own, theirs] = [cx.state.config().node, primary]
-                .map(|it| self.costs.get(&it).map_or(0.0, |it| it.as_secs_f64() * 1e3));
+            let cost_millis =
+                |node: NodeId| self.costs.get(&node).map_or(0.0, |cost| cost.as_secs_f64() * 1e3);
+            let [own, theirs] = [cx.state.config().node, primary].map(cost_millis);
             cx.state.notify(Notice::Decision(format!(
                 "{} takes over as primary: its round trip to a majority is {own:.1} ms, against {theirs:.1} ms from {}",
 cx.roster.label(cx.state.config().node),
@@ -255,16 +265,19 @@ fn own_cost(view: View<'_>) -> Option<Duration> {
     let links = ledger.voter_set.values().filter_map(|it| view.gossip.peers().live(*it));
     let mut round_trips = Vec::from_iter(links.map(|it| it.round_trip));
     round_trips.sort_unstable();
-    round_trips.get(ledger.majority().checked_sub(2)?).copied()
+    // This voter counts towards the majority itself.
+    let peers_needed = ledger.majority().checked_sub(1)?;
+    round_trips.get(peers_needed.checked_sub(1)?).copied()
 }
 
 /// Whether this voter may campaign: the voter set is stable and has a quorum, and this voter will stay in it.
 fn may_campaign(view: View<'_>) -> bool {
     let (Some(group), ledger) = (view.log.group(), &view.hard_state.ledger) else { return false };
-    let mut members = group.members();
-    members.sort_unstable();
-    members.iter().eq(ledger.voter_set.keys())
-        && group.configurations(ledger.slot).nth(1).is_none()
+    let mut library_voters = group.members();
+    library_voters.sort_unstable();
+    let has_upcoming_change = || group.configurations(ledger.slot).nth(1).is_some();
+    library_voters.iter().eq(ledger.voter_set.keys())
+        && !has_upcoming_change()
         && !view.roster.is_leaving()
         && !view.roster.abstaining.contains(&view.state.config().node)
         && view.has_quorum()

@@ -284,11 +284,10 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
 /// Lifts a recovery's fence if a peer's ledger, `theirs`, shows other voters, since that recovery cannot succeed.
 pub(super) fn lift_fence(cx: &mut Context<'_>, theirs: &Ledger) {
     let hard_state = &mut *cx.hard_state;
-    let next = hard_state.ledger.epoch.0.saturating_add(1);
+    // A mode switch fences for the next epoch, and only a recovery for a later one.
+    let is_recovery_fence = hard_state.fenced.0 > hard_state.ledger.epoch.0.saturating_add(1);
     let known_voters: Vec<_> = hard_state.ledger.voter_set.values().copied().collect();
-    if hard_state.fenced.0 > next
-        && !theirs.voter_set.values().all(|node| known_voters.contains(node))
-    {
+    if is_recovery_fence && !theirs.voter_set.values().all(|node| known_voters.contains(node)) {
         hard_state.fence(Epoch(0), &[]);
     }
 }

@@ -120,11 +120,10 @@ impl Voters {
         let has_former_voter =
             |voters: &[Voter]| voters.iter().any(|it| !ledger.voter_set.contains_key(it));
         let has_not_applied_change = |(voter, node): (&Voter, &NodeId)| {
+            let is_before_change =
+                |(_, applied): (u64, u64)| applied < group.configuration_start(ledger.slot);
             view.gossip.peers().live(*node).is_some()
-                && view
-                    .log
-                    .progress_of(*voter)
-                    .is_some_and(|it| it.1 < group.configuration_start(ledger.slot))
+                && view.log.progress_of(*voter).is_some_and(is_before_change)
         };
         view.votes(view.state.config().node)
             && view.has_quorum()
@@ -173,7 +172,7 @@ impl Voters {
         let ledger = &cx.hard_state.ledger;
         let listed_id = ledger.voter_of(cx.state.config().node);
         let own_id = cx.hard_state.voter;
-        if listed_id.is_some() && (listed_id == voter || abstains) {
+        if listed_id.is_some() && (listed_id == own_id || abstains) {
             return;
         }
         let may_replace = || {
@@ -317,19 +316,20 @@ impl Voters {
         }
         // Only the manager replaces absent voters and fills vacancies. With a link down, several voters would undo each
         // other's changes.
-        let manages_voters = manages_voters(cx.view(), &library_voters);
-        let away = self.absent_voter(cx.view(), cx.now).filter(|_| manages_voters);
-        let old = ledger.voter_of(peer).or_else(|| voter_to_replace(cx.view())).or(away);
-        let is_member = may_vote(cx.view(), peer);
-        let has_opening = has_vacancy(cx.view());
-        if !is_member || old.is_none() && !(has_opening && manages_voters) {
+        let is_manager = is_manager(cx.view(), &library_voters);
+        let absent = self.absent_voter(cx.view(), cx.now).filter(|_| is_manager);
+        let old_id = ledger.voter_of(peer);
+        let replaceable = old_id.or_else(|| voter_to_replace(cx.view())).or(absent);
+        let is_eligible = may_vote(cx.view(), peer);
+        let is_vacant = has_vacancy(cx.view());
+        if !is_eligible || replaceable.is_none() && !(is_vacant && is_manager) {
             return;
         }
         // The only voter stays until its successor has been added, and is then removed as surplus.
-        let is_only = ledger.voter_set.len() == 1;
-        let replaces =
-            old.filter(|_| !is_only && (!has_opening || ledger.voter_of(peer).is_some()));
-        let removal = replaces.map(|voter| (voter, None));
+        let is_only_voter = ledger.voter_set.len() == 1;
+        // With a vacancy, the peer replaces no voter other than its own old id.
+        let replaced = replaceable.filter(|_| !is_only_voter && (!is_vacant || old_id.is_some()));
+        let removal = replaced.map(|voter| (voter, None));
         propose_voters(cx, removal.into_iter().chain([(voter, Some(peer))]).collect());
     }
 
@@ -408,8 +408,9 @@ fn is_outranked(view: View<'_>) -> bool {
     let live = || eligible_members(view).filter(|node| view.gossip.is_linked(view.state, *node));
     let vacancies =
         voters_possible(view).saturating_sub(live().filter(|it| view.votes(*it)).count());
-    let own = view.roster.since(view.state.config().node);
-    live().filter(|it| !view.votes(*it) && view.roster.since(*it) < own).count() >= vacancies.max(1)
+    let own_since = view.roster.since(view.state.config().node);
+    let seniors = live().filter(|it| !view.votes(*it) && view.roster.since(*it) < own_since);
+    seniors.count() >= vacancies.max(1)
 }
 
 /// Returns how many voters there should be, counting all eligible members, whether up or down.
@@ -466,11 +467,11 @@ pub(crate) fn unremovable_voters(view: View<'_>) -> Vec<NodeId> {
 /// Whether strong mode has fewer voters than it could have, not counting those that have left or been retired. A new
 /// voter counts only once it is in effect in the consensus library.
 pub(crate) fn is_short_of_voters(view: View<'_>) -> bool {
-    let voter_set = view.hard_state.ledger.voter_set.len() - departed_voters(view).count();
+    let present = view.hard_state.ledger.voter_set.len() - departed_voters(view).count();
     let slot = view.hard_state.ledger.slot;
-    let orders = view.log.group().into_iter().flat_map(|group| group.configurations(slot));
+    let configurations = view.log.group().into_iter().flat_map(|group| group.configurations(slot));
     view.hard_state.is_strong_mode()
-        && orders.map(<[_]>::len).fold(voter_set, usize::min) < voters_possible(view)
+        && configurations.map(<[_]>::len).fold(present, usize::min) < voters_possible(view)
 }
 
 /// Whether the cluster has two members and both vote, so that neither may fail. A larger set that shrinks stops at two
