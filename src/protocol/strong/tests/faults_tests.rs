@@ -154,7 +154,8 @@ fn a_switch_survives_a_crash_of_the_primary_at_every_step() {
     }
 }
 
-/// Crashes the primary once `matches_needed` messages have matched `step`. Returns the epoch that the survivors end up in.
+/// Crashes the primary once `matches_needed` messages have matched `step`. Returns the epoch that the survivors end up
+/// in.
 fn crash_at_step(
     name: &str,
     matches_needed: usize,

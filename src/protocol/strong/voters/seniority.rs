@@ -6,7 +6,8 @@
 use crate::protocol::model::id::NodeId;
 use crate::protocol::strong::context::View;
 
-/// Chooses up to `wanted` voters among `members`, the most senior first. Ties go to this node, and then keep their order.
+/// Chooses up to `wanted` voters among `members`, the most senior first. Among equals, this node goes first, and the
+/// others keep their order.
 pub(crate) fn choose_voters(view: View<'_>, members: &[NodeId], wanted: usize) -> Vec<NodeId> {
     let mut voters = members.to_vec();
     voters.sort_by_key(|node| (view.roster.since(*node), *node != view.state.config().node));
