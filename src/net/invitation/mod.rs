@@ -129,7 +129,7 @@ impl Invitation {
         guests_max: usize,
         mut report: impl FnMut(JoinAttempt),
     ) -> InvitationEnd {
-        let (sender, proofs) = channel::bounded(CONNECTIONS_MAX);
+        let (sender, proofs) = channel::bounded::<(Session, Vec<u8>)>(CONNECTIONS_MAX);
         let verify = async {
             let (mut admitted, mut wrong_guesses) = (0, 0);
             while admitted < guests_max

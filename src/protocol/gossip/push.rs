@@ -347,7 +347,7 @@ mod tests {
     fn a_write_waits_only_while_pushes_leave_at_their_highest_rate() {
         let mut shard = shard(1);
         let mut add = |time, name: &str| {
-            let (sent, pushes_due_at) = add(&mut shard, at, name);
+            let (sent, pushes_due_at) = add(&mut shard, time, name);
             (sent.len(), pushes_due_at)
         };
         assert_eq!([add(after(0), "a"), add(after(10), "a")], [(1, None); 2]);

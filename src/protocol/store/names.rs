@@ -96,7 +96,7 @@ impl SortedNames {
     /// Adds a name that is not stored yet.
     pub(super) fn insert(&mut self, name: Field, place: u32) {
         self.count += 1;
-        let gap = match self.compare_to_bounds(name.as_bytes()) {
+        let boundary = match self.compare_to_bounds(name.as_bytes()) {
             Ordering::Less => match self.runs.front_mut().filter(|run| run.len() < RUN_MAX) {
                 Some(run) => return run.push_front((name, place)),
                 None => return self.runs.push_front([(name, place)].into()),

@@ -244,7 +244,7 @@ impl Oracle {
                 // `Lost` is a cell that lost its merge.
                 let Ok(Record::Cell(recorded) | Record::Lost(recorded)) = record else { continue };
                 let (key, dot) =
-                    (records::text(&it.cell.key), Dot { origin: it.stamp.origin, seq: it.seq });
+                    (records::text(&recorded.cell.key), Dot { origin: recorded.stamp.origin, seq: recorded.seq });
                 let Some(history) = self.keys.get_mut(&key) else { continue };
                 if history.writes.iter().any(|write| write.dots.contains(&dot)) {
                     // The cell belongs to a known write. It came from a peer, or a join has journaled one of the

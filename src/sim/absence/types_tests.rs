@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::command::{Action, Contents, Type, format_item};
 use super::lan::{Conditions, HOME, Lan, SECOND, SERVERS};
-use super::oracle::serving;
+use super::oracle::serving_replicas;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::stamp::Stamp;

@@ -539,7 +539,7 @@ impl Phase {
         let reads = self.records.values().flat_map(|it| &it.reads);
         reads
             .filter_map(|(write, began, stale)| {
-                Some(Read { after: began.checked_sub(*acks.get(write)?)?, stale: *stale })
+                Some(Read { after: began.checked_sub(*ack_times.get(write)?)?, stale: *stale })
             })
             .collect()
     }

@@ -22,7 +22,7 @@ use crate::protocol::wire::boundary::{Input, Request};
 use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::record::Append;
 
-fn bulk_array(bulk_array: &[&str]) -> Answer {
+fn bulk_array(names: &[&str]) -> Answer {
     Answer::Array(names.iter().map(|name| Answer::bulk(*name)).collect())
 }
 

@@ -111,7 +111,7 @@ impl Options {
             index + 2 < request.len() && (request.is(index + 1, "~") || request.is(index + 1, "="));
         self.is_approximate = has_operator && request.is(index + 1, "~");
         let last = index + 1 + usize::from(has_operator);
-        self.threshold = Some(if request.is(at, "minid") {
+        self.threshold = Some(if request.is(index, "minid") {
             Threshold::MinId(Id::parse(&request.argument(last))?)
         } else {
             Threshold::Length(
