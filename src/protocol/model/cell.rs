@@ -1,13 +1,16 @@
 //! Cells, the unit of the data model, and the writes that carry them.
 //!
 //! A cell is a `(key, field)` with a value or a tombstone. The cell with the empty field is the *whole-key cell*. It
-//! holds the value of a string, and writing or deleting it supersedes (*covers*) every other cell of the key with a
-//! lower stamp. Hash fields, set members and the like are cells with a non-empty field.
+//! holds the value of a string, and writing or deleting it supersedes every other cell of the key with a lower stamp.
+//! Hash fields, set members and the like are cells with a non-empty field.
 //!
 //! Merging two versions of a cell takes the one with the greater [`Stamp`]. Nothing else decides, so merging is
 //! commutative, associative and idempotent by construction. That rule drops the loser of two concurrent writes, and
 //! such losses must be detectable. Each write therefore carries the versions of the cell that its writer had [`Seen`],
 //! which distinguishes exactly between an overwritten version and a concurrent one.
+//!
+//! A write *covers* the dots directly before its own if they are earlier versions of the same cell. Of three `SET`s of
+//! one key with the dots 7, 8 and 9, a message then carries only the last, with `covers` set to 2.
 //!
 //! Sources: Lamport 1978 for the order; Preguiça et al. 2010 and Almeida et al. 2014 for detecting concurrency with
 //! dots.
@@ -36,8 +39,8 @@ pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The most bytes of a write, which is never split: room for the longest key and value.
 pub const WRITE_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;
 
-/// The prefix of the store's internal keys, such as the roster, and of the stored names of keys in other databases. No
-/// client's key in database 0 begins with it.
+/// The prefix of the store's internal keys, such as the roster. Clients' keys in databases other than 0 are also stored
+/// under it (see `database`). No client's key in database 0 begins with it.
 pub const RESERVED_PREFIX: &[u8] = b"\0quorumor";
 
 /// Whether a key of this name belongs to the store itself and to no client.
@@ -71,6 +74,7 @@ pub struct Field(Name);
 /// bytes.
 const INLINE_BYTES_MAX: usize = 22;
 
+/// The bytes of a key or field: inline if they fit, and otherwise shared on the heap.
 #[derive(Clone)]
 enum Name {
     Short {
@@ -91,10 +95,13 @@ pub enum Content {
     Value(Arc<[u8]>),
 }
 
-/// The causal context of one cell: per origin, the latest write to it that a writer or replica had seen. It also
-/// records the time up to which expirations of the key were known.
+/// The causal context of one cell: per origin, the latest write to that cell that a writer or replica had seen.
 ///
-/// It takes 8 bytes when empty, as it is for every cell that only one origin has written.
+/// Two special entries are stored as dots of reserved origins, which sort after all writers. One holds the time up to
+/// which the writer knew of the key's expirations. The other, which is never stored, holds the code of a keyspace
+/// event.
+///
+/// A `Seen` takes 8 bytes when empty, as it is for every cell that only one origin has written.
 #[derive(Clone, PartialEq, Eq, Default)]
 #[allow(clippy::box_collection, reason = "one word in every cell instead of three")]
 pub struct Seen(Option<Box<Vec<Dot>>>);
@@ -191,6 +198,7 @@ impl Write {
             }
             _ => false,
         };
+        // This write would cover the dots that it covers so far, `earlier` itself, and the dots that `earlier` covers.
         let total = self.covers.checked_add(earlier.covers).and_then(|sum| sum.checked_add(1));
         match total {
             Some(total) if covers && total <= COVERS_MAX => {
@@ -285,7 +293,7 @@ impl Key {
         is_reserved(self)
     }
 
-    /// Whether no client has written it: it is reserved, or a probe of `compare --attach`.
+    /// Whether the key holds no client's data: it is reserved, or `compare --attach` writes it for a measurement.
     #[inline]
     pub(crate) fn is_internal(&self) -> bool {
         self.starts_with(RESERVED_PREFIX)
@@ -336,6 +344,7 @@ impl Content {
         }
     }
 
+    /// Returns the value, or an empty slice for a tombstone.
     fn bytes(&self) -> &[u8] {
         self.value().unwrap_or_default()
     }
@@ -347,18 +356,19 @@ pub(crate) const EXPIRED_UNTIL_MAX: WallTime = WallTime(1 << 62);
 /// The reserved origin of the entry in a `Seen` that holds the expiry time. No writer has this origin.
 const CLOCK: Origin = Origin(u64::MAX);
 
-/// Marks the entry that carries the code of a keyspace event from a writer to its peers. It is never stored.
+/// The reserved origin of the entry that tells a writer's peers which keyspace event the write causes. The entry's
+/// sequence number is the event's code. The entry is removed before the cell is stored.
 const EVENT: Origin = Origin(u64::MAX - 1);
 
 impl Seen {
-    /// Attaches the code of a keyspace event, unless that would displace a dot.
+    /// Attaches the code of a keyspace event. Does nothing if the context is full, because a real dot would be dropped.
     pub(crate) fn insert_event(&mut self, code: u64) {
         if self.entries().len() < SEEN_DOTS_MAX {
             self.insert(Dot { origin: EVENT, seq: code });
         }
     }
 
-    /// Removes the code of a keyspace event.
+    /// Removes and returns the code of a keyspace event, if one is attached.
     #[inline]
     pub(crate) fn take_event(&mut self) -> Option<u64> {
         let entries = self.0.as_mut()?;
@@ -375,7 +385,7 @@ impl Seen {
         is_within_limits.then(|| Self((!entries.is_empty()).then(|| Box::new(entries))))
     }
 
-    /// Returns the raw entries: the dots, followed by the expiry time, if any, as a dot of the origin `CLOCK`.
+    /// Returns the raw entries: the dots, followed by the special entries for an event and the expiry time, if any.
     pub(crate) fn entries(&self) -> &[Dot] {
         self.0.as_ref().map_or(&[], |entries| entries)
     }
@@ -623,7 +633,7 @@ impl<'de> Deserialize<'de> for Content {
     }
 }
 
-/// On the wire: the dots in order, without the wrapping.
+/// On the wire: a plain list of the entries, in order.
 impl Serialize for Seen {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.0.as_deref().map_or(&[][..], Vec::as_slice).serialize(serializer)
@@ -642,6 +652,7 @@ impl<'de> Deserialize<'de> for Seen {
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct KeptCell {
     pub(crate) stamp: Stamp,
+    /// The sequence number of the cell's dot.
     pub(crate) seq: u64,
     pub(crate) cell: CellWrite,
     /// The versions that this replica has merged, beyond those that the writer had seen.

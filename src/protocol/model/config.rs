@@ -33,8 +33,8 @@ pub struct ParseStrategyError {
 
 /// The most peers that receive a write directly from its writer.
 ///
-/// With more live peers than this, a write goes to a few relays, each of which forwards it to the peers in one range of
-/// node ids. A relay batches the writes that arrive within the relay window.
+/// With more live peers than this, the writer pushes to only a few peers, the *relays*. Each relay forwards the write
+/// to the peers in one range of node ids, and batches the writes that arrive within `Config::relay_window`.
 pub const FANOUT_DEFAULT: usize = 16;
 
 /// The interval between the rounds that a node initiates.
@@ -53,8 +53,9 @@ pub const DELTA_BYTES_MAX_DEFAULT: usize = 256 * 1024;
 /// How long a member may be away before it is retired: longer than a long weekend.
 pub const RETIRE_AFTER_DEFAULT: Duration = Duration::from_secs(72 * 60 * 60);
 
-/// How long a starting node with configured peers holds client requests while it waits for a peer to report the mode.
-/// This is many times what a LAN needs, yet short enough for an operator who starts the only remaining machine.
+/// The start-up wait: how long a starting node with configured peers holds client requests while it waits for a peer to
+/// report the mode. This is many times what a LAN needs, yet short enough for an operator who starts the only remaining
+/// machine.
 pub const HESITATION: Duration = Duration::from_secs(1);
 
 /// The target number of voters, if there are enough members. Any two of them may fail.
@@ -87,7 +88,7 @@ pub struct Config {
     pub node: NodeId,
     /// This incarnation of this node as a writer.
     pub origin: Origin,
-    /// The number of that incarnation: greater than that of all earlier ones of this node.
+    /// The number of this incarnation. It exceeds the numbers of all earlier incarnations of this node.
     pub incarnation: u64,
     /// This node's human-readable name.
     pub name: String,
@@ -111,9 +112,9 @@ pub struct Config {
     /// measured round trips, so that batching at most doubles that hop; if a hop takes less than 1 ms, the relay does
     /// not wait.
     pub relay_window: Option<Duration>,
-    /// See [`DELTA_BYTES_MAX_DEFAULT`].
+    /// The approximate size of one chunk of a delta; see [`DELTA_BYTES_MAX_DEFAULT`].
     pub delta_bytes_max: usize,
-    /// See [`LAMPORT_JUMP_MAX_DEFAULT`].
+    /// How far a peer's Lamport counter may be ahead of this node's; see [`LAMPORT_JUMP_MAX_DEFAULT`].
     pub lamport_jump_max: u64,
     /// The longest value that clients may write here; at most [`VALUE_BYTES_MAX`].
     pub value_bytes_max: usize,
@@ -123,8 +124,8 @@ pub struct Config {
     pub starts_strong: bool,
     /// How long a member that starts in strong mode looks for peers before it bootstraps alone. `None` means forever.
     pub alone_after: Option<Duration>,
-    /// How long client requests are held after a start, because the cluster may be in strong mode. The wait ends early
-    /// when a peer reports that it serves requests locally. `None` disables the wait.
+    /// The start-up wait: how long client requests are held after a start, because the cluster may be in strong mode.
+    /// The wait ends early when a peer reports that it serves requests locally. `None` disables the wait.
     pub hesitates: Option<Duration>,
     /// The target number of voters, if this node bootstraps the voter group. It is capped at
     /// [`VOTERS_MAX`](crate::protocol::strong::VOTERS_MAX), and an even number is reduced by one.
@@ -228,7 +229,7 @@ impl fmt::Display for Strategy {
     }
 }
 
-/// The part of a [`Config`] that a measurement may change while the shard runs.
+/// The fields of a [`Config`] that an experiment of `quorumor compare` may change while the shard runs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tuning {
     pub(crate) strategy: Strategy,

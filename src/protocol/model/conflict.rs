@@ -1,7 +1,10 @@
-//! Records of writes that lost to a concurrent write, with their values.
+//! Records of writes that lost to a concurrent write, so that an operator can see the values that were dropped.
 //!
-//! Each node keeps its own, and they are not replicated. A record changes no cell, so losing one loses no data.
-//! [`ConflictRecords`] bounds them per key first, so that a hot key displaces only its own.
+//! Each node keeps its own records, and does not replicate them. A record changes no cell, so losing a record loses no
+//! data. [`ConflictRecords`] bounds the records per key first, so that a hot key displaces only its own records.
+//!
+//! A record must not keep a value beyond its TTL. So each recorded value has an expiry time, at which it is erased. A
+//! TTL is a cell of its own, and may arrive before or after the value that it applies to.
 
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
@@ -17,8 +20,8 @@ use super::time::WallTime;
 /// The most records of one key.
 pub(crate) const RECORDS_PER_KEY: usize = 8;
 
-/// The most keys. Beyond it the oldest keys are dropped in one batch, down to [`KEYS_MIN`], which keeps adding a record
-/// cheap.
+/// The most keys that have records. Beyond that, the oldest keys are dropped in one batch, down to [`KEYS_MIN`], which
+/// keeps adding a record cheap.
 const KEYS_MAX: usize = 1_100;
 const KEYS_MIN: usize = 1_000;
 
@@ -39,17 +42,19 @@ pub(crate) struct Record {
     pub(crate) was_held: bool,
     /// When this node detected the conflict.
     pub(crate) at: WallTime,
-    /// Its position among this node's records. Later ones have higher numbers.
+    /// The record's position among this node's records. Later records have higher numbers.
     pub(crate) number: u64,
 }
 
-/// The cell of one of the two writes.
+/// One side of a conflict: the winning or the losing cell.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Side {
     pub(crate) stamp: Stamp,
+    /// The sequence number of the cell's dot.
     pub(crate) seq: u64,
     pub(crate) field: Field,
     pub(crate) content: Content,
+    /// Why `content` is not the whole value that was written. `None` if it is.
     pub(crate) omitted: Option<Omitted>,
     /// When the value expires.
     pub(crate) expires: Option<WallTime>,
@@ -70,14 +75,16 @@ pub enum Omitted {
 /// The records of one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConflictRecords {
-    /// Oldest first, and never empty.
+    /// Each key's records, oldest first. No list is empty.
     by_key: BTreeMap<Key, VecDeque<Record>>,
+    /// The total size of all records.
     bytes: usize,
+    /// The `number` of the next record.
     next_number: u64,
     /// The latest TTL writes that lost a conflict, as (key hash, stamp, expiry time). They are kept because a value may
     /// arrive after its TTL.
     lost_ttls: VecDeque<(u64, Stamp, WallTime)>,
-    /// No value expires before this.
+    /// No recorded value expires before this time, so `expire` need not scan the records until then.
     next_expiry: Option<WallTime>,
     /// The number of records dropped for lack of space.
     pub(crate) dropped: u64,
@@ -109,8 +116,8 @@ impl Side {
         self.content.value().is_some() && self.deadline().is_none()
     }
 
-    /// Whether the cell has client data, which expiry must erase. The removal of an element has no value, but names the
-    /// element.
+    /// Whether the cell has client data, which expiry must erase. That includes the tombstone of a hash field or of a
+    /// member of a set or sorted set, because its field contains the removed name.
     fn has_data(&self) -> bool {
         self.has_value()
             || !self.field.is_whole_key()
@@ -127,8 +134,11 @@ impl Record {
         [&mut self.winner, &mut self.loser]
     }
 
-    /// Whether `other` shows that this record's loser, which this node never stored, was overwritten by its own writer
-    /// before it could lose.
+    /// Whether `other` shows that this record describes no real loss, because the loser's own writer had overwritten
+    /// it.
+    ///
+    /// That applies if this node never stored the loser, and `other` is a conflict between the same winner and a later
+    /// write by the loser's writer that replaces the loser.
     fn is_outdated_by(&self, other: &Self) -> bool {
         let is_successor = |own: &Side, concurrent: &Side| {
             concurrent.dot() == self.winner.dot()
@@ -155,11 +165,13 @@ impl ConflictRecords {
             loser.expires = earlier(loser.expires, Some(expires_at));
         }
         self.next_expiry = earlier(self.next_expiry, Some(expires_at));
+        // Remember the TTL for values that arrive later. The list keeps the newest `KEYS_MAX` entries.
         self.lost_ttls.truncate(KEYS_MAX - 1);
         self.lost_ttls.push_front((XxHash3_64::oneshot(key), stamp, expires_at));
     }
 
-    /// Adds a record as the newest, and stays within the bounds for this `memory_limit`.
+    /// Adds a record as the newest, unless its loser is recorded already or an existing record outdates it. Then
+    /// enforces the bounds that apply under the node's `memory_limit`.
     pub(crate) fn add(&mut self, mut record: Record, memory_limit: Option<usize>) {
         let records = self.by_key.entry(record.key.clone()).or_default();
         if records
@@ -215,7 +227,7 @@ impl ConflictRecords {
         }
     }
 
-    /// The records of one key or of all, newest first.
+    /// Returns the records of `key`, or all records, newest first.
     pub(crate) fn newest_first(&self, key: Option<&Key>) -> Vec<&Record> {
         let is_wanted = |(it, _): &(&Key, _)| key.is_none_or(|key| key == *it);
         let mut all = Vec::from_iter(self.by_key.iter().filter(is_wanted).flat_map(|(_, it)| it));
@@ -227,7 +239,7 @@ impl ConflictRecords {
         self.by_key.values().map(VecDeque::len).sum()
     }
 
-    /// Removes the records of one key or of all, and returns them.
+    /// Removes and returns the records of `key`, or all records. Removing all also resets `dropped`.
     pub(crate) fn clear(&mut self, key: Option<&Key>) -> Vec<Record> {
         let removed = match key {
             Some(key) => Vec::from(self.by_key.remove(key).unwrap_or_default()),
@@ -240,7 +252,7 @@ impl ConflictRecords {
         removed
     }
 
-    /// The key and stamp of each side that lacks its writer's name, and the place for that name.
+    /// Yields the key, stamp and `writer` field of each side that lacks its writer's name, for the caller to fill in.
     pub(crate) fn unnamed(&mut self) -> impl Iterator<Item = (&Key, Stamp, &mut Option<String>)> {
         self.by_key.iter_mut().flat_map(|(key, records)| {
             let sides = records.iter_mut().flat_map(Record::sides_mut);
@@ -248,8 +260,8 @@ impl ConflictRecords {
         })
     }
 
-    /// Applies the keys' current TTLs to their records, except to a losing string, which had its own TTL. Returns
-    /// whether any record changed.
+    /// Makes each recorded value expire no later than its key does now. `deadline_of` returns a key's current expiry
+    /// time. A losing string is exempt, because it had a TTL of its own. Returns whether any record changed.
     pub(crate) fn apply_current_ttls(
         &mut self,
         deadline: impl Fn(&Key) -> Option<WallTime>,
@@ -281,7 +293,7 @@ impl ConflictRecords {
             let has_expired = side.expires.take_if(|at| *at <= now).is_some();
             if has_expired && side.has_data() {
                 self.bytes -= side.bytes();
-                // The name of a field can be the value, as in a set.
+                // Erase the field's name too, because in a set the name is the value.
                 (side.field, side.content) = (Field::whole_key(), Content::Tombstone);
                 side.omitted = Some(Omitted::Expired);
             }
@@ -290,6 +302,7 @@ impl ConflictRecords {
         true
     }
 
+    /// Drops the keys whose newest record is oldest, until `KEYS_MIN` keys remain.
     fn drop_oldest_keys(&mut self) {
         let newest = |(key, records): (&Key, &VecDeque<Record>)| {
             (records.back().map(|it| it.number), key.clone())
@@ -301,8 +314,8 @@ impl ConflictRecords {
         }
     }
 
-    /// Shrinks the records to `bytes_max`, largest key first. A key's values are truncated before its oldest record is
-    /// dropped.
+    /// Shrinks the records to `bytes_max`. Each step takes the largest key, and truncates one of its long values or, if
+    /// it has none, drops its oldest record.
     fn shrink_largest_keys(&mut self, bytes_max: usize) {
         let size = |records: &VecDeque<Record>| records.iter().map(Record::bytes).sum::<usize>();
         let rank = |key: Key, records: &VecDeque<Record>| {
@@ -329,6 +342,7 @@ impl ConflictRecords {
     }
 }
 
+/// Returns the earlier of two expiry times, where `None` means never.
 fn earlier(one: Option<WallTime>, other: Option<WallTime>) -> Option<WallTime> {
     one.into_iter().chain(other).min()
 }
@@ -341,6 +355,7 @@ mod tests {
     use crate::protocol::model::id::Origin;
     use crate::protocol::model::stamp::{Epoch, Lamport};
 
+    /// Returns a conflict between two strings of `bytes` bytes, in which origin 2 beats origin 1.
     fn record(key: &str, seq: u64, bytes: usize) -> Record {
         let side = |origin| Side {
             stamp: Stamp { epoch: Epoch(0), lamport: Lamport(seq), origin: Origin(origin) },
@@ -361,6 +376,7 @@ mod tests {
         }
     }
 
+    /// Returns the sequence number and `omitted` of each loser of `key`, newest first.
     fn losers(records: &ConflictRecords, key: &str) -> Vec<(u64, Option<Omitted>)> {
         let of_key = records.newest_first(Some(&key.into()));
         of_key.iter().map(|it| (it.loser.seq, it.loser.omitted)).collect()
@@ -379,6 +395,8 @@ mod tests {
 
     #[test]
     fn a_write_that_its_own_writer_had_overwritten_has_not_lost() {
+        // Origin 1 writes at 1 and 3, and origin 2 concurrently at 2. The loss of the first write counts only if this
+        // node had stored it.
         let concurrent = record("k", 2, 1).winner;
         let first = Record { winner: concurrent.clone(), was_held: false, ..record("k", 1, 1) };
         let second =
@@ -431,6 +449,7 @@ mod tests {
     fn a_lost_value_expires_with_a_ttl_from_another_node() {
         let (value, later) = (record("k", 1, 3), record("k", 5, 3));
         let stamp = Stamp { lamport: Lamport(2), origin: Origin(3), ..value.loser.stamp };
+        // The TTL arrives before, between or after the two values. It applies only to the value with the lower stamp.
         for ttl_at in 0..3 {
             let mut records = ConflictRecords::default();
             for (at, record) in [Some(&value), Some(&later), None].into_iter().enumerate() {

@@ -1,11 +1,12 @@
 //! Redis' numbered databases, as a prefix of stored keys.
 //!
-//! A key of database 0 is stored under its own name. A key of another database is stored under the reserved
-//! prefix, the database's number as one byte, and its name. No client could ever write a key that begins with
-//! the reserved prefix, so every key from before databases existed stays in database 0.
+//! A key of database 0 is stored under its own name. A key of another database is stored under `RESERVED_PREFIX`, the
+//! database's number as one byte, and its name. No release has let a client write a key with that prefix, so the keys
+//! of releases without databases all belong to database 0.
 //!
-//! One more database, [`Database::PROBES`], holds the keys of `compare --attach`. No client can select it, and
-//! [`Database::all`] leaves it out, so commands, watches and key counts never cover it.
+//! One more database, [`Database::PROBES`], holds the *probes*: the keys that `compare --attach` writes to measure a
+//! live cluster. No client can select that database, and [`Database::all`] leaves it out, so commands, watches and key
+//! counts never include probes.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -17,7 +18,7 @@ use super::cell::RESERVED_PREFIX;
 /// How many databases clients have.
 pub(crate) const DATABASES: usize = 16;
 
-/// The length of an array that is indexed by [`Database::index`].
+/// The length of an array that is indexed by [`Database::index`]: the clients' databases and that of the probes.
 pub(crate) const DATABASE_INDEXES: usize = DATABASES + 1;
 
 /// Whether a stored key is a probe of `compare --attach`.
@@ -70,6 +71,7 @@ impl Database {
     #[inline]
     pub(crate) fn split(stored: &[u8]) -> (Self, &[u8]) {
         match stored.strip_prefix(RESERVED_PREFIX) {
+            // 1 to 15 are clients' databases, and 16 holds the probes. Any other byte means an internal key.
             Some([number @ 1..=16, name @ ..]) => (Self(*number), name),
             _ => (Self::DEFAULT, stored),
         }

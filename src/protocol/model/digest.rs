@@ -36,7 +36,7 @@ impl DigestHash {
         Self(XxHash3_64::oneshot(&bytes))
     }
 
-    /// Combines the hashes of two shards, in any order.
+    /// Combines the hashes of two shards into one. The result does not depend on the order.
     pub(crate) fn plus(self, other: Self) -> Self {
         Self(self.0.wrapping_add(other.0))
     }

@@ -1,12 +1,17 @@
 //! Estimates a link's recent round trip, loss and rates. Every decision that depends on the network uses these
 //! estimates.
 //!
-//! The transport provides a [`Reading`] twice a second. Its samples include the delay of an acknowledgement, so they
-//! only bound the round trip. The estimate changes when it falls outside the bounds of the last few samples: down at
-//! once, and up when all agree.
+//! The transport provides a [`Reading`] of each link twice a second. A reading has a *sample*: the time from a packet
+//! to its acknowledgement. The peer may delay that acknowledgement, so a sample gives only a lower and an upper bound
+//! on the round trip. The estimate falls as soon as one upper bound is below it. It rises only when the lower bounds of
+//! all recent samples are above it, so that a spike does not change it.
 //!
-//! An *echo* is a ping that the peer answers at once, so it measures a rise exactly. A steady link needs no echoes,
-//! unless its round trip keeps a voter from being the primary.
+//! An *echo* is a ping that the peer answers at once, so it measures the round trip exactly. Echoes cost traffic, and
+//! are sent mainly to confirm a change. A steady link needs none, unless its round trip keeps a voter from being the
+//! primary.
+//!
+//! A node is *loaded* while its own traffic may be filling a queue. Samples then overstate the round trip, so most long
+//! ones are ignored.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,10 +27,11 @@ pub(crate) const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 /// The most by which a sample exceeds the round trip: the acknowledgement delay, plus a timer that fires late.
 const SAMPLE_ERROR_MAX: Duration = ACK_DELAY_MAX.saturating_add(Duration::from_millis(1));
 
-/// The number of samples that must agree before the estimate rises.
+/// The number of recent samples that are kept. All of them must show a rise before the estimate rises.
 const SAMPLES: usize = 5;
 
-/// With this many packets in a reading, one of them is usually acknowledged at once.
+/// With this many packets in a reading, one of them is usually acknowledged at once. The reading's sample is then close
+/// to the real round trip.
 const BUSY_PACKETS: u64 = 8;
 
 /// How long a link counts as new. During that time it may carry catch-up traffic.
@@ -40,6 +46,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a measured rate stays valid.
 pub(crate) const RATE_LIFETIME: Duration = Duration::from_secs(30);
 
+/// The time after which a packet has half its weight in the loss estimate.
 const LOSS_HALF_LIFE: Duration = Duration::from_secs(20);
 
 /// The number of packets needed to estimate loss. It also caps the weight of one reading, so that a burst does not
@@ -52,7 +59,7 @@ const LOSS_STEP: f32 = 0.03;
 /// The loss from which the operator is warned.
 pub(crate) const LOSS_NOTABLE: f32 = 0.05;
 
-/// Fewer bytes per reading build no lasting queue, even at 2 Mbit/s.
+/// A node that moves at most this many bytes per reading is not loaded: that builds no lasting queue, even at 2 Mbit/s.
 const QUIET_BYTES: u64 = 64 << 10;
 
 /// What the transport has seen on a link since the last reading.
@@ -62,9 +69,11 @@ pub(crate) struct Reading {
     pub(crate) sample: Option<Duration>,
     pub(crate) sent_packets: u64,
     pub(crate) lost_packets: u64,
-    /// Packets that are lost or only late. A later `lost_share` tells which.
+    /// Packets that QUIC has declared lost, but that may only be reordered. A later `lost_share` says how many were
+    /// lost.
     pub(crate) suspect_packets: u64,
-    /// The fraction of earlier readings' suspect packets that proved lost, since the last reading with this field.
+    /// The fraction of the suspect packets that the peer has confirmed as lost. It applies to all suspects since the
+    /// last reading that had a `lost_share`.
     pub(crate) lost_share: Option<f32>,
     pub(crate) sent_bytes: u64,
     pub(crate) received_bytes: u64,
@@ -78,7 +87,7 @@ pub(crate) struct Quality {
     pub(crate) loss: Option<f32>,
 }
 
-/// A measurement in bytes per second, which expires.
+/// A rate in bytes per second, with the time of its measurement. It expires after `RATE_LIFETIME`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rate(Option<(f32, Time)>);
 
@@ -120,7 +129,7 @@ pub(crate) struct Estimate {
     pub(crate) receiving: Rate,
 }
 
-/// Tells whether a node's own traffic may be filling a queue.
+/// Decides whether a node is loaded, which means that its own traffic may be filling a queue.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     /// The most bytes in one reading, with a slow decay. The node's links can carry at least that much.
@@ -177,15 +186,18 @@ impl Estimate {
         self.ignored >= 2
     }
 
+    /// Whether less than `NEW_LINK_TIME` has passed since the link's first reading.
     pub(crate) fn is_new(&self, now: Time) -> bool {
         self.new_until.is_none_or(|it| now < it)
     }
 
+    /// Stops treating the link as new, for tests and simulations.
     #[cfg(any(test, feature = "cli"))]
     pub(crate) fn assume_old(&mut self) {
         self.new_until = Some(Time::START);
     }
 
+    /// Returns the bytes per second that arrived during the last reading.
     pub(crate) fn incoming(&self) -> f32 {
         self.incoming
     }
@@ -195,8 +207,7 @@ impl Estimate {
         Some(Quality { round_trip: self.round_trip?, loss })
     }
 
-    /// Updates the estimates from a reading. Under load, a sample may only lower the round trip, unless it is so long
-    /// that timeouts must adapt to it.
+    /// Updates the estimates from a reading, and schedules echoes if they are needed.
     pub(crate) fn read(&mut self, now: Time, reading: Reading, is_loaded: bool) {
         let elapsed = now.since(std::mem::replace(&mut self.read_at, now));
         self.new_until.get_or_insert(now + NEW_LINK_TIME);
@@ -253,8 +264,10 @@ impl Estimate {
         self.add((sample, sample), is_loaded);
     }
 
-    /// Schedules echoes if the round trip may have risen a little. With `too_high`, it also does so if the estimate is
-    /// only an upper bound, as after the handshake or a fall.
+    /// Makes the estimate precise, as a voter needs it: schedules the optional echoes, which check a small rise.
+    ///
+    /// After the handshake or a fall, the estimate is only an upper bound. With `check_if_too_high`, echoes are also
+    /// scheduled in that case, once.
     pub(crate) fn refine(&mut self, too_high: bool) {
         self.echoes_due = self.echoes_due.max(std::mem::take(&mut self.echoes_optional));
         if too_high && !std::mem::replace(&mut self.was_refined, true) {
@@ -269,15 +282,15 @@ impl Estimate {
         self.watched.0 = self.round_trip;
     }
 
-    /// Whether to send an echo request now.
+    /// Returns whether an echo is due, and if so counts it as sent.
     pub(crate) fn take_echo(&mut self) -> bool {
         let is_due = self.echoes_due > 0;
         self.echoes_due -= u8::from(is_due);
         is_due
     }
 
-    /// Returns the loss to report to the peer, which cannot observe it. A report decays at both ends, so only new
-    /// losses cause another.
+    /// Returns the loss to report to the peer, which cannot observe it, or `None` if no report is due. Both ends decay
+    /// the last reported value, so a report is needed only when new losses exceed that value by `LOSS_STEP`.
     pub(crate) fn take_loss(&mut self) -> Option<f32> {
         self.reported_loss = self
             .own_loss()
@@ -285,6 +298,7 @@ impl Estimate {
         Some(self.reported_loss)
     }
 
+    /// Stores the loss that the peer has reported. A value outside 0 to 1 clears the stored loss.
     pub(crate) fn on_loss_report(&mut self, loss: f32) {
         self.peers_loss = (0.0..=1.0).contains(&loss).then_some(loss);
     }
@@ -319,9 +333,11 @@ impl Estimate {
 
     /// Schedules echoes if the new round trip, or the bounds of the latest sample, suggest that the link has changed.
     fn schedule_echoes(&mut self, round_trip: Duration, (least, most): (Duration, Duration)) {
+        // Two round trips differ significantly if the gap exceeds both a sample's error and half of the shorter one.
         let differs = |one: Duration, other: Duration| {
             one.abs_diff(other) > SAMPLE_ERROR_MAX.max(one.min(other) / 2)
         };
+        // First, the echoes that only a voter needs.
         if differs(round_trip, self.settled) || is_clearly_longer(round_trip, self.settled) {
             if round_trip > self.settled {
                 self.echoes_optional = ECHOES;
@@ -331,6 +347,7 @@ impl Estimate {
             }
             self.settled = round_trip;
         } else if is_clearly_longer(least, round_trip) && differs(least, round_trip) {
+            // One long sample does not raise the estimate, so check it with an echo.
             self.echoes_optional = self.echoes_optional.max(1);
         }
         let highest = self.bounds.iter().map(|it| it.1).fold(most, Duration::max);
@@ -339,7 +356,7 @@ impl Estimate {
         } else if is_clearly_longer(self.typical_high, highest) {
             self.typical_high = highest;
         } else if is_clearly_longer(least, self.typical_high) && differs(least, self.typical_high) {
-            // A quiet link would take long to confirm the rise.
+            // A quiet link has few samples and would take long to confirm the rise, so send an echo.
             self.echoes_due = self.echoes_due.max(1);
         }
     }
@@ -351,7 +368,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Reads a quiet link ten times, as a voter does. Returns the estimate and the number of echoes.
+    /// Feeds ten readings of a quiet link with the `actual` round trip, and refines the estimate as a voter does.
+    /// Returns the estimate and the number of echoes.
     fn follow(estimate: &mut Estimate, actual: Duration, is_loaded: bool) -> (Duration, usize) {
         let mut echoes = 0;
         for _ in 0..10 {

@@ -1,10 +1,15 @@
 //! The record of a fold, and its marker in version vectors. `lifecycle::folding` has the protocol.
 //!
-//! A fold drops finished origins from all vectors. In their place stands one *marker*: a dot of a reserved origin,
-//! whose number is the fold's *floor*. No cell that the fold held has a counter above the floor.
+//! Every start of a node adds an origin to all version vectors. A fold drops the origins that no member writes under
+//! any more, and puts one *marker* in their place: a dot of a reserved origin. The marker's sequence number is the
+//! fold's *floor*, an upper bound on the Lamport counters of the cells that the members had from the dropped origins.
 //!
-//! A vector and its fold together are a replica's causal [`Context`]. A returning member may bring a dot of a dropped
-//! origin that the fold did not hold. That origin is then back in the vectors, with all its dots, until the next fold.
+//! A join or restore must still know exactly which dots the cluster had. So the *fold record*, a replicated cell, lists
+//! every origin that was ever dropped, by a short hash (its *tag*), with the dots that the members had of it. The fold
+//! *holds* those dots. A vector and its fold together are a replica's causal [`Context`].
+//!
+//! A returning member may bring a dot of a dropped origin that the fold does not hold. That origin is then back in the
+//! vectors, with all its dots, until the next fold.
 
 use std::cmp::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +23,7 @@ use super::stamp::{Dot, Epoch, Lamport, Stamp};
 use super::version::{Intervals, VersionVector};
 use crate::msgpack;
 
-/// The key of the records.
+/// The reserved key under which fold records are stored.
 pub(crate) const FOLD_KEY: &[u8] = b"\0quorumor/fold";
 
 /// The origins reserved for markers. One node start in 4 billion draws such an origin by chance.
@@ -35,7 +40,7 @@ fn tag(origin: Origin) -> Tag {
     [a, b, c, d, e]
 }
 
-/// The marker of a fold with this floor.
+/// Returns the marker of a fold with this floor. `random` picks the marker's origin among `MARKERS`.
 pub(crate) fn marker(floor: Lamport, random: u32) -> Dot {
     Dot { origin: Origin(MARKERS.start().0 | u64::from(random)), seq: floor.0 }
 }
@@ -44,18 +49,21 @@ pub(crate) fn marker(floor: Lamport, random: u32) -> Dot {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct FoldParameters {
     pub(crate) marker: Dot,
-    /// The marker that it replaces.
+    /// The marker of the previous fold, which this fold's marker replaces.
     pub(crate) previous: Option<Dot>,
     /// Counts the cluster's folds, from 1.
     pub(crate) number: u64,
+    /// The epoch in which the fold was made.
     pub(crate) epoch: Epoch,
     /// The dots that all members hold of the remaining origins.
     pub(crate) cut: VersionVector,
     /// The dots that all members hold of the dropped origins.
     pub(crate) dropped: VersionVector,
-    /// The sorted dots of the roster entries and expiry watermarks in `cut` that the fold keeps.
+    /// The sorted dots of the roster entries and expiry watermarks that survive the fold. They belong to the members
+    /// that stay in the roster.
     pub(crate) kept: Vec<Dot>,
-    /// The wire level; `None` below 24, where a merged count forgets the stamp of its latest increment.
+    /// The cluster's wire level. `None` below level 24, where the sum into which a fold merges a counter's increments
+    /// does not record the stamp of the latest increment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) level: Option<u8>,
 }
@@ -63,18 +71,20 @@ pub(crate) struct FoldParameters {
 /// A decoded fold record. Its bytes are:
 /// 1. the parameters and the number of tags, in MessagePack;
 /// 2. the sorted tags of all origins and markers ever dropped;
-/// 3. for each tag, the dots that were held, in LEB128. Dots that are dense from 1 are encoded as twice the last
-///    sequence number. Others are twice the number of ranges plus one, followed by both ends of each range.
+/// 3. for each tag, the dots that the fold holds, in LEB128. The dots 1 to n, without a gap, are encoded as the even
+///    number 2n. Any other set of k ranges is encoded as the odd number 2k + 1, followed by both ends of each range.
 #[derive(Clone, Debug)]
 pub(crate) struct Fold {
     pub(crate) parameters: FoldParameters,
-    /// The value of the record's cell, and where its tags are.
+    /// The value of the record's cell.
     bytes: Arc<[u8]>,
+    /// The position of the tags within `bytes`.
     tags: std::ops::Range<usize>,
-    /// The offset of each tag's dots, computed on first use.
+    /// The offset in `bytes` of each tag's dots, followed by the end of the last tag's dots. Computed on first use.
     starts: OnceLock<Vec<usize>>,
 }
 
+/// Encodes the dots of one origin, in the format that is described at `Fold`.
 fn encode_dots(dots: &Intervals) -> Vec<u8> {
     let mut bytes = Packer::default();
     match dots.ranges() {
@@ -90,9 +100,11 @@ fn encode_dots(dots: &Intervals) -> Vec<u8> {
     bytes.0
 }
 
+/// The highest n for which the dots 1 to n can be encoded as 2n without overflow.
 const DENSE_MAX: u64 = u64::MAX / 2;
 
-/// Decodes the dots of one origin, and calls `on_range` with each range.
+/// Decodes the dots of one origin, and calls `on_range` with the first and last sequence number of each range. Returns
+/// `None` if the input ends early.
 fn read_dots(rest: &mut Unpacker<'_>, mut on_range: impl FnMut(u64, u64)) -> Option<()> {
     let number = rest.number()?;
     if number.is_multiple_of(2) {
@@ -114,6 +126,7 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Whether the vector or the fold holds `dot`.
     pub(crate) fn contains(self, dot: Dot) -> bool {
         self.vector.contains(dot) || self.fold.is_some_and(|it| it.holds(dot))
     }
@@ -123,7 +136,7 @@ impl Context<'_> {
         self.vector.contains(marker) || self.fold.is_some_and(|it| it.drops(marker.origin))
     }
 
-    /// Whether it contains all of `dots`. A marker counts if the fold has replaced it.
+    /// Whether the context contains all of `dots`. The marker of an earlier fold counts as contained.
     pub(crate) fn covers(self, dots: &VersionVector) -> bool {
         let mut rest = dots.without(self.vector);
         self.fold.inspect(|it| it.strip(&mut rest));
@@ -159,11 +172,13 @@ impl Fold {
         bytes
     }
 
+    /// Decodes a fold record, or returns `None` if it is malformed. The dots are decoded only when they are needed.
     pub(crate) fn decode(bytes: &Arc<[u8]>) -> Option<Self> {
         let mut rest = &bytes[..];
         let (parameters, count): (FoldParameters, usize) = msgpack::take(&mut rest).ok()?;
         let from = bytes.len() - rest.len();
         let tags = from..count.checked_mul(TAG_BYTES)?.checked_add(from)?;
+        // Each fold must raise the floor, and each tag's dots take at least one byte.
         let is_valid = MARKERS.contains(&parameters.marker.origin)
             && parameters.marker.seq > parameters.previous.map_or(0, |it| it.seq)
             && bytes.len().checked_sub(tags.end)? >= count;
@@ -174,11 +189,12 @@ impl Fold {
         self.bytes[self.tags.clone()].as_chunks().0
     }
 
-    /// The encoded dots of the tag at this position.
+    /// Returns the encoded dots of the tag at `index`.
     fn dots(&self, at: usize) -> &[u8] {
         let starts = self.starts.get_or_init(|| {
             let mut rest = Unpacker::new(&self.bytes[self.tags.end..]);
             let ends = self.tags().iter().map(|_| {
+                // Only skip this tag's dots, to find where they end.
                 read_dots(&mut rest, |_, _| ());
                 self.bytes.len() - rest.len()
             });
@@ -187,17 +203,19 @@ impl Fold {
         &self.bytes[starts[at]..starts[at + 1]]
     }
 
-    /// Whether a dot was held when its origin was dropped.
+    /// Whether the members had `dot` when its origin was dropped.
     pub(crate) fn holds(&self, dot: Dot) -> bool {
         let mut holds = false;
         self.each_range(dot.origin, |first, last| holds |= (first..=last).contains(&dot.seq));
         holds
     }
 
-    /// The dots of an origin that were held when it was dropped.
+    /// Returns the dots that the members had of `origin` when it was dropped.
     pub(crate) fn held(&self, origin: Origin) -> VersionVector {
         let mut held = VersionVector::default();
         self.each_range(origin, |first, last| {
+            // Skip the empty set, which is decoded as the range from 1 to 0, and the invalid ranges of a damaged
+            // record.
             if 0 < first && first <= last {
                 held.insert_all(origin, first, last);
             }
@@ -215,7 +233,8 @@ impl Fold {
         if stays { None } else { self.tags().binary_search(&tag(origin)).ok() }
     }
 
-    /// Whether a replica with this vector and fold knows any origin that this fold has dropped.
+    /// Whether another replica knows any origin that this fold has dropped, either from its vector `held` or from its
+    /// own `fold`.
     pub(crate) fn is_known_to(&self, held: &VersionVector, fold: Option<&Self>) -> bool {
         let theirs = fold.map(Self::tags).unwrap_or_default();
         held.iter().any(|(origin, _)| self.drops(origin))
@@ -226,20 +245,21 @@ impl Fold {
         Lamport(self.parameters.marker.seq)
     }
 
-    /// Whether this fold or an earlier one dropped an origin or a marker.
+    /// Whether this fold or an earlier one has dropped `origin`, which may be the origin of a marker.
     pub(crate) fn drops(&self, origin: Origin) -> bool {
         self.position(origin).is_some()
     }
 
-    /// Whether this fold is later than `held` in the same cluster's history. That includes a vector with an abandoned
-    /// fold, which only its leader applied before it became unreachable.
+    /// Whether the replica with the vector `held` has missed this fold: its floor is lower, and it shares an origin
+    /// with this cluster. That includes a replica with an abandoned fold, which only the fold's leader applied before
+    /// it became unreachable.
     pub(crate) fn is_successor_of(&self, held: &VersionVector) -> bool {
         let is_known = |origin| self.drops(origin) || self.parameters.cut.origin(origin).is_some();
         held.floor() < self.floor().0 && held.iter().any(|(origin, _)| is_known(origin))
     }
 
-    /// Removes the dropped origins from a vector. An origin with a dot that the fold did not hold stays, with all its
-    /// dots.
+    /// Removes the dropped origins and replaced markers from `vector`. If the vector has a dot of a dropped origin that
+    /// the fold does not hold, that origin stays, and gains all the dots that the fold holds of it.
     pub(crate) fn strip(&self, vector: &mut VersionVector) {
         let origins = vector.iter().map(|(origin, _)| origin);
         let dropped: Vec<_> = origins.filter(|origin| self.drops(*origin)).collect();
@@ -253,16 +273,16 @@ impl Fold {
     }
 
     /// Whether the fold merges the dropped origins' counter cells and set additions. In strong mode it does not,
-    /// because the voters must not differ.
+    /// because all voters must have the same cells at each slot of the log.
     pub(crate) fn merges_cells(&self) -> bool {
         !self.parameters.epoch.is_strong()
     }
 }
 
-/// Comparisons across folds, for vectors of one cluster. A dot that was stable before a fold counts as part of every
-/// vector that is stable after it.
+/// Comparisons between vectors of one cluster whose folds may differ. They are for *stable* vectors, whose dots all
+/// members hold. A dot that was stable before a fold counts as part of every vector that is stable after the fold.
 impl VersionVector {
-    /// The floor of its latest fold, or 0.
+    /// Returns the floor of the vector's latest fold, or 0 if it has no marker.
     pub(crate) fn floor(&self) -> u64 {
         self.marker().map_or(0, |marker| marker.seq)
     }
@@ -272,7 +292,8 @@ impl VersionVector {
         self.marker().map(|marker| (marker.seq, marker.origin))
     }
 
-    /// Whether the vector holds a stored cell, either by its dot or, if its origin was dropped, by the fold's floor.
+    /// Whether the vector includes the stored cell with this stamp and dot. If the vector lacks the cell's origin, a
+    /// fold may have dropped that origin, so the cell counts as included if its Lamport counter is at most the floor.
     pub(crate) fn includes(&self, stamp: Stamp, dot: Dot) -> bool {
         self.origin(dot.origin)
             .map_or_else(|| stamp.lamport.0 <= self.floor(), |held| held.contains(dot.seq))
@@ -306,12 +327,15 @@ impl VersionVector {
 mod tests {
     use super::*;
 
+    /// Returns a vector with the dots 1 to 3 of each of these origins.
     fn vector(origins: std::ops::Range<u64>) -> VersionVector {
         let mut vector = VersionVector::default();
         origins.for_each(|origin| vector.insert_all(Origin(origin), 1, 3));
         vector
     }
 
+    /// Encodes fold `number`, with the floor `10 * number`. It keeps the origins 0 to 2, and drops 1,000 origins from
+    /// `1_000 * number` on. The first of these also has the dots 7 to 9.
     fn record(number: u64, last: Option<&Fold>) -> Vec<u8> {
         let mut dropped = vector(1_000 * number..1_000 * (number + 1));
         dropped.insert_all(Origin(1_000 * number), 7, 9);
@@ -367,7 +391,9 @@ mod tests {
     #[ignore = "needs the optimised build of tests/run"]
     fn a_damaged_record_is_refused_or_harmless() {
         let bytes = record(1, None);
+        // The record needs at least 6 bytes for each of its 1,000 origins.
         assert!((0..6_000).all(|length| Fold::decode(&bytes[..length].into()).is_none()));
+        // Overwrite each of the first and last 60 bytes in turn.
         for at in (0..60).chain(bytes.len() - 60..bytes.len()) {
             let mut bytes = bytes.clone();
             bytes[at] = 0xdd;

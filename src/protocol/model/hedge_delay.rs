@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-/// The shortest delay, which is twice a backup's shortest wait for the primary.
+/// The shortest delay. It is twice the shortest time that a backup voter waits for the primary before it proposes.
 pub(crate) const HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 
 /// Slow replies raise the wait up to this, a quarter of a request's timeout.
@@ -14,6 +14,7 @@ const HEDGE_DELAY_MAX: Duration = Duration::from_millis(1_250);
 pub(crate) struct HedgeDelay(Duration);
 
 impl HedgeDelay {
+    /// Records how long a reply took. The stored time rises at once, but falls by at most an eighth per reply.
     pub(crate) fn observe(&mut self, waited: Duration) {
         self.0 = waited.max(self.0 * 7 / 8);
     }

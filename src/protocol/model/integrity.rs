@@ -3,11 +3,14 @@
 /// Whether a replica's data is fit to be passed on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Integrity {
+    /// The replica has no known damage, and is not resyncing.
     #[default]
     Sound,
-    /// Part of its journal was lost, so its vector may name cells that it lacks. It resyncs when it meets a member.
+    /// Part of the replica's journal was lost, so its vector may name cells that it lacks. It resyncs when it meets a
+    /// member.
     Damaged,
-    /// It sends no data to its peers until it has joined a peer's full copy.
+    /// The replica sends no data to its peers until it has joined a peer's full copy. `is_damaged` says whether it was
+    /// `Damaged` before.
     Resyncing { is_damaged: bool },
 }
 
@@ -22,8 +25,8 @@ pub(crate) enum Duty {
     Consensus,
     /// Being read as a whole: for a snapshot, a backup or the placement table.
     Export,
-    /// Asserting that it holds every cell that its vector names: in a delta, a move, a fold, or a replacement of lost
-    /// voters.
+    /// Asserting that the replica holds every cell that its vector names. A delta, a move, a fold and a replacement of
+    /// lost voters rely on that.
     Vouch,
 }
 
@@ -38,7 +41,7 @@ impl Integrity {
         }
     }
 
-    /// Starts a resync. Only a join ends it, and makes the replica sound.
+    /// Starts a resync. The resync ends only when the replica has joined a full copy, which makes it sound.
     pub(crate) fn begin_resync(&mut self) {
         *self = Self::Resyncing { is_damaged: self.is_damaged() };
     }

@@ -1,30 +1,31 @@
-//! The wire levels of the releases. `docs/formats.md` has the rules for adding one.
+//! The wire levels of the releases. `docs/formats.md` lists all that each level adds, and has the rules for adding one.
 
-/// The level of 0.2.0, the first that was negotiated. A member that has declared nothing speaks only this.
+/// The level of 0.2.0, the first that was negotiated. A member whose roster entry names no level speaks only this one.
 pub(crate) const LEVEL_FIRST: u8 = 21;
 
-/// The level of 0.3.0.
+/// The level of 0.3.0. It adds folds, and scripts that run alike on all platforms.
 pub(crate) const LEVEL_22: u8 = 22;
 
-/// The level of 0.4.0.
+/// The level of 0.4.0. It adds the backlog for retired members, and relayed links.
 pub(crate) const LEVEL_23: u8 = 23;
 
-/// The level of 0.5.0.
+/// The level of 0.5.0. It adds tickets for forwarded writes, and merges late writes through the log.
 pub(crate) const LEVEL_24: u8 = 24;
 
-/// The level of 0.6.0.
+/// The level of 0.6.0. It adds transfers of large values, and feeds for watches.
 pub(crate) const LEVEL_25: u8 = 25;
 
-/// The level of 0.7.0.
+/// The level of 0.7.0. It adds queries for conflict records, bundles of consensus messages, and the database for the
+/// keys of `compare --attach`.
 pub(crate) const LEVEL_26: u8 = 26;
 
-/// The level of 0.8.0.
+/// The level of 0.8.0. It adds the frames with which the receivers of a large value exchange its stripes.
 pub(crate) const LEVEL_27: u8 = 27;
 
-/// The level of 0.9.0.
+/// The level of 0.9.0. It adds terms and cutoffs, clock probes, and measurements of a link's loss and rate.
 pub(crate) const LEVEL_28: u8 = 28;
 
-/// The level of 0.10.0.
+/// The level of 0.10.0. It adds requests for a cutoff, the age of a repeated request, and confirmation of lost packets.
 pub(crate) const LEVEL_29: u8 = 29;
 
 /// The highest level of this build.

@@ -1,8 +1,11 @@
 //! Counts majorities of voters and of members.
 //!
-//! A member that has shut down cleanly is *stopped*, and does not count; see `lifecycle::roster::majority`.
+//! A member that has shut down cleanly is *resting*, and is left out of the total, so that visiting nodes cannot
+//! outnumber the members that stay (see `lifecycle::roster::majority`). All other members count as *running*, even if
+//! they are down.
 
-/// The fewest members that can switch the mode with `--consistency` without being a majority of all members.
+/// If the members with a changed `--consistency` are a majority only of the running members, at least this many of them
+/// are needed to switch the mode.
 pub(crate) const RUNNING_MIN: usize = 3;
 
 /// Returns the size of a majority of `all` members.
@@ -10,17 +13,19 @@ pub(crate) fn majority_of(all: usize) -> usize {
     all / 2 + 1
 }
 
-/// The size of a chosen subset of the members, and of the whole membership.
+/// Counts the members, and those among them that are *chosen*: for example the reachable ones, or those that request a
+/// switch.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally {
     all: usize,
     chosen: usize,
-    /// Like `all` and `chosen`, but excluding stopped members.
+    /// Like `all` and `chosen`, but excluding resting members.
     running: usize,
     running_chosen: usize,
 }
 
 impl Tally {
+    /// Counts `members`, and those of them that are resting or chosen.
     pub(crate) fn of<T: Copy>(
         members: impl IntoIterator<Item = T>,
         is_stopped: impl Fn(T) -> bool,
@@ -42,8 +47,8 @@ impl Tally {
         majority_of(self.all).saturating_sub(self.chosen)
     }
 
-    /// Whether the chosen members are a majority of those that are not stopped. If all are stopped, as after a
-    /// simultaneous shutdown, all count.
+    /// Whether the chosen members are a majority of the running members. If all members are resting, as after a
+    /// simultaneous shutdown, a majority of all members is needed.
     pub(crate) fn is_majority(self) -> bool {
         match self.running {
             0 => self.missing() == 0,

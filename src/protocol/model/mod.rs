@@ -1,4 +1,5 @@
-//! The data model: ids, time, stamps, cells and version vectors. It imports no other part.
+//! The data model: ids, time, stamps, cells and version vectors. It also has the small rules that several parts share,
+//! such as majorities, link estimates and a replica's service state. It imports no other part of `protocol`.
 
 pub mod cell;
 pub mod config;

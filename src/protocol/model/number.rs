@@ -1,11 +1,14 @@
 //! Parses, adds and formats numbers, and resolves index ranges, as Redis does.
+//!
+//! Users expect `INCRBYFLOAT` to add 0.1 and 0.2 to 0.3. So `sum` uses a decimal *fixed-point* format where it can: an
+//! `i128` that counts units of 10⁻¹⁷.
 
 use std::ops::Range;
 
 /// The number of digits after the decimal point in a fixed-point number.
 const FRACTION_DIGITS: usize = 17;
 
-/// The most digits before the decimal point.
+/// The most digits before the decimal point in a fixed-point number.
 const WHOLE_DIGITS: usize = 20;
 
 /// The number 1 in fixed point.
@@ -59,6 +62,7 @@ pub fn range_end(bytes: &[u8]) -> Option<f64> {
     if bytes.is_empty() { Some(0.0) } else { parse_nearest_float(bytes.trim_ascii_start()) }
 }
 
+/// Parses a decimal or hexadecimal float, rounding to infinity or zero if it is out of range. Rejects NaN.
 fn parse_nearest_float(bytes: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(bytes).ok()?;
     let number = text.parse().ok().or_else(|| parse_hexadecimal(text))?;
@@ -77,6 +81,7 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
     }
     let (digits, power) = digits.split_once(['p', 'P']).unwrap_or((digits, "0"));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    // The digits are read below as one integer, so lower the power of two by 4 for each digit after the point.
     let power = power.parse::<i32>().ok()?.checked_sub(4 * i32::try_from(fraction.len()).ok()?)?;
     if whole.is_empty() && fraction.is_empty() {
         return None;
@@ -113,6 +118,7 @@ pub fn score(number: f64) -> String {
         f64::INFINITY => "inf".to_owned(),
         f64::NEG_INFINITY => "-inf".to_owned(),
         0.0 => if number.is_sign_negative() { "-0" } else { "0" }.to_owned(),
+        // Like C's `%.17g`, use an exponent only outside this range, and give it a sign and at least two digits.
         _ if (1e-4..1e17).contains(&number.abs()) => number.to_string(),
         _ => {
             let text = format!("{number:e}");
@@ -143,6 +149,7 @@ fn parse_fixed_point(bytes: &[u8]) -> Option<i128> {
     for (at, byte) in (0..).zip(whole.iter().chain(fraction)) {
         let digit = byte.checked_sub(b'0').filter(|digit| *digit <= 9)?;
         sum += match first_power - at {
+            // The first digit that does not fit rounds the number half up. Later digits are dropped.
             -1 => i128::from(digit >= 5),
             power if power < 0 || digit == 0 => 0,
             power if power < (WHOLE_DIGITS + FRACTION_DIGITS) as i64 => {

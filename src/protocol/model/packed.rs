@@ -8,11 +8,13 @@
 //! In a message the writes are one byte string in this custom format. A busy node decodes hundreds of thousands per
 //! second, and MessagePack, which tags every part with its type, accounted for a third of that cost.
 //!
+//! `Packer` and `Unpacker` also provide the format's numbers and strings to other encodings in `protocol`.
+//!
 //! # Format
 //! Numbers are in LEB128: 7 bits per byte, least significant first, with the high bit set while more follow. A string
 //! is prefixed with its length. The number of writes comes first. Each write then has:
-//! - a flags byte: whether the writer, the number of covered dots and the number of cells (1 if absent) are present,
-//!   and whether the cells came from separate requests;
+//! - a flags byte: whether the writer, the number of covered dots (`Write::covers`) and the number of cells (1 if
+//!   absent) are present, and whether the cells came from separate requests;
 //! - if flagged, the writer: the epoch, and the origin in 8 bytes;
 //! - its Lamport counter and sequence number, as differences from the values expected after the previous write;
 //! - if flagged, the number of covered dots and the number of cells;
@@ -60,6 +62,7 @@ struct Expected {
 }
 
 impl Expected {
+    /// Returns the base for the write that follows `write`: the same writer and counter, and the next sequence number.
     fn after(write: &Write) -> Self {
         let Stamp { epoch, lamport, origin } = write.stamp;
         let seq = write.seq.wrapping_add(write.cells.len() as u64);
@@ -95,6 +98,7 @@ pub(crate) fn deserialize<'a, D: Deserializer<'a>>(
     packed.writes().ok_or_else(|| D::Error::custom("invalid packed writes"))
 }
 
+/// Returns the bit `flag` if `is_set`, and otherwise 0.
 pub(in crate::protocol) fn flag(flag: u8, is_set: bool) -> u8 {
     if is_set { flag } else { 0 }
 }
@@ -104,6 +108,7 @@ pub(in crate::protocol) fn flag(flag: u8, is_set: bool) -> u8 {
 pub(in crate::protocol) struct Packer(pub(in crate::protocol) Vec<u8>);
 
 impl Packer {
+    /// Appends a number in LEB128.
     #[inline(always)]
     pub(in crate::protocol) fn number(&mut self, mut number: u64) {
         while number >= 0x80 {
@@ -113,12 +118,14 @@ impl Packer {
         self.0.push(number as u8);
     }
 
+    /// Appends the length of `bytes`, and then the bytes.
     #[inline]
     pub(in crate::protocol) fn string(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         self.0.extend_from_slice(bytes);
     }
 
+    /// Appends a causal context: the number of its entries, and each entry's origin and sequence number.
     pub(in crate::protocol) fn seen(&mut self, seen: &Seen) {
         self.number(seen.entries().len() as u64);
         for Dot { origin, seq } in seen.entries() {
@@ -127,6 +134,7 @@ impl Packer {
         }
     }
 
+    /// Appends one write, relative to `expected`. `last_key` is the key of the preceding cell, and is updated.
     fn write<'a>(&mut self, write: &'a Write, expected: Expected, last_key: &mut Option<&'a Key>) {
         let Stamp { epoch, lamport, origin } = write.stamp;
         let writer = (epoch, origin);
@@ -166,9 +174,11 @@ impl Packer {
     }
 }
 
-/// A decoder: the remaining input, and how many more bytes of writes it may decode to.
+/// A decoder. Each method that reads returns `None` if the input is malformed or ends early.
 pub(in crate::protocol) struct Unpacker<'a> {
+    /// The input that is not decoded yet.
     rest: &'a [u8],
+    /// How many more bytes of writes the input may decode to.
     budget: usize,
 }
 
@@ -196,6 +206,7 @@ impl<'a> Unpacker<'a> {
         Some(*first)
     }
 
+    /// Reads a number in LEB128.
     #[inline(always)]
     pub(in crate::protocol) fn number(&mut self) -> Option<u64> {
         let (mut number, mut shift) = (0, 0);
@@ -209,6 +220,7 @@ impl<'a> Unpacker<'a> {
         }
     }
 
+    /// Reads a length, and then that many bytes.
     #[inline]
     pub(in crate::protocol) fn string(&mut self) -> Option<&'a [u8]> {
         let length = usize::try_from(self.number()?).ok()?;
@@ -251,6 +263,7 @@ impl<'a> Unpacker<'a> {
         self.rest.is_empty().then_some(writes)
     }
 
+    /// Reads one write, relative to `expected`. `last_key` is the key of the preceding cell, and is updated.
     fn write(&mut self, mut expected: Expected, key: &mut Option<Key>) -> Option<Write> {
         self.budget = self.budget.checked_sub(WRITE_OVERHEAD_BYTES)?;
         let flags = self.byte()?;
@@ -297,6 +310,7 @@ mod tests {
     #[derive(Serialize, Deserialize, PartialEq, Debug)]
     struct Message(#[serde(with = "super")] Vec<Write>);
 
+    /// Builds a write. `covers` and `apart` are derived from the counters, so that they vary too.
     fn write(epoch: u32, lamport: u64, origin: u64, seq: u64, cells: Vec<CellWrite>) -> Write {
         let stamp =
             Stamp { epoch: Epoch(epoch), lamport: Lamport(lamport), origin: Origin(origin) };
@@ -315,6 +329,7 @@ mod tests {
     #[test]
     fn consecutive_writes_omit_repeated_parts() {
         let origin = u64::MAX / 3;
+        // The sequence numbers are multiples of 3, so that `write` sets `covers` to 0.
         let row = |count: u64| {
             (0..count).map(|n| write(0, (1 << 22) + n, origin, 3 * (1 << 20) + 3 * n, vec![cell()]))
         };
@@ -389,6 +404,7 @@ mod tests {
     #[test]
     fn malformed_input_is_refused() {
         let refused = |bytes: &[u8]| Unpacker::new(bytes).writes().is_none();
+        // A write's flags, epoch, origin (8 bytes), Lamport counter and sequence number.
         let writer = [WRITER, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
         assert!(!refused(&[&[1], &writer[..], &[KEY, 1, b'k', 0]].concat()));
         assert!(refused(&[&[1], &writer[..], &[0, 0]].concat()));

@@ -1,4 +1,5 @@
-//! Records when each dot entered a node's version vectors, for measurements.
+//! Records when each dot entered a node's version vectors, so that `quorumor compare` can measure how fast writes
+//! spread.
 //!
 //! A write has reached a node when the node's vector contains its dot. The write's cell need not have arrived: a delta
 //! carries only surviving cells. Comparing vectors covers every way in which a dot can arrive.
@@ -10,14 +11,15 @@ use super::id::{Origin, ShardId};
 use super::stamp::Dot;
 use super::version::VersionVector;
 
-/// The finest time resolution. A full record is coarsened, up to `RESOLUTION_MAX`.
+/// The initial time resolution. When `Receipts` is full, it doubles the resolution, up to `RESOLUTION_MAX`, so that
+/// more entries can be merged.
 const RESOLUTION_MIN: Duration = Duration::from_micros(100);
 const RESOLUTION_MAX: Duration = Duration::from_secs(1);
 
 /// The arrival times at one node. Any clock will do, as long as all times come from it.
 #[derive(Debug)]
 pub(crate) struct Receipts {
-    /// The dots of each shard that have an entry.
+    /// The dots of each shard that have been recorded.
     known: BTreeMap<ShardId, VersionVector>,
     entries: Vec<Entry>,
     entries_max: usize,
@@ -25,7 +27,7 @@ pub(crate) struct Receipts {
     resolution: Duration,
 }
 
-/// The dots of a writer from `first` to `last` arrived `at` this time.
+/// The dots of `origin` from `first` to `last` arrived at the time `at`.
 #[derive(Debug)]
 struct Entry {
     shard: ShardId,
@@ -36,7 +38,8 @@ struct Entry {
 }
 
 impl Receipts {
-    /// A record that lowers its resolution to stay within `entries_max`. If that fails, further dots get no time.
+    /// Creates an empty record with at most `entries_max` entries. If even the coarsest resolution leaves no room,
+    /// further dots get no time.
     pub(crate) fn new(entries_max: usize) -> Self {
         let (known, entries) = Default::default();
         Self { known, entries, entries_max, resolution: RESOLUTION_MIN }
@@ -71,6 +74,7 @@ impl Receipts {
         }
     }
 
+    /// Adds an entry. If the list is full, first merges entries at ever coarser resolutions until half of it is free.
     fn push(&mut self, entry: Entry) {
         let known = self.known.entry(entry.shard).or_default();
         known.insert_all(entry.origin, entry.first, entry.last);
@@ -88,7 +92,8 @@ impl Receipts {
         }
     }
 
-    /// Merges adjacent ranges that arrived in the same interval of the resolution.
+    /// Merges adjacent ranges of one origin that arrived in the same interval of the resolution. The merged entry takes
+    /// the later time.
     fn coalesce(&mut self) {
         self.sort();
         let resolution = self.resolution.as_nanos();

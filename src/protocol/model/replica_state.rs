@@ -1,4 +1,4 @@
-//! How a replica treats a request now.
+//! A replica's published state, which decides whether it serves, forwards, holds or refuses a request.
 //!
 //! `strong::service` derives the [`ServiceState`], and the shard publishes it after every input. The listener, `Db`, the
 //! router and `/ready` read it without the shard's lock. ARCHITECTURE.md has the diagram.
@@ -57,17 +57,19 @@ pub(crate) enum Wait {
 pub(crate) enum Freshness {
     /// Current, as far as this node knows.
     Current,
-    /// Far behind a peer after a start or an outage (`gossip::lag`), or about to get a full copy (`lifecycle::rebuild`).
+    /// Far behind a peer after a start or an outage (`gossip::lag`), or about to get a full copy in a resync.
     CatchingUp,
-    /// In need of a full copy that no peer can give. The store is whole, and may be stale.
+    /// The replica needs a full copy, but no peer can give one. It keeps serving its own data, which may be stale.
     Stranded,
 }
 
-/// Why a replica's copy is known to lack much of the data. Each message completes the phrase "because".
+/// Why a replica's copy is known to lack much of the data. Each message completes a sentence after "because".
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Gap {
+    /// The replica is catching up now.
     #[error("it is still syncing from its peers")]
     Syncing,
+    /// A catch-up has begun, and has not finished.
     #[error("it has not finished syncing from a peer")]
     Unsynced,
     #[error("its data directory was damaged, and no member has repaired it yet")]
@@ -79,7 +81,8 @@ pub(crate) enum Gap {
 /// What a request needs of the data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Need {
-    /// Nothing. A plain `SET` is such a request: the handshake has raised the Lamport counter above all missing writes.
+    /// The request reads no data. A plain `SET` is such a request: the handshake has raised the Lamport counter above
+    /// all missing writes, so the `SET` wins over them whenever they arrive.
     Nothing,
     /// The value that the mode promises.
     Value,
@@ -90,13 +93,14 @@ pub(crate) enum Need {
 /// What a replica publishes about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReplicaState {
-    /// The state for a request that needs [nothing](Need::Nothing).
+    /// How the replica treats a request that reads no data. `admit` derives the state for any other request.
     pub(crate) service: ServiceState,
     pub(crate) freshness: Freshness,
     pub(crate) is_resyncing: bool,
 }
 
 impl Wait {
+    /// All variants in the order of their declaration, on which `SharedState` relies.
     pub(crate) const ALL: [Self; 10] = [
         Self::Superseded,
         Self::UnknownMode,
@@ -127,8 +131,10 @@ impl ReplicaState {
     #[inline]
     pub(crate) fn admit(self, need: Need) -> ServiceState {
         use ServiceState::{Halted, Local};
+        // A stale read needs neither the log nor the mode, so any replica that has not halted answers it locally.
         let service =
             if need == Need::StaleValue && self.service != Halted { Local } else { self.service };
+        // These three waits may end in `Local`, so a request that is held for one of them counts as reading the copy.
         let reads_copy = need != Need::Nothing
             && matches!(
                 service,
@@ -228,6 +234,7 @@ mod tests {
     fn only_requests_that_read_the_own_copy_wait_for_it() {
         let [loading, starting, switching] =
             [Wait::CatchUp, Wait::UnknownMode, Wait::Switch].map(ServiceState::Wait);
+        // `expected` is the treatment of requests that need `Nothing`, a `Value` and a `StaleValue`.
         for (service, freshness, expected) in [
             (Local, Current, [Local; 3]),
             (Local, CatchingUp, [Local, loading, loading]),

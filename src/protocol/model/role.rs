@@ -20,13 +20,17 @@
 //!
 //! Three roles have their own merge rules. To *cover* a cell means to supersede it.
 //! - A count is covered by a string or deletion whose stamp is above the count's start stamp, rather than its own
-//!   stamp. A sum that an origin began before a `SET` is therefore covered as a whole.
+//! - A count has a *start stamp*: the stamp at which its origin began to add up the sum. A string or deletion covers
+//!   the count if its stamp is above that start stamp, even if it is below the count's own. A sum that an origin began
+//!   before a `SET` is therefore covered as a whole.
 //! - A set member has one cell per adding origin, and a removal is a tombstone in that cell. Of two versions, the one
 //!   that knows the origin's later add wins. Ties go to the removal, then to the greater stamp. So an add that the
 //!   remover had not seen survives, whatever the stamps. The [`crate::protocol::model::cell::Seen`] that every removal
 //!   carries says which adds it had seen.
 //! - An end marker covers older cells whose writers did not know of an expiry at this deadline or a later one. So nodes
 //!   that recreate an expired key concurrently keep each other's writes (see `expiry`).
+//!
+//! A fold replaces the counts of the origins that it drops by one *merged count*, which holds their total.
 //!
 //! The fields of reserved keys have their own formats, and no roles.
 //!
@@ -135,7 +139,7 @@ impl Role {
 /// Names up to this length, which is nearly all of them, are built without an allocation.
 const SHORT_BYTES: usize = 64;
 
-/// A field name built for a lookup, which avoids allocating a `Field`.
+/// The bytes of a field, built for a lookup. Unlike a `Field`, it needs no allocation for up to `SHORT_BYTES`.
 pub(crate) struct FieldNameBuf {
     short: [u8; SHORT_BYTES],
     bytes: usize,
@@ -143,6 +147,7 @@ pub(crate) struct FieldNameBuf {
 }
 
 impl FieldNameBuf {
+    /// Concatenates the role's byte and the parts.
     #[inline(always)]
     fn joined<const N: usize>(role: u8, parts: [&[u8]; N]) -> Self {
         let bytes = 1 + parts.iter().map(|part| part.len()).sum::<usize>();
@@ -176,7 +181,7 @@ fn joined<const N: usize>(role: u8, parts: [&[u8]; N]) -> Field {
     FieldNameBuf::joined(role, parts).field()
 }
 
-/// The name of the field with the deadline.
+/// The bytes of the field that holds a key's deadline.
 pub(crate) const DEADLINE_NAME: [u8; 1] = [DEADLINE];
 
 /// The field with the deadline.
@@ -184,15 +189,19 @@ pub(crate) fn deadline_field() -> Field {
     Field::new(&DEADLINE_NAME)
 }
 
-/// The deadline of a *blank* end marker, which covers nothing. It only records when its key was recreated.
+/// The deadline of a *blank* end marker, which covers nothing, and only records when its key was recreated. It is
+/// written if other members may have purged the expired key already, because a real marker would cover their new
+/// writes.
 pub(crate) const BLANK_END_DEADLINE: WallTime = WallTime(0);
 
-/// Whether a write to this field of a client's key removes all the key's cells that its writer held.
+/// Whether a write to this field of a client's key removes the key's cells that the writer had stored. That is true of
+/// the whole-key cell and of any end marker.
 pub(crate) fn clears_held_cells(field: &Field) -> bool {
     field.is_whole_key() || Role::of(field.as_bytes()) == Role::EndMarker
 }
 
-/// Whether a write to this field clears the key, including older cells that its writer did not hold.
+/// Whether a write to this field also removes older cells that the writer had never received. Unlike
+/// `clears_held_cells`, it is false for a blank end marker.
 pub(crate) fn covers_older_cells(field: &Field) -> bool {
     field.is_whole_key()
         || clears_held_cells(field) && end_marker_deadline(field) != BLANK_END_DEADLINE
@@ -223,7 +232,9 @@ pub(crate) fn count_name(origin: Origin) -> [u8; 1 + ORIGIN_BYTES] {
     name
 }
 
-/// The name of a *filler*: a cell that uses up a dot and is never stored. No writer has the origin 0.
+/// The field of a *filler*: a tombstone that uses up a dot and is never stored. In strong mode, for example, a write
+/// that creates a key begins with a filler in place of an end marker. The field is that of a count of the origin 0,
+/// which no writer has.
 const FILLER: [u8; 1 + ORIGIN_BYTES] = [COUNT, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// Returns the field of a filler. It is as long as an end marker's, so both count the same towards a log slot's size.
@@ -256,7 +267,7 @@ pub(crate) fn sorted_name(member: &[u8]) -> FieldNameBuf {
     FieldNameBuf::joined(SORTED, [member])
 }
 
-/// The name in a field of a hash or a sorted set.
+/// Returns a hash's or sorted set's field without its role byte: the hash field's name, or the member.
 pub(crate) fn name(field: &[u8]) -> &[u8] {
     field.get(1..).unwrap_or_default()
 }
@@ -294,7 +305,7 @@ pub(crate) fn has_set_prefix(field: &[u8], prefix: &[u8]) -> bool {
     field.len() == prefix.len() + ORIGIN_BYTES && field.starts_with(prefix)
 }
 
-/// The member and the adding origin in a field of a set.
+/// Decodes a set's field into the member and the origin that added it. Returns `None` if the field is malformed.
 #[inline]
 pub(crate) fn member(field: &[u8]) -> Option<(&[u8], Origin)> {
     let (length, rest) = field.get(1..)?.split_first_chunk::<2>()?;
@@ -331,7 +342,7 @@ pub(crate) fn deadline(value: &[u8]) -> u64 {
     value.try_into().map_or(u64::MAX, u64::from_be_bytes)
 }
 
-/// The size of a count's start stamp.
+/// The size of a count's start stamp: its epoch (4 bytes), Lamport counter (8) and origin (8).
 const START_STAMP_BYTES: usize = 20;
 
 /// Encodes a count's sum and start stamp. Without a start stamp, the count starts at its cell's stamp.
@@ -366,7 +377,7 @@ pub(crate) fn floor(role: Role, stamp: Stamp, content: &Content) -> Stamp {
     }
 }
 
-/// Returns a count's start stamp, which is at most `cell_stamp`, the stamp of its cell.
+/// Returns a count's start stamp. It is `cell_stamp`, the stamp of the count's cell, unless `value` has a lower one.
 pub(crate) fn count_start(value: &[u8], cell_stamp: Stamp) -> Stamp {
     let from = value.get(8..).filter(|rest| rest.len() == START_STAMP_BYTES).and_then(|rest| {
         let (epoch, rest) = rest.split_first_chunk::<4>()?;
@@ -380,19 +391,19 @@ pub(crate) fn count_start(value: &[u8], cell_stamp: Stamp) -> Stamp {
     from.map_or(cell_stamp, |from| from.min(cell_stamp))
 }
 
-/// Makes a count start at the stamp of the write that carries it.
+/// If `cell` is a count, removes its start stamp, so that it starts at the stamp of the write that carries it.
 pub(crate) fn restart_count(cell: &mut CellWrite) {
     if let Some(value) = cell.content.value().filter(|_| is_count(cell)) {
         cell.content = count_value(count_sum(value), None);
     }
 }
 
-/// Whether a count begins with its own write, so that no earlier version of it exists.
+/// Whether a count has no start stamp. It then begins with its own write, so no earlier version of it exists.
 pub(crate) fn is_first_count(content: &Content) -> bool {
     content.value().is_some_and(|value| value.len() == 8)
 }
 
-/// Encodes a score. Negative zero becomes zero.
+/// Encodes a score. Adding 0.0 turns negative zero into zero.
 pub(crate) fn score_value(score: f64) -> [u8; 8] {
     (score + 0.0).to_bits().to_be_bytes()
 }
@@ -422,13 +433,15 @@ fn merged_stamp(content: &Content) -> Option<Stamp> {
     (epoch.0 < u32::MAX).then_some(Stamp { epoch, lamport, origin: Origin((packed as u64) << 32) })
 }
 
-/// Returns the stamp of the last client increment to a count whose cell has the stamp `cell_stamp`. A fold raises the cell's
-/// stamp, but must not change which type of a key is visible.
+/// Returns the stamp of a client's last increment to a count whose cell has the stamp `cell_stamp`.
+///
+/// If a key has cells of several types, their stamps decide which type is visible. A fold raises a count's cell stamp
+/// but must not change that type, so a merged count is compared by the stamp that it stores, if it has one.
 pub(crate) fn counted_at(content: &Content, cell_stamp: Stamp) -> Stamp {
     merged_stamp(content).filter(|it| it.lamport > Lamport(0)).unwrap_or(cell_stamp)
 }
 
-/// Whether a value is a merged count, which holds the increments of several origins.
+/// Whether the value of a count is a merged count, which holds the increments of several origins.
 pub(crate) fn is_merged_count(content: &Content) -> bool {
     merged_stamp(content).is_some()
 }
@@ -442,7 +455,8 @@ pub(crate) fn is_merged(cell: &CellWrite) -> bool {
     is_count(cell) && is_merged_count(&cell.content)
 }
 
-/// The origin in the name of a count or of a set's add.
+/// Returns the origin in the field of a count or a set member: the one that incremented or added. Returns `None` for
+/// other roles.
 pub(crate) fn owner(key: &Key, field: &[u8]) -> Option<Origin> {
     let bytes =
         field.last_chunk().filter(|_| matches!(role_of(key, field), Role::Count | Role::Set))?;

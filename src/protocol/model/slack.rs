@@ -12,8 +12,8 @@ use super::time::Time;
 /// The longest round trip that needs no slack; all built-in profiles stay below it.
 pub(crate) const ROUND_TRIP_COVERED: Duration = Duration::from_millis(250);
 
-/// A longer round trip counts as this one, so that a peer cannot postpone deadlines without bound.
-/// It is one and a half times that of a link with the greatest supported latency.
+/// A longer round trip counts as this one, so that a peer cannot postpone deadlines without bound. It is 1.5 times the
+/// round trip of a link with the greatest supported latency.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(6);
 
 /// How long slack outlasts its cause, so that work which is already overdue can finish.
@@ -28,13 +28,15 @@ pub(crate) fn of(round_trip: Duration) -> Duration {
 #[derive(Debug, Default)]
 pub(crate) struct Slack {
     current: Duration,
-    /// A greater former value, and until when it holds.
+    /// The slack before its last decrease, and the time until which that greater value still applies.
     former: (Duration, Time),
 }
 
 impl Slack {
+    /// Sets the slack from the current round trip of the slowest link. A decrease takes effect only after `LINGER`.
     pub(crate) fn update(&mut self, now: Time, slowest_round_trip: Duration) {
         let slack = of(slowest_round_trip);
+        // The second condition is false while an even greater value lingers, which must not be replaced.
         if slack < self.current && self.current == self.times(1, now) {
             self.former = (self.current, now + LINGER);
         }

@@ -8,7 +8,7 @@
 //! A [`Dot`] does reveal gaps (Preguiça et al. 2010, "Dotted Version Vectors"): each origin numbers the cells it writes
 //! 1, 2, 3, … per shard, without holes, so a missing number is a missing cell. A write of several cells has one stamp
 //! and one consecutive dot per cell. With a single dot, a node that forwards only the surviving cells of a write could
-//! not say which cells it sent (see `delta`).
+//! not say which cells it sent (see `gossip::delta`).
 //!
 //! The `seq` of a dot is at most the Lamport counter of its stamp. A vector with sequence numbers above all counters
 //! seen is therefore invalid.
@@ -22,14 +22,14 @@ use serde::{Deserialize, Serialize};
 
 use super::id::Origin;
 
-/// How often the cluster has changed its consistency mode.
+/// The number of a period between mode switches: even for eventual mode, odd for strong mode.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
 )]
 pub struct Epoch(pub u32);
 
 impl Epoch {
-    /// Whether it is an epoch of strong mode. Those are the odd ones.
+    /// Whether this is an epoch of strong mode.
     #[inline]
     pub(crate) fn is_strong(self) -> bool {
         self.0 % 2 == 1
@@ -43,9 +43,9 @@ impl Epoch {
 pub struct Lamport(pub u64);
 
 impl Lamport {
-    /// The counter of a write of `cells` cells, or `None` when the counter is exhausted.
+    /// Returns the counter for the next write, which has `cells` cells, or `None` on overflow.
     ///
-    /// It grows by one per cell, so that it never falls behind the dots' sequence numbers.
+    /// The counter grows by one per cell, so that it never falls behind the dots' sequence numbers.
     pub fn after(self, cells: u64) -> Option<Self> {
         self.0.checked_add(cells).map(Self)
     }

@@ -15,8 +15,8 @@ pub struct Time(u64);
 
 /// Wall-clock time, in milliseconds since 1970.
 ///
-/// Only key expiry depends on it. Peers' clocks differ, so a key may have expired at one peer but not at another, for
-/// as long as the skew between them.
+/// Key expiry depends on it, but the order of writes does not. Peers' clocks differ, so a key may have expired at one
+/// peer but not at another, for as long as the skew between them.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
 )]

@@ -1,12 +1,12 @@
 //! Version vectors with gaps: which dots a node holds.
 //!
-//! Eager pushes arrive out of order and some never arrive, so a single highest number per origin is not enough: per
-//! origin a [`Intervals`] holds the exact set of sequence numbers, as ranges. Ranges are kept apart by at least one
-//! missing number, sorted and never empty, so equal sets have equal representations and a hash of one is a hash of the
-//! set.
+//! Eager pushes arrive out of order and some never arrive, so a single highest number per origin is not enough. For
+//! each origin, an [`Intervals`] holds the exact set of sequence numbers, as ranges. The ranges are sorted, never empty
+//! and separated by at least one missing number. So equal sets have equal representations, and therefore equal hashes.
 //!
 //! A vector only grows, until a fold drops its finished origins. For each dot in its vector, a node either holds the
-//! cell or has replaced it with a greater version. `delta` explains how that stays true during concurrent writes.
+//! cell or has replaced it with a greater version. `gossip::delta` explains how that stays true during concurrent
+//! writes.
 
 use serde::de::Error;
 use serde::ser::SerializeSeq;
@@ -109,7 +109,8 @@ impl Intervals {
         true
     }
 
-    /// Whether adding the numbers from `first` to `last` would need one range more.
+    /// Whether the numbers from `first` to `last` touch no existing range, so that adding them would create a new
+    /// range.
     pub fn splits(&self, first: u64, last: u64) -> bool {
         let (from, to) = self.touching(first, last);
         from == to
@@ -130,6 +131,7 @@ impl Intervals {
         } else {
             (first, last)
         };
+        // If `joined` replaces all ranges, store it inline.
         if to - from == self.ranges.len() {
             self.ranges = Ranges::One([joined]);
         } else {
@@ -163,7 +165,7 @@ impl Intervals {
         self.ranges = merged.into();
     }
 
-    /// Keeps the first ranges, `count` at the most.
+    /// Keeps only the first `count` ranges.
     fn truncate(&mut self, count: usize) {
         if count < self.ranges.len() {
             self.ranges.many().truncate(count);
@@ -178,6 +180,8 @@ impl Intervals {
         let mut left = Vec::new();
         let mut theirs = other.ranges.iter().peekable();
         for &(first, last) in self.ranges.iter() {
+            // The lowest number of our range that `other` may still lack, or 0 if `other` has all the rest of the
+            // range.
             let mut next = first;
             while let Some(&&(their_first, their_last)) = theirs.peek() {
                 if their_last < next {
@@ -191,7 +195,8 @@ impl Intervals {
                     left.push((next, their_first - 1));
                 }
                 if their_last >= last {
-                    // `last` is covered; this range may also reach into our next one.
+                    // Their range covers the rest of ours. It may also reach into our next range, so do not advance
+                    // `theirs`.
                     next = 0;
                     break;
                 }
@@ -217,6 +222,7 @@ impl Intervals {
             if first <= last {
                 both.push((first, last));
             }
+            // Advance past the range that ends first, because it cannot overlap any further range.
             if b <= d {
                 ours.next()
             } else {
@@ -310,7 +316,8 @@ impl VersionVector {
         self.origins.is_empty()
     }
 
-    /// The marker of its latest fold.
+    /// Returns the marker of the vector's latest fold: the dot of a reserved origin that stands for the origins that
+    /// the fold has dropped (see `fold`).
     pub(crate) fn marker(&self) -> Option<Dot> {
         let markers = self.origins.range(MARKERS);
         markers
@@ -349,7 +356,8 @@ impl VersionVector {
         changed
     }
 
-    /// Whether [`RANGES_PUSHED_MAX`] leaves room for a pushed write with these dots of an origin.
+    /// Whether a pushed write with these dots of `origin` can be added without exceeding [`RANGES_PUSHED_MAX`] or
+    /// `ORIGINS_MAX`.
     #[inline]
     pub fn leaves_room_for(&self, origin: Origin, (first, last): (u64, u64)) -> bool {
         match self.origins.get(&origin) {
@@ -373,7 +381,7 @@ impl VersionVector {
     /// safe.
     pub fn to_send(&self) -> Self {
         let mut copy = self.clone();
-        // A full sync may bring cells of more dropped origins than a vector can name.
+        // A full sync may bring cells of more folded origins than a peer accepts in a vector, so leave out the surplus.
         self.origins.keys().skip(ORIGINS_MAX).for_each(|origin| copy.forget(*origin));
         if copy.ranges <= RANGES_MAX {
             return copy;
@@ -483,7 +491,8 @@ impl VersionVector {
     }
 }
 
-/// On the wire: first gap, first length, next gap, next length, …; small numbers stay small.
+/// On the wire: two numbers per range, the count of missing numbers before it and its length minus one. These are
+/// smaller than the bounds, and so take fewer bytes.
 impl Serialize for Intervals {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut numbers = serializer.serialize_seq(Some(2 * self.ranges.len()))?;
