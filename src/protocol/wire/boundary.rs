@@ -3,6 +3,9 @@
 //! The design follows etcd's `Ready`: the shard takes one input and fills one output, which the caller processes in a
 //! fixed order: `append` (make durable), `send` (best effort, without blocking), `events`, `reply`, `wake`. Many inputs
 //! may share one output, and therefore one sync. Their pushes to the same peers are then combined into one message.
+//!
+//! `Request` and `Reply` are the public forms of a request and its result. Inside the crate, a task's result is an
+//! `Outcome`, which is converted to a `Reply` at the end of this file.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +41,7 @@ pub enum Input<'a> {
     PeerUp(NodeId, Duration),
     /// A peer can no longer be reached.
     PeerDown(NodeId),
-    /// The journal is synced up to the records that carried this sync token in `Append::tell`.
+    /// The journal is synced up to the records that carried this sync token (the field `Append::tell`).
     Durable(u64),
     /// The timer that [`Output::wake`] asked for has fired. Carries the wall-clock time, which TTLs use.
     Wake(WallTime),
@@ -101,7 +104,7 @@ pub enum Request<'a> {
     Leave,
     /// Cancels a `Leave`. The node rejoins under a new origin, because peers know the old one as having left.
     Stay,
-    /// Fetches a peer's full copy, and joins it with this node's data.
+    /// Starts a resync: fetches a peer's full copy, and joins it with this node's data.
     Rebuild,
     /// Switches the cluster's consistency mode. The reply comes when the switch has completed or failed.
     Switch(&'a SwitchOrder),
@@ -175,7 +178,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// Returns the peer, if this reply is its confirmation that it holds the queried dot.
+    /// If this reply is a peer's confirmation that it holds the dot of an `Ask`, returns that peer.
     pub fn covering(&self) -> Option<NodeId> {
         match self {
             Self::Answer { peer, covers: true, .. } => Some(*peer),
@@ -191,7 +194,7 @@ pub enum Lane {
     Push,
     /// The long-lived stream for the replicated log and mode switches, whose messages must not queue behind bulk data.
     Vote,
-    /// A stream of its own for each round and direction; `last` closes it.
+    /// A stream for one exchange, such as one direction of a round or one large push.
     Exchange {
         /// The round.
         round: RoundId,
@@ -211,7 +214,8 @@ pub struct Send {
     pub envelope: Envelope,
     /// The approximate size of the message's writes.
     bytes: usize,
-    /// The peers that exchange its large values among themselves.
+    /// The recipients that pass stripes of the message's large values on to each other, so that this node sends each
+    /// value only once.
     pub(crate) forwarders: Vec<NodeId>,
 }
 
@@ -222,7 +226,8 @@ impl Send {
     }
 }
 
-/// The work that a shard leaves to its caller, in this order. `Shard::finish` completes it.
+/// The work that a shard leaves to its caller, in the order of these fields. The caller first calls `Shard::finish`,
+/// which completes the output.
 #[derive(Debug, Default)]
 pub struct Output {
     /// Records to be made durable.
@@ -237,8 +242,8 @@ pub struct Output {
     pub wake: Option<Time>,
     /// Unused; kept for programs written against 0.1.0.
     pub unsaid: Option<u64>,
-    /// Allows batching of pushes. The caller then calls `Shard::finish` again at
-    /// [`Shard::speaks_at`](crate::protocol::check_shard::Shard::speaks_at).
+    /// Set by the caller, to let the shard hold back pushes for batching. The caller thereby promises to call
+    /// `Shard::finish` again when they are due, at the time that `Shard::speaks_at` returns.
     pub comes_back: bool,
 }
 
@@ -261,7 +266,7 @@ pub struct Counters {
     pub deltas_filled: u64,
     /// Incoming and outgoing deltas that were abandoned.
     pub deltas_given_up: u64,
-    /// Equal vectors seen with different fingerprints.
+    /// How often a peer had the same version vector but a different fingerprint, which means corruption.
     pub damage: u64,
     /// Messages refused: another shard, epoch or scope, or a quarantined peer.
     pub messages_refused: u64,
@@ -278,9 +283,9 @@ pub struct Counters {
     pub quarantined: u64,
     /// Writes applied from the replicated log.
     pub writes_log: u64,
-    /// Writes of an earlier epoch that were set aside as orphans; see `strong`.
+    /// Writes of an earlier epoch that were set aside as orphans; see `strong::orphans`.
     pub orphans: u64,
-    /// Writes dropped because the version vector had too many gaps.
+    /// Pushed writes that were dropped because the version vector had too many gaps. A later round delivers them.
     pub writes_crowded_out: u64,
 }
 
@@ -302,7 +307,7 @@ impl Output {
     }
 }
 
-/// Wraps messages of one shard and adds them to an output.
+/// Puts a shard's messages into envelopes, and adds them to an output. Its fields are the envelope's header.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sender {
     pub(crate) shard: ShardId,
@@ -338,6 +343,7 @@ impl Sender {
         for send in output.send.iter_mut().rev().filter(has_room) {
             match &mut send.envelope.message {
                 Message::Push { writes, relay: queued_relay } if *queued_relay == relay => {
+                    // If the write overwrites the message's last write, it takes that write's place and dot.
                     if let Some(last) = writes.last_mut()
                         && write.cover(last)
                     {
@@ -362,6 +368,7 @@ impl Sender {
         output.send.push(self.wrap(Arc::clone(to), lane, message, write_bytes));
     }
 
+    /// Builds an outgoing message. `bytes` is the size of its pushed writes, which limits batching.
     fn wrap(self, to: Arc<[NodeId]>, lane: Lane, message: Message, bytes: usize) -> Send {
         Send { to, lane, envelope: self.envelope(message), bytes, forwarders: Vec::new() }
     }
@@ -391,7 +398,7 @@ impl From<Outcome> for Reply {
 }
 
 impl Reply {
-    /// Returns the reply to a plain write, such as [`Request::Set`](super::boundary::Request::Set).
+    /// Converts the outcome of a plain write, such as `Request::Set`, into its reply.
     pub(crate) fn of_write(outcome: impl Into<Self>) -> Self {
         let (answer, written) = match outcome.into() {
             Self::Operated { answer, written } => (answer, written),

@@ -1,4 +1,7 @@
 //! The chunks in which a delta is sent, and the progress of that transfer.
+//!
+//! The transfer of one delta is an *exchange*. Its last chunk carries the version vector that the sender *captured*
+//! when the exchange began. The receiver merges that vector only if all chunks have arrived.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +12,7 @@ use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 
-/// The size of a delta, or of a part of one.
+/// The size of a delta, or of a part of one, in cells and bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Load {
     /// The number of cells.

@@ -1,4 +1,5 @@
-//! Encodes messages as a checksum followed by MessagePack. Writes within a message have their own encoding (`packed`).
+//! Encodes messages as a checksum followed by MessagePack. Writes within a message have their own encoding
+//! (`model::packed`).
 //!
 //! QUIC protects bytes in transit. The checksum also covers memory, buses and our own bugs, so that a flipped bit drops
 //! a message instead of adding dots to a version vector that were never received. Structs are encoded as arrays,
@@ -77,7 +78,9 @@ pub(crate) fn decode_within(frame: &[u8], levels: Levels) -> Result<Envelope, De
     if *sent_checksum != checksum(bytes) {
         return Err(DecodeError::Damaged { bytes: frame.len() });
     }
-    // An envelope is an array whose first element is the version, however the later elements have changed.
+    // At every wire level, an envelope is an array whose first element is the version. So check the version before
+    // decoding the rest, whose format may differ. It follows the array's one-byte header, and MessagePack encodes a
+    // number up to 0x7f as that byte.
     if let [_, version @ 0..=0x7f, ..] = bytes
         && !levels.contains(*version)
     {

@@ -1,6 +1,7 @@
-//! An [`Outcome`] in the two released forms: as a [`Reply`] for programs, and as [`Relayed`] between nodes.
+//! Converts an [`Outcome`] to and from [`Relayed`], the form in which a node returns the result of a forwarded request.
 //!
-//! Nothing else converts between them, and no other code depends on their shape.
+//! `Relayed` and the public `Reply` (see `boundary`) are released formats, which cannot gain fields or variants. So the
+//! conversions leave out the details of failures, and pack pub/sub effects into the answer.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +14,9 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 
 /// The outcome of a request that another node has forwarded.
 ///
-/// The format has no field for pub/sub effects. If there are any, the answer is a pair: the effects, as MessagePack
-/// inside an error, and the real answer. No command returns pairs that begin with an error.
+/// The format has no field for pub/sub effects. If there are any, the answer is an `Answer::Pairs` of two elements: the
+/// effects, as MessagePack inside an error reply (`Answer::Misread`), and the real answer. This is unambiguous, because
+/// no command returns pairs that begin with an error.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Relayed {
     /// The request was executed.
@@ -48,6 +50,7 @@ impl Relayed {
             Self::Returned(_) => return Outcome::failed(Refusal::Busy),
         };
 
+        // Unpack the pub/sub effects, if the answer carries any.
         let mut effects = None;
         if let Answer::Pairs(parts) = &mut answer
             && let [Answer::Misread(bytes), inner] = &mut parts[..]
@@ -89,6 +92,7 @@ impl Failure {
         }
     }
 
+    /// Returns the failure's text as an error reply, for failures that the released forms have no variant for.
     pub(super) fn as_answer(&self) -> Answer {
         Answer::Misread(self.to_string().into_bytes())
     }

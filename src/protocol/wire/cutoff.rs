@@ -1,10 +1,13 @@
 //! Terms and cutoffs, by which the log voids writes that nobody waits for any more. Wire level 28.
 //!
-//! The consensus library cannot withdraw an entry, so it may decide one minutes after its client was told `UNKNOWN`.
-//! Each request therefore carries the [`Term`] of its client's node, and each entry that of its proposer. The ledger
-//! keeps the highest term of every node, its *cutoff*. Whatever is decided with a lower term is void.
+//! The consensus library cannot withdraw an entry, so it may decide the entry minutes after its client was told
+//! `UNKNOWN`. The write would then take effect after the client has read the key and found it unchanged.
 //!
-//! A node raises its own term when it gives up a write, and the voters raise it when the node goes down.
+//! Each request therefore carries the [`Term`] of its client's node, and each entry carries the term of the node that
+//! proposed it. The ledger keeps the highest term that the log has seen of every node, the node's *cutoff*. A request
+//! or entry whose term is below its node's cutoff is *void*: the log does not apply it.
+//!
+//! A node raises its own term when it gives up a write. The voters raise a node's term when that node goes down.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +17,23 @@ use super::ticket::Ticket;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 
-/// How many nodes one epoch remembers. Beyond that, the lowest cutoff applies to all nodes.
+/// The most nodes that have a cutoff of their own in one epoch. Beyond that, the lowest cutoff becomes the shared
+/// cutoff of all unlisted nodes.
 pub(crate) const CUTOFFS_MAX: usize = 256;
 
 /// A node's term. Fields are compared in order, so a raise by the voters outranks any raise by the node itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Term {
-    /// The epoch and slot at which a voter last saw the node go down.
+    /// The epoch and log slot at which a voter last saw the node go down.
     pub(crate) down: (Epoch, u64),
-    /// How often the node has given up writes since.
+    /// How often the node has given up writes since it last went down.
     pub(crate) give_ups: u32,
 }
 
 /// The node that issued a request or an entry, with its term at that time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Author {
-    /// The node's id, folded into 64 bits.
+    /// The node's id, XORed down to 64 bits by `Ticket::sender_of`.
     pub(crate) node: u64,
     #[serde(default, skip_serializing_if = "Term::is_first")]
     pub(crate) term: Term,
@@ -38,16 +42,20 @@ pub(crate) struct Author {
 /// The cutoffs of one strong epoch. They only rise.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Cutoffs {
+    /// The cutoff of every node that is not in `by_node`.
     floor: Term,
+    /// The cutoffs above `floor`, by `Author::node`.
     by_node: BTreeMap<u64, Term>,
 }
 
 impl Term {
-    /// Moves past the term in which a write was sent that has now been given up.
+    /// Raises this term above `sent_in`, the term of a write that the node has given up, so that the log can void the
+    /// write.
     pub(crate) fn give_up(&mut self, sent_in: Self) {
         self.advance_to(Self { give_ups: sent_in.give_ups.saturating_add(1), ..sent_in });
     }
 
+    /// Raises this term to `other`, if that is higher.
     pub(crate) fn advance_to(&mut self, other: Self) {
         *self = other.max(*self);
     }
@@ -64,6 +72,7 @@ impl Author {
 }
 
 impl Cutoffs {
+    /// Returns the cutoff of `node`, an id as in `Author::node`.
     pub(crate) fn of(&self, node: u64) -> Term {
         self.by_node.get(&node).copied().unwrap_or(self.floor)
     }
@@ -75,6 +84,8 @@ impl Cutoffs {
         }
         self.by_node.insert(node, term);
         if self.by_node.len() > CUTOFFS_MAX {
+            // Make room by raising the floor to the lowest listed cutoff, whose entries are then redundant. That raises
+            // the cutoffs of unlisted nodes too, but lowers none.
             self.floor = self.by_node.values().copied().min().unwrap_or(term);
             self.by_node.retain(|_, it| *it > self.floor);
         }

@@ -2,6 +2,9 @@
 //!
 //! The protocol does not log. The server prints these events, the simulator stores them, and checkers and the lab read
 //! them. Per-write events are emitted only if the configuration enables them.
+//!
+//! The variants keep their released names. In them, *filling* is receiving a delta, *rebuilding* is a resync, and a
+//! *claim* is a node's expiry watermark. "Only with `trace`" refers to `Config::trace`.
 
 use super::chunk::Progress;
 use super::member::State;
@@ -108,9 +111,9 @@ pub enum Event {
         /// The reason for the resync.
         why: Distrust,
     },
-    /// A resync continues with another peer.
+    /// A resync continues by fetching the full copy from another peer.
     Refilling,
-    /// No longer emitted: a join keeps the stamps.
+    /// Never emitted; kept for compatibility. Earlier releases gave a node's writes new stamps after a resync.
     Rewritten {
         /// The write's old stamp.
         of: Stamp,
@@ -121,7 +124,7 @@ pub enum Event {
         /// The keys of its cells, in their order.
         keys: Vec<Key>,
     },
-    /// No longer emitted: a join repeats no deletes.
+    /// Never emitted; kept for compatibility. Earlier releases repeated a node's deletes after a resync.
     Redeleted {
         /// The key.
         key: Key,
@@ -132,7 +135,7 @@ pub enum Event {
         /// The dot of the tombstone.
         dot: Dot,
     },
-    /// This node has joined a peer's data with its own.
+    /// This node has joined a peer's full copy with its own data.
     Rebuilt {
         /// How many of this node's cells the peer had not seen.
         kept: usize,
@@ -203,8 +206,8 @@ pub enum ProtocolViolation {
         /// The offending dot.
         dot: Dot,
     },
-    /// The peer belongs to another group of voters, and both groups have been in use. No longer emitted: such a peer
-    /// stays linked, and exchanges only handshakes.
+    /// The peer belongs to another group of voters, and both groups have been in use. Never emitted, and kept for
+    /// compatibility: such a peer stays linked, and exchanges only handshakes.
     #[error(
         "two clusters that have both been in strong mode cannot merge; give one of the two \
          another name, or empty data directories"

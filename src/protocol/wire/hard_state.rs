@@ -1,7 +1,12 @@
 //! A node's hard state: its durable voter id, fence and copy of the ledger.
 //!
-//! Only this file changes a [`HardState`], apart from its ledger, which the log's entries change. A *group* is one log
-//! with its voters. "Level N" marks what exists from that wire level on.
+//! Only this file changes a [`HardState`], apart from its ledger, which the log's entries change. "Level N" marks what
+//! exists from that wire level on.
+//!
+//! - A *group* is one log with its voters. Before a group is bootstrapped, the members *consent* to its initial
+//!   configuration. A member consents to only one group at a time.
+//! - A *candidate* has picked a voter id, and waits for the log to add that id to the voter set.
+//! - A *fence* stops a member's local writes during a mode switch.
 
 use std::collections::BTreeMap;
 
@@ -22,30 +27,34 @@ pub(crate) const FORMER_VOTERS_MAX: usize = 32;
 /// A member's durable view of its group, and of its own role in it.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct HardState {
+    /// The initial configuration of the group that this member has consented to.
     #[serde(rename = "charter")]
     pub(crate) initial_config: Option<InitialConfig>,
     /// This member's voter id, if it is a voter or a candidate.
     pub(crate) voter: Option<Voter>,
-    /// This member makes no local writes until this epoch begins. A value up to the current epoch means no fence.
+    /// The fence: this member makes no local writes until this epoch begins. A value up to the current epoch means no
+    /// fence.
     pub(crate) fenced: Epoch,
     /// The members that are fenced together with this one.
     pub(crate) fenced_with: Vec<NodeId>,
     /// Whether this voter *follows* the log: it takes strong writes only from the log, and not from gossip.
     pub(crate) following: bool,
-    /// Whether this member missed a switch with data that cannot merge as it is, and must resync.
+    /// Whether this member must resync, because it missed a switch with writes that cannot merge as late writes.
     pub(crate) left_out: bool,
-    /// Whether this member has seen its voter id in the voter set.
+    /// Whether this member has seen its voter id in the voter set, and so is no longer a candidate.
     #[serde(rename = "seated")]
     pub(crate) is_confirmed: bool,
     /// The nodes of recently removed voters.
     pub(crate) former_voters: BTreeMap<Voter, NodeId>,
     pub(crate) ledger: Ledger,
-    /// The last `--consistency`; absent in directories of 0.1.0.
+    /// The `--consistency` flag of the last start; absent in directories of 0.1.0.
     #[serde(default)]
     pub(crate) flag: Option<StoredFlag>,
+    /// The generation that this member belongs to.
     #[serde(default)]
     pub(crate) lineage: Lineage,
-    /// Whether this member withholds writes that missed a switch (`strong::late`). Level 24.
+    /// Whether this member has writes that missed a switch, and sends no data until they can merge (`strong::late`).
+    /// Level 24.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_late_writes: bool,
     /// Whether this member has begun a long catch-up and is still far behind. It is encoded after the struct, as a
@@ -60,7 +69,7 @@ impl HardState {
         self.initial_config.is_some()
     }
 
-    /// Whether the node votes.
+    /// Whether this member has a voter id, as a voter or a candidate.
     pub(crate) fn votes(&self) -> bool {
         self.voter.is_some()
     }
@@ -80,7 +89,8 @@ impl HardState {
         self.lineage.superseded_by.is_some()
     }
 
-    /// Whether this member, `own`, was the only voter and can no longer act as that voter.
+    /// Whether this member, whose node id is `own`, is the only voter in the ledger, but has lost that voter id or no
+    /// longer follows the log.
     pub(crate) fn has_lost_only_vote(&self, own: NodeId) -> bool {
         self.ledger.voter_set.values().eq([&own])
             && !(self.is_voter_in(&self.ledger) && self.following)
@@ -102,7 +112,7 @@ impl HardState {
         self.is_confirmed |= self.is_voter_in(&self.ledger);
     }
 
-    /// Consents to a voter set, in place of any earlier one.
+    /// Consents to the group with this configuration, in place of any earlier group.
     pub(crate) fn consent(&mut self, initial_config: InitialConfig) {
         self.initial_config = Some(initial_config);
     }
@@ -138,7 +148,8 @@ impl HardState {
         std::mem::take(&mut self.following)
     }
 
-    /// Stops local writes until `epoch` has begun. `Epoch(0)` lifts the fence.
+    /// Stops local writes until `epoch` has begun. `members` are those that take part in the switch. `Epoch(0)` lifts
+    /// the fence.
     pub(crate) fn fence(&mut self, epoch: Epoch, members: &[NodeId]) {
         (self.fenced, self.fenced_with) = (epoch, members.to_vec());
     }
@@ -149,7 +160,8 @@ impl HardState {
         self.withhold(true);
     }
 
-    /// Begins or ends withholding late writes.
+    /// Sets `has_late_writes`. The flag stays false unless the last strong epoch began at wire level 24 or later,
+    /// because only such an epoch can merge late writes.
     pub(crate) fn withhold(&mut self, has_late_writes: bool) {
         self.has_late_writes = has_late_writes && self.ledger.merges_late_writes();
     }
@@ -159,7 +171,7 @@ impl HardState {
         std::mem::replace(&mut self.is_unsynced, is_unsynced) != is_unsynced
     }
 
-    /// Clears `left_out` after a join, and returns whether it was set.
+    /// Clears `left_out`, once this member has joined a peer's full copy. Returns whether the flag was set.
     pub(crate) fn rejoin(&mut self) -> bool {
         std::mem::take(&mut self.left_out)
     }
@@ -168,6 +180,7 @@ impl HardState {
         self.flag = Some(flag);
     }
 
+    /// Moves this member to another generation. The ledger is not changed; see `begin_generation`.
     pub(crate) fn join_generation(&mut self, lineage: Lineage) {
         self.lineage = lineage;
     }
@@ -182,7 +195,7 @@ impl HardState {
         epoch
     }
 
-    /// Records that the cluster was recovered without this node, as generation number `by`.
+    /// Records that the cluster was recovered without this node. `by` is the number of the new generation.
     pub(crate) fn supersede(&mut self, by: u32) {
         self.lineage.superseded_by = Some(by);
     }
@@ -204,7 +217,8 @@ impl HardState {
         self.following = false;
     }
 
-    /// Resets the count of applied slots, so that any peer's ledger counts as newer.
+    /// Resets the count of applied slots after this voter has lost log records, so that any peer's ledger counts as
+    /// newer.
     pub(crate) fn forget_slots(&mut self) {
         self.ledger.slot = 0;
     }
@@ -216,7 +230,7 @@ impl HardState {
 
     /// Adds a voter at `node`, or removes it if `node` is `None`. Returns whether the set changed.
     ///
-    /// A full set takes no further voter, and the last voter is never removed.
+    /// A node gets at most one voter, a full set takes no further voter, and the last voter is never removed.
     pub(crate) fn change_voter(&mut self, voter: Voter, node: Option<NodeId>) -> bool {
         let ledger = &mut self.ledger;
         let voter_count = ledger.voter_set.len();
@@ -229,6 +243,7 @@ impl HardState {
             self.former_voters.insert(voter, node);
             return true;
         };
+        // A set of one voter is never full, because that voter can leave only after its successor was added.
         let is_full = voter_count > 1 && voter_count >= ledger.voters_max();
         if is_full || ledger.voter_of(node).is_some() {
             return false;
@@ -237,12 +252,12 @@ impl HardState {
         true
     }
 
-    /// Sets the starting epoch of a member that has no group.
+    /// Raises the epoch of a member that has no group to at least `epoch`.
     pub(crate) fn begin_at(&mut self, epoch: Epoch) {
         self.ledger.epoch = self.ledger.epoch.max(epoch);
     }
 
-    /// Updates the ledger from a record of the log's progress.
+    /// Replays a journal record of the log's progress into the ledger.
     pub(crate) fn apply(&mut self, applied: Applied) {
         self.ledger.slot = applied.slot;
         self.ledger.wall = applied.wall;
@@ -252,6 +267,7 @@ impl HardState {
         }
     }
 
+    /// Returns the journal record for the last applied slot. `apply` replays it.
     pub(crate) fn applied(&self) -> Applied {
         let Ledger { slot, wall, opened, .. } = &self.ledger;
         let count = opened.as_ref().map_or(0, |opened| opened.count);
@@ -261,12 +277,14 @@ impl HardState {
     }
 }
 
-/// The parts of the ledger that change with every applied slot.
+/// The parts of the ledger that change with every applied slot. They are journaled instead of the whole hard state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Applied {
+    /// The number of slots applied.
     pub(crate) slot: u64,
+    /// The log's time.
     pub(crate) wall: WallTime,
-    /// How many cells the log has written.
+    /// How many cells the log has written in the last strong epoch.
     pub(crate) count: u64,
     /// The sessions that the slot has changed. Level 24.
     #[serde(default, skip_serializing_if = "Sessions::is_empty")]
@@ -276,21 +294,24 @@ pub(crate) struct Applied {
 /// A node's durable record of its `--consistency` flag.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct StoredFlag {
+    /// The flag's value at the last start, or `None` if it was not given.
     pub(crate) mode: Option<Mode>,
     pub(crate) change: FlagChange,
-    /// See [`Declaration::cancelled`].
+    /// The ids of the requests to switch that `quorumor mode` has cancelled at this node.
     pub(crate) cancelled: Vec<u64>,
     /// Whether `quorumor mode eventual` was given before the cluster was ever strong.
     pub(crate) declined: bool,
 }
 
+/// How far a change of the `--consistency` flag has got on its way to a mode switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum FlagChange {
     /// The flag has not changed, or the change has been dealt with.
     Settled,
-    /// The node is new; it compares its flag with its predecessor's once it has the roster.
+    /// The node is new. Once it has the roster, it compares its flag with that of the member that it replaces, if any.
     Unknown,
     /// The flag changed, and the node does not know the cluster's current mode yet.
     Changed,
+    /// The node requests a switch in its roster entry.
     Requested(ModeRequest),
 }

@@ -9,6 +9,11 @@
 //! has sequence number n, and a Lamport counter n above the highest of the previous epoch. The *base* is the set of
 //! writes that the strong epoch began with. A write from before the last strong epoch is *late* if that epoch's base
 //! lacks its dot. An aborted switch advances to the next eventual epoch: epochs never go back.
+//!
+//! # Time
+//! All voters must expire keys at the same point in the log. So the log has a time of its own, which the entries carry
+//! and which normally only advances. If the members' clocks are set back, a *rewind* entry sets the log's time back
+//! too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +38,7 @@ use crate::protocol::wire::ticket::{Sessions, Ticket};
 /// The maximum number of voters. More would make writes slower, but no safer.
 pub const VOTERS_MAX: usize = 9;
 
-/// The encoding overhead of a call beyond its operation, and of an entry beyond its calls.
+/// The approximate encoding overhead of a call beyond its operation, and of an entry beyond its calls.
 const CALL_BYTES_EXTRA: usize = 32;
 
 /// The configuration that a group of voters was bootstrapped with.
@@ -80,19 +85,22 @@ pub(crate) struct StrongEpoch {
     pub(crate) origin: Origin,
     /// How many cells the log has written.
     pub(crate) count: u64,
+    /// The fields that later wire levels have added.
     #[serde(default, skip_serializing_if = "Extension::is_empty")]
     pub(crate) extension: Extension,
 }
 
-/// The fields that wire level 24 adds to [`StrongEpoch`]. Empty at lower levels.
+/// The fields that wire levels from 24 on add to [`StrongEpoch`]. Empty at lower levels.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Extension {
-    /// The wire level at which the epoch began; `None` below 24, where its commands ignore late writes.
+    /// The wire level at which the epoch began. `None` below level 24, where commands write cells that late writes
+    /// cannot merge with.
     pub(crate) level: Option<u8>,
     /// The last strong epoch that began below 24. Writes that missed that epoch never merge.
     pub(crate) legacy: Option<Epoch>,
+    /// The tickets of the forwarded writes that the log has applied in this epoch.
     pub(crate) sessions: Sessions,
-    /// Level 28.
+    /// Each node's lowest term whose writes the log still applies. Level 28.
     #[serde(default, skip_serializing_if = "Cutoffs::is_empty")]
     pub(crate) cutoffs: Cutoffs,
 }
@@ -100,6 +108,7 @@ pub(crate) struct Extension {
 impl Extension {
     /// Returns the extension for an epoch that begins at `level` and follows the ledger `previous`.
     pub(crate) fn new(level: Option<u8>, previous: &Ledger) -> Self {
+        // Below level 24 the extension must stay empty, so `legacy` is set only if there is a `level`.
         Self { level, legacy: level.and(previous.legacy_epoch()), ..Self::default() }
     }
 
@@ -114,6 +123,7 @@ pub(crate) struct Ledger {
     /// The present epoch.
     pub(crate) epoch: Epoch,
     pub(crate) phase: Phase,
+    /// The last strong epoch, which may be the present one. `None` if the cluster was never strong.
     pub(crate) opened: Option<StrongEpoch>,
     /// The voters, and the node of each.
     #[serde(rename = "seats")]
@@ -131,8 +141,8 @@ pub(crate) struct Ledger {
     /// How often the log's time was set back.
     #[serde(default)]
     pub(crate) rewinds: u32,
-    /// The groups that this one replaced in eventual mode, oldest first, each with the epoch of its replacement.
-    /// Level 22.
+    /// The ids of the groups that this one replaced in eventual mode, oldest first, each with the epoch of its
+    /// replacement. Level 22.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) replaced: Vec<([u8; 16], Epoch)>,
 }
@@ -143,22 +153,26 @@ pub struct Call {
     /// The operation, encoded.
     #[serde(with = "serde_bytes")]
     pub(crate) operation: Vec<u8>,
+    /// The time and random seed with which every voter executes the operation.
     pub(crate) moment: Moment,
     /// Whether this is a read that must be ordered after the preceding writes.
     #[serde(default)]
     pub(crate) in_order: bool,
+    /// The id of a forwarded write, by which the log skips duplicates.
     #[serde(default)]
     pub(crate) ticket: Option<Ticket>,
-    /// The client's node, if it has forwarded or routed the call. Level 28.
+    /// The client's node and its term, if that node has forwarded or routed the call. Level 28.
     #[serde(default)]
     pub(crate) author: Option<Author>,
-    /// In a copy for a second voter, how long ago the call reached its client's node. Never in the log. Level 29.
+    /// How long ago the call reached its client's node. Set only when the call is repeated at another voter, and never
+    /// in the log. Level 29.
     #[serde(default)]
     pub(crate) age: Option<Duration>,
-    /// In a returned call, whether the voter has no disk space for it. Never in the log. Level 29.
+    /// Set when a voter returns the call unexecuted because it has no disk space for it. Never in the log. Level 29.
     #[serde(default)]
     pub(crate) lacks_space: bool,
-    /// The number of its [run](crate::protocol::order) at this member.
+    /// The number of the call's [run](crate::protocol::order) at this member. A run is the tasks that one connection
+    /// has started together.
     #[serde(skip)]
     pub(crate) run: u64,
 }
@@ -192,6 +206,7 @@ impl Serialize for CallRef<'_> {
     }
 }
 
+/// Encodes the call like a `CallRef`, unless a field of level 29 is set.
 impl Serialize for Call {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { operation, moment, in_order, ticket, author, age, lacks_space, .. } = self;
@@ -217,9 +232,10 @@ impl Call {
         }
     }
 
-    /// Returns a call that only advances the log's time.
+    /// Returns a call that only advances the log's time: it deletes an empty list of keys.
     pub(crate) fn tick(wall: WallTime) -> Self {
         let operation = Operation::Keys(Keys::Delete(Vec::new())).encode();
+        // `dice` is the random seed, which this operation does not use.
         Self::new(operation, Moment { wall, dice: 0 })
     }
 }
@@ -256,21 +272,23 @@ impl From<CallRef<'_>> for Call {
 pub(crate) enum Entry<'a> {
     /// Clients' operations, in this order.
     Calls {
-        /// The proposing voter's incarnation. With `number`, which counts that incarnation's entries, it lets the
-        /// proposer match the entry to its waiting clients.
+        /// The proposing voter's incarnation. With `number`, it lets the proposer match the entry to its waiting
+        /// clients.
         by: u64,
+        /// Counts the entries of that incarnation.
         number: u64,
         /// The calls apply only in this epoch.
         epoch: Epoch,
         #[serde(borrow)]
         calls: Vec<CallRef<'a>>,
-        /// How many rewinds the proposer had applied. A further rewind invalidates the calls' times.
+        /// How many rewinds the proposer had applied. If the log has applied another since, the times in the calls are
+        /// outdated.
         #[serde(default)]
         rewinds: u32,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         header: Option<Header>,
     },
-    /// Begins a switch from eventual mode to the strong epoch `epoch`.
+    /// Begins a switch from eventual mode to the strong epoch `epoch`. The other fields become `Phase::Preparing`.
     Prepare {
         epoch: Epoch,
         members: Vec<NodeId>,
@@ -278,7 +296,8 @@ pub(crate) enum Entry<'a> {
         #[serde(default)]
         without: Vec<(NodeId, u64)>,
     },
-    /// The strong epoch `epoch` begins. All voters that hold the base have this fingerprint.
+    /// Begins the strong epoch `epoch`. The fields are those of `StrongEpoch`, and the fingerprint that all voters have
+    /// once they hold the base.
     Open {
         epoch: Epoch,
         base: Digest,
@@ -292,13 +311,13 @@ pub(crate) enum Entry<'a> {
     Abort { epoch: Epoch },
     /// Ends strong mode, and begins the eventual epoch `epoch`.
     Relax { epoch: Epoch },
-    /// Adds voters (`Some`) or removes them (`None`).
+    /// Changes the voter set: adds a voter at a node (`Some`) or removes it (`None`).
     ///
     /// Ignored unless the voter set has changed exactly `after` times, because an entry may be decided long after it
     /// was proposed, and the same change may be proposed repeatedly.
     Seats { changes: Vec<(Voter, Option<NodeId>)>, after: u64 },
-    /// Reapplies a write of an earlier epoch that no other member had, if its writer had seen the key's current value.
-    /// Only releases before 0.4.0 propose it.
+    /// Applies an orphan, a write of an earlier epoch that no other member had, if its writer had seen the key's
+    /// current value. Only releases before 0.4.0 propose this entry.
     Adopt { stamp: Stamp, dot: Dot, cell: CellWrite },
     /// Sets the target number of voters to `wanted`. Ignored unless the target still is `before`.
     Voters { wanted: u32, before: u32 },
@@ -309,16 +328,16 @@ pub(crate) enum Entry<'a> {
 /// The fields that wire level 28 adds to [`Entry::Calls`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Header {
-    /// The proposing node. If its term has ended, the whole entry is void.
+    /// The proposing node and its term. If that term is below the node's cutoff, the log ignores the whole entry.
     pub(crate) proposer: Author,
-    /// The cutoffs to raise.
+    /// The nodes whose cutoffs this entry raises, each with its new cutoff.
     pub(crate) cutoffs: Vec<Author>,
     /// Relative TTLs count from this time, or from the log's if that is later.
     pub(crate) ttl_start: WallTime,
 }
 
 impl Ledger {
-    /// Returns the lowest term in which a node's writes are still applied.
+    /// Returns the lowest term in which a node's writes are still applied. `node` is an id as in `Author::node`.
     pub(crate) fn cutoff(&self, node: u64) -> Term {
         self.opened.as_ref().map(|it| it.extension.cutoffs.of(node)).unwrap_or_default()
     }
@@ -328,19 +347,21 @@ impl Ledger {
         if self.epoch.is_strong() { Mode::Strong } else { Mode::Eventual }
     }
 
-    /// Whether a write with this stamp and dot is not late.
+    /// Whether a write with this stamp and dot can merge in the ordinary way, because it is not late: it is from the
+    /// last strong epoch or a later one, or is part of that epoch's base.
     pub(crate) fn admits(&self, stamp: Stamp, dot: Dot) -> bool {
         self.opened
             .as_ref()
             .is_none_or(|opened| stamp.epoch >= opened.epoch || opened.base.0.contains(dot))
     }
 
-    /// Whether the last strong epoch's commands wrote cells that late writes can merge with.
+    /// Whether late writes can merge, which requires that the last strong epoch began at wire level 24 or later.
     pub(crate) fn merges_late_writes(&self) -> bool {
         self.opened.as_ref().is_some_and(|opened| opened.extension.level.is_some())
     }
 
-    /// Whether a late cell can merge. A cell of a strong epoch cannot, as it is late only if its log was lost.
+    /// Whether this late cell can merge. A cell of a strong epoch cannot, because it is late only if its log was lost.
+    /// Nor can a cell that missed a strong epoch from before level 24.
     pub(crate) fn can_merge(&self, stamp: Stamp, cell: &CellWrite) -> bool {
         let fits = self.mode() == Mode::Eventual || cell.bytes() <= LATE_CELL_BYTES_MAX;
         self.merges_late_writes()
@@ -355,7 +376,8 @@ impl Ledger {
         if opened.extension.level.is_none() { Some(opened.epoch) } else { opened.extension.legacy }
     }
 
-    /// Whether `held` covers the base and all writes of the last strong epoch. Always true in strong mode.
+    /// Whether a member with the vector `held` has all data of the last strong epoch: its base and all of the log's
+    /// writes. After a switch to eventual mode, a member needs that before it serves. Always true in strong mode.
     pub(crate) fn is_ready(&self, held: &VersionVector) -> bool {
         let Some(opened) = &self.opened else { return true };
         if self.mode() == Mode::Strong {
@@ -417,14 +439,15 @@ pub struct Voter(pub u32);
 /// A log entry that sets the log's time back.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Rewind {
-    /// The entry applies only in this epoch and after exactly `rewinds` earlier rewinds, because several voters propose
-    /// it.
+    /// The entry applies only in this epoch.
     pub(crate) epoch: Epoch,
+    /// The entry applies only after exactly this many earlier rewinds, because several voters may propose it.
     pub(crate) rewinds: u32,
-    /// The log's time at the instant when the members' clocks showed `to`.
+    /// The log's time at the instant when the members' clocks showed `to`. The log's time goes back by the difference.
     pub(crate) from: WallTime,
     pub(crate) to: WallTime,
-    /// Expiry times that were written with a greater Lamport counter move back too.
+    /// Expiry times that were written with a greater Lamport counter than this move back too, because they were
+    /// computed from the wrong time.
     pub(crate) since: Lamport,
 }
 
@@ -435,5 +458,5 @@ pub(crate) const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// The maximum size of a client's request or an orphan in one entry. The rest is reserved for identifiers and the time.
 pub(crate) const CALL_BYTES_MAX: usize = ENTRY_BYTES_MAX - 4096;
 
-/// The largest late cell that an entry can hold beside a version vector.
+/// The largest late cell that an entry can hold. It leaves 1 MiB for the version vector that travels with the cell.
 const LATE_CELL_BYTES_MAX: usize = ENTRY_BYTES_MAX - (1 << 20);

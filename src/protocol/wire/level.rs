@@ -23,7 +23,7 @@ impl Levels {
         (self.min..=self.max).contains(&level)
     }
 
-    /// Returns the highest level in both ranges.
+    /// Returns the highest level in both ranges, or `None` if they do not overlap.
     pub(crate) fn agree(self, other: Self) -> Option<u8> {
         Some(self.max.min(other.max)).filter(|level| *level >= self.min.max(other.min))
     }
@@ -34,7 +34,7 @@ impl Levels {
 pub(crate) struct DeclaredLevels {
     /// The highest level that the member speaks.
     pub(crate) max: u8,
-    /// The cluster's level as the member knew it. The highest value in any entry applies to all members.
+    /// The cluster's level as the member knew it. A reader takes the highest value in any entry as the cluster's level.
     pub(crate) in_use: u8,
 }
 
@@ -47,7 +47,9 @@ impl Default for DeclaredLevels {
 /// The cluster's level as one node knows it.
 #[derive(Debug)]
 pub(crate) struct ClusterLevel {
+    /// The levels that this node speaks.
     supported: Levels,
+    /// The highest level that the cluster is known to have reached.
     in_use: u8,
 }
 
@@ -83,8 +85,8 @@ impl ClusterLevel {
         is_higher
     }
 
-    /// Returns the highest level that this node and all `others` support, given the maximum of each, if it is above the
-    /// current one.
+    /// Returns the level to which the cluster can rise, or `None` if it cannot rise. `other_maxima` yields the highest
+    /// level of each other member.
     pub(crate) fn next(&self, mut others: impl Iterator<Item = u8>) -> Option<u8> {
         let higher = |level: u8| Some(level).filter(|level| *level > self.in_use);
         others.try_fold(higher(self.supported.max)?, |least, max| higher(least.min(max)))

@@ -42,12 +42,15 @@ pub struct Member {
     pub former: Vec<Former>,
 }
 
-/// A former origin of a member. Only releases before 0.4.0 use the other fields.
+/// An earlier origin of a member.
+///
+/// This release uses only `origin`. Releases before 0.4.0 wrote a returning member's unseen writes again under its new
+/// origin, and the other fields record their progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Former {
     /// The origin.
     pub origin: Origin,
-    /// The first sequence number of the origin's writes that the member has dealt with under a new origin.
+    /// The first sequence number among the old origin's writes that the member has written again or discarded.
     pub first: u64,
     /// The last such sequence number, or 0 if there are none.
     pub last: u64,
@@ -65,24 +68,27 @@ pub enum Clearance {
     Unknown,
     /// The peer's incarnation has been retired.
     Retired,
-    /// The peer lacks writes below the tombstone horizon.
+    /// The peer lacks writes whose tombstones may have been collected, so it must join a full copy.
     Behind,
 }
 
-/// Ranks a node's side of a network partition. If two sides must join each other's data, the lower one begins.
+/// Ranks a node's side of a network partition, by comparing the fields in order. If two sides must join each other's
+/// data, the side with the lower rank begins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Rank {
     /// The number of active members.
     pub(crate) members: u32,
-    /// The lowest id among the active members.
+    /// The lowest id among the active members. The side with the lower id ranks higher.
     pub(crate) first: Reverse<NodeId>,
     /// The number of dots in the node's horizon.
     pub(crate) collected: u64,
+    /// The hash of the horizon, as a last tie-breaker.
     pub(crate) horizon: DigestHash,
 }
 
 impl Rank {
-    /// A special value of `members`: the receiver has missed a fold, and ranks lower whatever its roster says.
+    /// A special value of `members`, sent to a peer that has missed the sender's fold. It makes that peer rank lower,
+    /// whatever its roster says, so that the peer adopts the fold.
     pub(crate) const SUCCESSOR: u32 = u32::MAX;
 }
 
@@ -120,6 +126,7 @@ pub struct Handshake {
 
 impl Handshake {
     /// Whether the sender is willing to send its writes to the receiver.
+    // `filling` means that the sender is resyncing, and `knows` is its view of strong mode.
     pub(crate) fn shares_writes(&self) -> bool {
         !self.filling && self.knows.as_ref().is_none_or(|group_info| !group_info.has_late_writes)
     }

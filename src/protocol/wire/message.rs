@@ -51,7 +51,7 @@ pub struct Envelope {
     pub message: Message,
 }
 
-/// Inclusive bounds of node ids.
+/// A range of node ids, with inclusive bounds. It names the peers to which a relay forwards a push.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Span {
     /// The least id.
@@ -186,7 +186,8 @@ pub enum Message {
     Report {
         /// The sender's durable version vector, if the receiver does not know it yet.
         vector: Option<Digest>,
-        /// Requests a newer report from the receiver. Holds the hash of the last vector that the sender knows of it.
+        /// If set, requests a newer report from the receiver. The hash is that of the receiver's last vector that the
+        /// sender has.
         wants: Option<DigestHash>,
     },
     /// A message about the replicated log or the mode; see `strong`.

@@ -1,6 +1,6 @@
 //! Messages for the operator that the protocol queues and the server logs.
 //!
-//! `Event` is a released, exhaustive enum, so it cannot take new variants.
+//! These are not variants of `Event`, because that enum is released and exhaustive, and so cannot gain variants.
 
 /// One line for the operator.
 #[derive(Clone, PartialEq, Eq, Debug)]

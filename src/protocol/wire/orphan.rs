@@ -1,4 +1,4 @@
-//! Orphans: a returning member's writes that a join could not merge by their stamps.
+//! Orphans: a returning member's writes that could not merge by their stamps when it joined a peer's full copy.
 
 use serde::{Deserialize, Serialize};
 

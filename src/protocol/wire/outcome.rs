@@ -1,4 +1,7 @@
 //! The result of a task, wherever it was executed. The text of a [`Failure`] is the error that Redis clients get.
+//!
+//! A task that was executed has an `Answer`, which may be the command's own error (`Refused`), such as a wrong type. A
+//! task that has no answer has a `Failure`. A `Refusal` is one of the failures that nodes can send to each other.
 
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -18,6 +21,7 @@ pub(crate) struct Outcome {
     pub(crate) answer: Result<Answer, Failure>,
     /// The last write in each shard that the task changed.
     pub(crate) written: SmallVec<[Written; 1]>,
+    /// The messages that a script has published, and whether a blocking command must wait.
     pub(crate) effects: Option<Box<Effects>>,
 }
 
@@ -45,14 +49,14 @@ pub(crate) enum Failure {
     /// Like `Waited`, from a shard's replica, which may be on another node.
     #[error("{} nothing was changed: a replica of shard {} waits for {}. See `quorumor shards`", .0.code(), .2, .1)]
     ShardWaited(Refusal, Wait, ShardId),
-    /// For a router only: the replica cannot propose the write in its ticket's epoch.
+    /// For a partitioned cluster's router only: the replica cannot propose the write in its ticket's epoch.
     #[error("{}", Refusal::Busy)]
     TicketUnused,
-    /// For a router only: the ticket's epoch has ended, and no replica has applied the write.
+    /// For the router only: the ticket's epoch has ended, and no replica has applied the write.
     #[error("{}", Refusal::Busy)]
     TicketExpired,
-    /// For a router only: the log has cut off the write's term, so no copy of it is ever applied. Carries the current
-    /// term.
+    /// For the router only: the write's term is below its node's cutoff, so the log never applies any copy of it.
+    /// Carries the node's current term.
     #[error("{}", Refusal::Busy)]
     Void(super::cutoff::Term),
     /// Another failure, with its remedy.
@@ -176,7 +180,8 @@ impl Failure {
             if matches!(why, Refusal::NoQuorum | Refusal::NotBegun))
     }
 
-    /// Returns the start of the error text, if the cause is the state of the cluster and not the request.
+    /// If the failure is caused by the state of the cluster and not by the request, returns the error code and first
+    /// sentence of a text to which the caller appends its diagnosis. Returns `None` for other failures.
     pub(crate) fn outage(&self) -> Option<String> {
         let opening = |code: &str| format!("{code} nothing was changed.");
         match self {
@@ -216,7 +221,7 @@ impl Outcome {
         self.written.last().map(|it| (it.stamp, it.dot))
     }
 
-    /// Whether the outcome is a failure or an error reply.
+    /// Whether the outcome is a failure or an error reply. `Answer::Misread` is an error reply in text form.
     pub(crate) fn is_error(&self) -> bool {
         matches!(self.answer, Err(_) | Ok(Answer::Refused(_) | Answer::Misread(_)))
     }
@@ -226,8 +231,9 @@ impl Outcome {
         !self.written.is_empty() || self.answer == Err(Refusal::Unknown.into())
     }
 
-    /// Returns the answer for a caller that is not a Redis client. Every error becomes a failure, and an error after a
-    /// write becomes [`Refusal::Unknown`].
+    /// Returns the answer for a caller that is not a Redis client. Every error becomes a failure. If the task may have
+    /// written before the error, the failure is [`Refusal::Unknown`], because most failures promise that nothing was
+    /// changed.
     pub(crate) fn checked(self) -> Result<Answer, Failure> {
         if self.is_error() && self.may_have_written() && self.answer != Err(Failure::PartlyApplied)
         {
@@ -241,7 +247,7 @@ impl Outcome {
     }
 }
 
-/// The outcome of a task whose cells are not written.
+/// Converts the result of an executed task. The outcome lists no write, because the task's cells are not stored here.
 impl From<TaskResult> for Outcome {
     #[inline]
     fn from(TaskResult { answer, effects, .. }: TaskResult) -> Self {

@@ -1,16 +1,16 @@
 //! Journal records: the encoded state from which a shard recovers after a restart.
 //!
 //! A shard writes records into its output (`Output::append`). The caller makes them durable in order, in *pieces*: byte
-//! ranges that are each written atomically. [`crate::protocol::check_shard::recovery`] rebuilds a shard from them. Snapshots
-//! and backups consist of the same records, written by `Shard::export`.
+//! ranges that are each written atomically. `shard::recovery` rebuilds a shard from the records. Snapshots and backups
+//! consist of the same records, written by `Shard::export`.
 //!
 //! - A cell that wins its merge is recorded in full. A cell that loses on arrival is recorded as lost, without its
-//!   value. Otherwise it would become visible if the winner were collected before the loser's record is replayed.
+//!   value. Otherwise the loser would become visible if the winner were collected before the loser's record is
+//!   replayed.
 //! - A vector merged after a delta is recorded as the dots that were new.
 //! - Replay is idempotent. So a snapshot may be streamed while writes continue, and the journal since its start be
 //!   replayed over it.
-//! - A cell that follows another of the same origin in one output stores its counter and sequence number as
-//!   differences.
+//! - A cell that follows another of the same origin in one piece stores its counter and sequence number as differences.
 //! - Records that must be durable together form a *unit*. A long unit spans several consecutive pieces, and takes
 //!   effect only if its last piece is present.
 //!
@@ -38,7 +38,7 @@ const REUSED_BYTES_MAX: usize = 1 << 20;
 /// The size limit of a `CellRun`, give or take one cell. It is far below the limit of a record.
 const RUN_BYTES_MAX: usize = 1 << 20;
 
-/// The size from which a piece is ended at the next opportunity. So a piece is hardly longer than this, or than one
+/// Once a piece has this size, it ends at the next `allow_split`. So a piece is hardly longer than this, or than one
 /// write.
 const PIECE_BYTES_MIN: usize = 1 << 20;
 
@@ -76,8 +76,7 @@ pub struct Append {
     /// Whether a quorum may be waiting for these records. If so, they must be synced at once, regardless of the sync
     /// interval.
     pub urgent: bool,
-    /// A sync token. The caller passes it back in [`crate::protocol::in_flight::boundary::Input::Durable`] once these
-    /// records and all earlier ones are durable.
+    /// A sync token. The caller passes it back in `Input::Durable` once these records and all earlier ones are durable.
     pub tell: Option<u64>,
     /// The stamp and sequence number of the last cell, relative to which the next cell is encoded.
     last: Option<(Stamp, u64)>,
@@ -141,14 +140,15 @@ pub(crate) enum Record {
     Held(VersionVector),
     /// Tombstones with these dots have been collected, or may be.
     Horizon(VersionVector),
-    /// The cells, vector and horizon start over. Until `Resynced` follows, the earlier ones remain valid too, and a
-    /// resync is due.
+    /// A resync has begun to replace the cells, vector and horizon, which start over from empty. Until `Resynced`
+    /// follows, the earlier data remains valid too, and a restart must repeat the resync.
     Emptied,
-    /// The data before `Emptied` is obsolete.
+    /// A resync has completed. The data before `Emptied` is obsolete, and the node is no longer damaged.
     Resynced,
     /// Some records were lost, so the version vector may include cells that the node lacks.
     Damaged,
-    /// Consensus records: the number of the last one, whether they replace all earlier ones, and the records.
+    /// Records of the consensus library: the number of the last one, whether they replace all earlier ones, and the
+    /// records.
     Group(u64, bool, Vec<Bytes>),
     /// The node's vote, fence and ledger.
     HardState(Box<HardState>),
@@ -156,9 +156,9 @@ pub(crate) enum Record {
     Applied(Applied),
     /// A write that was set aside as an orphan.
     Orphan(Box<Orphan>),
-    /// An orphan that is to be applied without an operator. Level 23.
+    /// An orphan that is to be applied without an operator. Only releases of wire level 23 write this record.
     Pending(Box<Orphan>),
-    /// These pending orphans were applied and discarded. Level 23.
+    /// These pending orphans were applied and discarded. Only releases of wire level 23 write this record.
     Reapplied(Vec<Dot>),
     /// All orphans so far were discarded.
     Dismissed,
@@ -183,7 +183,8 @@ pub(crate) struct Begin {
 pub(crate) struct RecordedCell {
     pub(crate) stamp: Stamp,
     pub(crate) seq: u64,
-    /// How many directly preceding dots are marked as held along with the cell's own.
+    /// How many directly preceding dots were earlier versions of this cell. They count as held along with the cell's
+    /// own.
     pub(crate) covers: u32,
     pub(crate) cell: CellWrite,
 }
@@ -202,11 +203,13 @@ struct CellRun {
 struct RunCell {
     /// The difference from the previous cell's sequence number, or from 0 for the first cell.
     seq_step: u64,
+    /// The same difference for the Lamport counter. It wraps around.
     lamport_step: u64,
     key: Key,
     field: Field,
     content: Content,
     seen: Seen,
+    /// The versions that the replica has merged, beyond those in `seen`.
     known: Seen,
 }
 
@@ -226,6 +229,7 @@ impl Append {
         self.piece_ends.clear();
     }
 
+    /// Appends a record of this kind.
     fn add(&mut self, kind: u8, body: &impl Serialize) {
         let head = self.records.len();
         self.records.extend(header(kind));
@@ -233,7 +237,7 @@ impl Append {
         self.set_length(head);
     }
 
-    /// Fills in the length of the last record, which begins at offset `head`.
+    /// Fills in the length of the last record, which begins at offset `start`.
     fn set_length(&mut self, head: usize) {
         let body = self.records.len() - head - HEADER_BYTES;
         let length = u32::try_from(body).expect("a record has less than 4 GiB");
@@ -300,7 +304,7 @@ impl Append {
         self.add(13, &(stamp, seq, 0, cell));
     }
 
-    /// Records stored cells, which may be given in any order.
+    /// Records stored cells, which may be given in any order, as one `CellRun` or more per epoch and origin.
     pub(crate) fn cells(&mut self, mut cells: Vec<KeptCell>) {
         cells.sort_unstable_by_key(|kept| (kept.stamp.epoch, kept.stamp.origin, kept.seq));
         let mut run = CellRun::default();
@@ -363,7 +367,8 @@ impl Append {
         self.add(14, &());
     }
 
-    /// Adds consensus records, the last of which has `number`. They follow the earlier ones, or `replace` them.
+    /// Adds records of the consensus library, the last of which has `number`. With `replace` they replace all earlier
+    /// such records, and otherwise they follow them.
     pub(crate) fn group(&mut self, number: u64, replace: bool, records: &[Bytes]) {
         self.add(15, &(number, replace, records));
         self.allow_split();
@@ -490,7 +495,8 @@ impl Append {
     /// so large that a real journal would refuse them.
     ///
     /// # Panics
-    /// If a piece is too long, which means that some code added many records without calling `allow_split` or `continue_unit`.
+    /// If a piece is too long, which means that some code added many records without calling `allow_split` or
+    /// `continue_unit`.
     pub fn check_pieces(&self) {
         for piece in self.pieces() {
             let mut rest = piece;
@@ -541,6 +547,8 @@ impl RecordedCell {
         Self { stamp, seq, covers, cell }.checked()
     }
 
+    /// Returns the cell if its dots are possible: the first covered dot is at least 1, and the cell's own does not
+    /// exceed the stamp's Lamport counter.
     fn checked(self) -> Result<Self, RecordError> {
         let recorded = self;
         let Self { stamp, seq, covers, .. } = &recorded;

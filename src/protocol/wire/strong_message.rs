@@ -1,6 +1,12 @@
 //! The messages and events of the replicated log and of mode switches.
 //!
-//! A *group* is one log with its voters. Variants are encoded by name, so they keep their released names.
+//! A *group* is one log with its voters. A *record* is a piece of a voter's consensus state in its journal. Each voter
+//! numbers its records, and peers remember the highest number that they have seen, so that a voter can find out that it
+//! has lost some.
+//!
+//! Variants are encoded by name, so they keep their released names. In those, to *found* is to bootstrap a group, a
+//! *charter* is its initial configuration, and a *seat* is a place in the voter set. To *succeed* is to replace a group
+//! whose only voter has lost its records.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -76,14 +82,14 @@ pub enum StrongMessage {
         /// The group's initial configuration.
         charter: InitialConfig,
     },
-    /// Answers `Found` with the group that the sender has consented to. If that is not the proposed group, its
-    /// initiator gets this message too. If it is lost, `Found` is resent.
+    /// Answers `Found` with the group that the sender has consented to. If that is not the proposed group, the member
+    /// that proposed the sender's group gets this message too. If it is lost, `Found` is resent.
     Founded {
         /// The group's id.
         id: [u8; 16],
     },
-    /// Cancels a `Found`, because members have consented to another group or not all have answered in time. It may be
-    /// lost, since it is also sent in reply to `Founded`.
+    /// Cancels a `Found`, because members have consented to another group or not all have answered in time. If it is
+    /// lost, it is sent again in reply to the next `Founded`.
     Unfound {
         /// The cancelled group's id.
         id: [u8; 16],
@@ -116,7 +122,8 @@ pub enum StrongMessage {
         /// Its Lamport counter.
         lamport: Lamport,
     },
-    /// Asks a voter to fetch the base and make it durable. Resent if lost.
+    /// Asks a voter to fetch the *base*, the writes that the strong epoch begins with, and make it durable. Resent if
+    /// lost.
     Drain {
         /// The upcoming epoch.
         epoch: Epoch,
@@ -143,9 +150,9 @@ pub enum StrongMessage {
     Forward {
         /// The calls, each with a number that the sender has not used before.
         calls: Vec<(u64, Call)>,
-        /// Whether the sender has received all calls that the receiver returned, and has none in flight to it. After
-        /// returning one call, the receiver returns all others until it sees this flag, so that none overtakes an
-        /// earlier one.
+        /// Tells the receiver to accept calls again. A member that has returned one call unexecuted returns all later
+        /// ones too, so that none overtakes the returned call. The sender sets this flag once it has got back all those
+        /// calls, and has none in flight to the receiver.
         anew: bool,
     },
     /// Answers `Forward`.
@@ -328,14 +335,14 @@ pub enum StrongEvent {
     },
 }
 
-/// The payload of [`StrongMessage::Voted`].
+/// The payload of [`StrongMessage::Voted`], which is never sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Vote {
     slot: u64,
     proposal: (Voter, u64, u64),
 }
 
-/// The sender's view of its group, as carried in a handshake.
+/// The strong-mode part of a handshake: the sender's view of its group, the mode and its generation.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Knows {
     /// The group that the sender has consented to.
@@ -354,7 +361,7 @@ pub struct Knows {
     pub(crate) lineage: Lineage,
     /// The sender's id in the voter set, if it has lost that voter's records.
     pub(crate) lost_vote: Option<Voter>,
-    /// Whether the sender withholds writes that missed a switch. Level 24.
+    /// Whether the sender has writes that missed a switch, and so sends no data until they can merge. Level 24.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_late_writes: bool,
 }

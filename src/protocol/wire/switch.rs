@@ -29,7 +29,8 @@ impl SwitchOrder {
         Self { to: mode, without: Vec::new(), voters: None, dry_run: false }
     }
 
-    /// Returns why this request conflicts with the running switch, or `None` if it can join that switch.
+    /// For a request that arrives during a switch: returns why it is refused, or `None` if it asks for the same as the
+    /// running switch, and so can share its outcome. Only a switch to strong mode can be shared.
     pub(crate) fn refused_by(&self, ledger: &Ledger) -> Option<Switched> {
         let Phase::Preparing { without, .. } = &ledger.phase else {
             return Some(Switched::Underway);

@@ -1,7 +1,9 @@
 //! Tickets, which identify forwarded writes, and the log's record of the tickets that it has applied. Wire level 24.
 //!
-//! A member may send one write through several voters, and a voter that wakes from sleep may propose it days later. The
-//! record is part of the ledger, so all voters skip the same duplicates, also after a restart.
+//! A member may send one write through several voters, and a voter that wakes from sleep may propose it days later. So
+//! the log *redeems* a write's ticket when it applies the write, and skips a write whose ticket it cannot redeem. The
+//! used tickets are recorded in one *session* per sender. Sessions are part of the ledger, so all voters skip the same
+//! duplicates, also after a restart.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +23,9 @@ const LARGE_MASK: u64 = 0x5555_5555_5555_5555;
 pub(crate) struct Ticket {
     /// Only the log of this epoch may apply the write.
     pub(crate) epoch: Epoch,
-    /// The sender's node id, folded into 64 bits.
+    /// The sender's id, which is derived from its node id by `sender_of`.
     pub(crate) sender: u64,
+    /// The sender's incarnation. Once the log has seen a later one, it refuses this ticket.
     pub(crate) incarnation: u64,
     /// Counts the sender's writes, from 1.
     pub(crate) number: u64,
@@ -30,7 +33,7 @@ pub(crate) struct Ticket {
     pub(crate) oldest: u64,
 }
 
-/// Which writes of one sender must not be applied any more.
+/// The tickets of one sender that are used or abandoned, and whose writes must therefore not be applied any more.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Session {
     incarnation: u64,
@@ -38,7 +41,7 @@ pub(crate) struct Session {
     next: u64,
     /// The used tickets above `next`, sorted. They have overtaken an earlier write.
     ahead: Vec<u64>,
-    /// The slot of the last change.
+    /// The log slot of the session's last change.
     slot: u64,
 }
 
@@ -47,8 +50,8 @@ pub(crate) struct Session {
 pub(crate) struct Sessions(BTreeMap<u64, Session>);
 
 impl Ticket {
-    /// Returns the sender id of a node's replica. The node's router uses the complement, because each numbers its own
-    /// writes.
+    /// Returns the sender id of a node's replica: the node id, XORed down to 64 bits. The node's router uses the
+    /// bitwise NOT of this id, because router and replica count their tickets separately.
     pub(crate) fn sender_of(node: NodeId) -> u64 {
         (node.0 ^ (node.0 >> 64)) as u64
     }
@@ -82,7 +85,8 @@ impl Issuer {
 }
 
 impl Sessions {
-    /// Uses up a ticket at `slot`. Returns false if the write was applied before, or its sender has given it up.
+    /// Uses up a ticket at `slot`. Returns false if the write was applied before, or its sender has given it up or
+    /// restarted.
     pub(crate) fn redeem(&mut self, ticket: Ticket, slot: u64) -> bool {
         let session = self.0.entry(ticket.sender).or_default();
         if ticket.incarnation > session.incarnation {
@@ -131,6 +135,7 @@ impl Sessions {
         self.0.is_empty()
     }
 
+    /// Drops the sessions that have been idle longest, until at most `SENDERS_MAX` remain.
     fn trim(&mut self) {
         while self.0.len() > SENDERS_MAX
             && let Some((&idle, _)) = self.0.iter().min_by_key(|(_, it)| it.slot)
@@ -160,6 +165,8 @@ mod tests {
                     number,
                     oldest: number.saturating_sub(rng.u64(..9)),
                 };
+                // The model: an applied ticket excludes its duplicates, and the writes that its sender had abandoned by
+                // then.
                 let excludes = |it: &Ticket| {
                     it.sender == sender
                         && (it.incarnation > incarnation
