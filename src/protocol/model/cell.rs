@@ -188,7 +188,7 @@ impl Write {
     /// A client that writes one key repeatedly thus costs the peers one cell per message.
     #[inline]
     pub(crate) fn cover(&mut self, earlier: &Self) -> bool {
-        let covers = match (&self.cells[..], &earlier.cells[..]) {
+        let is_successor = match (&self.cells[..], &earlier.cells[..]) {
             ([new], [old]) => {
                 self.stamp > earlier.stamp
                     && self.stamp.origin == earlier.stamp.origin
@@ -201,7 +201,7 @@ impl Write {
         // This write would cover the dots that it covers so far, `earlier` itself, and the dots that `earlier` covers.
         let total = self.covers.checked_add(earlier.covers).and_then(|sum| sum.checked_add(1));
         match total {
-            Some(total) if covers && total <= COVERS_MAX => {
+            Some(total) if is_successor && total <= COVERS_MAX => {
                 self.covers = total;
                 true
             }
@@ -238,7 +238,7 @@ impl Write {
 
     /// Whether sizes and numbers are within what a correct peer sends.
     pub fn is_well_formed(&self) -> bool {
-        let distinct = || {
+        let are_cells_distinct = || {
             let names = self.cells.iter().map(|cell| (&cell.key, &cell.field));
             // Fast path: the cells are usually sorted.
             if names.clone().is_sorted_by(|one, next| one < next) {
@@ -253,7 +253,7 @@ impl Write {
         let covers_is_valid =
             self.covers == 0 || (self.cells.len() == 1 && self.covers <= COVERS_MAX);
         self.seq > u64::from(self.covers)
-            && self.stamp.origin != CLOCK
+            && self.stamp.origin != EXPIRY_ORIGIN
             && covers_is_valid
             && last.is_some_and(|last| last <= self.stamp.lamport.0)
             && self.cells.iter().all(CellWrite::is_within_limits)
@@ -354,17 +354,17 @@ impl Content {
 pub(crate) const EXPIRED_UNTIL_MAX: WallTime = WallTime(1 << 62);
 
 /// The reserved origin of the entry in a `Seen` that holds the expiry time. No writer has this origin.
-const CLOCK: Origin = Origin(u64::MAX);
+const EXPIRY_ORIGIN: Origin = Origin(u64::MAX);
 
 /// The reserved origin of the entry that tells a writer's peers which keyspace event the write causes. The entry's
 /// sequence number is the event's code. The entry is removed before the cell is stored.
-const EVENT: Origin = Origin(u64::MAX - 1);
+const EVENT_ORIGIN: Origin = Origin(u64::MAX - 1);
 
 impl Seen {
     /// Attaches the code of a keyspace event. Does nothing if the context is full, because a real dot would be dropped.
     pub(crate) fn insert_event(&mut self, code: u64) {
         if self.entries().len() < SEEN_DOTS_MAX {
-            self.insert(Dot { origin: EVENT, seq: code });
+            self.insert(Dot { origin: EVENT_ORIGIN, seq: code });
         }
     }
 
@@ -372,16 +372,17 @@ impl Seen {
     #[inline]
     pub(crate) fn take_event(&mut self) -> Option<u64> {
         let entries = self.0.as_mut()?;
-        let code = entries.remove(entries.iter().position(|entry| entry.origin == EVENT)?).seq;
+        let code =
+            entries.remove(entries.iter().position(|entry| entry.origin == EVENT_ORIGIN)?).seq;
         self.0.take_if(|entries| entries.is_empty());
         Some(code)
     }
 
     /// Builds a context from its entries. Returns `None` if they are unsorted or too many.
     pub(crate) fn from_entries(entries: Vec<Dot>) -> Option<Self> {
-        let sorted = entries.windows(2).all(|pair| pair[0].origin < pair[1].origin);
-        let dots = entries.iter().filter(|entry| entry.origin != CLOCK).count();
-        let is_within_limits = sorted && dots <= SEEN_DOTS_MAX;
+        let is_sorted = entries.windows(2).all(|pair| pair[0].origin < pair[1].origin);
+        let dot_count = entries.iter().filter(|entry| entry.origin != EXPIRY_ORIGIN).count();
+        let is_within_limits = is_sorted && dot_count <= SEEN_DOTS_MAX;
         is_within_limits.then(|| Self((!entries.is_empty()).then(|| Box::new(entries))))
     }
 
@@ -392,7 +393,7 @@ impl Seen {
 
     /// The dots, at most one per origin, in ascending order of the origins.
     pub fn iter(&self) -> impl Iterator<Item = Dot> {
-        self.entries().iter().copied().filter(|entry| entry.origin < EVENT)
+        self.entries().iter().copied().filter(|entry| entry.origin < EVENT_ORIGIN)
     }
 
     /// Whether no write had been seen.
@@ -403,14 +404,14 @@ impl Seen {
     /// Returns the time up to which the writer knew of the key's expirations, or zero if it knew of none. See
     /// [`crate::protocol::lifecycle::expiry`].
     pub(crate) fn expired_until(&self) -> WallTime {
-        let until = self.entries().last().filter(|entry| entry.origin == CLOCK);
+        let until = self.entries().last().filter(|entry| entry.origin == EXPIRY_ORIGIN);
         WallTime(until.map_or(0, |until| until.seq))
     }
 
     /// Records that the writer knew of the key's expirations up to `until`.
     pub(crate) fn insert_expired_until(&mut self, until: WallTime) {
         if until > WallTime(0) {
-            self.insert(Dot { origin: CLOCK, seq: until.0 });
+            self.insert(Dot { origin: EXPIRY_ORIGIN, seq: until.0 });
         }
     }
 
@@ -427,7 +428,8 @@ impl Seen {
             Ok(at) => dots[at].seq = dots[at].seq.max(dot.seq),
             Err(at) => dots.insert(at, dot),
         }
-        let count = dots.len() - usize::from(dots.last().is_some_and(|last| last.origin == CLOCK));
+        let count =
+            dots.len() - usize::from(dots.last().is_some_and(|last| last.origin == EXPIRY_ORIGIN));
         if count > SEEN_DOTS_MAX
             && let Some(least) = (0..count).min_by_key(|at| dots[*at].seq)
         {
@@ -443,9 +445,9 @@ impl Seen {
 
     /// Returns a copy without the dots of the dropped origins, or `None` if there are no such dots.
     pub(crate) fn without(&self, is_dropped: impl Fn(Origin) -> bool) -> Option<Self> {
-        let stays = |entry: &&Dot| entry.origin >= EVENT || !is_dropped(entry.origin);
-        let has_any = !self.entries().iter().all(|entry| stays(&entry));
-        has_any
+        let stays = |entry: &&Dot| entry.origin >= EVENT_ORIGIN || !is_dropped(entry.origin);
+        let has_dropped_dot = !self.entries().iter().all(|entry| stays(&entry));
+        has_dropped_dot
             .then(|| Self::from_entries(self.entries().iter().filter(stays).copied().collect()))
             .flatten()
     }
@@ -742,14 +744,14 @@ mod tests {
             let expected: Vec<_> = model.iter().map(|(origin, seq)| dot(*origin, *seq)).collect();
             prop_assert_eq!(one.iter().collect::<Vec<_>>(), expected);
             for (origin, seq) in (0..6).flat_map(|origin| (1..9).map(move |seq| (origin, seq))) {
-                let held = model.get(&origin).is_some_and(|greatest| *greatest >= seq);
-                prop_assert_eq!(one.contains(dot(origin, seq)), held);
+                let is_contained = model.get(&origin).is_some_and(|greatest| *greatest >= seq);
+                prop_assert_eq!(one.contains(dot(origin, seq)), is_contained);
             }
             let implied = seen_of(&implied);
             one.forget(dot(2, 1), &implied);
-            let left = model.into_iter().map(|(origin, seq)| dot(origin, seq));
-            let left = left.filter(|dot| dot.origin != Origin(2) && !implied.contains(*dot));
-            prop_assert_eq!(one.iter().collect::<Vec<_>>(), left.collect::<Vec<_>>());
+            let remaining = model.into_iter().map(|(origin, seq)| dot(origin, seq));
+            let remaining = remaining.filter(|dot| dot.origin != Origin(2) && !implied.contains(*dot));
+            prop_assert_eq!(one.iter().collect::<Vec<_>>(), remaining.collect::<Vec<_>>());
         }
     }
 

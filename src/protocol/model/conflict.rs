@@ -140,15 +140,15 @@ impl Record {
     /// That applies if this node never stored the loser, and `other` is a conflict between the same winner and a later
     /// write by the loser's writer that replaces the loser.
     fn is_outdated_by(&self, other: &Self) -> bool {
-        let is_successor = |own: &Side, concurrent: &Side| {
+        let supersedes_loser = |later: &Side, concurrent: &Side| {
             concurrent.dot() == self.winner.dot()
-                && own.stamp.origin == self.loser.stamp.origin
-                && own.stamp > self.loser.stamp
-                && (own.field.is_whole_key() || own.field == self.loser.field)
+                && later.stamp.origin == self.loser.stamp.origin
+                && later.stamp > self.loser.stamp
+                && (later.field.is_whole_key() || later.field == self.loser.field)
         };
         !self.was_held
-            && (is_successor(&other.winner, &other.loser)
-                || is_successor(&other.loser, &other.winner))
+            && (supersedes_loser(&other.winner, &other.loser)
+                || supersedes_loser(&other.loser, &other.winner))
     }
 
     /// Returns the record's approximate size in memory.
@@ -162,9 +162,9 @@ impl ConflictRecords {
     pub(crate) fn add_ttl(&mut self, key: &Key, stamp: Stamp, expires_at: WallTime) {
         let losers = self.by_key.get_mut(key).into_iter().flatten().map(|it| &mut it.loser);
         for loser in losers.filter(|it| it.stamp <= stamp) {
-            loser.expires = earlier(loser.expires, Some(expires_at));
+            loser.expires = earliest(loser.expires, Some(expires_at));
         }
-        self.next_expiry = earlier(self.next_expiry, Some(expires_at));
+        self.next_expiry = earliest(self.next_expiry, Some(expires_at));
         // Remember the TTL for values that arrive later. The list keeps the newest `KEYS_MAX` entries.
         self.lost_ttls.truncate(KEYS_MAX - 1);
         self.lost_ttls.push_front((XxHash3_64::oneshot(key), stamp, expires_at));
@@ -192,7 +192,7 @@ impl ConflictRecords {
             .iter()
             .filter(|(key_hash, ttl_stamp, _)| *key_hash == hash && *ttl_stamp >= stamp);
         record.loser.expires =
-            earlier(record.loser.expires, ttls.map(|(.., expires_at)| *expires_at).min());
+            earliest(record.loser.expires, ttls.map(|(.., expires_at)| *expires_at).min());
         // If one write set both a value and a TTL, only the value gets a record.
         let is_same_write = |it: &Record| {
             it.loser.stamp == stamp && it.loser.deadline().is_some() != deadline.is_some()
@@ -209,7 +209,7 @@ impl ConflictRecords {
             None => {}
         }
         self.next_expiry =
-            earlier(self.next_expiry, earlier(record.winner.expires, record.loser.expires));
+            earliest(self.next_expiry, earliest(record.winner.expires, record.loser.expires));
         (record.number, self.next_number) = (self.next_number, self.next_number + 1);
         self.bytes += record.bytes();
         records.push_back(record);
@@ -256,7 +256,9 @@ impl ConflictRecords {
     pub(crate) fn unnamed(&mut self) -> impl Iterator<Item = (&Key, Stamp, &mut Option<String>)> {
         self.by_key.iter_mut().flat_map(|(key, records)| {
             let sides = records.iter_mut().flat_map(Record::sides_mut);
-            sides.filter(|it| it.writer.is_none()).map(move |it| (key, it.stamp, &mut it.writer))
+            sides
+                .filter(|side| side.writer.is_none())
+                .map(move |side| (key, side.stamp, &mut side.writer))
         })
     }
 
@@ -264,11 +266,11 @@ impl ConflictRecords {
     /// time. A losing string is exempt, because it had a TTL of its own. Returns whether any record changed.
     pub(crate) fn apply_current_ttls(
         &mut self,
-        deadline: impl Fn(&Key) -> Option<WallTime>,
+        deadline_of: impl Fn(&Key) -> Option<WallTime>,
     ) -> bool {
         let mut is_changed = false;
         for (key, records) in &mut self.by_key {
-            let Some(expires_at) = deadline(key) else { continue };
+            let Some(expires_at) = deadline_of(key) else { continue };
             for Record { winner, loser, .. } in records {
                 let sides = [Some(winner), Some(loser).filter(|it| !it.field.is_whole_key())];
                 for side in sides
@@ -277,7 +279,7 @@ impl ConflictRecords {
                     .filter(|it| it.has_data() && it.expires.is_none_or(|at| at > expires_at))
                 {
                     (side.expires, is_changed) = (Some(expires_at), true);
-                    self.next_expiry = earlier(self.next_expiry, side.expires);
+                    self.next_expiry = earliest(self.next_expiry, side.expires);
                 }
             }
         }
@@ -297,17 +299,17 @@ impl ConflictRecords {
                 (side.field, side.content) = (Field::whole_key(), Content::Tombstone);
                 side.omitted = Some(Omitted::Expired);
             }
-            self.next_expiry = earlier(self.next_expiry, side.expires);
+            self.next_expiry = earliest(self.next_expiry, side.expires);
         }
         true
     }
 
     /// Drops the keys whose newest record is oldest, until `KEYS_MIN` keys remain.
     fn drop_oldest_keys(&mut self) {
-        let newest = |(key, records): (&Key, &VecDeque<Record>)| {
-            (records.back().map(|it| it.number), key.clone())
+        let newest_number_and_key = |(key, records): (&Key, &VecDeque<Record>)| {
+            (records.back().map(|record| record.number), key.clone())
         };
-        let mut keys = Vec::from_iter(self.by_key.iter().map(newest));
+        let mut keys = Vec::from_iter(self.by_key.iter().map(newest_number_and_key));
         keys.sort_unstable();
         for (_, key) in keys.iter().take(keys.len() - KEYS_MIN) {
             self.dropped += self.clear(Some(key)).len() as u64;
@@ -332,7 +334,7 @@ impl ConflictRecords {
                 records.pop_front();
                 self.dropped += 1;
             }
-            self.bytes -= before - size(records);
+            self.bytes -= size_before - size(records);
             if records.is_empty() {
                 drop(self.by_key.remove(&key))
             } else {
@@ -343,7 +345,7 @@ impl ConflictRecords {
 }
 
 /// Returns the earlier of two expiry times, where `None` means never.
-fn earlier(one: Option<WallTime>, other: Option<WallTime>) -> Option<WallTime> {
+fn earliest(one: Option<WallTime>, other: Option<WallTime>) -> Option<WallTime> {
     one.into_iter().chain(other).min()
 }
 
@@ -412,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_keys_stay() {
+    fn the_newest_keys_are_kept_at_the_key_limit() {
         let mut records = ConflictRecords::default();
         (0..3_000).for_each(|seq| records.add(record(&seq.to_string(), seq, 1), None));
         assert!((2_000..3_000).all(|seq| losers(&records, &seq.to_string()) == [(seq, None)]));
@@ -450,10 +452,10 @@ mod tests {
         let (value, later) = (record("k", 1, 3), record("k", 5, 3));
         let stamp = Stamp { lamport: Lamport(2), origin: Origin(3), ..value.loser.stamp };
         // The TTL arrives before, between or after the two values. It applies only to the value with the lower stamp.
-        for ttl_at in 0..3 {
+        for ttl_step in 0..3 {
             let mut records = ConflictRecords::default();
-            for (at, record) in [Some(&value), Some(&later), None].into_iter().enumerate() {
-                if at == ttl_at {
+            for (step, record) in [Some(&value), Some(&later), None].into_iter().enumerate() {
+                if step == ttl_step {
                     records.add_ttl(&value.key, stamp, WallTime(50));
                 }
                 record.into_iter().for_each(|it| records.add(it.clone(), None));
@@ -471,8 +473,8 @@ mod tests {
             added in prop::collection::vec((0..30usize, 0..21u32), 1..120),
         ) {
             let mut records = ConflictRecords::default();
-            for (seq, (key, size)) in (1..).zip(&added) {
-                records.add(record(&"k".repeat(key * 2_000), seq, 1 << size), Some(64 << 20));
+            for (seq, (key, size_log2)) in (1..).zip(&added) {
+                records.add(record(&"k".repeat(key * 2_000), seq, 1 << size_log2), Some(64 << 20));
                 let all = records.newest_first(None);
                 prop_assert_eq!(records.bytes, all.iter().map(|it| it.bytes()).sum::<usize>());
                 prop_assert!(records.bytes <= 1 << 20);

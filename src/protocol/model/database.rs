@@ -90,7 +90,7 @@ impl TryFrom<i64> for Database {
     fn try_from(number: i64) -> Result<Self, NoDatabase> {
         u8::try_from(number)
             .ok()
-            .filter(|it| usize::from(*it) < DATABASES)
+            .filter(|number| usize::from(*number) < DATABASES)
             .map(Self)
             .ok_or(NoDatabase)
     }

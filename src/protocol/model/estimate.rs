@@ -41,7 +41,7 @@ const NEW_LINK_TIME: Duration = Duration::from_secs(2);
 const ECHOES: u8 = 3;
 
 /// The interval between the echoes that check whether the round trip has fallen.
-const WATCH_INTERVAL: Duration = Duration::from_secs(20);
+const FALL_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
 /// How long a measured rate stays valid.
 pub(crate) const RATE_LIFETIME: Duration = Duration::from_secs(30);
@@ -217,7 +217,7 @@ impl Estimate {
             && self.round_trip == Some(*watched)
             && *at <= now
         {
-            (*at, self.echoes_due) = (now + WATCH_INTERVAL, self.echoes_due.max(1));
+            (*at, self.echoes_due) = (now + FALL_CHECK_INTERVAL, self.echoes_due.max(1));
         }
         if let Some(sample) = reading.sample {
             self.add((sample.saturating_sub(SAMPLE_ERROR_MAX), sample), is_loaded);
@@ -261,16 +261,16 @@ impl Estimate {
 
     /// Records the round trip of an echo.
     pub(crate) fn echo(&mut self, sample: Duration, is_loaded: bool) {
-        self.add((sample, sample), is_loaded);
+        self.add_sample((sample, sample), is_loaded);
     }
 
     /// Makes the estimate precise, as a voter needs it: schedules the optional echoes, which check a small rise.
     ///
     /// After the handshake or a fall, the estimate is only an upper bound. With `check_if_too_high`, echoes are also
     /// scheduled in that case, once.
-    pub(crate) fn refine(&mut self, too_high: bool) {
+    pub(crate) fn refine(&mut self, check_if_too_high: bool) {
         self.echoes_due = self.echoes_due.max(std::mem::take(&mut self.echoes_optional));
-        if too_high && !std::mem::replace(&mut self.was_refined, true) {
+        if check_if_too_high && !std::mem::replace(&mut self.was_refined, true) {
             self.echoes_due = ECHOES;
         }
     }
@@ -294,7 +294,7 @@ impl Estimate {
     pub(crate) fn take_loss(&mut self) -> Option<f32> {
         self.reported_loss = self
             .own_loss()
-            .filter(|it| self.has_new_loss && it - self.reported_loss >= LOSS_STEP)?;
+            .filter(|loss| self.has_new_loss && loss - self.reported_loss >= LOSS_STEP)?;
         Some(self.reported_loss)
     }
 
@@ -311,7 +311,7 @@ impl Estimate {
     }
 
     /// Adds the lower and upper bound of one sample, updates the round trip, and schedules echoes to confirm a change.
-    fn add(&mut self, bounds @ (least, most): (Duration, Duration), is_loaded: bool) {
+    fn add_sample(&mut self, bounds @ (least, most): (Duration, Duration), is_loaded: bool) {
         let Some(before) = self.round_trip else { return };
         if is_loaded && (before..=ROUND_TRIP_COVERED).contains(&most) {
             self.ignored =
@@ -338,14 +338,16 @@ impl Estimate {
             one.abs_diff(other) > SAMPLE_ERROR_MAX.max(one.min(other) / 2)
         };
         // First, the echoes that only a voter needs.
-        if differs(round_trip, self.settled) || is_clearly_longer(round_trip, self.settled) {
-            if round_trip > self.settled {
+        if differs(round_trip, self.settled_round_trip)
+            || is_clearly_longer(round_trip, self.settled_round_trip)
+        {
+            if round_trip > self.settled_round_trip {
                 self.echoes_optional = ECHOES;
             } else {
                 // An upper bound is enough until a caller of `refine` needs the exact value.
                 self.was_refined = false;
             }
-            self.settled = round_trip;
+            self.settled_round_trip = round_trip;
         } else if is_clearly_longer(least, round_trip) && differs(least, round_trip) {
             // One long sample does not raise the estimate, so check it with an echo.
             self.echoes_optional = self.echoes_optional.max(1);
@@ -370,7 +372,11 @@ mod tests {
 
     /// Feeds ten readings of a quiet link with the `actual` round trip, and refines the estimate as a voter does.
     /// Returns the estimate and the number of echoes.
-    fn follow(estimate: &mut Estimate, actual: Duration, is_loaded: bool) -> (Duration, usize) {
+    fn read_ten_times(
+        estimate: &mut Estimate,
+        actual: Duration,
+        is_loaded: bool,
+    ) -> (Duration, usize) {
         let mut echoes = 0;
         for _ in 0..10 {
             let reading = Reading { sample: Some(actual + ACK_DELAY_MAX), ..Reading::default() };
@@ -385,18 +391,18 @@ mod tests {
     }
 
     #[test]
-    fn the_round_trip_follows_a_link_both_ways_but_no_spike_or_own_queue() {
+    fn the_estimate_rises_and_falls_with_the_link_but_ignores_spikes_and_own_load() {
         let mut estimate = Estimate::default();
         assert_eq!(estimate.round_trip(), None);
         estimate.begin(MS);
         estimate.echo(4_000 * MS, false);
         assert_eq!(estimate.round_trip(), Some(MS));
-        assert_eq!(follow(&mut estimate, 80 * MS, true).0, MS);
+        assert_eq!(read_ten_times(&mut estimate, 80 * MS, true).0, MS);
         for actual in [MS, 20 * MS, 40 * MS, MS / 4, 8 * MS, 4_000 * MS, MS] {
-            assert_eq!(follow(&mut estimate, actual, false).0, actual);
-            assert_eq!(follow(&mut estimate, actual, false), (actual, 0));
+            assert_eq!(read_ten_times(&mut estimate, actual, false).0, actual);
+            assert_eq!(read_ten_times(&mut estimate, actual, false), (actual, 0));
         }
-        assert!(follow(&mut estimate, 4_000 * MS, true).0 > 3_990 * MS);
+        assert!(read_ten_times(&mut estimate, 4_000 * MS, true).0 > 3_990 * MS);
     }
 
     #[test]
@@ -407,11 +413,11 @@ mod tests {
             estimate.read(
                 Time::START,
                 Reading { sample: Some(4 * MS), sent_packets: 20, ..Reading::default() },
-                false,
+                IDLE,
             );
             estimate.refine(false);
             if estimate.take_echo() {
-                estimate.echo(4 * MS, false);
+                estimate.echo(4 * MS, IDLE);
             }
         }
         assert_eq!(estimate.round_trip(), Some(4 * MS));
@@ -423,7 +429,7 @@ mod tests {
         for (received_bytes, lost_packets) in [(99, 0), (0, 0), (0, 0), (0, 0), (99, 30), (99, 0)] {
             let reading =
                 Reading { sent_packets: 10, lost_packets, received_bytes, ..Reading::default() };
-            estimate.read(Time::START, reading, false);
+            estimate.read(Time::START, reading, IDLE);
         }
         assert_eq!(estimate.own_loss(), Some(0.0));
     }
@@ -436,7 +442,7 @@ mod tests {
         {
             let quiet = Reading { sent_packets: 10, ..Reading::default() };
             let reading = Reading { received_bytes, suspect_packets, lost_share, ..quiet };
-            estimate.read(Time::START, reading, false);
+            estimate.read(Time::START, reading, IDLE);
         }
         assert_eq!(estimate.own_loss(), Some(0.0));
     }
@@ -458,12 +464,12 @@ mod tests {
                         received_bytes: 99,
                         ..Reading::default()
                     },
-                    false,
+                    IDLE,
                 );
                 receiver.read(
                     now,
                     Reading { sent_packets: 20, received_bytes: 99, ..Reading::default() },
-                    false,
+                    IDLE,
                 );
                 sender.take_loss().into_iter().for_each(|it| receiver.on_loss_report(it));
             }

@@ -35,7 +35,7 @@ pub(super) const MARKERS: std::ops::RangeInclusive<Origin> =
 type Tag = [u8; TAG_BYTES];
 const TAG_BYTES: usize = 5;
 
-fn tag(origin: Origin) -> Tag {
+fn tag_of(origin: Origin) -> Tag {
     let [a, b, c, d, e, ..] = XxHash3_64::oneshot(&origin.0.to_le_bytes()).to_le_bytes();
     [a, b, c, d, e]
 }
@@ -81,7 +81,7 @@ pub(crate) struct Fold {
     /// The position of the tags within `bytes`.
     tags: std::ops::Range<usize>,
     /// The offset in `bytes` of each tag's dots, followed by the end of the last tag's dots. Computed on first use.
-    starts: OnceLock<Vec<usize>>,
+    dot_offsets: OnceLock<Vec<usize>>,
 }
 
 /// Encodes the dots of one origin, in the format that is described at `Fold`.
@@ -138,9 +138,9 @@ impl Context<'_> {
 
     /// Whether the context contains all of `dots`. The marker of an earlier fold counts as contained.
     pub(crate) fn covers(self, dots: &VersionVector) -> bool {
-        let mut rest = dots.without(self.vector);
-        self.fold.inspect(|it| it.strip(&mut rest));
-        rest.is_empty()
+        let mut missing = dots.without(self.vector);
+        self.fold.inspect(|it| it.strip(&mut missing));
+        missing.is_empty()
     }
 
     /// The number of an origin's latest dot up to `seq_max`, or 0.
@@ -175,14 +175,19 @@ impl Fold {
     /// Decodes a fold record, or returns `None` if it is malformed. The dots are decoded only when they are needed.
     pub(crate) fn decode(bytes: &Arc<[u8]>) -> Option<Self> {
         let mut rest = &bytes[..];
-        let (parameters, count): (FoldParameters, usize) = msgpack::take(&mut rest).ok()?;
-        let from = bytes.len() - rest.len();
-        let tags = from..count.checked_mul(TAG_BYTES)?.checked_add(from)?;
+        let (parameters, tag_count): (FoldParameters, usize) = msgpack::take(&mut rest).ok()?;
+        let tags_start = bytes.len() - rest.len();
+        let tags = tags_start..tag_count.checked_mul(TAG_BYTES)?.checked_add(tags_start)?;
         // Each fold must raise the floor, and each tag's dots take at least one byte.
         let is_valid = MARKERS.contains(&parameters.marker.origin)
             && parameters.marker.seq > parameters.previous.map_or(0, |it| it.seq)
-            && bytes.len().checked_sub(tags.end)? >= count;
-        is_valid.then(|| Self { parameters, bytes: bytes.clone(), tags, starts: OnceLock::new() })
+            && bytes.len().checked_sub(tags.end)? >= tag_count;
+        is_valid.then(|| Self {
+            parameters,
+            bytes: bytes.clone(),
+            tags,
+            dot_offsets: OnceLock::new(),
+        })
     }
 
     fn tags(&self) -> &[Tag] {
@@ -190,8 +195,8 @@ impl Fold {
     }
 
     /// Returns the encoded dots of the tag at `index`.
-    fn dots(&self, at: usize) -> &[u8] {
-        let starts = self.starts.get_or_init(|| {
+    fn encoded_dots(&self, index: usize) -> &[u8] {
+        let dot_offsets = self.dot_offsets.get_or_init(|| {
             let mut rest = Unpacker::new(&self.bytes[self.tags.end..]);
             let ends = self.tags().iter().map(|_| {
                 // Only skip this tag's dots, to find where they end.
@@ -200,20 +205,20 @@ impl Fold {
             });
             std::iter::once(self.tags.end).chain(ends).collect()
         });
-        &self.bytes[starts[at]..starts[at + 1]]
+        &self.bytes[dot_offsets[index]..dot_offsets[index + 1]]
     }
 
     /// Whether the members had `dot` when its origin was dropped.
     pub(crate) fn holds(&self, dot: Dot) -> bool {
         let mut holds = false;
-        self.each_range(dot.origin, |first, last| holds |= (first..=last).contains(&dot.seq));
+        self.for_each_range(dot.origin, |first, last| holds |= (first..=last).contains(&dot.seq));
         holds
     }
 
     /// Returns the dots that the members had of `origin` when it was dropped.
     pub(crate) fn held(&self, origin: Origin) -> VersionVector {
         let mut held = VersionVector::default();
-        self.each_range(origin, |first, last| {
+        self.for_each_range(origin, |first, last| {
             // Skip the empty set, which is decoded as the range from 1 to 0, and the invalid ranges of a damaged
             // record.
             if 0 < first && first <= last {
@@ -223,11 +228,12 @@ impl Fold {
         held
     }
 
-    fn each_range(&self, origin: Origin, on_range: impl FnMut(u64, u64)) {
-        self.position(origin).and_then(|at| read_dots(&mut Unpacker::new(self.dots(at)), on_range));
+    fn for_each_range(&self, origin: Origin, on_range: impl FnMut(u64, u64)) {
+        self.tag_index(origin)
+            .and_then(|at| read_dots(&mut Unpacker::new(self.dots(at)), on_range));
     }
 
-    fn position(&self, origin: Origin) -> Option<usize> {
+    fn tag_index(&self, origin: Origin) -> Option<usize> {
         let stays =
             origin == self.parameters.marker.origin || self.parameters.cut.origin(origin).is_some();
         if stays { None } else { self.tags().binary_search(&tag(origin)).ok() }
@@ -236,9 +242,9 @@ impl Fold {
     /// Whether another replica knows any origin that this fold has dropped, either from its vector `held` or from its
     /// own `fold`.
     pub(crate) fn is_known_to(&self, held: &VersionVector, fold: Option<&Self>) -> bool {
-        let theirs = fold.map(Self::tags).unwrap_or_default();
+        let their_tags = fold.map(Self::tags).unwrap_or_default();
         held.iter().any(|(origin, _)| self.drops(origin))
-            || self.tags().iter().any(|tag| theirs.binary_search(tag).is_ok())
+            || self.tags().iter().any(|tag| their_tags.binary_search(tag).is_ok())
     }
 
     pub(crate) fn floor(&self) -> Lamport {
@@ -247,7 +253,7 @@ impl Fold {
 
     /// Whether this fold or an earlier one has dropped `origin`, which may be the origin of a marker.
     pub(crate) fn drops(&self, origin: Origin) -> bool {
-        self.position(origin).is_some()
+        self.tag_index(origin).is_some()
     }
 
     /// Whether the replica with the vector `held` has missed this fold: its floor is lower, and it shares an origin
@@ -336,32 +342,37 @@ mod tests {
 
     /// Encodes fold `number`, with the floor `10 * number`. It keeps the origins 0 to 2, and drops 1,000 origins from
     /// `1_000 * number` on. The first of these also has the dots 7 to 9.
-    fn record(number: u64, last: Option<&Fold>) -> Vec<u8> {
+    fn record(number: u64, previous: Option<&Fold>) -> Vec<u8> {
         let mut dropped = vector(1_000 * number..1_000 * (number + 1));
         dropped.insert_all(Origin(1_000 * number), 7, 9);
         let parameters = FoldParameters {
             level: None,
             marker: marker(Lamport(10 * number), number as u32),
-            previous: last.map(|it| it.parameters.marker),
+            previous: previous.map(|it| it.parameters.marker),
             number,
             epoch: Epoch(0),
             cut: vector(0..3),
             dropped,
             kept: Vec::new(),
         };
-        Fold::encode(&parameters, last)
+        Fold::encode(&parameters, previous)
     }
 
     #[test]
     fn a_record_contains_exactly_the_dropped_origins() {
         let first = Fold::decode(&record(1, None).into()).unwrap();
         let second = Fold::decode(&record(2, Some(&first)).into()).unwrap();
-        assert!((0..100_000).all(|it| second.drops(Origin(it)) == (1_000..3_000).contains(&it)));
-        let held = |origin, seq| second.holds(Dot { origin: Origin(origin), seq });
         assert!(
-            (1_001..2_000).all(|it| held(it, 3) && !held(it, 4)) && !held(1, 1) && !held(5_000, 1)
+            (0..100_000)
+                .all(|origin| second.drops(Origin(origin)) == (1_000..3_000).contains(&origin))
         );
-        assert_eq!([3, 4, 9, 10].map(|seq| held(1_000, seq)), [true, false, true, false]);
+        let holds = |origin, seq| second.holds(Dot { origin: Origin(origin), seq });
+        assert!(
+            (1_001..2_000).all(|origin| holds(origin, 3) && !holds(origin, 4))
+                && !holds(1, 1)
+                && !holds(5_000, 1)
+        );
+        assert_eq!([3, 4, 9, 10].map(|seq| holds(1_000, seq)), [true, false, true, false]);
         let mut held = vector(5..9);
         assert!(!second.is_successor_of(&held) && second.is_successor_of(&vector(5..1_001)));
         assert!(second.is_successor_of(&vector(0..1)), "it left before the dropped origins began");
@@ -394,12 +405,13 @@ mod tests {
         // The record needs at least 6 bytes for each of its 1,000 origins.
         assert!((0..6_000).all(|length| Fold::decode(&bytes[..length].into()).is_none()));
         // Overwrite each of the first and last 60 bytes in turn.
-        for at in (0..60).chain(bytes.len() - 60..bytes.len()) {
+        for index in (0..60).chain(bytes.len() - 60..bytes.len()) {
             let mut bytes = bytes.clone();
-            bytes[at] = 0xdd;
-            assert!(Fold::decode(&bytes.into()).is_none_or(|it| {
-                !it.drops(Origin(50_000))
-                    && (1_000..2_000).any(|origin| it.holds(Dot { origin: Origin(origin), seq: 1 }))
+            bytes[index] = 0xdd;
+            assert!(Fold::decode(&bytes.into()).is_none_or(|fold| {
+                !fold.drops(Origin(50_000))
+                    && (1_000..2_000)
+                        .any(|origin| fold.holds(Dot { origin: Origin(origin), seq: 1 }))
             }));
         }
     }

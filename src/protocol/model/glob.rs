@@ -113,7 +113,7 @@ mod tests {
     /// Checks the example patterns of the Redis manual.
     #[test]
     fn patterns_of_the_manual() {
-        for (pattern, yes, no) in [
+        for (pattern, matching, mismatching) in [
             ("h?llo", "hallo", "hllo"),
             ("h*llo", "heeeello", "heeeell"),
             ("h[ae]llo", "hello", "hillo"),
@@ -125,10 +125,10 @@ mod tests {
             ("a*b*c", "a-b-b-c", "a-c-b"),
             ("[abc", "c", "d"),
         ] {
-            assert!(matches(pattern.as_bytes(), yes.as_bytes()), "{pattern} {yes}");
+            assert!(matches(pattern.as_bytes(), matching.as_bytes()), "{pattern} {matching}");
             assert!(
-                pattern == "*" || !matches(pattern.as_bytes(), no.as_bytes()),
-                "{pattern} {no}"
+                pattern == "*" || !matches(pattern.as_bytes(), mismatching.as_bytes()),
+                "{pattern} {mismatching}"
             );
         }
     }

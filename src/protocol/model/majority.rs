@@ -28,12 +28,12 @@ impl Tally {
     /// Counts `members`, and those of them that are resting or chosen.
     pub(crate) fn of<T: Copy>(
         members: impl IntoIterator<Item = T>,
-        is_stopped: impl Fn(T) -> bool,
+        is_resting: impl Fn(T) -> bool,
         is_chosen: impl Fn(T) -> bool,
     ) -> Self {
         let mut tally = Self::default();
         for member in members {
-            let (is_running, is_chosen) = (!is_stopped(member), is_chosen(member));
+            let (is_running, is_chosen) = (!is_resting(member), is_chosen(member));
             tally.all += 1;
             tally.chosen += usize::from(is_chosen);
             tally.running += usize::from(is_running);
@@ -73,17 +73,17 @@ mod tests {
     #[test]
     fn two_sides_never_both_have_a_majority() {
         for all in 0..7 {
-            for (stopped, side) in
-                (0..1 << all).flat_map(|it| (0..1 << all).map(move |side| (it, side)))
+            for (resting, side) in
+                (0..1 << all).flat_map(|resting| (0..1 << all).map(move |side| (resting, side)))
             {
-                let sides = [side, !side].map(|it| tally(all, stopped, it).is_majority());
-                assert_ne!(sides, [true; 2], "{all} members, {stopped:b} rest, {side:b}");
+                let sides = [side, !side].map(|chosen| tally(all, resting, chosen).is_majority());
+                assert_ne!(sides, [true; 2], "{all} members, {resting:b} rest, {side:b}");
             }
         }
     }
 
     #[test]
-    fn stopped_members_do_not_count_unless_all_are_stopped() {
+    fn resting_members_do_not_count_unless_all_are_resting() {
         assert!(tally(7, 0b111_1000, 0b011).is_majority());
         assert!(!tally(7, 0, 0b011).is_majority());
         assert!(tally(3, 0b111, 0b011).is_majority());

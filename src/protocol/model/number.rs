@@ -52,8 +52,8 @@ pub fn float(bytes: &[u8]) -> Option<f64> {
 
 /// Parses the score of a sorted set member. Like `float`, but also rejects a number that would underflow to zero.
 pub fn exact_score(bytes: &[u8]) -> Option<f64> {
-    let mut digits = bytes.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
-    let is_zero = !digits.any(|digit| matches!(digit, b'1'..=b'9'));
+    let mut mantissa = bytes.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
+    let is_zero = !mantissa.any(|digit| matches!(digit, b'1'..=b'9'));
     float(bytes).filter(|number| *number != 0.0 || is_zero)
 }
 
@@ -146,9 +146,9 @@ fn parse_fixed_point(bytes: &[u8]) -> Option<i128> {
     // The power of ten of the first digit, in fixed-point units.
     let first_power = i64::try_from(whole.len() + FRACTION_DIGITS).ok()? + i64::from(exponent) - 1;
     let mut sum = 0;
-    for (at, byte) in (0..).zip(whole.iter().chain(fraction)) {
+    for (index, byte) in (0..).zip(whole.iter().chain(fraction)) {
         let digit = byte.checked_sub(b'0').filter(|digit| *digit <= 9)?;
-        sum += match first_power - at {
+        sum += match first_power - index {
             // The first digit that does not fit rounds the number half up. Later digits are dropped.
             -1 => i128::from(digit >= 5),
             power if power < 0 || digit == 0 => 0,

@@ -43,15 +43,15 @@ const PREALLOCATED_WRITES_MAX: usize = 512;
 const UNPACKED_BYTES_MAX: usize = 2 * WRITE_BYTES_MAX;
 
 /// The flags of a write.
-const WRITER: u8 = 1;
-const COVERS: u8 = 1 << 1;
-const COUNT: u8 = 1 << 2;
-const APART: u8 = 1 << 3;
+const HAS_WRITER: u8 = 1;
+const HAS_COVERS: u8 = 1 << 1;
+const HAS_CELL_COUNT: u8 = 1 << 2;
+const IS_APART: u8 = 1 << 3;
 
 /// The flags of a cell.
-const KEY: u8 = 1;
-const VALUE: u8 = 1 << 1;
-const SEEN: u8 = 1 << 2;
+const HAS_KEY: u8 = 1;
+const HAS_VALUE: u8 = 1 << 1;
+const HAS_SEEN: u8 = 1 << 2;
 
 /// The values against which the next write is encoded.
 #[derive(Clone, Copy, Default)]
@@ -70,7 +70,7 @@ impl Expected {
     }
 
     /// Returns the base for a writer's first write, whose counters are encoded in full.
-    fn first(epoch: Epoch, origin: Origin) -> Self {
+    fn for_new_writer(epoch: Epoch, origin: Origin) -> Self {
         Self { writer: Some((epoch, origin)), lamport: 0, seq: 0 }
     }
 }
@@ -79,9 +79,9 @@ impl Expected {
 pub(crate) fn serialize<S: Serializer>(writes: &[Write], serializer: S) -> Result<S::Ok, S::Error> {
     let mut packer = Packer(Vec::with_capacity(writes.iter().map(Write::bytes).sum()));
     packer.number(writes.len() as u64);
-    let (mut expected, mut key) = (Expected::default(), None);
+    let (mut expected, mut last_key) = (Expected::default(), None);
     for write in writes {
-        packer.write(write, expected, &mut key);
+        packer.write(write, expected, &mut last_key);
         expected = Expected::after(write);
     }
     serializer.serialize_bytes(&packer.0)
@@ -138,29 +138,38 @@ impl Packer {
     fn write<'a>(&mut self, write: &'a Write, expected: Expected, last_key: &mut Option<&'a Key>) {
         let Stamp { epoch, lamport, origin } = write.stamp;
         let writer = (epoch, origin);
-        let is_new = expected.writer != Some(writer);
-        let base = if is_new { Expected::first(epoch, origin) } else { expected };
-        let covers = write.covers > 0;
+        let is_new_writer = expected.writer != Some(writer);
+        let base = if is_new_writer { Expected::for_new_writer(epoch, origin) } else { expected };
+        let has_covers = write.covers > 0;
         let has_count = write.cells.len() != 1;
-        let apart = flag(APART, write.apart);
-        self.0.push(flag(WRITER, is_new) | flag(COVERS, covers) | flag(COUNT, has_count) | apart);
-        if is_new {
+        let apart = flag(IS_APART, write.apart);
+        self.0.push(
+            flag(HAS_WRITER, is_new_writer)
+                | flag(HAS_COVERS, has_covers)
+                | flag(HAS_CELL_COUNT, has_count)
+                | apart,
+        );
+        if is_new_writer {
             self.number(epoch.0.into());
             self.0.extend(origin.0.to_le_bytes());
         }
         self.number(lamport.0.wrapping_sub(base.lamport));
         self.number(write.seq.wrapping_sub(base.seq));
-        if covers {
+        if has_covers {
             self.number(write.covers.into());
         }
         if has_count {
             self.number(write.cells.len() as u64);
         }
         for CellWrite { key, field, content, seen } in &write.cells {
-            let (is_new, value) = (last_key.replace(key) != Some(key), content.value());
+            let (is_new_key, value) = (last_key.replace(key) != Some(key), content.value());
             let has_seen = !seen.entries().is_empty();
-            self.0.push(flag(KEY, is_new) | flag(VALUE, value.is_some()) | flag(SEEN, has_seen));
-            if is_new {
+            self.0.push(
+                flag(HAS_KEY, is_new_key)
+                    | flag(HAS_VALUE, value.is_some())
+                    | flag(HAS_SEEN, has_seen),
+            );
+            if is_new_key {
                 self.string(key);
             }
             self.string(field.as_bytes());
@@ -254,9 +263,9 @@ impl<'a> Unpacker<'a> {
         let count = self.number()?;
         let mut writes =
             Vec::with_capacity(PREALLOCATED_WRITES_MAX.min(usize::try_from(count).ok()?));
-        let (mut expected, mut key) = (Expected::default(), None);
+        let (mut expected, mut last_key) = (Expected::default(), None);
         for _ in 0..count {
-            let write = self.write(expected, &mut key)?;
+            let write = self.write(expected, &mut last_key)?;
             expected = Expected::after(&write);
             writes.push(write);
         }
@@ -264,36 +273,36 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Reads one write, relative to `expected`. `last_key` is the key of the preceding cell, and is updated.
-    fn write(&mut self, mut expected: Expected, key: &mut Option<Key>) -> Option<Write> {
+    fn write(&mut self, mut expected: Expected, last_key: &mut Option<Key>) -> Option<Write> {
         self.budget = self.budget.checked_sub(WRITE_OVERHEAD_BYTES)?;
         let flags = self.byte()?;
-        if flags & WRITER != 0 {
+        if flags & HAS_WRITER != 0 {
             let epoch = Epoch(self.number()?.try_into().ok()?);
-            expected = Expected::first(epoch, self.origin()?);
+            expected = Expected::for_new_writer(epoch, self.origin()?);
         }
         let (epoch, origin) = expected.writer?;
         let lamport = Lamport(expected.lamport.wrapping_add(self.number()?));
         let seq = expected.seq.wrapping_add(self.number()?);
-        let covers = if flags & COVERS == 0 { 0 } else { self.number()?.try_into().ok()? };
-        let count = if flags & COUNT == 0 { 1 } else { self.number()? };
+        let covers = if flags & HAS_COVERS == 0 { 0 } else { self.number()?.try_into().ok()? };
+        let count = if flags & HAS_CELL_COUNT == 0 { 1 } else { self.number()? };
         let cells = match count {
-            1 => Cells::from_buf([self.cell(key)?]),
-            _ => (0..count).map(|_| self.cell(key)).collect::<Option<_>>()?,
+            1 => Cells::from_buf([self.cell(last_key)?]),
+            _ => (0..count).map(|_| self.cell(last_key)).collect::<Option<_>>()?,
         };
-        let apart = flags & APART != 0;
+        let apart = flags & IS_APART != 0;
         Some(Write { stamp: Stamp { epoch, lamport, origin }, seq, cells, covers, apart })
     }
 
     #[inline(always)]
     fn cell(&mut self, last_key: &mut Option<Key>) -> Option<CellWrite> {
         let flags = self.byte()?;
-        if flags & KEY != 0 {
+        if flags & HAS_KEY != 0 {
             *last_key = Some(self.string()?.into());
         }
         let (key, field) = (last_key.clone()?, Field::new(self.string()?));
         let content =
-            if flags & VALUE == 0 { Content::Tombstone } else { Content::from(self.string()?) };
-        let seen = if flags & SEEN == 0 { Seen::default() } else { self.seen()? };
+            if flags & HAS_VALUE == 0 { Content::Tombstone } else { Content::from(self.string()?) };
+        let seen = if flags & HAS_SEEN == 0 { Seen::default() } else { self.seen()? };
         let cell = CellWrite { key, field, content, seen };
         self.budget = self.budget.checked_sub(cell.bytes())?;
         Some(cell)
@@ -330,10 +339,10 @@ mod tests {
     fn consecutive_writes_omit_repeated_parts() {
         let origin = u64::MAX / 3;
         // The sequence numbers are multiples of 3, so that `write` sets `covers` to 0.
-        let row = |count: u64| {
+        let consecutive_writes = |count: u64| {
             (0..count).map(|n| write(0, (1 << 22) + n, origin, 3 * (1 << 20) + 3 * n, vec![cell()]))
         };
-        let bytes = |count| packed(row(count).collect()).len();
+        let bytes = |count| packed(consecutive_writes(count).collect()).len();
         assert_eq!((bytes(12) - bytes(2)) / 10, 6 + "value".len());
     }
 
@@ -385,14 +394,14 @@ mod tests {
         }
 
         #[test]
-        fn truncated_or_padded_input_is_refused(cells in proptest::collection::vec(any_cell(), 1..3), at: u16) {
+        fn truncated_or_padded_input_is_refused(cells in proptest::collection::vec(any_cell(), 1..3), position: u16) {
             let mut packer = Packer(Vec::new());
             packer.number(2);
             let (first, mut key) = (write(1, 7, 2, 5, cells), None);
             packer.write(&first, Expected::default(), &mut key);
             packer.write(&first, Expected::after(&first), &mut key);
             let whole = &packer.0;
-            let cut = usize::from(at) % whole.len();
+            let cut = usize::from(position) % whole.len();
             prop_assert_eq!(Unpacker::new(whole).writes().map(|writes| writes.len()), Some(2));
             prop_assert_eq!(Unpacker::new(&whole[..cut]).writes(), None);
             prop_assert_eq!(Unpacker::new(&[whole, &[0][..]].concat()).writes(), None);
@@ -405,10 +414,10 @@ mod tests {
     fn malformed_input_is_refused() {
         let refused = |bytes: &[u8]| Unpacker::new(bytes).writes().is_none();
         // A write's flags, epoch, origin (8 bytes), Lamport counter and sequence number.
-        let writer = [WRITER, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
-        assert!(!refused(&[&[1], &writer[..], &[KEY, 1, b'k', 0]].concat()));
+        let writer = [HAS_WRITER, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
+        assert!(!refused(&[&[1], &writer[..], &[HAS_KEY, 1, b'k', 0]].concat()));
         assert!(refused(&[&[1], &writer[..], &[0, 0]].concat()));
-        assert!(refused(&[1, 0, 1, 1, KEY, 1, b'k', 0]));
+        assert!(refused(&[1, 0, 1, 1, HAS_KEY, 1, b'k', 0]));
         assert!(refused(&[[0xff; 9].as_slice(), &[1]].concat()));
         assert!(refused(&[[0x80; 10].as_slice(), &[0]].concat()));
     }

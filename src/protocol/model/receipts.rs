@@ -97,7 +97,7 @@ impl Receipts {
     fn coalesce(&mut self) {
         self.sort();
         let resolution = self.resolution.as_nanos();
-        let group = |it: &Entry| (it.shard, it.origin, it.at.as_nanos() / resolution);
+        let group = |entry: &Entry| (entry.shard, entry.origin, entry.at.as_nanos() / resolution);
         self.entries.dedup_by(|next, kept| {
             let merges = group(next) == group(kept) && next.first - 1 == kept.last;
             if merges {

@@ -149,27 +149,27 @@ pub(crate) struct FieldNameBuf {
 impl FieldNameBuf {
     /// Concatenates the role's byte and the parts.
     #[inline(always)]
-    fn joined<const N: usize>(role: u8, parts: [&[u8]; N]) -> Self {
-        let bytes = 1 + parts.iter().map(|part| part.len()).sum::<usize>();
-        let mut buffer = Self { short: [0; SHORT_BYTES], bytes, long: Vec::new() };
-        let name = match buffer.short.get_mut(..bytes) {
+    fn from_parts<const N: usize>(role: u8, parts: [&[u8]; N]) -> Self {
+        let length = 1 + parts.iter().map(|part| part.len()).sum::<usize>();
+        let mut buffer = Self { short: [0; SHORT_BYTES], length, long: Vec::new() };
+        let name = match buffer.short.get_mut(..length) {
             Some(name) => name,
             None => {
-                buffer.long.resize(bytes, 0);
+                buffer.long.resize(length, 0);
                 &mut buffer.long[..]
             }
         };
         name[0] = role;
-        let mut at = 1;
+        let mut offset = 1;
         for part in parts {
-            name[at..at + part.len()].copy_from_slice(part);
-            at += part.len();
+            name[offset..offset + part.len()].copy_from_slice(part);
+            offset += part.len();
         }
         buffer
     }
 
     pub(crate) fn as_bytes(&self) -> &[u8] {
-        self.short.get(..self.bytes).unwrap_or(&self.long)
+        self.short.get(..self.length).unwrap_or(&self.long)
     }
 
     pub(crate) fn field(&self) -> Field {
@@ -177,8 +177,8 @@ impl FieldNameBuf {
     }
 }
 
-fn joined<const N: usize>(role: u8, parts: [&[u8]; N]) -> Field {
-    FieldNameBuf::joined(role, parts).field()
+fn field_from_parts<const N: usize>(role: u8, parts: [&[u8]; N]) -> Field {
+    FieldNameBuf::from_parts(role, parts).field()
 }
 
 /// The bytes of the field that holds a key's deadline.
@@ -208,14 +208,14 @@ pub(crate) fn covers_older_cells(field: &Field) -> bool {
 }
 
 /// Returns the field of the end marker for this deadline.
-pub(crate) fn end_marker_field(at: WallTime) -> Field {
-    joined(END_MARKER, [&at.0.to_be_bytes()])
+pub(crate) fn end_marker_field(deadline: WallTime) -> Field {
+    field_from_parts(END_MARKER, [&deadline.0.to_be_bytes()])
 }
 
 /// Returns the deadline in an end marker's field.
 pub(crate) fn end_marker_deadline(field: &[u8]) -> WallTime {
-    let at = field.get(1..).and_then(|at| at.try_into().ok());
-    WallTime(at.map_or(0, u64::from_be_bytes))
+    let bytes = field.get(1..).and_then(|bytes| bytes.try_into().ok());
+    WallTime(bytes.map_or(0, u64::from_be_bytes))
 }
 
 /// Returns the field of an origin's count.
@@ -254,7 +254,7 @@ pub(crate) fn hash_field(name: &[u8]) -> Field {
 
 /// Like `hash_field`, for a lookup.
 pub(crate) fn hash_name(name: &[u8]) -> FieldNameBuf {
-    FieldNameBuf::joined(HASH, [name])
+    FieldNameBuf::from_parts(HASH, [name])
 }
 
 /// Returns the field of a sorted set's member.
@@ -264,7 +264,7 @@ pub(crate) fn sorted_field(member: &[u8]) -> Field {
 
 /// Like `sorted_field`, for a lookup.
 pub(crate) fn sorted_name(member: &[u8]) -> FieldNameBuf {
-    FieldNameBuf::joined(SORTED, [member])
+    FieldNameBuf::from_parts(SORTED, [member])
 }
 
 /// Returns a hash's or sorted set's field without its role byte: the hash field's name, or the member.
@@ -280,7 +280,7 @@ pub(crate) fn set_field(member: &[u8], origin: Origin) -> Field {
 /// Like `set_field`, for a lookup.
 pub(crate) fn set_name(member: &[u8], origin: Origin) -> FieldNameBuf {
     let length = u16::try_from(member.len()).unwrap_or(u16::MAX);
-    FieldNameBuf::joined(SET, [&length.to_be_bytes(), member, &origin.0.to_be_bytes()])
+    FieldNameBuf::from_parts(SET, [&length.to_be_bytes(), member, &origin.0.to_be_bytes()])
 }
 
 /// Returns the common prefix of a set member's fields. Each field is this prefix followed by an origin.
@@ -318,7 +318,7 @@ pub(crate) fn member(field: &[u8]) -> Option<(&[u8], Origin)> {
 pub(crate) fn list_field(place: ListPosition) -> Field {
     let number = (place.number as u64) ^ (1 << 63);
     let ListPosition { origin, index, .. } = place;
-    joined(LIST, [&number.to_be_bytes(), &origin.0.to_be_bytes(), &index.to_be_bytes()])
+    field_from_parts(LIST, [&number.to_be_bytes(), &origin.0.to_be_bytes(), &index.to_be_bytes()])
 }
 
 /// Decodes the position from a list element's field.

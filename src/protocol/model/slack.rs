@@ -29,7 +29,7 @@ pub(crate) fn of(round_trip: Duration) -> Duration {
 pub(crate) struct Slack {
     current: Duration,
     /// The slack before its last decrease, and the time until which that greater value still applies.
-    former: (Duration, Time),
+    lingering: (Duration, Time),
 }
 
 impl Slack {
@@ -38,14 +38,14 @@ impl Slack {
         let slack = of(slowest_round_trip);
         // The second condition is false while an even greater value lingers, which must not be replaced.
         if slack < self.current && self.current == self.times(1, now) {
-            self.former = (self.current, now + LINGER);
+            self.lingering = (self.current, now + LINGER);
         }
         self.current = slack;
     }
 
     /// Returns the deadline extension for work that may need this many round trips.
     pub(crate) fn times(&self, round_trips: u32, now: Time) -> Duration {
-        let (former, until) = self.former;
+        let (lingering, until) = self.lingering;
         round_trips * if now < until { self.current.max(former) } else { self.current }
     }
 }

@@ -112,12 +112,12 @@ impl Intervals {
     /// Whether the numbers from `first` to `last` touch no existing range, so that adding them would create a new
     /// range.
     pub fn splits(&self, first: u64, last: u64) -> bool {
-        let (from, to) = self.touching(first, last);
+        let (from, to) = self.touching_indexes(first, last);
         from == to
     }
 
     /// Returns the half-open index range of the ranges that touch or overlap `first..=last`.
-    fn touching(&self, first: u64, last: u64) -> (usize, usize) {
+    fn touching_indexes(&self, first: u64, last: u64) -> (usize, usize) {
         let from = self.ranges.partition_point(|range| range.1 < first.saturating_sub(1));
         let to = self.ranges.partition_point(|range| range.0 <= last.saturating_add(1));
         (from, to)
@@ -125,7 +125,7 @@ impl Intervals {
 
     /// Adds all numbers from `first` to `last`, both included.
     fn insert_range(&mut self, first: u64, last: u64) {
-        let (from, to) = self.touching(first, last);
+        let (from, to) = self.touching_indexes(first, last);
         let joined = if from < to {
             (first.min(self.ranges[from].0), last.max(self.ranges[to - 1].1))
         } else {
@@ -135,7 +135,7 @@ impl Intervals {
         if to - from == self.ranges.len() {
             self.ranges = Ranges::One([joined]);
         } else {
-            self.ranges.many().splice(from..to, [joined]);
+            self.ranges.as_vec_mut().splice(from..to, [joined]);
         }
     }
 
@@ -168,7 +168,7 @@ impl Intervals {
     /// Keeps only the first `count` ranges.
     fn truncate(&mut self, count: usize) {
         if count < self.ranges.len() {
-            self.ranges.many().truncate(count);
+            self.ranges.as_vec_mut().truncate(count);
         }
     }
 
@@ -177,7 +177,7 @@ impl Intervals {
         if self == other {
             return Vec::new();
         }
-        let mut left = Vec::new();
+        let mut difference = Vec::new();
         let mut theirs = other.ranges.iter().peekable();
         for &(first, last) in self.ranges.iter() {
             // The lowest number of our range that `other` may still lack, or 0 if `other` has all the rest of the
@@ -192,7 +192,7 @@ impl Intervals {
                     break;
                 }
                 if their_first > next {
-                    left.push((next, their_first - 1));
+                    difference.push((next, their_first - 1));
                 }
                 if their_last >= last {
                     // Their range covers the rest of ours. It may also reach into our next range, so do not advance
@@ -204,10 +204,10 @@ impl Intervals {
                 theirs.next();
             }
             if next != 0 {
-                left.push((next, last));
+                difference.push((next, last));
             }
         }
-        left
+        difference
     }
 }
 
@@ -217,13 +217,15 @@ impl Intervals {
         let mut both = Vec::new();
         let (mut ours, mut theirs) =
             (self.ranges.iter().peekable(), other.ranges.iter().peekable());
-        while let (Some(&&(a, b)), Some(&&(c, d))) = (ours.peek(), theirs.peek()) {
-            let (first, last) = (a.max(c), b.min(d));
+        while let (Some(&&(our_first, our_last)), Some(&&(their_first, their_last))) =
+            (ours.peek(), theirs.peek())
+        {
+            let (first, last) = (our_first.max(their_first), our_last.min(their_last));
             if first <= last {
                 both.push((first, last));
             }
             // Advance past the range that ends first, because it cannot overlap any further range.
-            if b <= d {
+            if our_last <= their_last {
                 ours.next()
             } else {
                 theirs.next()
@@ -235,7 +237,7 @@ impl Intervals {
 
 impl Ranges {
     /// Converts to the `Many` form, and returns its vector.
-    fn many(&mut self) -> &mut Vec<(u64, u64)> {
+    fn as_vec_mut(&mut self) -> &mut Vec<(u64, u64)> {
         if let Self::One(one) = self {
             *self = Self::Many(one.to_vec());
         }
@@ -340,12 +342,12 @@ impl VersionVector {
     /// Adds `dot`. Returns whether it was missing.
     #[inline]
     pub fn insert(&mut self, dot: Dot) -> bool {
-        self.change(dot.origin, |held| held.insert(dot.seq))
+        self.update_origin(dot.origin, |held| held.insert(dot.seq))
     }
 
     /// Adds the dots of `origin` from `first` to `last`, both included.
     pub fn insert_all(&mut self, origin: Origin, first: u64, last: u64) {
-        self.change(origin, |held| held.insert_range(first, last));
+        self.update_origin(origin, |held| held.insert_range(first, last));
     }
 
     fn change<T>(&mut self, origin: Origin, change: impl FnOnce(&mut Intervals) -> T) -> T {
@@ -425,10 +427,10 @@ impl VersionVector {
     /// Adds everything in `other`, in one pass over both.
     pub fn merge(&mut self, other: &Self) {
         let mut theirs = other.origins.iter().peekable();
-        let mut new = Vec::new();
+        let mut new_origins = Vec::new_origins();
         for (origin, ours) in &mut self.origins {
             while let Some(theirs) = theirs.next_if(|(other, _)| *other < origin) {
-                new.push(theirs);
+                new_origins.push(theirs);
             }
             let theirs = theirs.next_if(|(other, _)| *other == origin);
             if let Some((_, theirs)) = theirs.filter(|(_, theirs)| *theirs != ours) {
@@ -437,7 +439,7 @@ impl VersionVector {
                 self.ranges += ours.ranges.len();
             }
         }
-        for (origin, held) in new.into_iter().chain(theirs) {
+        for (origin, held) in new_origins.into_iter().chain(theirs) {
             self.ranges += held.ranges.len();
             self.origins.insert(*origin, held.clone());
         }
@@ -496,11 +498,11 @@ impl VersionVector {
 impl Serialize for Intervals {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut numbers = serializer.serialize_seq(Some(2 * self.ranges.len()))?;
-        let mut after = 0;
+        let mut previous_last = 0;
         for &(first, last) in self.ranges.iter() {
-            numbers.serialize_element(&(first - after - 1))?;
+            numbers.serialize_element(&(first - previous_last - 1))?;
             numbers.serialize_element(&(last - first))?;
-            after = last;
+            previous_last = last;
         }
         numbers.end()
     }
@@ -524,15 +526,15 @@ impl<'de> Visitor<'de> for RangesVisitor {
     /// Decodes pair by pair, so that a long list needs no intermediate copy.
     fn visit_seq<A: SeqAccess<'de>>(self, mut numbers: A) -> Result<Intervals, A::Error> {
         let mut ranges: Vec<(u64, u64)> = Vec::new();
-        let mut after = 0u64;
+        let mut previous_last = 0u64;
         while let Some(gap) = numbers.next_element::<u64>()? {
             let length = numbers.next_element::<u64>()?;
             let length = length.ok_or_else(|| A::Error::custom("a gap without a length"))?;
             // A gap of zero is valid only before the first range. Elsewhere two ranges would touch.
-            if gap == 0 && after != 0 {
+            if gap == 0 && previous_last != 0 {
                 return Err(A::Error::custom("ranges that touch"));
             }
-            let first = after.checked_add(gap).and_then(|seq| seq.checked_add(1));
+            let first = previous_last.checked_add(gap).and_then(|seq| seq.checked_add(1));
             let last = first.and_then(|seq| seq.checked_add(length));
             let (Some(first), Some(last)) = (first, last) else {
                 return Err(A::Error::custom("a sequence number above 64 bits"));
@@ -541,7 +543,7 @@ impl<'de> Visitor<'de> for RangesVisitor {
                 return Err(A::Error::custom("too many ranges"));
             }
             ranges.push((first, last));
-            after = last;
+            previous_last = last;
         }
         Ok(Intervals { ranges: ranges.into() })
     }
@@ -638,8 +640,8 @@ mod tests {
             let bytes = rmp_serde::to_vec(&ours).unwrap();
             all.extend([rmp_serde::from_slice(&bytes).unwrap(), ours]);
             for held in all.iter().flat_map(|vector| vector.origins.values()) {
-                let in_place = matches!(held.ranges, Ranges::One(_));
-                prop_assert_eq!(in_place, held.ranges.len() == 1);
+                let is_inline = matches!(held.ranges, Ranges::One(_));
+                prop_assert_eq!(is_inline, held.ranges.len() == 1);
             }
         }
 
@@ -649,11 +651,11 @@ mod tests {
         fn vectors_are_sets_of_dots(ours in dots(), theirs in dots()) {
             let mut vector = vector(&ours);
             let other = self::vector(&theirs);
-            let left: BTreeSet<_> = vector.minus(&other).into_iter().flat_map(|(origin, ranges)| {
+            let difference: BTreeSet<_> = vector.minus(&other).into_iter().flat_map(|(origin, ranges)| {
                 expand(&ranges).into_iter().map(move |seq| Dot { origin, seq })
             }).collect();
-            prop_assert_eq!(&left, &(&ours - &theirs));
-            prop_assert_eq!(other.covers(&vector), left.is_empty());
+            prop_assert_eq!(&difference, &(&ours - &theirs));
+            prop_assert_eq!(other.covers(&vector), difference.is_empty());
             let len = vector.len_with(&other);
             vector.merge(&other);
             prop_assert_eq!(&vector, &self::vector(&(&ours | &theirs)));
