@@ -334,13 +334,13 @@ impl Sender {
         output: &mut Output,
     ) {
         let write_bytes = write.bytes();
-        let has_room = |send: &&mut Send| {
+        let can_take_write = |send: &&mut Send| {
             send.lane == Lane::Push
                 && send.bytes + write_bytes <= PUSH_BYTES_MAX
                 && send.envelope.epoch == self.epoch
                 && (Arc::ptr_eq(&send.to, to) || send.to == *to)
         };
-        for send in output.send.iter_mut().rev().filter(has_room) {
+        for send in output.send.iter_mut().rev().filter(can_take_write) {
             match &mut send.envelope.message {
                 Message::Push { writes, relay: queued_relay } if *queued_relay == relay => {
                     // If the write overwrites the message's last write, it takes that write's place and dot.
@@ -402,7 +402,7 @@ impl Reply {
     pub(crate) fn of_write(outcome: impl Into<Self>) -> Self {
         let (answer, written) = match outcome.into() {
             Self::Operated { answer, written } => (answer, written),
-            refusal => return refusal,
+            failure => return failure,
         };
         match (answer, written) {
             (Answer::Refused(Refused::Reserved), _) => Self::Reserved,

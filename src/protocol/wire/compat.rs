@@ -53,10 +53,10 @@ impl Relayed {
         // Unpack the pub/sub effects, if the answer carries any.
         let mut effects = None;
         if let Answer::Pairs(parts) = &mut answer
-            && let [Answer::Misread(bytes), inner] = &mut parts[..]
+            && let [Answer::Misread(bytes), real_answer] = &mut parts[..]
         {
             effects = msgpack::decode(bytes).ok();
-            answer = std::mem::replace(inner, Answer::Nil);
+            answer = std::mem::replace(real_answer, Answer::Nil);
         }
         let written = written.map(|(stamp, dot)| Written { shard, stamp, dot });
         Outcome { effects, ..Outcome::answered(answer) }.with(written)

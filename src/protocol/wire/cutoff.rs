@@ -87,7 +87,7 @@ impl Cutoffs {
             // Make room by raising the floor to the lowest listed cutoff, whose entries are then redundant. That raises
             // the cutoffs of unlisted nodes too, but lowers none.
             self.floor = self.by_node.values().copied().min().unwrap_or(term);
-            self.by_node.retain(|_, it| *it > self.floor);
+            self.by_node.retain(|_, cutoff| *cutoff > self.floor);
         }
         true
     }

@@ -390,7 +390,7 @@ impl Ledger {
 
     /// Returns a node's voter id, if it votes.
     pub(crate) fn voter_of(&self, node: NodeId) -> Option<Voter> {
-        self.voter_set.iter().find(|(_, at)| **at == node).map(|(voter, _)| *voter)
+        self.voter_set.iter().find(|(_, voter_node)| **voter_node == node).map(|(voter, _)| *voter)
     }
 
     /// Returns the maximum size of the voter set: the target, rounded down to an odd number.

@@ -87,9 +87,10 @@ impl ClusterLevel {
 
     /// Returns the level to which the cluster can rise, or `None` if it cannot rise. `other_maxima` yields the highest
     /// level of each other member.
-    pub(crate) fn next(&self, mut others: impl Iterator<Item = u8>) -> Option<u8> {
-        let higher = |level: u8| Some(level).filter(|level| *level > self.in_use);
-        others.try_fold(higher(self.supported.max)?, |least, max| higher(least.min(max)))
+    pub(crate) fn next(&self, mut other_maxima: impl Iterator<Item = u8>) -> Option<u8> {
+        let if_higher = |level: u8| Some(level).filter(|level| *level > self.in_use);
+        other_maxima
+            .try_fold(if_higher(self.supported.max)?, |least, max| if_higher(least.min(max)))
     }
 }
 

@@ -185,9 +185,11 @@ impl Failure {
     pub(crate) fn outage(&self) -> Option<String> {
         let opening = |code: &str| format!("{code} nothing was changed.");
         match self {
-            Self::Refused(it @ (Refusal::NoQuorum | Refusal::Switching | Refusal::NotBegun))
-            | Self::Waited(it, _)
-            | Self::ShardWaited(it, ..) => Some(opening(&it.code())),
+            Self::Refused(
+                refusal @ (Refusal::NoQuorum | Refusal::Switching | Refusal::NotBegun),
+            )
+            | Self::Waited(refusal, _)
+            | Self::ShardWaited(refusal, ..) => Some(opening(&refusal.code())),
             Self::NotFormed => Some(opening("CLUSTERDOWN")),
             Self::ShardDown(shard) => {
                 Some(opening(&format!("CLUSTERDOWN shard {shard} has no live replica;")))

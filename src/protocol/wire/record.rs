@@ -61,9 +61,9 @@ const RECORD_RANGES_MAX: usize = 64 << 10;
 const HEADER_BYTES: usize = 5;
 
 /// The kinds of the bodiless records that delimit a unit of several pieces.
-const UNIT_BEGINS: u8 = 20;
-const UNIT_CONTINUES: u8 = 21;
-const UNIT_ENDS: u8 = 22;
+const KIND_UNIT_BEGINS: u8 = 20;
+const KIND_UNIT_CONTINUES: u8 = 21;
+const KIND_UNIT_ENDS: u8 = 22;
 
 /// The records that an output needs made durable. If replies wait for durability, that output's replies wait for these
 /// records.
@@ -79,7 +79,7 @@ pub struct Append {
     /// A sync token. The caller passes it back in `Input::Durable` once these records and all earlier ones are durable.
     pub tell: Option<u64>,
     /// The stamp and sequence number of the last cell, relative to which the next cell is encoded.
-    last: Option<(Stamp, u64)>,
+    last_cell: Option<(Stamp, u64)>,
     /// The end offsets of the completed pieces.
     piece_ends: Vec<usize>,
     /// The nesting depth of open units.
@@ -92,7 +92,7 @@ pub struct Append {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mark {
     end: usize,
-    last: Option<(Stamp, u64)>,
+    last_cell: Option<(Stamp, u64)>,
 }
 
 /// Why records cannot be decoded.
@@ -225,21 +225,21 @@ impl Append {
         self.unit_depth = 0;
         self.unit = (0, false);
         self.tell = None;
-        self.last = None;
+        self.last_cell = None;
         self.piece_ends.clear();
     }
 
     /// Appends a record of this kind.
     fn add(&mut self, kind: u8, body: &impl Serialize) {
-        let head = self.records.len();
+        let start = self.records.len();
         self.records.extend(header(kind));
         msgpack::append(&mut self.records, body);
-        self.set_length(head);
+        self.set_length(start);
     }
 
     /// Fills in the length of the last record, which begins at offset `start`.
-    fn set_length(&mut self, head: usize) {
-        let body = self.records.len() - head - HEADER_BYTES;
+    fn set_length(&mut self, start: usize) {
+        let body = self.records.len() - start - HEADER_BYTES;
         let length = u32::try_from(body).expect("a record has less than 4 GiB");
         self.records[head..head + 4].copy_from_slice(&length.to_le_bytes());
     }
@@ -277,13 +277,13 @@ impl Append {
 
     /// Returns the current position, for [rolling back](Self::roll_back) the records added after it.
     pub(crate) fn mark(&self) -> Mark {
-        Mark { end: self.records.len(), last: self.last }
+        Mark { end: self.records.len(), last_cell: self.last_cell }
     }
 
     /// Removes the records added since `mark`.
     pub(crate) fn roll_back(&mut self, mark: Mark) {
         self.records.truncate(mark.end);
-        self.last = mark.last;
+        self.last_cell = mark.last_cell;
     }
 
     /// Records a cell that lost its merge, without its value.
@@ -308,21 +308,21 @@ impl Append {
     pub(crate) fn cells(&mut self, mut cells: Vec<KeptCell>) {
         cells.sort_unstable_by_key(|kept| (kept.stamp.epoch, kept.stamp.origin, kept.seq));
         let mut run = CellRun::default();
-        let (mut seq, mut lamport) = (0, 0);
-        let mut bytes = 0;
-        for KeptCell { stamp, seq: cell_seq, cell, known } in cells {
-            bytes += cell.bytes();
-            let fits = (run.epoch, run.origin) == (stamp.epoch, stamp.origin.0);
-            if run.cells.is_empty() || !fits || bytes > RUN_BYTES_MAX {
+        let (mut previous_seq, mut previous_lamport) = (0, 0);
+        let mut run_bytes = 0;
+        for KeptCell { stamp, previous_seq: cell_seq, cell, known } in cells {
+            run_bytes += cell.bytes();
+            let has_same_writer = (run.epoch, run.origin) == (stamp.epoch, stamp.origin.0);
+            if run.cells.is_empty() || !has_same_writer || run_bytes > RUN_BYTES_MAX {
                 self.run(&run);
-                bytes = cell.bytes();
+                run_bytes = cell.bytes();
                 run = CellRun { epoch: stamp.epoch, origin: stamp.origin.0, cells: Vec::new() };
-                (seq, lamport) = (0, 0);
+                (previous_seq, previous_lamport) = (0, 0);
             }
             let CellWrite { key, field, content, seen } = cell;
-            let lamport_step = stamp.lamport.0.wrapping_sub(lamport);
-            let kept = RunCell {
-                seq_step: cell_seq - seq,
+            let lamport_step = stamp.lamport.0.wrapping_sub(previous_lamport);
+            let run_cell = RunCell {
+                seq_step: seq - previous_seq,
                 lamport_step,
                 key,
                 field,
@@ -330,8 +330,8 @@ impl Append {
                 seen,
                 known,
             };
-            run.cells.push(kept);
-            (seq, lamport) = (cell_seq, stamp.lamport.0);
+            run.cells.push(run_cell);
+            (previous_seq, previous_lamport) = (seq, stamp.lamport.0);
         }
         self.run(&run);
     }
@@ -413,7 +413,7 @@ impl Append {
         if self.unit_depth > 0 {
             return;
         }
-        let last = self.piece_ends.last().copied().unwrap_or_default();
+        let piece_start = self.piece_ends.last().copied().unwrap_or_default();
         if self.records.len() - last >= PIECE_BYTES_MIN {
             self.end_piece();
         }
@@ -438,18 +438,18 @@ impl Append {
         }
         if !spans_pieces {
             // Only now is it known that the unit needs a start marker. Inserting it moves the unit's records, once.
-            self.records.splice(begin..begin, header(UNIT_BEGINS));
+            self.records.splice(begin..begin, header(KIND_UNIT_BEGINS));
             self.unit.1 = true;
         }
         self.end_piece();
-        self.records.extend(header(UNIT_CONTINUES));
+        self.records.extend(header(KIND_UNIT_CONTINUES));
     }
 
     /// Ends a piece here. A snapshot may begin between two pieces, so replay may start at the next one, which must
     /// therefore not refer to earlier cells.
     fn end_piece(&mut self) {
         self.piece_ends.push(self.records.len());
-        self.last = None;
+        self.last_cell = None;
     }
 
     /// Ends the unit that [`Self::begin_unit`] began.
@@ -460,7 +460,7 @@ impl Append {
             return;
         }
         if std::mem::take(&mut self.unit.1) {
-            self.records.extend(header(UNIT_ENDS));
+            self.records.extend(header(KIND_UNIT_ENDS));
         }
         self.allow_split();
     }
@@ -500,12 +500,12 @@ impl Append {
     pub fn check_pieces(&self) {
         for piece in self.pieces() {
             let mut rest = piece;
-            let lengths = std::iter::from_fn(|| {
-                let (_, body, more) = split(rest)?;
+            let record_lengths = std::iter::from_fn(|| {
+                let (_, body, more) = split_record(rest)?;
                 rest = more;
                 Some(HEADER_BYTES + body.len())
             });
-            let limit = lengths.max().unwrap_or(0).saturating_add(PIECE_BYTES_EXTRA);
+            let limit = record_lengths.max().unwrap_or(0).saturating_add(PIECE_BYTES_EXTRA);
             let (bytes, limit) = (piece.len(), limit.min(PIECE_BYTES_MAX));
             assert!(bytes <= limit, "a piece of {bytes} bytes, where it may have {limit}");
         }
@@ -517,10 +517,10 @@ impl CellRun {
     fn into_cells(self) -> Result<Vec<KeptCell>, RecordError> {
         let origin = Origin(self.origin);
         let (mut seq, mut lamport) = (0u64, 0u64);
-        let cells = self.cells.into_iter().map(|kept| {
-            seq = seq.checked_add(kept.seq_step).ok_or(RecordError::Impossible)?;
-            lamport = lamport.wrapping_add(kept.lamport_step);
-            let RunCell { key, field, content, seen, known, .. } = kept;
+        let cells = self.cells.into_iter().map(|run_cell| {
+            seq = seq.checked_add(run_cell.seq_step).ok_or(RecordError::Impossible)?;
+            lamport = lamport.wrapping_add(run_cell.lamport_step);
+            let RunCell { key, field, content, seen, known, .. } = run_cell;
             let stamp = Stamp { epoch: self.epoch, lamport: Lamport(lamport), origin };
             let cell = CellWrite { key, field, content, seen };
             if seq > 0 && seq <= lamport {
@@ -570,7 +570,7 @@ pub(crate) fn read<'a>(
         if bytes.is_empty() {
             return None;
         }
-        let (record, rest) = match split(bytes) {
+        let (record, rest) = match split_record(bytes) {
             Some((kind, body, rest)) => (decode(kind, body, *last), rest),
             None => (Err(RecordError::Short), &[][..]),
         };
@@ -588,7 +588,7 @@ fn header(kind: u8) -> [u8; HEADER_BYTES] {
 }
 
 /// Returns the first record's kind and body, and the remaining bytes.
-fn split(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+fn split_record(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let (kind, rest) = rest.split_first()?;
     let length = u32::from_le_bytes(*length) as usize;
@@ -630,9 +630,9 @@ fn decode(kind: u8, body: &[u8], last: Option<(Stamp, u64)>) -> Result<Record, R
         17 => Record::Applied(decode_body(body)?),
         18 => Record::Orphan(Box::new(decode_body(body)?)),
         19 => Record::Purged(decode_body(body)?),
-        UNIT_BEGINS => Record::UnitBegins,
-        UNIT_CONTINUES => Record::UnitContinues,
-        UNIT_ENDS => Record::UnitEnds,
+        KIND_UNIT_BEGINS => Record::UnitBegins,
+        KIND_UNIT_CONTINUES => Record::UnitContinues,
+        KIND_UNIT_ENDS => Record::UnitEnds,
         23 => Record::Dismissed,
         24 => Record::Pending(Box::new(decode_body(body)?)),
         25 => Record::Reapplied(decode_body(body)?),
@@ -655,17 +655,20 @@ mod tests {
     fn check_pieces_detects_an_unbounded_piece() {
         let cell = |bytes| CellWrite::whole_key("key", Content::from(&vec![7; bytes][..]));
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(20), origin: Origin(1) };
-        let check = |bytes, add: fn(&mut Append)| {
+        let passes_check = |bytes, after_each_cell: fn(&mut Append)| {
             let cell = cell(bytes);
             let mut append = Append::default();
             for seq in 1..=20 {
                 append.cell(stamp, seq, 0, &cell);
-                add(&mut append);
+                after_each_cell(&mut append);
             }
             std::panic::catch_unwind(|| append.check_pieces()).is_ok()
         };
-        assert!(check(1 << 20, Append::allow_split) && check(8 << 20, Append::allow_split));
-        assert!(!check(1 << 20, |_| ()) && check(1_000, |_| ()));
+        assert!(
+            passes_check(1 << 20, Append::allow_split)
+                && passes_check(8 << 20, Append::allow_split)
+        );
+        assert!(!passes_check(1 << 20, |_| ()) && passes_check(1_000, |_| ()));
         let mut append = Append::default();
         append.cell(stamp, 1, 0, &cell(PIECE_BYTES_MAX));
         assert!(std::panic::catch_unwind(|| append.check_pieces()).is_err());
@@ -695,14 +698,14 @@ mod tests {
         let (mut counts, mut merged) =
             ([0; 2], [VersionVector::default(), VersionVector::default()]);
         for record in read(&append.records, &mut None) {
-            let (at, piece) = match record.unwrap() {
-                Record::Held(piece) => (0, piece),
-                Record::Horizon(piece) => (1, piece),
+            let (index, part) = match record.unwrap() {
+                Record::Held(part) => (0, part),
+                Record::Horizon(part) => (1, part),
                 other => panic!("{other:?}"),
             };
-            assert!(piece.ranges() <= RECORD_RANGES_MAX);
-            counts[at] += 1;
-            merged[at].merge(&piece);
+            assert!(part.ranges() <= RECORD_RANGES_MAX);
+            counts[index] += 1;
+            merged[index].merge(&part);
         }
         assert_eq!(counts, [3, 3]);
         assert!(merged.iter().all(|merged| *merged == held));

@@ -39,9 +39,10 @@ impl SwitchOrder {
         if self.to != Mode::Strong || self.dry_run || !keeps_voter_count {
             return Some(Switched::Underway);
         }
-        let wanted: BTreeSet<_> = self.without.iter().copied().collect();
+        let requested_without: BTreeSet<_> = self.without.iter().copied().collect();
         let nodes: BTreeSet<_> = without.iter().map(|(node, _)| *node).collect();
-        (wanted != nodes).then(|| Switched::LeavesOut { nodes: nodes.into_iter().collect() })
+        (requested_without != nodes)
+            .then(|| Switched::LeavesOut { nodes: nodes.into_iter().collect() })
     }
 }
 

@@ -103,7 +103,7 @@ impl Sessions {
             (session.next, closed) = (session.next.max(number.saturating_add(1)), closed + 1);
         }
         session.ahead.drain(..closed);
-        self.trim();
+        self.forget_idle_senders();
         true
     }
 
@@ -119,8 +119,8 @@ impl Sessions {
         Self(
             self.0
                 .iter()
-                .filter(|(_, it)| it.slot == slot)
-                .map(|(sender, it)| (*sender, it.clone()))
+                .filter(|(_, session)| session.slot == slot)
+                .map(|(sender, session)| (*sender, session.clone()))
                 .collect(),
         )
     }
@@ -128,7 +128,7 @@ impl Sessions {
     /// Replays the changes that `changed_at` returned.
     pub(crate) fn update(&mut self, changed: Self) {
         self.0.extend(changed.0);
-        self.trim();
+        self.forget_idle_senders();
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -136,9 +136,9 @@ impl Sessions {
     }
 
     /// Drops the sessions that have been idle longest, until at most `SENDERS_MAX` remain.
-    fn trim(&mut self) {
+    fn forget_idle_senders(&mut self) {
         while self.0.len() > SENDERS_MAX
-            && let Some((&idle, _)) = self.0.iter().min_by_key(|(_, it)| it.slot)
+            && let Some((&idle, _)) = self.0.iter().min_by_key(|(_, session)| session.slot)
         {
             self.0.remove(&idle);
         }
@@ -167,11 +167,11 @@ mod tests {
                 };
                 // The model: an applied ticket excludes its duplicates, and the writes that its sender had abandoned by
                 // then.
-                let excludes = |it: &Ticket| {
-                    it.sender == sender
-                        && (it.incarnation > incarnation
-                            || it.incarnation == incarnation
-                                && (it.number == number || it.oldest > number))
+                let excludes = |earlier: &Ticket| {
+                    earlier.sender == sender
+                        && (earlier.incarnation > incarnation
+                            || earlier.incarnation == incarnation
+                                && (earlier.number == number || earlier.oldest > number))
                 };
                 let is_new = !applied.iter().any(excludes);
                 assert_eq!(sessions.is_unused(ticket), is_new, "seed {seed}");
