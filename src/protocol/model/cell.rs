@@ -51,6 +51,15 @@ pub fn is_reserved(key: &[u8]) -> bool {
 /// The approximate size of a write in a message, excluding its cells.
 pub(crate) const WRITE_OVERHEAD_BYTES: usize = 40;
 
+/// The approximate size of a cell in a message, excluding its key, field, value and `Seen`.
+const CELL_OVERHEAD_BYTES: usize = 12;
+
+/// The approximate size of one entry of a `Seen` in a message.
+const SEEN_ENTRY_BYTES: usize = 19;
+
+/// `Debug` prints only the length of a value that is longer than this.
+const DEBUG_VALUE_BYTES_MAX: usize = 64;
+
 /// The most earlier writes that one write may cover: many times what a client sends in one batch.
 pub const COVERS_MAX: u32 = 65_536;
 
@@ -249,16 +258,17 @@ impl Write {
             names.windows(2).all(|pair| pair[0] != pair[1])
         };
         let extra_cells = (self.cells.len() as u64).checked_sub(1);
-        let last = extra_cells.and_then(|extra_cells| self.seq.checked_add(extra_cells));
+        let last_seq = extra_cells.and_then(|extra_cells| self.seq.checked_add(extra_cells));
         let covers_is_valid =
             self.covers == 0 || (self.cells.len() == 1 && self.covers <= COVERS_MAX);
+        // Sequence numbers begin at 1, also for covered dots, and never exceed the stamp's Lamport counter.
         self.seq > u64::from(self.covers)
             && self.stamp.origin != EXPIRY_ORIGIN
             && covers_is_valid
-            && last.is_some_and(|last| last <= self.stamp.lamport.0)
+            && last_seq.is_some_and(|last_seq| last_seq <= self.stamp.lamport.0)
             && self.cells.iter().all(CellWrite::is_within_limits)
             && self.bytes() <= WRITE_BYTES_MAX
-            && (self.cells.len() == 1 || distinct())
+            && (self.cells.len() == 1 || are_cells_distinct())
     }
 }
 
@@ -280,10 +290,11 @@ impl CellWrite {
     /// About how many bytes the cell takes in a message.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        12 + self.key.len()
+        CELL_OVERHEAD_BYTES
+            + self.key.len()
             + self.field.as_bytes().len()
             + self.content.bytes().len()
-            + 19 * self.seen.entries().len()
+            + SEEN_ENTRY_BYTES * self.seen.entries().len()
     }
 }
 
@@ -372,8 +383,8 @@ impl Seen {
     #[inline]
     pub(crate) fn take_event(&mut self) -> Option<u64> {
         let entries = self.0.as_mut()?;
-        let code =
-            entries.remove(entries.iter().position(|entry| entry.origin == EVENT_ORIGIN)?).seq;
+        let index = entries.iter().position(|entry| entry.origin == EVENT_ORIGIN)?;
+        let code = entries.remove(index).seq;
         self.0.take_if(|entries| entries.is_empty());
         Some(code)
     }
@@ -425,15 +436,16 @@ impl Seen {
         // There is nearly always just one entry.
         let dots = self.0.get_or_insert_with(|| Box::new(Vec::with_capacity(1)));
         match dots.binary_search_by_key(&dot.origin, |seen| seen.origin) {
-            Ok(at) => dots[at].seq = dots[at].seq.max(dot.seq),
-            Err(at) => dots.insert(at, dot),
+            Ok(index) => dots[index].seq = dots[index].seq.max(dot.seq),
+            Err(index) => dots.insert(index, dot),
         }
-        let count =
-            dots.len() - usize::from(dots.last().is_some_and(|last| last.origin == EXPIRY_ORIGIN));
-        if count > SEEN_DOTS_MAX
-            && let Some(least) = (0..count).min_by_key(|at| dots[*at].seq)
+        // Over the limit, drop the dot with the lowest sequence number. The expiry entry is last, and always stays.
+        let has_expiry_entry = dots.last().is_some_and(|last| last.origin == EXPIRY_ORIGIN);
+        let dot_count = dots.len() - usize::from(has_expiry_entry);
+        if dot_count > SEEN_DOTS_MAX
+            && let Some(lowest) = (0..dot_count).min_by_key(|index| dots[*index].seq)
         {
-            dots.remove(least);
+            dots.remove(lowest);
         }
     }
 
@@ -585,7 +597,9 @@ impl fmt::Debug for Content {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tombstone => f.write_str("tombstone"),
-            Self::Value(bytes) if bytes.len() <= 64 => write!(f, "\"{}\"", bytes.escape_ascii()),
+            Self::Value(bytes) if bytes.len() <= DEBUG_VALUE_BYTES_MAX => {
+                write!(f, "\"{}\"", bytes.escape_ascii())
+            }
             Self::Value(bytes) => write!(f, "{} bytes", bytes.len()),
         }
     }

@@ -25,9 +25,14 @@ pub(crate) const RECORDS_PER_KEY: usize = 8;
 const KEYS_MAX: usize = 1_100;
 const KEYS_MIN: usize = 1_000;
 
-/// The most bytes of all records, and their share of a memory limit.
+/// The most bytes of all records.
 pub(crate) const BYTES_MAX: usize = 16 << 20;
-const SHARE: Share = Share { divisor: 64, bytes_min: 1 << 20 };
+
+/// The part of the node's memory limit that the records may take, if that is less than `BYTES_MAX`.
+const MEMORY_SHARE: Share = Share { divisor: 64, bytes_min: 1 << 20 };
+
+/// Records that exceed their byte limit are shrunk to a sixteenth below it, so that the next record likely fits.
+const HEADROOM_DIVISOR: usize = 16;
 
 /// The length to which a value is truncated when space runs out.
 pub(crate) const TRUNCATED_BYTES: usize = 256;
@@ -160,8 +165,9 @@ impl Record {
 impl ConflictRecords {
     /// Records a TTL that lost a conflict. It applies to the key's lost values with lower stamps, from any writer.
     pub(crate) fn add_ttl(&mut self, key: &Key, stamp: Stamp, expires_at: WallTime) {
-        let losers = self.by_key.get_mut(key).into_iter().flatten().map(|it| &mut it.loser);
-        for loser in losers.filter(|it| it.stamp <= stamp) {
+        let records = self.by_key.get_mut(key).into_iter().flatten();
+        let losers = records.map(|record| &mut record.loser);
+        for loser in losers.filter(|loser| loser.stamp <= stamp) {
             loser.expires = earliest(loser.expires, Some(expires_at));
         }
         self.next_expiry = earliest(self.next_expiry, Some(expires_at));
@@ -174,18 +180,20 @@ impl ConflictRecords {
     /// enforces the bounds that apply under the node's `memory_limit`.
     pub(crate) fn add(&mut self, mut record: Record, memory_limit: Option<usize>) {
         let records = self.by_key.entry(record.key.clone()).or_default();
-        if records
-            .iter()
-            .any(|it| it.loser.dot() == record.loser.dot() || record.is_outdated_by(it))
-        {
+        let makes_redundant = |existing: &Record| {
+            existing.loser.dot() == record.loser.dot() || record.is_outdated_by(existing)
+        };
+        if records.iter().any(makes_redundant) {
             return;
         }
-        records.retain(|it| {
-            let is_outdated = it.is_outdated_by(&record);
-            self.bytes -= if is_outdated { it.bytes() } else { 0 };
+        records.retain(|existing| {
+            let is_outdated = existing.is_outdated_by(&record);
+            self.bytes -= if is_outdated { existing.bytes() } else { 0 };
             !is_outdated
         });
-        let (stamp, deadline) = (record.loser.stamp, record.loser.deadline());
+
+        // Apply the lost TTLs that arrived before this value.
+        let (stamp, is_ttl) = (record.loser.stamp, record.loser.deadline().is_some());
         let hash = XxHash3_64::oneshot(&record.key);
         let ttls = self
             .lost_ttls
@@ -193,24 +201,26 @@ impl ConflictRecords {
             .filter(|(key_hash, ttl_stamp, _)| *key_hash == hash && *ttl_stamp >= stamp);
         record.loser.expires =
             earliest(record.loser.expires, ttls.map(|(.., expires_at)| *expires_at).min());
-        // If one write set both a value and a TTL, only the value gets a record.
-        let is_same_write = |it: &Record| {
-            it.loser.stamp == stamp && it.loser.deadline().is_some() != deadline.is_some()
+
+        // If one write set both a value and a TTL, only the value gets a record, whichever of the two arrives first.
+        let is_other_half_of_write = |existing: &Record| {
+            existing.loser.stamp == stamp && existing.loser.deadline().is_some() != is_ttl
         };
-        match records.iter().position(is_same_write) {
-            Some(_) if deadline.is_some() => return,
-            Some(at) => {
-                self.bytes -= records.remove(at).map_or(0, |it| it.bytes());
+        match records.iter().position(is_other_half_of_write) {
+            Some(_) if is_ttl => return,
+            Some(ttl_index) => {
+                self.bytes -= records.remove(ttl_index).map_or(0, |ttl| ttl.bytes());
             }
             None if records.len() == RECORDS_PER_KEY => {
-                self.bytes -= records.pop_front().map_or(0, |it| it.bytes());
+                self.bytes -= records.pop_front().map_or(0, |oldest| oldest.bytes());
                 self.dropped += 1;
             }
             None => {}
         }
         self.next_expiry =
             earliest(self.next_expiry, earliest(record.winner.expires, record.loser.expires));
-        (record.number, self.next_number) = (self.next_number, self.next_number + 1);
+        record.number = self.next_number;
+        self.next_number += 1;
         self.bytes += record.bytes();
         records.push_back(record);
         self.enforce_bounds(memory_limit);
@@ -221,18 +231,19 @@ impl ConflictRecords {
         if self.by_key.len() > KEYS_MAX {
             self.drop_oldest_keys();
         }
-        let bytes_max = SHARE.of(memory_limit).min(BYTES_MAX);
+        let bytes_max = MEMORY_SHARE.of(memory_limit).min(BYTES_MAX);
         if self.bytes > bytes_max {
-            self.shrink_largest_keys(bytes_max - bytes_max / 16);
+            self.shrink_largest_keys(bytes_max - bytes_max / HEADROOM_DIVISOR);
         }
     }
 
     /// Returns the records of `key`, or all records, newest first.
     pub(crate) fn newest_first(&self, key: Option<&Key>) -> Vec<&Record> {
-        let is_wanted = |(it, _): &(&Key, _)| key.is_none_or(|key| key == *it);
-        let mut all = Vec::from_iter(self.by_key.iter().filter(is_wanted).flat_map(|(_, it)| it));
-        all.sort_unstable_by_key(|it| std::cmp::Reverse(it.number));
-        all
+        let is_wanted = |(candidate, _): &(&Key, _)| key.is_none_or(|key| key == *candidate);
+        let wanted_keys = self.by_key.iter().filter(is_wanted);
+        let mut found = Vec::from_iter(wanted_keys.flat_map(|(_, records)| records));
+        found.sort_unstable_by_key(|record| std::cmp::Reverse(record.number));
+        found
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -272,13 +283,13 @@ impl ConflictRecords {
         for (key, records) in &mut self.by_key {
             let Some(expires_at) = deadline_of(key) else { continue };
             for Record { winner, loser, .. } in records {
-                let sides = [Some(winner), Some(loser).filter(|it| !it.field.is_whole_key())];
-                for side in sides
-                    .into_iter()
-                    .flatten()
-                    .filter(|it| it.has_data() && it.expires.is_none_or(|at| at > expires_at))
-                {
-                    (side.expires, is_changed) = (Some(expires_at), true);
+                let loser = Some(loser).filter(|loser| !loser.field.is_whole_key());
+                let sides = [Some(winner), loser].into_iter().flatten();
+                for side in sides.filter(|side| {
+                    side.has_data() && side.expires.is_none_or(|expires| expires > expires_at)
+                }) {
+                    side.expires = Some(expires_at);
+                    is_changed = true;
                     self.next_expiry = earliest(self.next_expiry, side.expires);
                 }
             }
@@ -320,17 +331,23 @@ impl ConflictRecords {
     /// it has none, drops its oldest record.
     fn shrink_largest_keys(&mut self, bytes_max: usize) {
         let size = |records: &VecDeque<Record>| records.iter().map(Record::bytes).sum::<usize>();
+        // The largest key ranks highest. Among keys of equal size, the one with the oldest record does.
         let rank = |key: Key, records: &VecDeque<Record>| {
-            (size(records), std::cmp::Reverse(records.front().map(|it| it.number)), key)
+            let oldest_number = records.front().map(|record| record.number);
+            (size(records), std::cmp::Reverse(oldest_number), key)
         };
-        let mut keys =
-            BinaryHeap::from_iter(self.by_key.iter().map(|(key, it)| rank(key.clone(), it)));
+        let mut keys = BinaryHeap::from_iter(
+            self.by_key.iter().map(|(key, records)| rank(key.clone(), records)),
+        );
         while self.bytes > bytes_max
-            && let Some((before, _, key)) = keys.pop()
+            && let Some((size_before, _, key)) = keys.pop()
             && let Some(records) = self.by_key.get_mut(&key)
         {
-            if !records.iter_mut().flat_map(Record::sides_mut).any(|it| it.shorten(TRUNCATED_BYTES))
-            {
+            let has_truncated = records
+                .iter_mut()
+                .flat_map(Record::sides_mut)
+                .any(|side| side.shorten(TRUNCATED_BYTES));
+            if !has_truncated {
                 records.pop_front();
                 self.dropped += 1;
             }

@@ -22,7 +22,9 @@ impl DigestHash {
     /// hashing them one by one.
     #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
     pub fn of(vector: &VersionVector) -> Self {
-        let mut bytes = Vec::with_capacity(8 * (2 * vector.len() + 2 * vector.ranges()));
+        // Each origin and each range adds two numbers.
+        let number_count = 2 * vector.len() + 2 * vector.ranges();
+        let mut bytes = Vec::with_capacity(size_of::<u64>() * number_count);
         let mut add = |number: u64| bytes.extend_from_slice(&number.to_le_bytes());
         for (origin, held) in vector.iter() {
             add(origin.0);

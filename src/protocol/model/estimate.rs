@@ -62,6 +62,18 @@ pub(crate) const LOSS_NOTABLE: f32 = 0.05;
 /// A node that moves at most this many bytes per reading is not loaded: that builds no lasting queue, even at 2 Mbit/s.
 const QUIET_BYTES: u64 = 64 << 10;
 
+/// With each reading, the peak traffic loses this fraction of itself.
+const PEAK_DECAY_DIVISOR: u64 = 128;
+
+/// The difference between round trips that noise may cause, beyond a factor of two.
+const ROUND_TRIP_NOISE: Duration = Duration::from_millis(2);
+
+/// This many long samples in a row that were ignored because of load make an unconfirmed rise.
+const UNCONFIRMED_RISE_SAMPLES: u8 = 2;
+
+/// After this many readings without a reply, the link has an outage, and its packets do not count as loss.
+const OUTAGE_READINGS: u8 = 2;
+
 /// What the transport has seen on a link since the last reading.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Reading {
@@ -94,34 +106,49 @@ pub(crate) struct Rate(Option<(f32, Time)>);
 /// The estimator for one link.
 #[derive(Debug, Default)]
 pub(crate) struct Estimate {
+    /// `None` until `begin` is called.
     round_trip: Option<Duration>,
-    /// The least and greatest round trip that each of the last samples allows.
+    /// The lower and upper bound on the round trip from each of the last `SAMPLES` samples, oldest first.
     bounds: VecDeque<(Duration, Duration)>,
-    /// The round trip at the link's start, or after its last significant change.
-    settled: Duration,
-    was_refined: bool,
-    echoes_due: u8,
-    /// The round trip that periodic echoes check until it changes, and the time of the next echo.
-    watched: (Option<Duration>, Time),
+    /// The round trip at the link's start, or after its last significant change. The next change is measured from it.
+    settled_round_trip: Duration,
+    /// The highest upper bound among the recent samples when the link last changed clearly. It includes the link's
+    /// jitter, so a sample far above it suggests a real rise.
+    typical_high: Duration,
     /// The number of long samples on a busy link since the last sample that was near the estimate.
     long_samples: usize,
-    /// Pending echoes that are sent only if `refine` is called, because only a voter needs that precision.
+    /// The number of long samples in a row that were ignored because of load.
+    ignored_samples: u8,
+
+    /// The number of echoes to send.
+    echoes_due: u8,
+    /// Echoes that become due only if `refine` is called, because only a voter needs that precision.
     echoes_optional: u8,
-    /// An upper sample of the link's current round trip. Jitter does not change it.
-    typical_high: Duration,
-    /// The readings in a row without a reply.
+    /// Whether `refine` has scheduled echoes to make the estimate exact, since the link's start or its last fall.
+    was_refined: bool,
+    /// While the estimate equals this value, periodic echoes check whether the round trip has fallen.
+    watched_round_trip: Option<Duration>,
+    /// When the next of those periodic echoes is due.
+    next_fall_check: Time,
+
+    /// The recently sent packets. Each has a weight of at most 1, which decays with its age.
+    sent_weight: f32,
+    /// The recently lost packets, weighted in the same way.
+    lost_weight: f32,
+    /// The suspect packets that await a `lost_share`, each with the weight of its reading.
+    suspect_weight: f32,
+    /// The number of readings in which packets were sent, since anything last came back.
     silent_readings: u8,
+    /// Whether the last reading showed or confirmed a lost packet.
+    has_new_loss: bool,
+    /// The loss that this node last reported to the peer, decayed as at the peer.
+    reported_loss: f32,
+    /// The loss that the peer last reported for its own packets, decayed since.
+    peers_loss: Option<f32>,
+
     /// When the link stops being new. Its first reading sets this.
     new_until: Option<Time>,
-    /// The long samples in a row that were ignored because of load.
-    ignored: u8,
-    /// The sent and the lost packets, weighted by their age.
-    packets: (f32, f32),
-    /// The suspect packets, each with the weight of its reading.
-    suspects: f32,
-    has_new_loss: bool,
-    reported_loss: f32,
-    peers_loss: Option<f32>,
+    /// The time of the last reading.
     read_at: Time,
     /// The bytes per second that arrived during the last reading.
     incoming: f32,
@@ -138,26 +165,33 @@ pub(crate) struct Load {
 
 /// Whether a round trip is so much longer than the `shortest` that noise does not explain it.
 pub(crate) fn is_clearly_longer(time: Duration, shortest: Duration) -> bool {
-    time > shortest.saturating_mul(2).saturating_add(Duration::from_millis(2))
+    time > shortest.saturating_mul(2).saturating_add(ROUND_TRIP_NOISE)
 }
 
 impl Rate {
+    /// Returns the rate of `bytes` that arrived within `time`, measured `now`.
     pub(crate) fn of(bytes: u64, time: Duration, now: Time) -> Self {
-        Self(Some((bytes as f32 / time.as_secs_f32().max(1e-6), now)))
+        // The minimum prevents a division by zero.
+        let seconds = time.as_secs_f32().max(1e-6);
+        Self(Some((bytes as f32 / seconds, now)))
     }
 
+    /// Returns the rate, or `None` if none was measured or it has expired by `now`.
     pub(crate) fn at(self, now: Time) -> Option<f32> {
-        self.0.filter(|(_, at)| now < *at + RATE_LIFETIME).map(|(rate, _)| rate)
+        let (rate, measured_at) = self.0?;
+        (now < measured_at + RATE_LIFETIME).then_some(rate)
     }
 }
 
 impl Load {
-    /// Whether the load may be building a queue. `bytes` is the traffic of all links in one reading, and `measured` is
-    /// a link's measured capacity for that time, or 0. Traffic well below the capacity, or below the peak if none is
-    /// measured, left the queues empty for some of the time.
-    pub(crate) fn is_high(&mut self, bytes: u64, measured: u64) -> bool {
-        self.peak = bytes.max(self.peak - self.peak / 128);
-        bytes > QUIET_BYTES.max(if measured > 0 { measured / 3 } else { self.peak / 5 * 4 })
+    /// Records the traffic of all links in one reading, and returns whether the node is loaded. `capacity_bytes` is
+    /// what a link was measured to carry in that time, or 0 if no rate is known.
+    pub(crate) fn is_high(&mut self, bytes: u64, capacity_bytes: u64) -> bool {
+        self.peak = bytes.max(self.peak - self.peak / PEAK_DECAY_DIVISOR);
+        // Traffic up to a third of the capacity, or else four fifths of the peak, leaves the queues empty for some of the
+        // time. So it does not count as load.
+        let threshold = if capacity_bytes > 0 { capacity_bytes / 3 } else { self.peak / 5 * 4 };
+        bytes > QUIET_BYTES.max(threshold)
     }
 }
 
@@ -165,8 +199,9 @@ impl Estimate {
     /// Initializes the estimate with the handshake's round trip, unless it already has one.
     pub(crate) fn begin(&mut self, round_trip: Duration) {
         if self.round_trip.is_none() {
-            (self.round_trip, self.settled, self.typical_high) =
-                (Some(round_trip), round_trip, round_trip);
+            self.round_trip = Some(round_trip);
+            self.settled_round_trip = round_trip;
+            self.typical_high = round_trip;
             self.bounds.push_back((Duration::ZERO, round_trip));
         }
     }
@@ -178,12 +213,13 @@ impl Estimate {
 
     /// Returns the estimated round trip, or more if the last sample shows a rise that is not confirmed yet.
     pub(crate) fn latest_round_trip(&self) -> Duration {
-        self.round_trip.max(self.bounds.back().map(|it| it.0)).unwrap_or_default()
+        let latest_lower_bound = self.bounds.back().map(|(least, _)| *least);
+        self.round_trip.max(latest_lower_bound).unwrap_or_default()
     }
 
     /// Whether the link seems slower than its estimate, but the samples were ignored because of load.
     pub(crate) fn has_unconfirmed_rise(&self) -> bool {
-        self.ignored >= 2
+        self.ignored_samples >= UNCONFIRMED_RISE_SAMPLES
     }
 
     /// Whether less than `NEW_LINK_TIME` has passed since the link's first reading.
@@ -212,15 +248,18 @@ impl Estimate {
         let elapsed = now.since(std::mem::replace(&mut self.read_at, now));
         self.new_until.get_or_insert(now + NEW_LINK_TIME);
         self.update_loss(reading, elapsed);
+        // The minimum prevents a division by zero.
         self.incoming = reading.received_bytes as f32 / elapsed.as_secs_f32().max(1e-3);
-        if let (Some(watched), at) = &mut self.watched
-            && self.round_trip == Some(*watched)
-            && *at <= now
-        {
-            (*at, self.echoes_due) = (now + FALL_CHECK_INTERVAL, self.echoes_due.max(1));
+        let is_watched =
+            self.watched_round_trip.is_some() && self.watched_round_trip == self.round_trip;
+        if is_watched && self.next_fall_check <= now {
+            self.next_fall_check = now + FALL_CHECK_INTERVAL;
+            self.echoes_due = self.echoes_due.max(1);
         }
         if let Some(sample) = reading.sample {
-            self.add((sample.saturating_sub(SAMPLE_ERROR_MAX), sample), is_loaded);
+            self.add_sample((sample.saturating_sub(SAMPLE_ERROR_MAX), sample), is_loaded);
+            // A rise of less than `SAMPLE_ERROR_MAX` never moves the estimate. But the samples of a busy link have little
+            // error, so if several are long, let a voter check with echoes.
             if self.round_trip.is_none_or(|it| !is_clearly_longer(sample, it)) {
                 self.long_samples = 0;
             } else if !is_loaded && reading.sent_packets >= BUSY_PACKETS {
@@ -234,29 +273,29 @@ impl Estimate {
 
     /// Ages the loss estimates by `elapsed`, and adds the packets of a reading.
     fn update_loss(&mut self, reading: Reading, elapsed: Duration) {
+        // This approximates an exponential decay with `LOSS_HALF_LIFE`.
         let decay = 1.0 / (1.0 + std::f32::consts::LN_2 * elapsed.div_duration_f32(LOSS_HALF_LIFE));
         let (sent, lost) = (reading.sent_packets as f32, reading.lost_packets as f32);
         let suspects = reading.suspect_packets as f32;
-        // An outage is not loss, and QUIC counts its packets only when it ends.
         let packets = sent.max(lost + suspects).max(LOSS_PACKETS);
-        let weight = if self.silent_readings >= 2 { 0.0 } else { LOSS_PACKETS / packets };
-        let confirmed =
-            reading.lost_share.map_or(0.0, |it| it * std::mem::take(&mut self.suspects));
-        self.suspects += suspects * weight;
-        self.silent_readings = match reading {
-            Reading { sample: None, received_bytes: 0, .. } => {
-                self.silent_readings.saturating_add((sent > 0.0).into())
-            }
-            _ => 0,
-        };
-        (self.reported_loss, self.peers_loss) =
-            (self.reported_loss * decay, self.peers_loss.map(|it| it * decay));
-        self.has_new_loss = reading.lost_packets > 0 || confirmed > 0.0;
+        // QUIC declares the packets of an outage lost only when the outage ends. An outage is not loss, so a reading
+        // that follows silent ones gets no weight. Any other reading weighs at most `LOSS_PACKETS` packets.
+        let follows_outage = self.silent_readings >= OUTAGE_READINGS;
+        let weight = if follows_outage { 0.0 } else { LOSS_PACKETS / packets };
+        let confirmed_lost = reading
+            .lost_share
+            .map_or(0.0, |share| share * std::mem::take(&mut self.suspect_weight));
+        self.suspect_weight += suspects * weight;
+        let is_silent = reading.sample.is_none() && reading.received_bytes == 0;
+        self.silent_readings =
+            if is_silent { self.silent_readings.saturating_add(u8::from(sent > 0.0)) } else { 0 };
+        self.reported_loss *= decay;
+        self.peers_loss = self.peers_loss.map(|loss| loss * decay);
+        self.has_new_loss = reading.lost_packets > 0 || confirmed_lost > 0.0;
         // Stop the decay on a quiet link, so that enough packets remain to estimate its loss.
-        let (sent_before, lost_before) = self.packets;
-        let decay = if sent_before > 2.0 * LOSS_PACKETS { decay } else { 1.0 };
-        self.packets =
-            (sent_before * decay + sent * weight, lost_before * decay + lost * weight + confirmed);
+        let packet_decay = if self.sent_weight > 2.0 * LOSS_PACKETS { decay } else { 1.0 };
+        self.sent_weight = self.sent_weight * packet_decay + sent * weight;
+        self.lost_weight = self.lost_weight * packet_decay + lost * weight + confirmed_lost;
     }
 
     /// Records the round trip of an echo.
@@ -279,7 +318,7 @@ impl Estimate {
     /// acknowledgement delay, so without echoes a decision that penalizes this node for its round trip would last
     /// forever.
     pub(crate) fn watch_for_fall(&mut self) {
-        self.watched.0 = self.round_trip;
+        self.watched_round_trip = self.round_trip;
     }
 
     /// Returns whether an echo is due, and if so counts it as sent.
@@ -306,27 +345,36 @@ impl Estimate {
     /// Returns the loss of outgoing packets. One lost packet is discounted, because among few packets it would suggest
     /// a bad link.
     fn own_loss(&self) -> Option<f32> {
-        let (sent, lost) = self.packets;
+        let (sent, lost) = (self.sent_weight, self.lost_weight);
         (sent >= LOSS_PACKETS).then(|| ((lost - 1.0) / sent).clamp(0.0, 1.0))
     }
 
     /// Adds the lower and upper bound of one sample, updates the round trip, and schedules echoes to confirm a change.
     fn add_sample(&mut self, bounds @ (least, most): (Duration, Duration), is_loaded: bool) {
-        let Some(before) = self.round_trip else { return };
-        if is_loaded && (before..=ROUND_TRIP_COVERED).contains(&most) {
-            self.ignored =
-                if is_clearly_longer(least, before) { self.ignored.saturating_add(1) } else { 0 };
+        let Some(previous) = self.round_trip else { return };
+        // Under load, a longer sample may only show this node's own queue, so ignore it. The exception is a sample so
+        // long that timeouts must adapt to it.
+        if is_loaded && (previous..=ROUND_TRIP_COVERED).contains(&most) {
+            self.ignored_samples = if is_clearly_longer(least, previous) {
+                self.ignored_samples.saturating_add(1)
+            } else {
+                0
+            };
             return;
         }
-        self.ignored = 0;
-        self.bounds.drain(..(self.bounds.len() + 1).saturating_sub(SAMPLES));
+        self.ignored_samples = 0;
+        let surplus = (self.bounds.len() + 1).saturating_sub(SAMPLES);
+        self.bounds.drain(..surplus);
         self.bounds.push_back(bounds);
-        let (lower, upper) =
-            self.bounds.iter().fold(bounds, |all, it| (all.0.min(it.0), all.1.min(it.1)));
-        // An echo shows how much of the other samples was delay.
-        let is_confirmed =
-            least == most && self.bounds.iter().filter(|it| it.0 == it.1).count() >= ECHOES.into();
-        let round_trip = if is_confirmed { upper } else { before.clamp(lower, upper) };
+        // The round trip excludes queueing delay, so take the minimum of the lower and of the upper bounds.
+        let lower = self.bounds.iter().map(|(low, _)| *low).fold(least, Duration::min);
+        let upper = self.bounds.iter().map(|(_, high)| *high).fold(most, Duration::min);
+        // An echo's two bounds are equal. After enough echoes, `upper` contains no acknowledgement delay, and so is the
+        // round trip. Otherwise the estimate moves only as far as the bounds require.
+        let is_echo = least == most;
+        let is_confirmed = is_echo
+            && self.bounds.iter().filter(|(low, high)| low == high).count() >= ECHOES.into();
+        let round_trip = if is_confirmed { upper } else { previous.clamp(lower, upper) };
         self.round_trip = Some(round_trip);
         self.schedule_echoes(round_trip, bounds);
     }
@@ -352,7 +400,8 @@ impl Estimate {
             // One long sample does not raise the estimate, so check it with an echo.
             self.echoes_optional = self.echoes_optional.max(1);
         }
-        let highest = self.bounds.iter().map(|it| it.1).fold(most, Duration::max);
+        // Second, the echoes that every node sends, for a rise beyond the link's usual jitter.
+        let highest = self.bounds.iter().map(|(_, high)| *high).fold(most, Duration::max);
         if is_clearly_longer(round_trip, self.typical_high) {
             (self.typical_high, self.echoes_due) = (highest, ECHOES);
         } else if is_clearly_longer(self.typical_high, highest) {
@@ -370,6 +419,10 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
+    /// Values for the argument `is_loaded`.
+    const LOADED: bool = true;
+    const IDLE: bool = false;
+
     /// Feeds ten readings of a quiet link with the `actual` round trip, and refines the estimate as a voter does.
     /// Returns the estimate and the number of echoes.
     fn read_ten_times(
@@ -381,7 +434,8 @@ mod tests {
         for _ in 0..10 {
             let reading = Reading { sample: Some(actual + ACK_DELAY_MAX), ..Reading::default() };
             estimate.read(Time::START, reading, is_loaded);
-            estimate.refine(true);
+            let check_if_too_high = true;
+            estimate.refine(check_if_too_high);
             if estimate.take_echo() {
                 estimate.echo(actual, is_loaded);
                 echoes += 1;
@@ -395,14 +449,14 @@ mod tests {
         let mut estimate = Estimate::default();
         assert_eq!(estimate.round_trip(), None);
         estimate.begin(MS);
-        estimate.echo(4_000 * MS, false);
+        estimate.echo(4_000 * MS, IDLE);
         assert_eq!(estimate.round_trip(), Some(MS));
-        assert_eq!(read_ten_times(&mut estimate, 80 * MS, true).0, MS);
+        assert_eq!(read_ten_times(&mut estimate, 80 * MS, LOADED).0, MS);
         for actual in [MS, 20 * MS, 40 * MS, MS / 4, 8 * MS, 4_000 * MS, MS] {
-            assert_eq!(read_ten_times(&mut estimate, actual, false).0, actual);
-            assert_eq!(read_ten_times(&mut estimate, actual, false), (actual, 0));
+            assert_eq!(read_ten_times(&mut estimate, actual, IDLE).0, actual);
+            assert_eq!(read_ten_times(&mut estimate, actual, IDLE), (actual, 0));
         }
-        assert!(read_ten_times(&mut estimate, 4_000 * MS, true).0 > 3_990 * MS);
+        assert!(read_ten_times(&mut estimate, 4_000 * MS, LOADED).0 > 3_990 * MS);
     }
 
     #[test]
@@ -415,7 +469,8 @@ mod tests {
                 Reading { sample: Some(4 * MS), sent_packets: 20, ..Reading::default() },
                 IDLE,
             );
-            estimate.refine(false);
+            let check_if_too_high = false;
+            estimate.refine(check_if_too_high);
             if estimate.take_echo() {
                 estimate.echo(4 * MS, IDLE);
             }

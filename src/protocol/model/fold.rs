@@ -143,32 +143,36 @@ impl Context<'_> {
         missing.is_empty()
     }
 
-    /// The number of an origin's latest dot up to `seq_max`, or 0.
+    /// Returns the highest sequence number of `origin` in the context that is at most `seq_max`, or 0 if there is none.
     pub(crate) fn last(self, origin: Origin, seq_max: u64) -> u64 {
-        let last = |vector: &VersionVector| {
+        let last_in = |vector: &VersionVector| {
             let ranges = vector.origin(origin).map_or(&[][..], Intervals::ranges);
-            ranges.iter().rfind(|(first, _)| *first <= seq_max).map_or(0, |it| it.1.min(seq_max))
+            let range = ranges.iter().rfind(|(first, _)| *first <= seq_max);
+            range.map_or(0, |&(_, last)| last.min(seq_max))
         };
-        last(self.vector).max(self.fold.map_or(0, |it| last(&it.held(origin))))
+        last_in(self.vector).max(self.fold.map_or(0, |fold| last_in(&fold.held(origin))))
     }
 }
 
 impl Fold {
-    /// Encodes the record of the fold that follows `last`.
-    pub(crate) fn encode(parameters: &FoldParameters, last: Option<&Self>) -> Vec<u8> {
-        let new = parameters.dropped.iter().map(|(origin, dots)| (tag(origin), encode_dots(dots)));
-        let new: Vec<_> =
-            new.chain(parameters.previous.map(|it| (tag(it.origin), vec![0]))).collect();
-        let old = last
-            .into_iter()
-            .flat_map(|last| (0..).zip(last.tags()).map(|(at, tag)| (*tag, last.dots(at))));
-        // An origin that is dropped again replaces its earlier entry.
-        let mut all: Vec<_> = new.iter().map(|(tag, dots)| (*tag, &dots[..])).chain(old).collect();
-        all.sort_by_key(|(tag, _)| *tag);
-        all.dedup_by_key(|(tag, _)| *tag);
-        let mut bytes = msgpack::encode(&(parameters, all.len()));
-        bytes.extend(all.iter().flat_map(|(tag, _)| tag));
-        bytes.extend(all.iter().flat_map(|(_, dots)| *dots));
+    /// Encodes a fold record. It includes all entries of `previous`, the record of the preceding fold.
+    pub(crate) fn encode(parameters: &FoldParameters, previous: Option<&Self>) -> Vec<u8> {
+        let dropped =
+            parameters.dropped.iter().map(|(origin, dots)| (tag_of(origin), encode_dots(dots)));
+        // The replaced marker is listed too. Its single byte 0 encodes the empty set of dots.
+        let replaced_marker = parameters.previous.map(|marker| (tag_of(marker.origin), vec![0]));
+        let new: Vec<_> = dropped.chain(replaced_marker).collect();
+        let old = previous.into_iter().flat_map(|fold| {
+            (0..).zip(fold.tags()).map(|(index, tag)| (*tag, fold.encoded_dots(index)))
+        });
+        // An origin that is dropped again replaces its old entry: new entries come first, and the sort is stable.
+        let mut entries: Vec<_> =
+            new.iter().map(|(tag, dots)| (*tag, &dots[..])).chain(old).collect();
+        entries.sort_by_key(|(tag, _)| *tag);
+        entries.dedup_by_key(|(tag, _)| *tag);
+        let mut bytes = msgpack::encode(&(parameters, entries.len()));
+        bytes.extend(entries.iter().flat_map(|(tag, _)| tag));
+        bytes.extend(entries.iter().flat_map(|(_, dots)| *dots));
         bytes
     }
 
@@ -228,15 +232,18 @@ impl Fold {
         held
     }
 
+    /// Calls `on_range` with each range of dots that the fold holds of `origin`.
     fn for_each_range(&self, origin: Origin, on_range: impl FnMut(u64, u64)) {
         self.tag_index(origin)
-            .and_then(|at| read_dots(&mut Unpacker::new(self.dots(at)), on_range));
+            .and_then(|index| read_dots(&mut Unpacker::new(self.encoded_dots(index)), on_range));
     }
 
+    /// Returns the index of a dropped origin's tag, or `None` if `origin` is not dropped.
     fn tag_index(&self, origin: Origin) -> Option<usize> {
-        let stays =
+        // An origin that remains in the vectors is not dropped, even if the record has a tag that matches it.
+        let remains =
             origin == self.parameters.marker.origin || self.parameters.cut.origin(origin).is_some();
-        if stays { None } else { self.tags().binary_search(&tag(origin)).ok() }
+        if remains { None } else { self.tags().binary_search(&tag_of(origin)).ok() }
     }
 
     /// Whether another replica knows any origin that this fold has dropped, either from its vector `held` or from its

@@ -43,7 +43,7 @@ fn match_element(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     let (matched, tail) = match pattern {
         [] => return None,
         [b'?', tail @ ..] => (true, tail),
-        [b'[', class @ ..] => self::class(class, byte),
+        [b'[', class @ ..] => match_class(class, byte),
         [b'\\', escaped, tail @ ..] => (*escaped == byte, tail),
         [literal, tail @ ..] => (*literal == byte, tail),
     };
@@ -52,7 +52,7 @@ fn match_element(pattern: &[u8], byte: u8) -> Option<&[u8]> {
 
 /// Returns whether a character class matches `byte`, and the pattern after the class. `class` starts after the opening
 /// bracket.
-fn class(class: &[u8], byte: u8) -> (bool, &[u8]) {
+fn match_class(class: &[u8], byte: u8) -> (bool, &[u8]) {
     let (negated, mut rest) = match class {
         [b'^', rest @ ..] => (true, rest),
         rest => (false, rest),

@@ -6,10 +6,13 @@ use std::time::Duration;
 /// The shortest delay. It is twice the shortest time that a backup voter waits for the primary before it proposes.
 pub(crate) const HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 
-/// Slow replies raise the wait up to this, a quarter of a request's timeout.
+/// Slow replies raise the delay up to this, a quarter of a request's timeout. A slow link can raise it further.
 const HEDGE_DELAY_MAX: Duration = Duration::from_millis(1_250);
 
-/// How long replies have recently taken. It rises at once and falls slowly.
+/// The number of round trips that the delay allows for a reply, on top of `HEDGE_DELAY_MIN`.
+const REPLY_ROUND_TRIPS: u32 = 4;
+
+/// Derives the delay from how long replies have recently taken, which is the duration that it holds.
 #[derive(Debug, Default)]
 pub(crate) struct HedgeDelay(Duration);
 
@@ -21,6 +24,8 @@ impl HedgeDelay {
 
     /// Returns the delay for a link with this round trip.
     pub(crate) fn limit(&self, round_trip: Duration) -> Duration {
-        (HEDGE_DELAY_MIN + 4 * round_trip).max((2 * self.0).min(HEDGE_DELAY_MAX))
+        let for_link = HEDGE_DELAY_MIN + REPLY_ROUND_TRIPS * round_trip;
+        let for_recent_replies = (2 * self.0).min(HEDGE_DELAY_MAX);
+        for_link.max(for_recent_replies)
     }
 }

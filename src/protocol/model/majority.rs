@@ -58,7 +58,8 @@ impl Tally {
 
     /// Whether the chosen members, which have a changed `--consistency`, are enough to switch the cluster's mode.
     pub(crate) fn switches_mode(self) -> bool {
-        self.missing() == 0 || self.running_chosen >= RUNNING_MIN && self.is_majority()
+        let is_majority_of_all = self.missing() == 0;
+        is_majority_of_all || (self.running_chosen >= RUNNING_MIN && self.is_majority())
     }
 }
 
@@ -66,8 +67,10 @@ impl Tally {
 mod tests {
     use super::*;
 
-    fn tally(all: u32, stopped: u32, chosen: u32) -> Tally {
-        Tally::of(0..all, |it| stopped >> it & 1 == 1, |it| chosen >> it & 1 == 1)
+    /// Counts `all` members. `resting` and `chosen` are bit masks with one bit per member.
+    fn tally(all: u32, resting: u32, chosen: u32) -> Tally {
+        let has_bit = |mask: u32, member: u32| (mask >> member) & 1 == 1;
+        Tally::of(0..all, |member| has_bit(resting, member), |member| has_bit(chosen, member))
     }
 
     #[test]

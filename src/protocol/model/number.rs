@@ -17,6 +17,12 @@ const ONE: i128 = 10i128.pow(FRACTION_DIGITS as u32);
 /// The longest hexadecimal number that is parsed.
 const HEXADECIMAL_BYTES_MAX: usize = 64;
 
+/// The most decimal digits of an `i64`.
+const INTEGER_DIGITS_MAX: usize = 19;
+
+/// The binary exponent of a hexadecimal float is clamped to this magnitude. Each half of it then fits an `f64`.
+const BINARY_EXPONENT_MAX: i32 = 2_000;
+
 /// Why two numbers cannot be added.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FloatSumError {
@@ -31,7 +37,9 @@ pub fn integer(bytes: &[u8]) -> Option<i64> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let is_canonical = match digits {
         [b'0'] => bytes.len() == 1,
-        [b'1'..=b'9', rest @ ..] => digits.len() <= 19 && rest.iter().all(u8::is_ascii_digit),
+        [b'1'..=b'9', rest @ ..] => {
+            digits.len() <= INTEGER_DIGITS_MAX && rest.iter().all(u8::is_ascii_digit)
+        }
         _ => false,
     };
     if !is_canonical { None } else { std::str::from_utf8(bytes).ok()?.parse().ok() }
@@ -91,7 +99,7 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
         number = number * 16.0 + f64::from(digit.to_digit(16)?);
     }
     // Scale in two steps, because the power alone may be out of range although the result is not.
-    let power = power.clamp(-2_000, 2_000);
+    let power = power.clamp(-BINARY_EXPONENT_MAX, BINARY_EXPONENT_MAX);
     let number = number * 2f64.powi(power / 2) * 2f64.powi(power - power / 2);
     Some(if negative { -number } else { number })
 }

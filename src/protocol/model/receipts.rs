@@ -67,10 +67,13 @@ impl Receipts {
         self.sort();
         let entries = &self.entries;
         move |shard, Dot { origin, seq }| {
-            let next =
-                entries.partition_point(|it| (it.shard, it.origin, it.last) < (shard, origin, seq));
-            let has_dot = |it: &&Entry| (it.shard, it.origin) == (shard, origin) && it.first <= seq;
-            entries.get(next).filter(has_dot).map(|it| it.at)
+            let index = entries.partition_point(|entry| {
+                (entry.shard, entry.origin, entry.last) < (shard, origin, seq)
+            });
+            let has_dot = |entry: &&Entry| {
+                (entry.shard, entry.origin) == (shard, origin) && entry.first <= seq
+            };
+            entries.get(index).filter(has_dot).map(|entry| entry.at)
         }
     }
 

@@ -168,7 +168,16 @@ impl ReplicaState {
     }
 }
 
-/// A [`ReplicaState`] that the shard writes and its readers share.
+/// The layout of `SharedState`'s byte: two bits of freshness, one bit for a resync, and the service state above them.
+const FRESHNESS_MASK: u8 = 0b11;
+const RESYNCING_SHIFT: u8 = 2;
+const SERVICE_SHIFT: u8 = 3;
+
+/// The service state's code for the first `Wait`. The other waits follow in the order of `Wait::ALL`.
+const FIRST_WAIT_CODE: u8 = 4;
+
+/// A [`ReplicaState`] that the shard writes and its readers share. It is packed into one byte, so that a reader gets a
+/// consistent state from one atomic load.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct SharedState(Arc<AtomicU8>);
 
@@ -176,19 +185,20 @@ impl SharedState {
     #[inline]
     pub(crate) fn get(&self) -> ReplicaState {
         let bits = self.0.load(Ordering::Acquire);
-        let service = match bits >> 3 {
+        let service = match bits >> SERVICE_SHIFT {
             0 => ServiceState::Local,
             1 => ServiceState::Propose,
             2 => ServiceState::Forward,
             3 => ServiceState::Halted,
-            wait => ServiceState::Wait(Wait::ALL[usize::from(wait - 4)]),
+            code => ServiceState::Wait(Wait::ALL[usize::from(code - FIRST_WAIT_CODE)]),
         };
-        let freshness = match bits & 3 {
+        let freshness = match bits & FRESHNESS_MASK {
             0 => Freshness::Current,
             1 => Freshness::CatchingUp,
             _ => Freshness::Stranded,
         };
-        ReplicaState { service, freshness, is_resyncing: bits & 4 != 0 }
+        let is_resyncing = bits & (1 << RESYNCING_SHIFT) != 0;
+        ReplicaState { service, freshness, is_resyncing }
     }
 
     pub(crate) fn set(&self, state: ReplicaState) {
@@ -197,9 +207,10 @@ impl SharedState {
             ServiceState::Propose => 1,
             ServiceState::Forward => 2,
             ServiceState::Halted => 3,
-            ServiceState::Wait(wait) => 4 + wait as u8,
+            ServiceState::Wait(wait) => FIRST_WAIT_CODE + wait as u8,
         };
-        let bits = service << 3 | u8::from(state.is_resyncing) << 2 | state.freshness as u8;
+        let resyncing_bit = u8::from(state.is_resyncing) << RESYNCING_SHIFT;
+        let bits = (service << SERVICE_SHIFT) | resyncing_bit | state.freshness as u8;
         // Skip redundant stores, which would invalidate the readers' cache line.
         if bits != self.0.load(Ordering::Acquire) {
             self.0.store(bits, Ordering::Release);

@@ -55,6 +55,27 @@ pub(crate) const STREAM: u8 = b'x';
 /// The bytes of an origin in a field.
 const ORIGIN_BYTES: usize = 8;
 
+/// The length of an end marker's field: the role and the deadline.
+const END_MARKER_FIELD_BYTES: usize = 1 + 8;
+
+/// The length of a count's field: the role and the origin.
+const COUNT_FIELD_BYTES: usize = 1 + ORIGIN_BYTES;
+
+/// The length of a list element's field: the role, number, origin and index.
+const LIST_FIELD_BYTES: usize = 1 + 8 + ORIGIN_BYTES + 4;
+
+/// The bytes before the member in a set's field: the role and the member's length.
+const SET_HEADER_BYTES: usize = 1 + 2;
+
+/// The bytes of the sum with which a count's value begins.
+const SUM_BYTES: usize = 8;
+
+/// Flipping this bit makes signed numbers sort in numerical order as unsigned bytes.
+const SIGN_BIT: u64 = 1 << 63;
+
+/// The bytes that follow the sum in a merged count. An ordinary count has the epoch of its start stamp there.
+const MERGED_COUNT_TAG: [u8; 4] = [0xff; 4];
+
 /// The longest member or hash field name. It leaves room in the field for the role, length and origin.
 pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 16;
 
@@ -99,13 +120,15 @@ impl Role {
     pub(crate) fn of(field: &[u8]) -> Self {
         match (field.first(), field.len()) {
             (Some(&DEADLINE), 1) => Self::Deadline,
-            (Some(&END_MARKER), 9) if end_marker_deadline(field) <= EXPIRED_UNTIL_MAX => {
+            (Some(&END_MARKER), END_MARKER_FIELD_BYTES)
+                if end_marker_deadline(field) <= EXPIRED_UNTIL_MAX =>
+            {
                 Self::EndMarker
             }
-            (Some(&COUNT), 9) => Self::Count,
+            (Some(&COUNT), COUNT_FIELD_BYTES) => Self::Count,
             (Some(&HASH), _) => Self::Hash,
             (Some(&SET), _) if member(field).is_some() => Self::Set,
-            (Some(&LIST), 21) => Self::List,
+            (Some(&LIST), LIST_FIELD_BYTES) => Self::List,
             (Some(&SORTED), _) => Self::Sorted,
             _ => Self::Other,
         }
@@ -141,8 +164,10 @@ const SHORT_BYTES: usize = 64;
 
 /// The bytes of a field, built for a lookup. Unlike a `Field`, it needs no allocation for up to `SHORT_BYTES`.
 pub(crate) struct FieldNameBuf {
+    /// Holds the bytes if they fit.
     short: [u8; SHORT_BYTES],
-    bytes: usize,
+    length: usize,
+    /// Holds the bytes otherwise.
     long: Vec<u8>,
 }
 
@@ -297,7 +322,7 @@ pub(crate) fn set_prefix_of(field: &[u8]) -> &[u8] {
 /// Returns the member in a prefix from `set_prefix`.
 #[inline]
 pub(crate) fn member_of_prefix(prefix: &[u8]) -> &[u8] {
-    prefix.get(3..).unwrap_or_default()
+    prefix.get(SET_HEADER_BYTES..).unwrap_or_default()
 }
 
 /// Whether `field` belongs to the set member with this prefix.
@@ -315,9 +340,9 @@ pub(crate) fn member(field: &[u8]) -> Option<(&[u8], Origin)> {
 }
 
 /// The field of an element of a list.
-pub(crate) fn list_field(place: ListPosition) -> Field {
-    let number = (place.number as u64) ^ (1 << 63);
-    let ListPosition { origin, index, .. } = place;
+pub(crate) fn list_field(position: ListPosition) -> Field {
+    let number = (position.number as u64) ^ SIGN_BIT;
+    let ListPosition { origin, index, .. } = position;
     field_from_parts(LIST, [&number.to_be_bytes(), &origin.0.to_be_bytes(), &index.to_be_bytes()])
 }
 
@@ -326,7 +351,7 @@ pub(crate) fn place(field: &[u8]) -> Option<ListPosition> {
     let (number, rest) = field.get(1..)?.split_first_chunk::<8>()?;
     let (origin, rest) = rest.split_first_chunk::<ORIGIN_BYTES>()?;
     Some(ListPosition {
-        number: (u64::from_be_bytes(*number) ^ (1 << 63)) as i64,
+        number: (u64::from_be_bytes(*number) ^ SIGN_BIT) as i64,
         origin: Origin(u64::from_be_bytes(*origin)),
         index: u32::from_be_bytes(rest.try_into().ok()?),
     })
@@ -346,20 +371,20 @@ pub(crate) fn deadline(value: &[u8]) -> u64 {
 const START_STAMP_BYTES: usize = 20;
 
 /// Encodes a count's sum and start stamp. Without a start stamp, the count starts at its cell's stamp.
-pub(crate) fn count_value(sum: i64, from: Option<Stamp>) -> Content {
-    let mut bytes = [0; 8 + START_STAMP_BYTES];
-    let (sum_bytes, rest) = bytes.split_at_mut(8);
+pub(crate) fn count_value(sum: i64, start: Option<Stamp>) -> Content {
+    let mut bytes = [0; SUM_BYTES + START_STAMP_BYTES];
+    let (sum_bytes, stamp_bytes) = bytes.split_at_mut(SUM_BYTES);
     sum_bytes.copy_from_slice(&sum.to_be_bytes());
-    let Some(from) = from else { return Content::from(&*sum_bytes) };
-    rest[..4].copy_from_slice(&from.epoch.0.to_be_bytes());
-    rest[4..12].copy_from_slice(&from.lamport.0.to_be_bytes());
-    rest[12..].copy_from_slice(&from.origin.0.to_be_bytes());
+    let Some(start) = start else { return Content::from(&*sum_bytes) };
+    stamp_bytes[..4].copy_from_slice(&start.epoch.0.to_be_bytes());
+    stamp_bytes[4..12].copy_from_slice(&start.lamport.0.to_be_bytes());
+    stamp_bytes[12..].copy_from_slice(&start.origin.0.to_be_bytes());
     Content::from(&bytes[..])
 }
 
 /// The sum in the bytes of a count.
 pub(crate) fn count_sum(value: &[u8]) -> i64 {
-    value.first_chunk::<8>().map_or(0, |sum| i64::from_be_bytes(*sum))
+    value.first_chunk::<SUM_BYTES>().map_or(0, |sum| i64::from_be_bytes(*sum))
 }
 
 /// Returns the role of a cell. It is `Other` for a whole-key cell and for the cells of reserved keys.
@@ -379,7 +404,8 @@ pub(crate) fn floor(role: Role, stamp: Stamp, content: &Content) -> Stamp {
 
 /// Returns a count's start stamp. It is `cell_stamp`, the stamp of the count's cell, unless `value` has a lower one.
 pub(crate) fn count_start(value: &[u8], cell_stamp: Stamp) -> Stamp {
-    let from = value.get(8..).filter(|rest| rest.len() == START_STAMP_BYTES).and_then(|rest| {
+    let stamp_bytes = value.get(SUM_BYTES..).filter(|rest| rest.len() == START_STAMP_BYTES);
+    let start = stamp_bytes.and_then(|rest| {
         let (epoch, rest) = rest.split_first_chunk::<4>()?;
         let (lamport, rest) = rest.split_first_chunk::<8>()?;
         Some(Stamp {
@@ -388,7 +414,7 @@ pub(crate) fn count_start(value: &[u8], cell_stamp: Stamp) -> Stamp {
             origin: Origin(u64::from_be_bytes(rest.try_into().ok()?)),
         })
     });
-    from.map_or(cell_stamp, |from| from.min(cell_stamp))
+    start.map_or(cell_stamp, |start| start.min(cell_stamp))
 }
 
 /// If `cell` is a count, removes its start stamp, so that it starts at the stamp of the write that carries it.
@@ -400,7 +426,7 @@ pub(crate) fn restart_count(cell: &mut CellWrite) {
 
 /// Whether a count has no start stamp. It then begins with its own write, so no earlier version of it exists.
 pub(crate) fn is_first_count(content: &Content) -> bool {
-    content.value().is_some_and(|value| value.len() == 8)
+    content.value().is_some_and(|value| value.len() == SUM_BYTES)
 }
 
 /// Encodes a score. Adding 0.0 turns negative zero into zero.
@@ -413,24 +439,28 @@ pub(crate) fn score(value: &[u8]) -> f64 {
     value.try_into().map_or(0.0, |bytes| f64::from_bits(u64::from_be_bytes(bytes)))
 }
 
-/// The value of a count that a fold has merged: the sum, 4 bytes `FF`, and the first 16 bytes of the stamp of its
-/// `latest` increment, or zeros. The count starts at its cell's stamp.
+/// Encodes a merged count: the sum, `MERGED_COUNT_TAG`, and the stamp of the `latest` increment, or zeros.
+///
+/// The stamp is cut to 16 bytes by dropping the lower half of its origin. The count starts at its cell's stamp, because
+/// the tag reads as a start stamp of the highest epoch.
 pub(crate) fn merged_count(sum: i64, latest: Option<Stamp>) -> Content {
-    let packed = latest.map_or(0, |it| {
-        u128::from(it.epoch.0) << 96
-            | u128::from(it.lamport.0) << 32
-            | u128::from(it.origin.0 >> 32)
+    let packed = latest.map_or(0, |stamp| {
+        u128::from(stamp.epoch.0) << 96
+            | u128::from(stamp.lamport.0) << 32
+            | u128::from(stamp.origin.0 >> 32)
     });
-    Content::from([&sum.to_be_bytes()[..], &[0xff; 4], &packed.to_be_bytes()].concat())
+    Content::from([&sum.to_be_bytes()[..], &MERGED_COUNT_TAG, &packed.to_be_bytes()].concat())
 }
 
-/// The stamp within a merged count.
+/// Decodes the stamp of the latest increment from a merged count. Returns `None` for any other value.
 fn merged_stamp(content: &Content) -> Option<Stamp> {
-    let packed = content.value()?.get(8..)?.strip_prefix(&[0xff; 4])?;
+    let packed = content.value()?.get(SUM_BYTES..)?.strip_prefix(&MERGED_COUNT_TAG)?;
     let packed = u128::from_be_bytes(packed.try_into().ok()?);
     let (epoch, lamport) = (Epoch((packed >> 96) as u32), Lamport((packed >> 32) as u64));
-    // A count that began within its own transaction has all bits set here, and is not a merged count.
-    (epoch.0 < u32::MAX).then_some(Stamp { epoch, lamport, origin: Origin((packed as u64) << 32) })
+    let origin = Origin((packed as u64) << 32);
+    // An ordinary count that began within its own transaction has the start stamp of an uncommitted cell, whose epoch and
+    // counter have all bits set. That looks like the tag followed by the highest epoch, so reject that epoch.
+    (epoch.0 < u32::MAX).then_some(Stamp { epoch, lamport, origin })
 }
 
 /// Returns the stamp of a client's last increment to a count whose cell has the stamp `cell_stamp`.
@@ -470,12 +500,12 @@ mod tests {
     /// Fields decode to what was encoded, and list fields sort numerically.
     #[test]
     fn fields_round_trip_and_sort_numerically() {
-        let place = |number, index| ListPosition { number, origin: Origin(7), index };
+        let position = |number, index| ListPosition { number, origin: Origin(7), index };
         let numbers = [i64::MIN, -3, -1, 0, 1, 500, i64::MAX];
-        let fields = numbers.map(|number| list_field(place(number, 2)));
+        let fields = numbers.map(|number| list_field(position(number, 2)));
         assert!(fields.is_sorted());
         for (number, field) in numbers.into_iter().zip(&fields) {
-            assert_eq!(super::place(field.as_bytes()), Some(place(number, 2)));
+            assert_eq!(place(field.as_bytes()), Some(position(number, 2)));
             assert_eq!(Role::of(field.as_bytes()), Role::List);
         }
         let field = set_field(b"", Origin(3));

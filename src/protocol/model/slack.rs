@@ -46,7 +46,8 @@ impl Slack {
     /// Returns the deadline extension for work that may need this many round trips.
     pub(crate) fn times(&self, round_trips: u32, now: Time) -> Duration {
         let (lingering, until) = self.lingering;
-        round_trips * if now < until { self.current.max(former) } else { self.current }
+        let slack = if now < until { self.current.max(lingering) } else { self.current };
+        round_trips * slack
     }
 }
 

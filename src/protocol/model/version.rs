@@ -36,6 +36,10 @@ pub const RANGES_MAX: usize = 4 << 20;
 /// The most origins a vector may name; one takes about 100 bytes.
 pub const ORIGINS_MAX: usize = 65_536;
 
+/// Generous estimates of the bytes that one origin and one range take in a message.
+const ORIGIN_WIRE_BYTES: usize = 16;
+const RANGE_WIRE_BYTES: usize = 8;
+
 /// A set of sequence numbers, as sorted ranges that neither touch nor overlap.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Intervals {
@@ -78,17 +82,18 @@ impl Intervals {
 
     /// The greatest number held, or 0.
     pub fn last(&self) -> u64 {
-        self.ranges.last().map_or(0, |range| range.1)
+        self.ranges.last().map_or(0, |&(_, last)| last)
     }
 
     /// The greatest number up to which nothing is missing, or 0.
     pub fn dense(&self) -> u64 {
-        self.ranges.first().map_or(0, |range| if range.0 == 1 { range.1 } else { 0 })
+        self.ranges.first().map_or(0, |&(first, last)| if first == 1 { last } else { 0 })
     }
 
     /// Whether `seq` is held.
     pub fn contains(&self, seq: u64) -> bool {
-        let after = self.ranges.partition_point(|range| range.0 <= seq);
+        // Only the last range that begins at or before `seq` can contain it.
+        let after = self.ranges.partition_point(|&(first, _)| first <= seq);
         after > 0 && self.ranges[after - 1].1 >= seq
     }
 
@@ -96,10 +101,10 @@ impl Intervals {
     #[inline]
     pub fn insert(&mut self, seq: u64) -> bool {
         // Nearly every number is the successor of the last.
-        if let Some(last) = self.ranges.last_mut()
-            && last.1.checked_add(1) == Some(seq)
+        if let Some((_, last)) = self.ranges.last_mut()
+            && last.checked_add(1) == Some(seq)
         {
-            last.1 = seq;
+            *last = seq;
             return true;
         }
         if self.contains(seq) {
@@ -118,8 +123,8 @@ impl Intervals {
 
     /// Returns the half-open index range of the ranges that touch or overlap `first..=last`.
     fn touching_indexes(&self, first: u64, last: u64) -> (usize, usize) {
-        let from = self.ranges.partition_point(|range| range.1 < first.saturating_sub(1));
-        let to = self.ranges.partition_point(|range| range.0 <= last.saturating_add(1));
+        let from = self.ranges.partition_point(|&(_, end)| end < first.saturating_sub(1));
+        let to = self.ranges.partition_point(|&(start, _)| start <= last.saturating_add(1));
         (from, to)
     }
 
@@ -150,14 +155,16 @@ impl Intervals {
             (self.ranges.iter().peekable(), other.ranges.iter().peekable());
         loop {
             let next = match (ours.peek(), theirs.peek()) {
-                (Some(one), Some(other)) if one.0 <= other.0 => ours.next(),
+                (Some((our_first, _)), Some((their_first, _))) if our_first <= their_first => {
+                    ours.next()
+                }
                 (Some(_), None) => ours.next(),
                 (_, _) => theirs.next(),
             };
             let Some(&(first, last)) = next else { break };
             match merged.last_mut() {
-                Some(before) if first <= before.1.saturating_add(1) => {
-                    before.1 = before.1.max(last);
+                Some((_, previous_last)) if first <= previous_last.saturating_add(1) => {
+                    *previous_last = (*previous_last).max(last);
                 }
                 _ => merged.push((first, last)),
             }
@@ -350,12 +357,13 @@ impl VersionVector {
         self.update_origin(origin, |held| held.insert_range(first, last));
     }
 
-    fn change<T>(&mut self, origin: Origin, change: impl FnOnce(&mut Intervals) -> T) -> T {
+    /// Applies `update` to the intervals of `origin`, and keeps the total number of ranges correct.
+    fn update_origin<T>(&mut self, origin: Origin, update: impl FnOnce(&mut Intervals) -> T) -> T {
         let held = self.origins.entry(origin).or_default();
-        let before = held.ranges.len();
-        let changed = change(held);
-        self.ranges = self.ranges + held.ranges.len() - before;
-        changed
+        let ranges_before = held.ranges.len();
+        let result = update(held);
+        self.ranges = self.ranges + held.ranges.len() - ranges_before;
+        result
     }
 
     /// Whether a pushed write with these dots of `origin` can be added without exceeding [`RANGES_PUSHED_MAX`] or
@@ -371,6 +379,11 @@ impl VersionVector {
     /// How many ranges there are, of all origins together.
     pub fn ranges(&self) -> usize {
         self.ranges
+    }
+
+    /// Returns the vector's approximate size in a message.
+    pub(crate) fn wire_bytes(&self) -> usize {
+        ORIGIN_WIRE_BYTES * self.len() + RANGE_WIRE_BYTES * self.ranges()
     }
 
     /// How many dots there are.
@@ -427,7 +440,7 @@ impl VersionVector {
     /// Adds everything in `other`, in one pass over both.
     pub fn merge(&mut self, other: &Self) {
         let mut theirs = other.origins.iter().peekable();
-        let mut new_origins = Vec::new_origins();
+        let mut new_origins = Vec::new();
         for (origin, ours) in &mut self.origins {
             while let Some(theirs) = theirs.next_if(|(other, _)| *other < origin) {
                 new_origins.push(theirs);
