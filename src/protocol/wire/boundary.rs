@@ -318,7 +318,8 @@ pub(crate) struct Sender {
 impl Sender {
     /// Adds a message to one peer.
     pub(crate) fn send(self, to: NodeId, lane: Lane, message: Message, output: &mut Output) {
-        output.send.push(self.wrap([to].into(), lane, message, 0));
+        let write_bytes = 0;
+        output.send.push(self.wrap([to].into(), lane, message, write_bytes));
     }
 
     /// Adds a pushed write to the output, batching it into an earlier push to the same peers if that has room.

@@ -12,6 +12,9 @@ use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 
+/// The highest percentage that is shown for a delta that has not ended.
+const PERCENT_MAX: u8 = 99;
+
 /// The size of a delta, or of a part of one, in cells and bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Load {
@@ -44,7 +47,7 @@ impl Progress {
             bytes => (self.brought.bytes, bytes),
         };
         let percent = u128::from(part) * 100 / u128::from(whole.max(1));
-        u8::try_from(percent.min(99)).unwrap_or(99)
+        u8::try_from(percent.min(PERCENT_MAX.into())).unwrap_or(PERCENT_MAX)
     }
 }
 

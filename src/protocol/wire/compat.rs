@@ -12,6 +12,12 @@ use crate::protocol::command::operation::{Answer, Refused};
 use crate::protocol::model::id::ShardId;
 use crate::protocol::model::stamp::{Dot, Stamp};
 
+/// The approximate encoded size of a `Relayed`, excluding its answer or operation.
+const OVERHEAD_BYTES: usize = 64;
+
+/// The approximate encoded size of a refusal.
+const REFUSAL_BYTES: usize = 16;
+
 /// The outcome of a request that another node has forwarded.
 ///
 /// The format has no field for pub/sub effects. If there are any, the answer is an `Answer::Pairs` of two elements: the
@@ -36,9 +42,9 @@ impl Relayed {
     /// Returns the approximate encoded size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Executed { answer, .. } => 64 + answer.bytes(),
-            Self::Refused(_) => 16,
-            Self::Returned(call) => 64 + call.operation.len(),
+            Self::Executed { answer, .. } => OVERHEAD_BYTES + answer.bytes(),
+            Self::Refused(_) => REFUSAL_BYTES,
+            Self::Returned(call) => OVERHEAD_BYTES + call.operation.len(),
         }
     }
 
@@ -105,7 +111,8 @@ mod tests {
 
     #[test]
     fn effects_are_relayed_in_the_form_that_0_2_0_reads() {
-        let published = vec![(b"c".to_vec().into(), b"m".to_vec().into(), false)];
+        let is_shard_channel = false;
+        let published = vec![(b"c".to_vec().into(), b"m".to_vec().into(), is_shard_channel)];
         let effects = Some(Box::new(Effects { published, blocked: None }));
         let outcome = Outcome { effects, ..Outcome::answered(Answer::Ok) };
         let packed = Answer::Misread(b"\x92\x91\x93\xc4\x01c\xc4\x01m\xc2\xc0".to_vec());

@@ -111,12 +111,10 @@ mod tests {
             cutoffs.raise(Author { node, term });
             model.entry(node).or_default().advance_to(term);
             let is_exact = model.len() <= CUTOFFS_MAX;
-            assert!(
-                model
-                    .iter()
-                    .all(|(node, it)| cutoffs.of(*node) == *it
-                        || !is_exact && cutoffs.of(*node) > *it)
-            );
+            for (node, expected) in &model {
+                let cutoff = cutoffs.of(*node);
+                assert!(cutoff == *expected || (!is_exact && cutoff > *expected));
+            }
             assert!(cutoffs.by_node.len() <= CUTOFFS_MAX);
         }
     }

@@ -92,8 +92,8 @@ impl HardState {
     /// Whether this member, whose node id is `own`, is the only voter in the ledger, but has lost that voter id or no
     /// longer follows the log.
     pub(crate) fn has_lost_only_vote(&self, own: NodeId) -> bool {
-        self.ledger.voter_set.values().eq([&own])
-            && !(self.is_voter_in(&self.ledger) && self.following)
+        let is_only_voter = self.ledger.voter_set.values().eq([&own]);
+        is_only_voter && !(self.is_voter_in(&self.ledger) && self.following)
     }
 
     /// Returns the node of a current, initial or recently removed voter.
@@ -124,7 +124,9 @@ impl HardState {
 
     /// Begins a new log, as one of its first voters or as a non-voter.
     pub(crate) fn begin_log(&mut self, voter: Option<Voter>) {
-        (self.voter, self.is_confirmed, self.following) = (voter, voter.is_some(), voter.is_some());
+        self.voter = voter;
+        self.is_confirmed = voter.is_some();
+        self.following = voter.is_some();
     }
 
     /// Forgets the former voters of a log that has ended.
@@ -154,10 +156,11 @@ impl HardState {
         (self.fenced, self.fenced_with) = (epoch, members.to_vec());
     }
 
-    /// Records that this member missed a switch with data that cannot merge as it is.
+    /// Records that this member must resync, because it missed a switch with writes that cannot merge as late writes.
     pub(crate) fn leave_out(&mut self) {
         self.left_out = true;
-        self.withhold(true);
+        let has_late_writes = true;
+        self.withhold(has_late_writes);
     }
 
     /// Sets `has_late_writes`. The flag stays false unless the last strong epoch began at wire level 24 or later,
@@ -190,7 +193,9 @@ impl HardState {
     pub(crate) fn begin_generation(&mut self, wanted: u32) -> Epoch {
         let (epoch, wall) = (self.lineage.generation.epoch, self.ledger.wall);
         self.ledger = Ledger { epoch, wall, wanted, ..Ledger::default() };
-        (self.initial_config, self.left_out, self.fenced) = (None, false, Epoch(0));
+        self.initial_config = None;
+        self.left_out = false;
+        self.fenced = Epoch(0);
         self.clear_former_voters();
         epoch
     }
@@ -261,18 +266,20 @@ impl HardState {
     pub(crate) fn apply(&mut self, applied: Applied) {
         self.ledger.slot = applied.slot;
         self.ledger.wall = applied.wall;
-        if let Some(opened) = &mut self.ledger.opened {
-            opened.count = applied.count;
-            opened.extension.sessions.update(applied.sessions);
+        if let Some(strong_epoch) = &mut self.ledger.opened {
+            strong_epoch.count = applied.count;
+            strong_epoch.extension.sessions.update(applied.sessions);
         }
     }
 
     /// Returns the journal record for the last applied slot. `apply` replays it.
     pub(crate) fn applied(&self) -> Applied {
         let Ledger { slot, wall, opened, .. } = &self.ledger;
-        let count = opened.as_ref().map_or(0, |opened| opened.count);
-        let sessions =
-            opened.as_ref().map(|it| it.extension.sessions.changed_at(*slot)).unwrap_or_default();
+        let count = opened.as_ref().map_or(0, |strong_epoch| strong_epoch.count);
+        let sessions = opened
+            .as_ref()
+            .map(|strong_epoch| strong_epoch.extension.sessions.changed_at(*slot))
+            .unwrap_or_default();
         Applied { slot: *slot, wall: *wall, count, sessions }
     }
 }

@@ -363,11 +363,10 @@ impl Ledger {
     /// Whether this late cell can merge. A cell of a strong epoch cannot, because it is late only if its log was lost.
     /// Nor can a cell that missed a strong epoch from before level 24.
     pub(crate) fn can_merge(&self, stamp: Stamp, cell: &CellWrite) -> bool {
+        // In strong mode, a late cell travels in a log entry.
         let fits = self.mode() == Mode::Eventual || cell.bytes() <= LATE_CELL_BYTES_MAX;
-        self.merges_late_writes()
-            && fits
-            && !stamp.epoch.is_strong()
-            && Some(stamp.epoch) > self.legacy_epoch()
+        let missed_legacy_epoch = self.legacy_epoch().is_some_and(|legacy| stamp.epoch <= legacy);
+        self.merges_late_writes() && fits && !stamp.epoch.is_strong() && !missed_legacy_epoch
     }
 
     /// Returns the last strong epoch that began below level 24.
@@ -383,8 +382,7 @@ impl Ledger {
         if self.mode() == Mode::Strong {
             return true;
         }
-        let log_cells_held =
-            held.origin(opened.origin).map_or(0, |log_cells_held| log_cells_held.dense());
+        let log_cells_held = held.origin(opened.origin).map_or(0, |dots| dots.dense());
         log_cells_held >= opened.count && held.covers_across_folds(&opened.base.0)
     }
 

@@ -26,6 +26,13 @@ pub use Interest as Wish;
 /// `docs/formats.md` says when it changes.
 pub const WIRE_VERSION: u8 = crate::protocol::model::level::LEVEL_MAX;
 
+/// Estimates of encoded sizes in bytes: of an envelope without its payload, of a handshake without its vector and
+/// roster entry, of a member's address, and of a pub/sub message without its channel and payload.
+const ENVELOPE_BYTES: usize = 64;
+const HANDSHAKE_BYTES: usize = 100;
+const MEMBER_BYTES: usize = 64;
+const PUBLISHED_OVERHEAD_BYTES: usize = 32;
+
 /// Identifies one round or query. The initiator picks it at random.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct RoundId(pub u64);
@@ -99,7 +106,7 @@ pub struct Published {
 impl Published {
     /// Returns the approximate size in bytes.
     pub fn bytes(&self) -> usize {
-        self.channel.len() + self.message.len() + 32
+        self.channel.len() + self.message.len() + PUBLISHED_OVERHEAD_BYTES
     }
 }
 
@@ -208,31 +215,30 @@ pub enum Message {
 impl Message {
     /// Estimates the encoded size in bytes, erring on the high side.
     pub fn bytes(&self) -> usize {
-        let overhead = 64;
         let writes_bytes = |writes: &[Write]| writes.iter().map(Write::bytes).sum::<usize>();
-        let vector_bytes = |vector: &VersionVector| 16 * vector.len() + 8 * vector.ranges();
-        let digest_bytes =
-            |digest: &Option<Digest>| digest.as_ref().map_or(0, |it| vector_bytes(&it.0));
-        overhead
+        let digest_bytes = |digest: &Option<Digest>| {
+            digest.as_ref().map_or(0, |Digest(vector)| vector.wire_bytes())
+        };
+        ENVELOPE_BYTES
             + match self {
                 Self::Push { writes, .. } => writes_bytes(writes),
                 Self::Open { digest, .. } => digest_bytes(digest),
-                Self::Digest { digest, .. } => vector_bytes(&digest.0),
+                Self::Digest { digest, .. } => digest.0.wire_bytes(),
                 Self::Delta { chunk, digest, .. } => {
-                    let captured = chunk.captured.as_ref();
-                    let captured = captured.map_or(0, |captured| {
-                        vector_bytes(&captured.vector)
-                            + captured.horizon.as_ref().map_or(0, vector_bytes)
+                    let captured_bytes = chunk.captured.as_ref().map_or(0, |captured| {
+                        captured.vector.wire_bytes()
+                            + captured.horizon.as_ref().map_or(0, VersionVector::wire_bytes)
                     });
-                    writes_bytes(&chunk.writes) + captured + digest_bytes(digest)
+                    writes_bytes(&chunk.writes) + captured_bytes + digest_bytes(digest)
                 }
                 Self::Greet(handshake) => {
-                    100 + vector_bytes(&handshake.digest.0)
+                    HANDSHAKE_BYTES
+                        + handshake.digest.0.wire_bytes()
                         + handshake.entry.as_ref().map_or(0, Write::bytes)
                 }
                 Self::Report { vector, .. } => digest_bytes(vector),
                 Self::Strong(message) => message.bytes(),
-                Self::Members { members } => 64 * members.len(),
+                Self::Members { members } => MEMBER_BYTES * members.len(),
                 Self::Publish { messages } => messages.iter().map(Published::bytes).sum(),
                 Self::Credit { .. }
                 | Self::Decline { .. }

@@ -24,7 +24,9 @@ use serde::{Deserialize, Serialize};
 use super::hard_state::{Applied, HardState};
 use super::orphan::Orphan;
 use crate::msgpack;
-use crate::protocol::model::cell::{CellWrite, Content, Field, KeptCell, Key, Seen};
+use crate::protocol::model::cell::{
+    CellWrite, Content, Field, KeptCell, Key, Seen, VALUE_BYTES_MAX,
+};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
@@ -45,9 +47,10 @@ const PIECE_BYTES_MIN: usize = 1 << 20;
 /// The maximum size of a piece, and so of one append to the journal: the largest cell plus the rest of its piece.
 pub const PIECE_BYTES_MAX: usize = 72 << 20;
 
-/// How much a piece may exceed its longest record. A piece beyond this grows without bound, and would exceed
-/// [`PIECE_BYTES_MAX`] given more data.
-const PIECE_BYTES_EXTRA: usize = PIECE_BYTES_MAX - (64 << 20);
+/// By how much a piece may exceed its longest record in `check_pieces`: what `PIECE_BYTES_MAX` leaves beside the
+/// largest value. A longer piece shows that some code never ends its pieces, and would exceed [`PIECE_BYTES_MAX`] given
+/// more data.
+const PIECE_BYTES_EXTRA: usize = PIECE_BYTES_MAX - VALUE_BYTES_MAX;
 
 /// The size at which a unit continues in a new piece. Even with the largest cell added, the piece stays far below its
 /// limit.
@@ -57,13 +60,39 @@ const UNIT_PIECE_BYTES: usize = 4 << 20;
 /// may have more ranges than one record or message can carry.
 const RECORD_RANGES_MAX: usize = 64 << 10;
 
-/// The length of a record's header.
-const HEADER_BYTES: usize = 5;
+/// The size of the length with which a record begins.
+const LENGTH_BYTES: usize = 4;
 
-/// The kinds of the bodiless records that delimit a unit of several pieces.
+/// The size of a record's header: its length and its kind.
+const HEADER_BYTES: usize = LENGTH_BYTES + 1;
+
+// The kind bytes. They are stored on disk, and must not change. `Record` says what each kind means.
+const KIND_BEGIN: u8 = 1;
+const KIND_END: u8 = 2;
+const KIND_CEILING: u8 = 3;
+const KIND_COUNTER: u8 = 4;
+const KIND_CELL: u8 = 5;
+const KIND_CELLS: u8 = 6;
+const KIND_HELD: u8 = 7;
+const KIND_LOST: u8 = 8;
+/// A `Record::Cell` whose counter and sequence number are differences from the preceding cell's.
+const KIND_RELATIVE_CELL: u8 = 9;
+const KIND_HORIZON: u8 = 10;
+const KIND_EMPTIED: u8 = 11;
+const KIND_RESYNCED: u8 = 12;
+const KIND_REPAIRED: u8 = 13;
+const KIND_DAMAGED: u8 = 14;
+const KIND_GROUP: u8 = 15;
+const KIND_HARD_STATE: u8 = 16;
+const KIND_APPLIED: u8 = 17;
+const KIND_ORPHAN: u8 = 18;
+const KIND_PURGED: u8 = 19;
 const KIND_UNIT_BEGINS: u8 = 20;
 const KIND_UNIT_CONTINUES: u8 = 21;
 const KIND_UNIT_ENDS: u8 = 22;
+const KIND_DISMISSED: u8 = 23;
+const KIND_PENDING: u8 = 24;
+const KIND_REAPPLIED: u8 = 25;
 
 /// The records that an output needs made durable. If replies wait for durability, that output's replies wait for these
 /// records.
@@ -84,8 +113,10 @@ pub struct Append {
     piece_ends: Vec<usize>,
     /// The nesting depth of open units.
     unit_depth: u32,
-    /// The offset at which the open unit begins, and whether the unit spans several pieces.
-    unit: (usize, bool),
+    /// The offset at which the outermost open unit begins.
+    unit_start: usize,
+    /// Whether that unit spans several pieces, and therefore has a `UnitBegins` record.
+    unit_spans_pieces: bool,
 }
 
 /// A position in an output's records that they can be rolled back to.
@@ -223,7 +254,8 @@ impl Append {
         self.awaited = false;
         self.urgent = false;
         self.unit_depth = 0;
-        self.unit = (0, false);
+        self.unit_start = 0;
+        self.unit_spans_pieces = false;
         self.tell = None;
         self.last_cell = None;
         self.piece_ends.clear();
@@ -241,37 +273,43 @@ impl Append {
     fn set_length(&mut self, start: usize) {
         let body = self.records.len() - start - HEADER_BYTES;
         let length = u32::try_from(body).expect("a record has less than 4 GiB");
-        self.records[head..head + 4].copy_from_slice(&length.to_le_bytes());
+        self.records[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     }
 
+    /// Records that an incarnation begins, with the version of the record format.
     pub(crate) fn begin(&mut self, begin: Begin) {
-        self.add(1, &(RECORD_VERSION, begin));
+        self.add(KIND_BEGIN, &(RECORD_VERSION, begin));
     }
 
+    /// Records that the incarnation has ended cleanly.
     pub(crate) fn end(&mut self) {
-        self.add(2, &());
+        self.add(KIND_END, &());
     }
 
+    /// Records an upper bound on the Lamport counter of all stamps.
     pub(crate) fn ceiling(&mut self, ceiling: Lamport) {
-        self.add(3, &ceiling);
+        self.add(KIND_CEILING, &ceiling);
     }
 
+    /// Records the value that the Lamport counter has reached.
     pub(crate) fn counter(&mut self, counter: Lamport) {
-        self.add(4, &counter);
+        self.add(KIND_COUNTER, &counter);
     }
 
+    /// Records a cell that won its merge. If the preceding cell is an earlier one of the same epoch and origin, only
+    /// the differences of the counter and sequence number are stored.
     pub(crate) fn cell(&mut self, stamp: Stamp, seq: u64, covers: u32, cell: &CellWrite) {
         let Stamp { epoch, lamport, origin } = stamp;
-        match self.last.replace((stamp, seq)) {
+        match self.last_cell.replace((stamp, seq)) {
             Some((last, last_seq))
                 if (last.epoch, last.origin) == (epoch, origin)
                     && last_seq < seq
                     && last.lamport <= lamport =>
             {
-                let steps = (lamport.0 - last.lamport.0, seq - last_seq);
-                self.add(9, &(steps.0, steps.1, covers, cell));
+                let (lamport_step, seq_step) = (lamport.0 - last.lamport.0, seq - last_seq);
+                self.add(KIND_RELATIVE_CELL, &(lamport_step, seq_step, covers, cell));
             }
-            _ => self.add(5, &(stamp, seq, covers, cell)),
+            _ => self.add(KIND_CELL, &(stamp, seq, covers, cell)),
         }
     }
 
@@ -296,12 +334,13 @@ impl Append {
         field: &Field,
         seen: &Seen,
     ) {
-        self.add(8, &(stamp, seq, covers, (key, field, Content::Tombstone, seen)));
+        self.add(KIND_LOST, &(stamp, seq, covers, (key, field, Content::Tombstone, seen)));
     }
 
     /// Records a cell with which a repair replaced another, possibly of the same stamp.
     pub(crate) fn repaired(&mut self, stamp: Stamp, seq: u64, cell: &CellWrite) {
-        self.add(13, &(stamp, seq, 0, cell));
+        let covers = 0;
+        self.add(KIND_REPAIRED, &(stamp, seq, covers, cell));
     }
 
     /// Records stored cells, which may be given in any order, as one `CellRun` or more per epoch and origin.
@@ -310,11 +349,11 @@ impl Append {
         let mut run = CellRun::default();
         let (mut previous_seq, mut previous_lamport) = (0, 0);
         let mut run_bytes = 0;
-        for KeptCell { stamp, previous_seq: cell_seq, cell, known } in cells {
+        for KeptCell { stamp, seq, cell, known } in cells {
             run_bytes += cell.bytes();
             let has_same_writer = (run.epoch, run.origin) == (stamp.epoch, stamp.origin.0);
             if run.cells.is_empty() || !has_same_writer || run_bytes > RUN_BYTES_MAX {
-                self.run(&run);
+                self.add_run(&run);
                 run_bytes = cell.bytes();
                 run = CellRun { epoch: stamp.epoch, origin: stamp.origin.0, cells: Vec::new() };
                 (previous_seq, previous_lamport) = (0, 0);
@@ -333,79 +372,85 @@ impl Append {
             run.cells.push(run_cell);
             (previous_seq, previous_lamport) = (seq, stamp.lamport.0);
         }
-        self.run(&run);
+        self.add_run(&run);
     }
 
-    fn run(&mut self, run: &CellRun) {
+    fn add_run(&mut self, run: &CellRun) {
         if !run.cells.is_empty() {
-            self.add(6, run);
+            self.add(KIND_CELLS, run);
             self.allow_split();
         }
     }
 
+    /// Records dots to add to the version vector.
     pub(crate) fn held(&mut self, held: &VersionVector) {
-        self.vector(7, held);
+        self.add_vector(KIND_HELD, held);
     }
 
+    /// Records the dots up to which tombstones may have been collected.
     pub(crate) fn horizon(&mut self, horizon: &VersionVector) {
-        self.vector(10, horizon);
+        self.add_vector(KIND_HORIZON, horizon);
     }
 
     /// Adds a vector as one record or several, which are merged when they are read.
-    fn vector(&mut self, kind: u8, vector: &VersionVector) {
+    fn add_vector(&mut self, kind: u8, vector: &VersionVector) {
         if vector.ranges() <= RECORD_RANGES_MAX {
             return self.add(kind, vector);
         }
-        vector.for_each_piece(RECORD_RANGES_MAX, |piece| self.add(kind, piece));
+        vector.for_each_piece(RECORD_RANGES_MAX, |part| self.add(kind, part));
     }
 
+    /// Records that a resync has begun to replace the data.
     pub(crate) fn emptied(&mut self) {
-        self.add(11, &());
+        self.add(KIND_EMPTIED, &());
     }
 
+    /// Records that some earlier records were lost.
     pub(crate) fn damaged(&mut self) {
-        self.add(14, &());
+        self.add(KIND_DAMAGED, &());
     }
 
     /// Adds records of the consensus library, the last of which has `number`. With `replace` they replace all earlier
     /// such records, and otherwise they follow them.
     pub(crate) fn group(&mut self, number: u64, replace: bool, records: &[Bytes]) {
-        self.add(15, &(number, replace, records));
+        self.add(KIND_GROUP, &(number, replace, records));
         self.allow_split();
     }
 
     /// Records the node's hard state.
     pub(crate) fn hard_state(&mut self, hard_state: &HardState) {
-        let head = self.records.len();
-        self.add(16, hard_state);
+        let start = self.records.len();
+        self.add(KIND_HARD_STATE, hard_state);
+        // `is_unsynced` follows the struct as a second value, which earlier releases ignore.
         if hard_state.is_unsynced {
             msgpack::append(&mut self.records, &true);
-            self.set_length(head);
+            self.set_length(start);
         }
     }
 
     /// Records how far the log has been applied.
     pub(crate) fn applied(&mut self, applied: Applied) {
-        self.add(17, &applied);
+        self.add(KIND_APPLIED, &applied);
     }
 
     /// Records a write that was set aside as an orphan.
     pub(crate) fn orphan(&mut self, orphan: &Orphan) {
-        self.add(18, orphan);
+        self.add(KIND_ORPHAN, orphan);
     }
 
     /// Records that all orphans so far were discarded.
     pub(crate) fn dismissed(&mut self) {
-        self.add(23, &());
+        self.add(KIND_DISMISSED, &());
     }
 
     /// Records that each key's cells up to the given stamp were purged.
     pub(crate) fn purged(&mut self, keys: &[(Key, Stamp)]) {
-        self.add(19, &keys);
+        self.add(KIND_PURGED, &keys);
     }
 
+    /// Records that a resync has completed.
     pub(crate) fn resynced(&mut self) {
-        self.add(12, &());
+        self.add(KIND_RESYNCED, &());
     }
 
     /// Marks a point at which a piece may end. Ends the piece here if it is large enough and no unit is open.
@@ -414,7 +459,7 @@ impl Append {
             return;
         }
         let piece_start = self.piece_ends.last().copied().unwrap_or_default();
-        if self.records.len() - last >= PIECE_BYTES_MIN {
+        if self.records.len() - piece_start >= PIECE_BYTES_MIN {
             self.end_piece();
         }
     }
@@ -423,7 +468,8 @@ impl Append {
     pub(crate) fn begin_unit(&mut self) {
         if self.unit_depth == 0 {
             self.allow_split();
-            self.unit = (self.records.len(), false);
+            self.unit_start = self.records.len();
+            self.unit_spans_pieces = false;
         }
         self.unit_depth += 1;
     }
@@ -431,15 +477,16 @@ impl Append {
     /// Continues the open unit in a new piece if the current piece is long. Call it before adding more to a unit.
     #[inline]
     pub(crate) fn continue_unit(&mut self) {
-        let (begin, spans_pieces) = self.unit;
-        let piece = self.piece_ends.last().copied().unwrap_or_default().max(begin);
-        if self.unit_depth == 0 || self.records.len() - piece < UNIT_PIECE_BYTES {
+        let piece_start = self.piece_ends.last().copied().unwrap_or_default();
+        // Only the unit's own records in the current piece count.
+        let counted_from = piece_start.max(self.unit_start);
+        if self.unit_depth == 0 || self.records.len() - counted_from < UNIT_PIECE_BYTES {
             return;
         }
-        if !spans_pieces {
+        if !self.unit_spans_pieces {
             // Only now is it known that the unit needs a start marker. Inserting it moves the unit's records, once.
-            self.records.splice(begin..begin, header(KIND_UNIT_BEGINS));
-            self.unit.1 = true;
+            self.records.splice(self.unit_start..self.unit_start, header(KIND_UNIT_BEGINS));
+            self.unit_spans_pieces = true;
         }
         self.end_piece();
         self.records.extend(header(KIND_UNIT_CONTINUES));
@@ -459,7 +506,7 @@ impl Append {
         if self.unit_depth > 0 {
             return;
         }
-        if std::mem::take(&mut self.unit.1) {
+        if std::mem::take(&mut self.unit_spans_pieces) {
             self.records.extend(header(KIND_UNIT_ENDS));
         }
         self.allow_split();
@@ -468,8 +515,9 @@ impl Append {
     /// Takes the buffer if it is a single piece of more than `bytes_min` bytes, so that it can be passed on without a
     /// copy.
     pub fn take_large(&mut self, bytes_min: usize) -> Option<Vec<u8>> {
-        let is_single_piece = self.piece_ends.last().is_none_or(|end| *end == self.records.len());
-        let is_single_piece = is_single_piece && self.piece_ends.len() <= 1;
+        let has_no_later_records =
+            self.piece_ends.last().is_none_or(|end| *end == self.records.len());
+        let is_single_piece = has_no_later_records && self.piece_ends.len() <= 1;
         (is_single_piece && self.records.len() > bytes_min).then(|| {
             self.piece_ends.clear();
             std::mem::take(&mut self.records)
@@ -550,10 +598,8 @@ impl RecordedCell {
     /// Returns the cell if its dots are possible: the first covered dot is at least 1, and the cell's own does not
     /// exceed the stamp's Lamport counter.
     fn checked(self) -> Result<Self, RecordError> {
-        let recorded = self;
-        let Self { stamp, seq, covers, .. } = &recorded;
-        if *seq > u64::from(*covers) && *seq <= stamp.lamport.0 {
-            Ok(recorded)
+        if self.seq > u64::from(self.covers) && self.seq <= self.stamp.lamport.0 {
+            Ok(self)
         } else {
             Err(RecordError::Impossible)
         }
@@ -589,53 +635,54 @@ fn header(kind: u8) -> [u8; HEADER_BYTES] {
 
 /// Returns the first record's kind and body, and the remaining bytes.
 fn split_record(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (length, rest) = bytes.split_first_chunk::<4>()?;
+    let (length, rest) = bytes.split_first_chunk::<LENGTH_BYTES>()?;
     let (kind, rest) = rest.split_first()?;
     let length = u32::from_le_bytes(*length) as usize;
     let (body, rest) = rest.split_at_checked(length)?;
     Some((*kind, body, rest))
 }
 
+/// Decodes one record. `last` is the stamp and sequence number of the preceding cell, which a relative cell needs.
 fn decode(kind: u8, body: &[u8], last: Option<(Stamp, u64)>) -> Result<Record, RecordError> {
     Ok(match kind {
-        1 => match decode_body(body)? {
+        KIND_BEGIN => match decode_body(body)? {
             (1..=RECORD_VERSION, begin) => Record::Begin(begin),
             (other, _) => return Err(RecordError::Version(other)),
         },
-        2 => Record::End,
-        3 => Record::Ceiling(decode_body(body)?),
-        4 => Record::Counter(decode_body(body)?),
-        5 => Record::Cell(RecordedCell::decode_body(body)?),
-        6 => Record::Cells(decode_body::<CellRun>(body)?.into_cells()?),
-        7 => Record::Held(decode_body(body)?),
-        8 => Record::Lost(RecordedCell::decode_body(body)?),
-        9 => {
+        KIND_END => Record::End,
+        KIND_CEILING => Record::Ceiling(decode_body(body)?),
+        KIND_COUNTER => Record::Counter(decode_body(body)?),
+        KIND_CELL => Record::Cell(RecordedCell::decode_body(body)?),
+        KIND_CELLS => Record::Cells(decode_body::<CellRun>(body)?.into_cells()?),
+        KIND_HELD => Record::Held(decode_body(body)?),
+        KIND_LOST => Record::Lost(RecordedCell::decode_body(body)?),
+        KIND_RELATIVE_CELL => {
             Record::Cell(RecordedCell::decode_relative(last.ok_or(RecordError::Impossible)?, body)?)
         }
-        10 => Record::Horizon(decode_body(body)?),
-        11 => Record::Emptied,
-        12 => Record::Resynced,
-        14 => Record::Damaged,
-        13 => Record::Repaired(RecordedCell::decode_body(body)?),
-        15 => {
+        KIND_HORIZON => Record::Horizon(decode_body(body)?),
+        KIND_EMPTIED => Record::Emptied,
+        KIND_RESYNCED => Record::Resynced,
+        KIND_REPAIRED => Record::Repaired(RecordedCell::decode_body(body)?),
+        KIND_DAMAGED => Record::Damaged,
+        KIND_GROUP => {
             let (number, replace, records) = decode_body(body)?;
             Record::Group(number, replace, records)
         }
-        16 => {
+        KIND_HARD_STATE => {
             let mut rest = body;
             let mut hard_state: HardState = msgpack::take(&mut rest)?;
             hard_state.set_unsynced(!rest.is_empty() && decode_body(rest)?);
             Record::HardState(Box::new(hard_state))
         }
-        17 => Record::Applied(decode_body(body)?),
-        18 => Record::Orphan(Box::new(decode_body(body)?)),
-        19 => Record::Purged(decode_body(body)?),
+        KIND_APPLIED => Record::Applied(decode_body(body)?),
+        KIND_ORPHAN => Record::Orphan(Box::new(decode_body(body)?)),
+        KIND_PURGED => Record::Purged(decode_body(body)?),
         KIND_UNIT_BEGINS => Record::UnitBegins,
         KIND_UNIT_CONTINUES => Record::UnitContinues,
         KIND_UNIT_ENDS => Record::UnitEnds,
-        23 => Record::Dismissed,
-        24 => Record::Pending(Box::new(decode_body(body)?)),
-        25 => Record::Reapplied(decode_body(body)?),
+        KIND_DISMISSED => Record::Dismissed,
+        KIND_PENDING => Record::Pending(Box::new(decode_body(body)?)),
+        KIND_REAPPLIED => Record::Reapplied(decode_body(body)?),
         kind => return Err(RecordError::Kind(kind)),
     })
 }
@@ -678,7 +725,7 @@ mod tests {
     fn older_records_are_read_and_newer_ones_refused() {
         for version in 1..=RECORD_VERSION + 1 {
             let mut append = Append::default();
-            append.add(1, &(version, Begin { incarnation: 7 }));
+            append.add(KIND_BEGIN, &(version, Begin { incarnation: 7 }));
             let record = read(&append.records, &mut None).next().unwrap();
             assert_eq!(record.is_ok(), version <= RECORD_VERSION);
         }

@@ -26,8 +26,22 @@ use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport};
 use crate::protocol::model::time::WallTime;
-use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Fingerprint;
+
+/// The approximate encoded size of a node id or a dot.
+const ID_BYTES: usize = 20;
+
+/// The approximate encoded size of a `Fence` or `Succeed`, excluding its members.
+const FENCE_OVERHEAD_BYTES: usize = 60;
+
+/// The approximate encoded size of a forwarded call, excluding its operation.
+const CALL_OVERHEAD_BYTES: usize = 80;
+
+/// The size that is allowed for the ledger and the other small parts of a state transfer.
+const INSTALL_OVERHEAD_BYTES: usize = 4_096;
+
+/// The size that is allowed for any message without a large part.
+const SMALL_MESSAGE_BYTES: usize = 500;
 
 /// A message between members about the log or the mode.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -194,25 +208,24 @@ pub enum StrongMessage {
 impl StrongMessage {
     /// Returns the approximate encoded size in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let vector_bytes = |vector: &VersionVector| 16 * vector.len() + 8 * vector.ranges();
         match self {
             Self::Core { bytes, .. } => bytes.len(),
             Self::Fence { members, .. } | Self::Succeed(Proposal { members, .. }) => {
-                20 * members.len() + 60
+                ID_BYTES * members.len() + FENCE_OVERHEAD_BYTES
             }
             Self::Fenced { held, .. } | Self::Catch { held } | Self::Consent { held, .. } => {
-                vector_bytes(&held.0)
+                held.0.wire_bytes()
             }
-            Self::Drain { base, .. } => vector_bytes(&base.0),
+            Self::Drain { base, .. } => base.0.wire_bytes(),
             Self::Install(install) => install.bytes(),
             Self::Forward { calls, .. } => {
-                calls.iter().map(|(_, call)| call.operation.len() + 80).sum()
+                calls.iter().map(|(_, call)| call.operation.len() + CALL_OVERHEAD_BYTES).sum()
             }
             Self::Forwarded { outcomes } => {
                 outcomes.iter().map(|(_, outcome)| outcome.bytes()).sum()
             }
             Self::Offer { orphans } => orphans.iter().map(Orphan::bytes).sum(),
-            Self::Decided { orphans } => 20 * orphans.len(),
+            Self::Decided { orphans } => ID_BYTES * orphans.len(),
             Self::Found { .. }
             | Self::Founded { .. }
             | Self::Applied { .. }
@@ -223,7 +236,7 @@ impl StrongMessage {
             | Self::Drained { .. }
             | Self::Switch { .. }
             | Self::Switched { .. }
-            | Self::Seat { .. } => 500,
+            | Self::Seat { .. } => SMALL_MESSAGE_BYTES,
         }
     }
 }
@@ -232,11 +245,11 @@ impl fmt::Display for StrongMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Voted { vote, .. } => write!(f, "voted on slot {}", vote.slot),
-            Self::Core { from, applied, bytes, .. } => write!(
+            Self::Core { from: (voter, _), applied, bytes, .. } => write!(
                 f,
                 "{} bytes of the log from voter {}, which has applied {applied} slots",
                 bytes.len(),
-                from.0.0
+                voter.0
             ),
             Self::Forward { calls, .. } => write!(f, "{} operations for a voter", calls.len()),
             Self::Forwarded { outcomes } => write!(f, "outcomes of {} operations", outcomes.len()),
@@ -381,8 +394,8 @@ pub struct Install {
 impl Install {
     /// Returns the approximate encoded size in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let writes: usize = self.chunk.writes.iter().map(Write::bytes).sum();
-        writes + self.core.len() + 4_096
+        let writes_bytes: usize = self.chunk.writes.iter().map(Write::bytes).sum();
+        writes_bytes + self.core.len() + INSTALL_OVERHEAD_BYTES
     }
 }
 

@@ -40,9 +40,9 @@ impl SwitchOrder {
             return Some(Switched::Underway);
         }
         let requested_without: BTreeSet<_> = self.without.iter().copied().collect();
-        let nodes: BTreeSet<_> = without.iter().map(|(node, _)| *node).collect();
-        (requested_without != nodes)
-            .then(|| Switched::LeavesOut { nodes: nodes.into_iter().collect() })
+        let running_without: BTreeSet<_> = without.iter().map(|(node, _)| *node).collect();
+        (requested_without != running_without)
+            .then(|| Switched::LeavesOut { nodes: running_without.into_iter().collect() })
     }
 }
 

@@ -57,29 +57,35 @@ impl Ticket {
     }
 }
 
-/// Numbers a sender's small and large writes. Large ones use a separate sender id, because a session must list every
-/// write that has overtaken another.
+/// Numbers a sender's tickets.
+///
+/// Large writes are counted separately, under a sender id of their own. Otherwise every small write that overtakes a
+/// slow large one would stay in `Session::ahead`.
 #[derive(Debug, Default)]
-pub(crate) struct Issuer([u64; 2]);
+pub(crate) struct Issuer {
+    last_small_number: u64,
+    last_large_number: u64,
+}
 
 impl Issuer {
-    /// Returns a generator of tickets for one message. `open` yields the tickets that the sender still waits for, the
+    /// Returns a generator of tickets for one message. `pending` yields the tickets that the sender still waits for, the
     /// oldest of each sender id first.
     pub(crate) fn issue(
         &mut self,
         (epoch, sender, incarnation): (Epoch, u64, u64),
         is_large: bool,
-        open: &mut dyn Iterator<Item = Ticket>,
+        pending: &mut dyn Iterator<Item = Ticket>,
     ) -> impl FnMut() -> Ticket + use<'_> {
-        let (last, sender) = (
-            &mut self.0[usize::from(is_large)],
-            if is_large { sender ^ LARGE_MASK } else { sender },
-        );
-        let mut own = open.filter(|it| it.sender == sender);
-        let oldest = own.next().map_or(*last + 1, |it| it.number);
+        let (last_number, sender) = if is_large {
+            (&mut self.last_large_number, sender ^ LARGE_MASK)
+        } else {
+            (&mut self.last_small_number, sender)
+        };
+        let mut pending_of_sender = pending.filter(|ticket| ticket.sender == sender);
+        let oldest = pending_of_sender.next().map_or(*last_number + 1, |ticket| ticket.number);
         move || {
-            *last += 1;
-            Ticket { epoch, sender, incarnation, number: *last, oldest }
+            *last_number += 1;
+            Ticket { epoch, sender, incarnation, number: *last_number, oldest }
         }
     }
 }
@@ -92,25 +98,32 @@ impl Sessions {
         if ticket.incarnation > session.incarnation {
             *session = Session { incarnation: ticket.incarnation, ..Session::default() };
         }
-        let is_open = ticket.incarnation == session.incarnation && ticket.number >= session.next;
-        let (true, Err(at)) = (is_open, session.ahead.binary_search(&ticket.number)) else {
+        if ticket.incarnation != session.incarnation || ticket.number < session.next {
+            return false;
+        }
+        let Err(index) = session.ahead.binary_search(&ticket.number) else {
             return false;
         };
-        session.ahead.insert(at, ticket.number);
-        (session.next, session.slot) = (session.next.max(ticket.oldest), slot);
-        let mut closed = 0;
-        while let Some(number) = session.ahead.get(closed).filter(|it| **it <= session.next) {
-            (session.next, closed) = (session.next.max(number.saturating_add(1)), closed + 1);
+        session.ahead.insert(index, ticket.number);
+        session.next = session.next.max(ticket.oldest);
+        session.slot = slot;
+        // Advance `next` over the used tickets that it has reached. They then need no entry in `ahead`.
+        let mut reached = 0;
+        while let Some(number) =
+            session.ahead.get(reached).filter(|number| **number <= session.next)
+        {
+            session.next = session.next.max(number.saturating_add(1));
+            reached += 1;
         }
-        session.ahead.drain(..closed);
+        session.ahead.drain(..reached);
         self.forget_idle_senders();
         true
     }
 
     /// Whether [`Self::redeem`] would accept the ticket.
     pub(crate) fn is_unused(&self, ticket: Ticket) -> bool {
-        let session =
-            self.0.get_key_value(&ticket.sender).map(|(sender, it)| (*sender, it.clone()));
+        // Redeem the ticket in a copy of the sender's session, where the slot does not matter.
+        let session = self.0.get(&ticket.sender).map(|session| (ticket.sender, session.clone()));
         Self(session.into_iter().collect()).redeem(ticket, 0)
     }
 
