@@ -18,7 +18,7 @@ use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::host::addresses::is_link_local;
 use crate::storage::{self, Directory};
 use crate::system;
-use crate::system::advice::{DENIED, PERMIT};
+use crate::system::advice::{LAN_DENIED_CAUSE, LAN_DENIED_REMEDY};
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
 /// The maximum lifetime of a code: the length of a lesson.
@@ -52,7 +52,7 @@ pub(crate) enum JoinError {
     Unreadable,
     #[error("{}", .0.explain("`Db::invite` or `quorumor invite`", "`peer`"))]
     NoInviter(InviterFailures),
-    #[error("found no invitation: {DENIED}. To fix: {PERMIT}.")]
+    #[error("found no invitation: {LAN_DENIED_CAUSE}. To fix: {LAN_DENIED_REMEDY}.")]
     Denied,
 }
 

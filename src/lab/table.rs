@@ -91,7 +91,8 @@ fn width(table: &Table) -> usize {
     table.to_string().lines().map(|line| line.chars().count()).max().unwrap_or(0)
 }
 
-/// Builds the transposed table, with one column for each of `rows`, for a terminal that is too narrow for all `headers`.
+/// Builds the transposed table, with one column for each of `rows`, for a terminal that is too narrow for all
+/// `headers`.
 fn transposed(headers: &[&str], rows: &[Vec<String>]) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_HORIZONTAL_ONLY);

@@ -28,7 +28,7 @@ use super::link::Link;
 use super::link_failure::LinkFailure;
 use super::listener::{ConnectOutcome, Direction, peer_of};
 use super::paths::PROBE_INTERVAL;
-use super::wait::{unless, until};
+use super::wait::{cancel_on, until};
 use crate::protocol::id::NodeId;
 use crate::protocol::model::slack;
 
@@ -203,7 +203,7 @@ impl<'a> DialTask<'a> {
         let refused = matches!(outcome, ConnectOutcome::Refused);
         let pause = self.backoff.next_pause(refused).saturating_sub(already_waited);
         // If an injected fault is lifted during the pause, end the pause and reset the backoff.
-        if unless(healed, net.pause(pause)).await.is_none() {
+        if cancel_on(healed, net.pause(pause)).await.is_none() {
             self.backoff = DialBackoff::new();
         }
         ControlFlow::Continue(())
@@ -234,7 +234,7 @@ impl<'a> DialTask<'a> {
             let link_failed = until(&net.inner.links_changed, || is_gone() || other_path_stalled());
             // Lifting an injected fault interrupts the probes too, so that they start again at once.
             let interruption = future::or(link_failed, net.wait_for_heal(address));
-            let is_beaten = unless(interruption, probe_until_better).await.is_some();
+            let is_beaten = cancel_on(interruption, probe_until_better).await.is_some();
             if is_beaten || (!is_gone() && other_path_stalled()) {
                 return true;
             }
@@ -337,7 +337,7 @@ impl Net {
         // Slack is the part of a round trip that fixed timeouts do not cover. Allow it for two round trips.
         let timeout =
             CONNECT_TIMEOUT + extra_timeout + 2 * slack::of(self.emulated_round_trip(address));
-        let connected = unless(healed, unless(self.pause(timeout), connecting)).await?;
+        let connected = cancel_on(healed, cancel_on(self.pause(timeout), connecting)).await?;
         Some(match connected {
             Some(Ok(connection))
                 if members_only && !peer_of(&connection).is_ok_and(|peer| self.is_member(peer)) =>

@@ -13,7 +13,7 @@ use super::link::Link;
 use super::outage::{OUTAGE_POLL_INTERVAL, elicit_ack};
 use super::sideband::OVERHEAD_BYTES;
 use super::socket::pause;
-use super::wait::unless;
+use super::wait::cancel_on;
 use crate::lock::Mutex;
 
 /// The size of a full probe's body: the packet size that QUIC requires of every path (RFC 9000, section 14). The
@@ -78,8 +78,8 @@ async fn check_sideband(link: Arc<Link>, probe_bytes: usize, was_blocked: bool) 
         pause(2 * link.round_trip()).await;
     };
     let closed = async { drop(link.connection.closed().await) };
-    let echo_or_timeout = unless(send_and_wait, probe.echoed());
-    let Some(echo) = unless(closed, echo_or_timeout).await else { return };
+    let echo_or_timeout = cancel_on(send_and_wait, probe.echoed());
+    let Some(echo) = cancel_on(closed, echo_or_timeout).await else { return };
     let is_blocked = echo.is_none() && (was_blocked || packets_received() > received_before);
     if is_blocked != was_blocked {
         let how = if is_blocked { "a stream, as UDP packets are lost" } else { "UDP again" };

@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::RefusedReason;
 use super::cluster_id::FOREIGN_DATA_PREFIX;
 use super::socket::pause;
-use crate::system::advice::{DENIED, PERMIT, is_lan_denial};
+use crate::system::advice::{LAN_DENIED_CAUSE, LAN_DENIED_REMEDY, is_lan_denial};
 
 /// How long a diagnosis waits for an ICMP error. Linux gives up on ARP after 3 seconds.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,7 +90,7 @@ impl LinkFailure {
     pub(super) fn lan_denial(local: IpAddr, address: SocketAddr) -> Option<Self> {
         // A new socket has received no ICMP error yet, so an error of its first send comes from this machine.
         let error = bind_towards(local, address).ok()?.send_to(&[0], address).err()?;
-        is_lan_denial(&error).then(|| Self::new("denied", DENIED, PERMIT))
+        is_lan_denial(&error).then(|| Self::new("denied", LAN_DENIED_CAUSE, LAN_DENIED_REMEDY))
     }
 
     /// Finds out why `address` does not answer a node that listens on `local`. The UDP probe is repeated every

@@ -29,7 +29,7 @@ use super::identity::node_id_of_certificate;
 use super::link::Link;
 use super::link_failure::LinkFailure;
 use super::tunnels::alias_of;
-use super::wait::unless;
+use super::wait::cancel_on;
 use super::{LinkFault, Net, NetEvent};
 use crate::protocol::id::NodeId;
 use crate::protocol::model::slack;
@@ -152,7 +152,7 @@ impl Net {
             }
             Err(error) => return self.on_connect_error(address, None, &error),
         };
-        match unless(self.pause(TLS_HANDSHAKE_TIMEOUT), connecting).await {
+        match cancel_on(self.pause(TLS_HANDSHAKE_TIMEOUT), connecting).await {
             Some(Ok(connection)) => self.handshake(connection, Direction::Accepted).await,
             None | Some(Err(ConnectionError::TimedOut)) => {
                 self.report_refusal(address, None, RefusedReason::Silent, "handshake timed out");

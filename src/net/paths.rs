@@ -19,7 +19,7 @@ use super::emulation::canonical;
 use super::link::Link;
 use super::outage::{self, OUTAGE_POLL_INTERVAL};
 use super::sideband::{Addresses, Kind, Packet};
-use super::wait::unless;
+use super::wait::cancel_on;
 use crate::protocol::id::NodeId;
 
 /// Round-trip gains up to this margin do not justify a new link, because replacing a link fails the requests in flight.
@@ -77,7 +77,7 @@ impl Net {
     pub(super) async fn await_link_recovery(&self, peer: NodeId) {
         if let Some(link) = self.link(peer).filter(|link| link.outage.is_stalled()) {
             let pause = self.pause(3 * OUTAGE_POLL_INTERVAL + link.path_cost().round_trip);
-            unless(pause, link.connection.closed()).await;
+            cancel_on(pause, link.connection.closed()).await;
         }
     }
 
@@ -120,7 +120,7 @@ impl Net {
         for _ in 0..PROBES_PER_SERIES {
             let (probe, sent_at) = (link.probes.new_probe(0), Instant::now());
             send(probe.packet());
-            let is_echoed = unless(self.pause(PROBE_INTERVAL), probe.echoed()).await.is_some();
+            let is_echoed = cancel_on(self.pause(PROBE_INTERVAL), probe.echoed()).await.is_some();
             if !is_echoed
                 || !(PathCost { hops, round_trip: sent_at.elapsed() }).beats(link.path_cost())
             {

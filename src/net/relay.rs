@@ -30,7 +30,7 @@ use super::paths::{PROBE_INTERVAL, PathCost};
 use super::sideband::{Kind, Packet};
 use super::tuning::{IDLE_TIMEOUT, LOOPBACK_PACKET_BYTES};
 use super::tunnels::{Carrier, Remote, Route, Tunnels};
-use super::wait::unless;
+use super::wait::cancel_on;
 use super::{Net, driver};
 use crate::lock::Mutex;
 use crate::msgpack;
@@ -279,7 +279,7 @@ impl Net {
         driver::spawn(async move {
             let ended = future::or(link.connection.closed(), relay.connection.closed());
             let ended = async { drop(ended.await) };
-            if unless(ended, net.route_wins(&route, &link)).await == Some(true)
+            if cancel_on(ended, net.route_wins(&route, &link)).await == Some(true)
                 && let Some(alias) = net.open_tunnel(&route)
             {
                 net.dial_once_for_relay(alias).await;

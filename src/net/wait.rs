@@ -15,7 +15,7 @@ pub(crate) async fn until(changed: &Event, condition: impl Fn() -> bool) {
 }
 
 /// Runs `work` and returns its result, or cancels it and returns `None` if `interruption` completes first.
-pub(crate) async fn unless<F: Future>(
+pub(crate) async fn cancel_on<F: Future>(
     interruption: impl Future<Output = ()>,
     work: F,
 ) -> Option<F::Output> {

@@ -31,20 +31,20 @@ impl World {
     }
 
     /// Re-evaluates a node's links to all other nodes.
-    pub(super) fn review_links(&mut self, node: usize) {
-        (0..self.nodes.len()).for_each(|peer| self.link_changed(node, peer));
+    pub(super) fn reevaluate_links_of(&mut self, node: usize) {
+        (0..self.nodes.len()).for_each(|peer| self.reevaluate_link(node, peer));
     }
 
     /// Re-evaluates the links between all pairs of nodes.
     pub(super) fn reevaluate_all_links(&mut self) {
         for one in 0..self.nodes.len() {
-            (one + 1..self.nodes.len()).for_each(|other| self.link_changed(one, other));
+            (one + 1..self.nodes.len()).for_each(|other| self.reevaluate_link(one, other));
         }
     }
 
     /// Re-evaluates the link between two nodes. Schedules a timeout if their connection is stuck, or a dial if they
     /// could connect.
-    pub(super) fn link_changed(&mut self, one: usize, other: usize) {
+    pub(super) fn reevaluate_link(&mut self, one: usize, other: usize) {
         if one == other {
             return;
         }
@@ -68,7 +68,7 @@ impl World {
     /// Applies the cuts that the profile describes for a link, and schedules the next call for when a cut starts or
     /// ends.
     pub(super) fn apply_profile_cuts(&mut self, one: usize, other: usize) {
-        self.link_changed(one, other);
+        self.reevaluate_link(one, other);
         let forward = self.network.profile_link(one, other);
         let back = self.network.profile_link(other, one);
         let now = self.network.profile_time(self.now);
@@ -97,7 +97,7 @@ impl World {
         self.schedule_peer_down_with_jitter(one, other, Duration::ZERO);
         self.schedule_peer_down_with_jitter(other, one, Duration::ZERO);
         // If the link has just come back, this schedules a new dial.
-        self.link_changed(one, other);
+        self.reevaluate_link(one, other);
     }
 
     /// Schedules a `PeerDown` with random jitter, so that the two ends of a connection notice its loss at different

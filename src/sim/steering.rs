@@ -16,7 +16,7 @@ use crate::protocol::strong::{Posture, SwitchOrder};
 impl World {
     /// Partitions the network. `sides` has one entry for each node, and two nodes reach each other only if their
     /// entries are equal.
-    pub(super) fn set_places<T: PartialEq>(&mut self, sides: &[T]) {
+    pub(super) fn partition_network<T: PartialEq>(&mut self, sides: &[T]) {
         for (one, side) in sides.iter().enumerate() {
             for (other, other_side) in sides[..one].iter().enumerate() {
                 self.network.set_cut(one, other, side != other_side);

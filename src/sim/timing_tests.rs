@@ -477,11 +477,11 @@ fn a_write_in_doubt_is_answered_before_its_client_repeats_it() {
                 cluster.advance(if round < 4 { MS / 4 } else { 10 * MS });
                 if round == 3 {
                     // Every node is on a side of its own.
-                    cluster.world.set_places(&[0, 1, 2, 3]);
+                    cluster.world.partition_network(&[0, 1, 2, 3]);
                 }
             }
             cluster.advance(7 * SECOND);
-            cluster.world.set_places(&[0; 4]);
+            cluster.world.partition_network(&[0; 4]);
             let replies = Vec::from_iter(tokens.into_iter().map(|it| cluster.await_reply(it)));
             // A write that was refused without effect may be repeated.
             let is_late = |(reply, latency): &(ClientReply, Duration)| {
@@ -522,7 +522,7 @@ fn a_write_is_not_given_up_with_an_older_one() {
         let node = cluster.voters[0];
         cluster.world.plan.detection = 20 * SECOND;
         // Every node is on a side of its own.
-        cluster.world.set_places(&[0, 1, 2, 3]);
+        cluster.world.partition_network(&[0, 1, 2, 3]);
         let tokens = Vec::from_iter((0..60).map(|_| {
             cluster.advance(20 * MS);
             cluster.send(node, "INCRBY count 1")

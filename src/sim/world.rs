@@ -645,7 +645,7 @@ impl World {
                         if !one_way {
                             self.network.set_cut(other, one, true);
                         }
-                        self.link_changed(one, other);
+                        self.reevaluate_link(one, other);
                     }
                 }
             }
@@ -659,7 +659,7 @@ impl World {
                 if state.paused && self.setup.stops_clocks(node, state.clock_lag) {
                     state.clocks_stopped_at.get_or_insert(self.now);
                 }
-                self.review_links(node);
+                self.reevaluate_links_of(node);
             }
             Act::Resume(node) => self.resume(node),
             Act::Crash(node) => self.crash(node),
@@ -729,7 +729,7 @@ impl World {
         for message in std::mem::take(&mut self.nodes[node].queued_frames) {
             self.schedule.push(self.now, Scheduled::Deliver(message));
         }
-        self.review_links(node);
+        self.reevaluate_links_of(node);
     }
 
     /// Kills a machine for good, with its disk.
@@ -789,7 +789,7 @@ impl World {
             return;
         }
         self.start(node);
-        self.review_links(node);
+        self.reevaluate_links_of(node);
     }
 }
 

@@ -176,8 +176,8 @@ impl Reserve {
             // The reserve is lost already, so protect only the last margin.
             free >= bytes_with_margin
         } else if self.is_running.load(Relaxed) {
-            // Segments created now outlive the running snapshot, so the next snapshot has to fit as well, unless it would
-            // not fit anyway.
+            // Segments created now outlive the running snapshot, so the next snapshot has to fit as well, unless it
+            // would not fit anyway.
             let free_after_snapshot =
                 (free - reserved_bytes).saturating_add(self.replaced.load(Relaxed));
             free - reserved_bytes >= bytes

@@ -22,7 +22,7 @@ pub(crate) const SET_CLOCK: &str = for_this_system(
 );
 
 /// What to do if no network interface is up.
-pub(crate) const CONNECT: &str = for_this_system(
+pub(crate) const NO_NETWORK_REMEDY: &str = for_this_system(
     "`ip -brief address` lists them; plug a cable in, or `ip link set NAME up`",
     "`ifconfig` lists them; connect to Wi-Fi or plug a cable in",
     "`ipconfig` lists them; connect to Wi-Fi or plug a cable in",
@@ -92,15 +92,20 @@ pub(crate) fn is_lan_denial(error: &io::Error) -> bool {
 }
 
 /// The cause to report after [`is_lan_denial`].
-pub(crate) const DENIED: &str = "this machine does not let the program send to the local network";
+pub(crate) const LAN_DENIED_CAUSE: &str =
+    "this machine does not let the program send to the local network";
 
-/// The remedy for `DENIED`. A route can cause the same error, on any system.
-pub(crate) const PERMIT: &str = "on macOS, allow the app that started it, such as the terminal, under System Settings, \
+/// The remedy for `LAN_DENIED_CAUSE`. A route can cause the same error, on any system.
+pub(crate) const LAN_DENIED_REMEDY: &str = "on macOS, allow the app that started it, such as the terminal, under System Settings, \
     Privacy & Security, Local Network; otherwise check the routes and any VPN";
 
 /// Returns what the user should check after a send to the LAN has failed with `error`.
-pub(crate) fn allow_lan(error: &io::Error) -> &'static str {
-    if is_lan_denial(error) { PERMIT } else { "check the firewall's rules for outgoing UDP" }
+pub(crate) fn remedy_for_send_error(error: &io::Error) -> &'static str {
+    if is_lan_denial(error) {
+        LAN_DENIED_REMEDY
+    } else {
+        "check the firewall's rules for outgoing UDP"
+    }
 }
 
 /// How to make the node's account the owner of a directory.

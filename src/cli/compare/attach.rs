@@ -16,13 +16,13 @@ use crate::cli::client::{self, Endpoint, FetchError};
 use crate::cli::shutdown::Shutdown;
 use crate::lab::questions::Attach;
 use crate::lab::results::finished::Measurements;
-use crate::lab::run::attached::{AttachError, Attached, Relay, Update};
+use crate::lab::run::attached::{AttachError, Attached, MemberRpc, Update};
 use crate::msgpack;
 use crate::protocol::id::NodeId;
 use crate::server::rpc::{Request, Responses};
 
 /// Sends the lab's requests through the coordinator's HTTP API.
-impl Relay for Endpoint {
+impl MemberRpc for Endpoint {
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError> {
         let within =
             requests.iter().map(|(_, request)| request.time_limit()).max().unwrap_or_default();

@@ -10,7 +10,7 @@ use crate::lab::output::html;
 use crate::lab::output::report::Report;
 use crate::lab::plan::axes::Axes;
 use crate::lab::results::finished::Measurements;
-use crate::lab::run::attached::{AttachError, Attached, Relay, Update};
+use crate::lab::run::attached::{AttachError, Attached, MemberRpc, Update};
 use crate::lab::summary::saved::Comparison;
 use crate::protocol::id::NodeId;
 use crate::server::Node;
@@ -18,7 +18,7 @@ use crate::server::rpc::{Request, Responses};
 
 const FLAGS: [&str; 2] = ["--quick", "--runs=1"];
 
-impl Relay for Node {
+impl MemberRpc for Node {
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError> {
         Ok(self.host().call_all(requests).await)
     }

@@ -88,7 +88,7 @@ impl Plan {
         let mut notes = Vec::from_iter(complete_load(options, &axes, baseline, &mut config)?);
         check_programs(options, &axes, &config)?;
         add_default_lists(&mut axes, &config);
-        if axes.product(&config) > POINTS_MAX {
+        if axes.points_upper_bound(&config) > POINTS_MAX {
             return Err(format!("the lists make over {POINTS_MAX} combinations: shorten some"));
         }
         let mut points = axes.points(&config);
@@ -178,7 +178,7 @@ fn requested_axes(options: &Options) -> Result<Axes, String> {
         clocks: more.clock.clone(),
         layout: parse::layout(more.shards, replicas)?,
         // In `failover`, a node that is going to fail has clients until it does.
-        keeps_clients: more.question.as_deref() == Some("failover"),
+        failing_node_has_clients: more.question.as_deref() == Some("failover"),
         ..options.lists.axes.clone()
     })
 }
@@ -294,7 +294,7 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
         args.profiles.get_or_insert_with(|| vec!["lan".to_owned()]);
         args.writes.get_or_insert(LARGE_CLUSTER_WRITES);
     }
-    if !axes.is_focused() {
+    if !axes.varies_beyond_strategies() {
         return args.config();
     }
     // Programs are measured by polling, which is too coarse for the latencies of a LAN.

@@ -121,7 +121,8 @@ fn port_holder(protocol: &str, port: u16) -> Option<Process> {
 /// otherwise a warning.
 pub(super) fn check_lan_permission(listen: SocketAddr, needs_links: bool) -> Option<Finding> {
     let report = if needs_links { Finding::fail } else { Finding::warn };
-    is_lan_denied(listen).then(|| report("permission", advice::DENIED, advice::PERMIT))
+    is_lan_denied(listen)
+        .then(|| report("permission", advice::LAN_DENIED_CAUSE, advice::LAN_DENIED_REMEDY))
 }
 
 /// Checks the addresses, MTU, multicast and UDP delivery of each network interface.
@@ -150,7 +151,7 @@ pub(super) fn check_interfaces(listen: SocketAddr) -> Vec<Finding> {
         return vec![Finding::fail(
             "network",
             "no external network interface is up",
-            advice::CONNECT,
+            advice::NO_NETWORK_REMEDY,
         )];
     }
     let probes = Vec::from_iter(found.iter().map(check_multicast));
@@ -216,7 +217,7 @@ fn check_multicast(interface: &Interface) -> Vec<Finding> {
             format!("{name} ({ip}): {error}"),
             fix(&format!(
                 "{}, turn on multicast for {name}, and look for 224.0.0.0/4 in {}",
-                advice::allow_lan(&error),
+                advice::remedy_for_send_error(&error),
                 advice::ROUTES
             )),
         ),

@@ -53,7 +53,7 @@ pub(crate) struct Axes {
     pub(crate) do_all_vote: bool,
     /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
     /// the start.
-    pub(crate) keeps_clients: bool,
+    pub(crate) failing_node_has_clients: bool,
     /// External programs that are measured in place of Quorumor's nodes.
     pub(crate) programs: Vec<String>,
     /// The values of `--workload`.
@@ -100,7 +100,7 @@ impl Axes {
     }
 
     /// Whether the axes vary more than modes and strategies. Such a comparison runs fewer of those by default.
-    pub(crate) fn is_focused(&self) -> bool {
+    pub(crate) fn varies_beyond_strategies(&self) -> bool {
         let values_on_other_axes = self.losses.len()
             + self.downs.len()
             + self.missed.len()
@@ -115,7 +115,7 @@ impl Axes {
     }
 
     /// Returns the product of the axes' lengths, which bounds the number of points for each compared layout.
-    pub(crate) fn product(&self, config: &CompareConfig) -> usize {
+    pub(crate) fn points_upper_bound(&self, config: &CompareConfig) -> usize {
         let lengths = [
             config.links.iter().map(|links| links.nodes.len()).sum(),
             self.levels.len().max(config.consistency.len()),
@@ -152,7 +152,8 @@ impl Axes {
                     .map(|program| program_point(program, config, &links.profile, nodes)),
             );
             for (index, method) in methods.iter().enumerate() {
-                // Voters get strong writes from the log and not by gossip, so strong mode runs with the first method only.
+                // Voters get strong writes from the log and not by gossip, so strong mode runs with the first method
+                // only.
                 let is_first_method = index == 0;
                 for level in levels
                     .iter()
@@ -241,7 +242,7 @@ impl Axes {
 
     /// Sets the parameters that follow from the axes and from the values that the point has on them.
     fn set_derived_parameters(&self, point: &mut Point) {
-        point.keeps_clients = self.keeps_clients;
+        point.failing_node_has_clients = self.failing_node_has_clients;
         point.has_non_voter = self.read_at.contains(&ReadAt::NonVoter);
         // `--read-at non-voter` needs one more node. Every point gets it, so that all rows have the same cluster.
         point.configuration.nodes += usize::from(point.has_non_voter);

@@ -48,7 +48,7 @@ pub(crate) struct Point {
     pub(in crate::lab) has_late_joiner: bool,
     /// Whether a node that is going to fail serves clients until it does. Otherwise its clients use other nodes from
     /// the start. In an attached run, the user causes the failure.
-    pub(in crate::lab) keeps_clients: bool,
+    pub(in crate::lab) failing_node_has_clients: bool,
     /// The number of popularity ranks that a YCSB workload hashes onto its keys; see `mix`.
     pub(in crate::lab) zipf_ranks: Option<f64>,
 }
@@ -160,7 +160,7 @@ impl Point {
             has_distinct_keys: false,
             has_non_voter: false,
             has_late_joiner: false,
-            keeps_clients: false,
+            failing_node_has_clients: false,
             zipf_ranks: None,
             conditions: Conditions { topology, ..Conditions::default() },
         };
@@ -185,7 +185,7 @@ impl Point {
 
     /// Whether this is a run on an attached cluster in which the user makes a node fail.
     pub(in crate::lab) fn has_manual_failure(&self) -> bool {
-        self.keeps_clients && self.configuration.profile.name() == ATTACHED
+        self.failing_node_has_clients && self.configuration.profile.name() == ATTACHED
     }
 
     pub(crate) fn is_strong(&self) -> bool {

@@ -54,7 +54,7 @@ const EQUAL_VALUES_WARNING: &str = "The cluster is below wire level 28. Nodes be
     travels only once, so these times and bytes may be far too low.";
 
 /// Calls the members of a cluster through the coordinator's `Node::call_all`.
-pub(crate) trait Relay {
+pub(crate) trait MemberRpc {
     /// Sends each request to its member, and returns the responses in the same order.
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError>;
 
@@ -128,7 +128,7 @@ impl Attached<'_> {
     /// after an error.
     pub(crate) async fn measure(
         &self,
-        rpc: &impl Relay,
+        rpc: &impl MemberRpc,
         stop: impl Future<Output = ()>,
         measurements: &mut Measurements,
     ) -> Result<(), AttachError> {
@@ -172,7 +172,7 @@ impl Attached<'_> {
 
     /// Finds the peers, and checks that the comparison can run on them, without changing anything. Returns the session,
     /// which is not open yet, and the coordinator's description of the cluster.
-    async fn inspect_cluster<'r, R: Relay>(
+    async fn inspect_cluster<'r, R: MemberRpc>(
         &self,
         rpc: &'r R,
         measurements: &mut Measurements,
@@ -237,7 +237,7 @@ impl Attached<'_> {
     }
 
     /// Refuses an experiment that the flags or the cluster's mode, layout or wire level rule out.
-    fn check_experiment<R: Relay>(
+    fn check_experiment<R: MemberRpc>(
         &self,
         session: &Session<'_, R>,
         cluster: &Description,
@@ -279,7 +279,7 @@ impl Attached<'_> {
     }
 
     /// Reports the unreachable members. Refuses a comparison that switches modes, unless they are a minority.
-    fn announce_absent<R: Relay>(
+    fn announce_absent<R: MemberRpc>(
         &self,
         session: &Session<'_, R>,
         cluster: &Description,
@@ -309,7 +309,7 @@ impl Attached<'_> {
     }
 
     /// Opens the session and performs all runs of all points, switching the cluster's mode and strategy as needed.
-    async fn run_all<R: Relay>(
+    async fn run_all<R: MemberRpc>(
         &self,
         session: &Session<'_, R>,
         cluster: &Description,
@@ -371,7 +371,8 @@ impl Attached<'_> {
                 measurements.runs.push(run);
             }
             // Only a comparison of just modes and strategies gets notes on its slowest peer.
-            let slowest = delays.describe(&session.names()).filter(|_| !self.axes.is_focused());
+            let slowest =
+                delays.describe(&session.names()).filter(|_| !self.axes.varies_beyond_strategies());
             let with_method =
                 if self.axes.methods.len() > 1 { format!(" with {method}") } else { String::new() };
             measurements
@@ -390,7 +391,7 @@ impl Attached<'_> {
     }
 
     /// Opens the session at every live peer, with the mode to restore at its end.
-    async fn open_session<R: Relay>(
+    async fn open_session<R: MemberRpc>(
         &self,
         session: &Session<'_, R>,
         cluster: &Description,
@@ -414,7 +415,7 @@ impl Attached<'_> {
 
     /// Measures one run while it watches for peers that drop out. Fails if most peers drop out, if an expected failure
     /// does not happen, or if a peer's mode and epoch no longer equal `mode_and_epoch`.
-    async fn run_once<R: Relay>(
+    async fn run_once<R: MemberRpc>(
         &self,
         runner: &Runner<'_, R>,
         run: usize,
@@ -474,7 +475,7 @@ impl Attached<'_> {
 
     /// Returns the settings, besides the strategy, that the nodes must override for `point`, or `None` if there are
     /// none.
-    fn variation<R: Relay>(
+    fn variation<R: MemberRpc>(
         &self,
         point: &Point,
         session: &Session<'_, R>,

@@ -61,10 +61,11 @@ impl<B: Testbed> Clients<'_, B> {
     /// Issues the planned operations, and waits for their clients until the deadline. Returns the answered reads.
     ///
     /// A client whose node is down uses another node. So does a client whose node is scheduled to fail, unless the
-    /// point has `keeps_clients`.
+    /// point has `failing_node_has_clients`.
     pub(in crate::lab) async fn apply_load(&self, outages: &Outages) -> Vec<AnsweredRead> {
         let reassign = |operation: PlannedWrite| {
-            let may_keep_node = self.point.keeps_clients || outages.stays_up(operation.node);
+            let may_keep_node =
+                self.point.failing_node_has_clients || outages.stays_up(operation.node);
             // Only a running node has an id.
             if may_keep_node && self.testbed.id(operation.node).is_some() {
                 return operation;
@@ -73,8 +74,8 @@ impl<B: Testbed> Clients<'_, B> {
             if nodes.iter().any(|node| outages.stays_up(*node)) {
                 nodes.retain(|node| outages.stays_up(*node));
             }
-            // Appends have one writer, so they all make the same choice. The complement gives this choice another seed than the
-            // client's choice of a reader.
+            // Appends have one writer, so they all make the same choice. The complement gives this choice another seed
+            // than the client's choice of a reader.
             let client = if self.is_append_workload() { 0 } else { operation.index };
             PlannedWrite {
                 node: self.rng(!client).choice(nodes).unwrap_or(operation.node),

@@ -95,9 +95,9 @@ pub(in crate::lab) async fn measure(
         routes: collect_routes(testbed, &placement),
         ..Observed::default()
     };
-    // `keeps_clients` means that a node served clients until it failed, so some writes may exist only there.
+    // `failing_node_has_clients` means that a node served clients until it failed, so some writes may exist only there.
     let stranded = point
-        .keeps_clients
+        .failing_node_has_clients
         .then(|| drop_stranded_writes(testbed, point, run_state, &placement, &outages));
     let by_shard = evaluate_shards(testbed, point, run_state, &placement, &mut observed);
     let memory = placement.memory_bytes(testbed);
@@ -108,8 +108,8 @@ pub(in crate::lab) async fn measure(
         observed.reads =
             answered_reads.iter().map(|read| check_staleness(read, run_state)).collect();
     } else if point.conditions.joiner.is_none() && (point.is_strong() || point.layout().is_some()) {
-        // Staleness needs real reads here. Linearizable and forwarded reads cost messages, so they come after the load and
-        // do not count towards its cost.
+        // Staleness needs real reads here. Linearizable and forwarded reads cost messages, so they come after the load
+        // and do not count towards its cost.
         observed.reads = clients.probe_stale_reads().await;
     }
 

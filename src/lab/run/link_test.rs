@@ -18,7 +18,7 @@ use std::time::Duration;
 use async_io::Timer;
 use futures_lite::future;
 
-use super::attached::{AttachError, Relay};
+use super::attached::{AttachError, MemberRpc};
 use crate::lab::results::network::{Member, Network, Pair, Path, median};
 use crate::lab::results::result::rounded;
 use crate::lab::results::statistics::milliseconds;
@@ -96,7 +96,7 @@ struct LinkTest<'a, R> {
 
 /// Measures the network of the cluster that `coordinator` belongs to.
 pub(crate) async fn measure(
-    rpc: &impl Relay,
+    rpc: &impl MemberRpc,
     coordinator: NodeId,
     progress: &(dyn Fn(&str) + Sync),
 ) -> Result<Network, AttachError> {
@@ -118,7 +118,7 @@ pub(crate) async fn measure(
     result
 }
 
-impl<R: Relay> Caller<'_, R> {
+impl<R: MemberRpc> Caller<'_, R> {
     /// Sends each command to its member. Returns the outcomes in the same order, with `None` for a member that does not
     /// answer. A refusal is an error.
     async fn request(
@@ -160,7 +160,7 @@ impl<R: Relay> Caller<'_, R> {
     }
 }
 
-impl<R: Relay> LinkTest<'_, R> {
+impl<R: MemberRpc> LinkTest<'_, R> {
     /// Performs the three steps of the test.
     async fn run(
         mut self,
@@ -438,8 +438,8 @@ impl<R: Relay> LinkTest<'_, R> {
                 let both_rates = self
                     .run_transfers(&[(*sender, hub), (hub, *receiver)], self.transfer_time())
                     .await?;
-                // On a shared medium both transfers slow down. If only one does, its acknowledgements have merely queued behind
-                // the other transfer, so that does not count.
+                // On a shared medium both transfers slow down. If only one does, its acknowledgements have merely
+                // queued behind the other transfer, so that does not count.
                 let is_shared = <[f64; 2]>::try_from(both_rates).is_ok_and(|[to_hub, from_hub]| {
                     let (send_fraction, receive_fraction) =
                         (to_hub / send_rate, from_hub / receive_rate);
@@ -452,8 +452,8 @@ impl<R: Relay> LinkTest<'_, R> {
             }
             let Some(rate) = median(sharing.iter().map(|(_, rate)| *rate)) else { continue };
 
-            // The hub is wireless too if all other members are, and if a transfer between two of them is about as fast as
-            // one to the hub.
+            // The hub is wireless too if all other members are, and if a transfer between two of them is about as fast
+            // as one to the hub.
             let (partner, _) = sharing[0];
             let direct_rate = self.total_rate(&[(*sender, partner)]).await?;
             // `sharing` lacks the sender and the hub.

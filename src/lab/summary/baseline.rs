@@ -187,7 +187,7 @@ impl Baseline {
             notes.push("As in the baseline, the hottest keys get more of the load than in YCSB. Without --baseline, they get the same.");
         }
         if details().any(|it| it.conditions.faults.is_some() && it.stranded.is_none())
-            && std::mem::take(&mut point.keeps_clients)
+            && std::mem::take(&mut point.failing_node_has_clients)
         {
             notes.push("As in the baseline, the failing node has no clients. Without --baseline, it keeps them until it fails.");
         }

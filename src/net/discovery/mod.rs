@@ -44,7 +44,7 @@ use super::socket::pause;
 use super::unlinked::OTHER_CLUSTERS_MAX;
 use super::{Net, NodeId};
 use crate::lock::Mutex;
-use crate::system::advice::allow_lan;
+use crate::system::advice::remedy_for_send_error;
 use crate::task;
 pub(super) use browse::browse;
 use message::{ADDRESSES_MAX, Announcement, MdnsPacket, PACKET_BYTES_MAX, Tag};
@@ -563,7 +563,11 @@ impl Channel {
         const FAILURES_MIN: u32 = 6;
         let failures = self.failures.lock();
         let (_, error) = failures.as_ref().filter(|(count, _)| *count >= FAILURES_MIN)?;
-        Some(format!("cannot send mDNS on {}: {error}; {}", self.name, allow_lan(error)))
+        Some(format!(
+            "cannot send mDNS on {}: {error}; {}",
+            self.name,
+            remedy_for_send_error(error)
+        ))
     }
 
     fn may_answer(&self, now: Instant) -> bool {

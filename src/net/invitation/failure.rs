@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use super::CONNECT_TIMEOUT;
 use crate::net::LinkFailure;
-use crate::system::advice::{DENIED, PERMIT, is_lan_denial};
+use crate::system::advice::{LAN_DENIED_CAUSE, LAN_DENIED_REMEDY, is_lan_denial};
 
 /// The failure at one address. Variants are ordered from the most informative to the least, so the smallest is reported
 /// as the likeliest cause.
@@ -91,7 +91,9 @@ impl InviterFailures {
             format!("Run {invite_command} on a member, and name its address with {peer_option}");
         let summary = match (likeliest, blocked_port) {
             (None, _) => format!("no member was found. {peer_advice}"),
-            (Some(InviterFailure::Denied), _) => format!("{DENIED}. To fix: {PERMIT}"),
+            (Some(InviterFailure::Denied), _) => {
+                format!("{LAN_DENIED_CAUSE}. To fix: {LAN_DENIED_REMEDY}")
+            }
             (Some(InviterFailure::HungUp | InviterFailure::OtherProgram), _) => {
                 format!("another program has that port. {peer_advice}")
             }

@@ -134,7 +134,7 @@ impl Overview {
     }
 
     /// Returns the table as it would be after the planner's next step, if exactly the nodes in `up` were up.
-    pub(crate) fn planned(&self, up: &BTreeSet<NodeId>) -> Table {
+    pub(crate) fn planned_table(&self, up: &BTreeSet<NodeId>) -> Table {
         let mut table = self.table().clone();
         planner::remove_departed(&mut table, &self.gone, self.level);
         planner::follow_flags(&mut table, &self.resting);
@@ -150,6 +150,6 @@ impl Overview {
         table.is_at_rest()
             && live.all(|node| table.nodes.contains_key(node))
             && table.nodes.values().all(|entry| !entry.is_draining)
-            && [&self.up, &self.awaited()].into_iter().all(|up| self.planned(up) == *table)
+            && [&self.up, &self.awaited()].into_iter().all(|up| self.planned_table(up) == *table)
     }
 }

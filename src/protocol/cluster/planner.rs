@@ -118,7 +118,7 @@ pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
             table.nodes.keys().any(requests_mode) && table.flag != Some(Mode::Strong)
         } else {
             Tally::of(table.nodes.keys(), |node| resting.contains(node), requests_mode)
-                .switches_mode()
+                .can_switch_mode()
                 && table.flag != Some(mode)
         };
         if is_requested && table.switch_to(mode) {
@@ -143,7 +143,7 @@ pub(crate) fn record_flag(
     }
     let has_flag = |node: &NodeId| table.nodes[node].flag == flag;
     if table.flag == flag
-        && !Tally::of(table.nodes.keys(), |node| resting.contains(node), has_flag).switches_mode()
+        && !Tally::of(table.nodes.keys(), |node| resting.contains(node), has_flag).can_switch_mode()
     {
         table.flag = None;
     }

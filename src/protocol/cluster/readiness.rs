@@ -110,8 +110,8 @@ fn awaited_change(overview: &Overview) -> Option<String> {
     if !overview.table().nodes.contains_key(&overview.me) {
         return Some("registering with the cluster".to_owned());
     }
-    let planned = overview.planned(&overview.up);
-    let mut reachable = planned.placements().filter(|(_, placement)| {
+    let planned_table = overview.planned_table(&overview.up);
+    let mut reachable = planned_table.placements().filter(|(_, placement)| {
         overview.are_up(placement) && placement.serving().next().is_some()
     });
     reachable.find_map(|(shard, placement)| {

@@ -173,7 +173,7 @@ impl ReplicaAgent {
         step.shard.raise_level(draft.level);
         // Require one voter fewer than configured. The count is odd, so a majority still has the same size.
         let voters = step.shard.config().voters.saturating_sub(1).min(draft.voter_candidates);
-        step.shard.feed(step.now, StrongInput::RequireVoters(voters), step.output);
+        step.shard.run_strong(step.now, StrongInput::RequireVoters(voters), step.output);
         let placement = draft.table.placement(step.shard.config().shard);
         draft.own_replica = placement
             .and_then(|it| own_replica_state(step.shard, it))
@@ -245,7 +245,7 @@ impl ReplicaAgent {
         let abstaining = mover::abstaining(placement, step.shard.config().voters);
         step.shard.set_abstaining(step.now, abstaining, step.output);
         let preference = Vec::from_iter(placement.serving().filter(|_| placement.is_at_rest()));
-        step.shard.feed(step.now, StrongInput::Prefer(&preference), step.output);
+        step.shard.run_strong(step.now, StrongInput::Prefer(&preference), step.output);
     }
 
     /// Completes the shard's output, in place of [`Shard::finish`], and returns the messages to send.

@@ -215,10 +215,11 @@ impl Service {
             for (call, task) in group.iter().zip(tasks.drain(..)) {
                 let is_scan = task.as_ref().is_some_and(split::is_scan);
                 let caller = Caller { node, batch: batch.id, index, is_scan };
-                let outcome = match task.map(|it| split::confined(layout, shard, Cow::Owned(it))) {
-                    Some(task) => self.submit(step, caller, &task, call, batch),
-                    None => Some(Outcome::answered(Refused::Syntax.into())),
-                };
+                let outcome =
+                    match task.map(|it| split::confine_to_shard(layout, shard, Cow::Owned(it))) {
+                        Some(task) => self.submit(step, caller, &task, call, batch),
+                        None => Some(Outcome::answered(Refused::Syntax.into())),
+                    };
                 if let Some(outcome) = outcome {
                     self.reply(step.shard, caller, outcome, outbox);
                 }

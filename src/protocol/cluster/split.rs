@@ -60,7 +60,7 @@ fn cursor_shard(cursor: u64) -> ShardId {
 
 /// Restricts a task to a shard's hash slots, so that its scripts and commands can access only that shard's keys.
 #[inline]
-pub(crate) fn confined<'t, 'a>(
+pub(crate) fn confine_to_shard<'t, 'a>(
     layout: Layout,
     shard: ShardId,
     mut task: Cow<'t, Task<'a>>,

@@ -44,7 +44,7 @@ pub(crate) fn unreachable(
 }
 
 /// Returns the shards that have too few live replicas to switch.
-pub(crate) fn stuck(overview: &Overview, reports: &Reports, to: Mode) -> Vec<ShardId> {
+pub(crate) fn stuck_shards(overview: &Overview, reports: &Reports, to: Mode) -> Vec<ShardId> {
     let replaces_voters = overview.level >= LEVEL_22;
     overview.shards_where(|shard, placement| {
         let is_done = placement.is_settled && overview.table().mode == to;

@@ -77,7 +77,8 @@ fn shard_troubles(
     let (up, gone) = (&overview.up, &overview.gone);
     let is_lost = placement.is_lost(gone);
     // The planner's next step would reset the shard.
-    let is_emptied = is_lost && overview.planned(up).placement(shard).is_some_and(|it| !it.is_open);
+    let is_emptied =
+        is_lost && overview.planned_table(up).placement(shard).is_some_and(|it| !it.is_open);
     let copies = placement.serving().filter(|node| !gone.contains(node)).count();
     let serving_reports = reports.serving(shard, placement);
     let has_lost_voters = overview.are_up(placement)

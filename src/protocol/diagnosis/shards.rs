@@ -87,6 +87,6 @@ fn check_switch(overview: &Overview, members: &Members) -> Option<Finding> {
     let tally = Tally::of(table.nodes.keys(), |node| overview.resting.contains(node), has_flag);
     let others = Vec::from_iter(table.nodes.keys().copied().filter(|node| !has_flag(node)));
     let restarted = table.nodes.len() - others.len();
-    (!tally.switches_mode())
+    (!tally.can_switch_mode())
         .then(|| Finding::too_few_restarts(to, restarted, tally.missing(), others))
 }

@@ -206,7 +206,7 @@ impl Gossip {
         self.exchanges.forget(peer);
         self.source.take_if(|source| *source == peer);
         self.lag.forget(peer);
-        self.questions.forget(peer);
+        self.dot_queries.forget(peer);
         if !self.peers.down(peer) {
             return;
         }
@@ -290,7 +290,7 @@ impl Gossip {
 
     /// Returns the peers whose links are not open both ways and that are due for another handshake request. Those that
     /// were asked longest ago come first.
-    pub(crate) fn uncleared(&self, state: &Replicated, now: Time) -> Vec<NodeId> {
+    pub(crate) fn peers_due_for_handshake(&self, state: &Replicated, now: Time) -> Vec<NodeId> {
         let interval = state.config().interval;
         let is_due = |peer: &NodeId| {
             self.peers.live(*peer).is_some_and(|link| {

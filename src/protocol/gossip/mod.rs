@@ -56,7 +56,7 @@ pub(crate) struct Gossip {
     exchanges: Exchanges,
     /// The peer whose full copy this node is fetching. Closing the link cancels the fetch.
     source: Option<NodeId>,
-    pub(crate) questions: queries::DotQueries,
+    pub(crate) dot_queries: queries::DotQueries,
     sync_monitor: Option<source::SyncMonitor>,
     repair: Repair,
     lag: Lag,

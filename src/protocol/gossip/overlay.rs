@@ -180,7 +180,7 @@ impl Gossip {
         // A write that came by a round is not spread as a rumor.
         let is_rumor_from_round = overlay.rumor.is_some() && carrier == Carrier::Round;
         let is_eager = match carrier {
-            Carrier::Push => self.pushes_upkeep(state.config()),
+            Carrier::Push => self.pushes_internal_writes(state.config()),
             Carrier::Round => state.config().eager,
         };
         let forwards =

@@ -196,12 +196,12 @@ impl Gossip {
     }
 
     /// Makes this node push its internal writes even if `Config::eager` is off.
-    pub(crate) fn always_push_upkeep(&mut self) {
+    pub(crate) fn always_push_internal_writes(&mut self) {
         self.pushes.always_pushes_internal_writes = true;
     }
 
     /// Whether internal writes, such as those of the log and the roster, are pushed.
-    pub(crate) fn pushes_upkeep(&self, config: &Config) -> bool {
+    pub(crate) fn pushes_internal_writes(&self, config: &Config) -> bool {
         config.eager || self.pushes.always_pushes_internal_writes
     }
 

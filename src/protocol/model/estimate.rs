@@ -188,8 +188,8 @@ impl Load {
     /// what a link was measured to carry in that time, or 0 if no rate is known.
     pub(crate) fn is_high(&mut self, bytes: u64, capacity_bytes: u64) -> bool {
         self.peak = bytes.max(self.peak - self.peak / PEAK_DECAY_DIVISOR);
-        // Traffic up to a third of the capacity, or else four fifths of the peak, leaves the queues empty for some of the
-        // time. So it does not count as load.
+        // Traffic up to a third of the capacity, or else four fifths of the peak, leaves the queues empty for some of
+        // the time. So it does not count as load.
         let threshold = if capacity_bytes > 0 { capacity_bytes / 3 } else { self.peak / 5 * 4 };
         bytes > QUIET_BYTES.max(threshold)
     }
@@ -258,8 +258,8 @@ impl Estimate {
         }
         if let Some(sample) = reading.sample {
             self.add_sample((sample.saturating_sub(SAMPLE_ERROR_MAX), sample), is_loaded);
-            // A rise of less than `SAMPLE_ERROR_MAX` never moves the estimate. But the samples of a busy link have little
-            // error, so if several are long, let a voter check with echoes.
+            // A rise of less than `SAMPLE_ERROR_MAX` never moves the estimate. But the samples of a busy link have
+            // little error, so if several are long, let a voter check with echoes.
             if self.round_trip.is_none_or(|it| !is_clearly_longer(sample, it)) {
                 self.long_samples = 0;
             } else if !is_loaded && reading.sent_packets >= BUSY_PACKETS {

@@ -57,7 +57,7 @@ impl Tally {
     }
 
     /// Whether the chosen members, which have a changed `--consistency`, are enough to switch the cluster's mode.
-    pub(crate) fn switches_mode(self) -> bool {
+    pub(crate) fn can_switch_mode(self) -> bool {
         let is_majority_of_all = self.missing() == 0;
         is_majority_of_all || (self.running_chosen >= RUNNING_MIN && self.is_majority())
     }
@@ -95,8 +95,8 @@ mod tests {
     #[test]
     fn a_switch_by_flag_needs_a_full_majority_or_three_running_members() {
         assert_eq!(tally(7, 0b111_1000, 0b011).missing(), 2);
-        assert!(!tally(7, 0b111_1000, 0b011).switches_mode());
-        assert!(tally(7, 0b111_1000, 0b111).switches_mode());
-        assert!(tally(3, 0, 0b011).switches_mode());
+        assert!(!tally(7, 0b111_1000, 0b011).can_switch_mode());
+        assert!(tally(7, 0b111_1000, 0b111).can_switch_mode());
+        assert!(tally(3, 0, 0b011).can_switch_mode());
     }
 }

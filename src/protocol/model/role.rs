@@ -458,8 +458,8 @@ fn merged_stamp(content: &Content) -> Option<Stamp> {
     let packed = u128::from_be_bytes(packed.try_into().ok()?);
     let (epoch, lamport) = (Epoch((packed >> 96) as u32), Lamport((packed >> 32) as u64));
     let origin = Origin((packed as u64) << 32);
-    // An ordinary count that began within its own transaction has the start stamp of an uncommitted cell, whose epoch and
-    // counter have all bits set. That looks like the tag followed by the highest epoch, so reject that epoch.
+    // An ordinary count that began within its own transaction has the start stamp of an uncommitted cell, whose epoch
+    // and counter have all bits set. That looks like the tag followed by the highest epoch, so reject that epoch.
     (epoch.0 < u32::MAX).then_some(Stamp { epoch, lamport, origin })
 }
 
@@ -467,7 +467,7 @@ fn merged_stamp(content: &Content) -> Option<Stamp> {
 ///
 /// If a key has cells of several types, their stamps decide which type is visible. A fold raises a count's cell stamp
 /// but must not change that type, so a merged count is compared by the stamp that it stores, if it has one.
-pub(crate) fn counted_at(content: &Content, cell_stamp: Stamp) -> Stamp {
+pub(crate) fn last_increment_stamp(content: &Content, cell_stamp: Stamp) -> Stamp {
     merged_stamp(content).filter(|it| it.lamport > Lamport(0)).unwrap_or(cell_stamp)
 }
 

@@ -129,7 +129,7 @@ impl Shard {
                 ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketUnused);
             self.answered().push((token, Outcome::failed(failure)));
         } else {
-            self.feed(now, StrongInput::Task(submission), output);
+            self.run_strong(now, StrongInput::Task(submission), output);
         }
     }
 
@@ -235,7 +235,7 @@ impl Shard {
         let is_full = false;
         let operation = Task::new(Context::default(), step).encode(is_full);
         let moment = Moment { wall: self.state.wall(), dice: 0 };
-        self.feed(
+        self.run_strong(
             now,
             StrongInput::Call(Requester::Internal, Call::new(operation, moment)),
             output,

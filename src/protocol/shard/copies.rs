@@ -72,10 +72,10 @@ impl Copies {
             };
             self.queried.insert(peer, (now, delay.min(RETRY_DELAY_MAX)));
             // In strong mode, the peer may lack the write only because batching holds back its decision.
-            shard.feed(now, StrongInput::SendDecisions, output);
+            shard.run_strong(now, StrongInput::SendDecisions, output);
             // `awaits_yes` keeps the query open for the second answer.
             let requester = DotRequester { token: self.token, awaits_yes: true };
-            shard.gossip.questions.send_query(
+            shard.gossip.dot_queries.send_query(
                 &mut shard.state,
                 requester,
                 peer,

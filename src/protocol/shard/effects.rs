@@ -11,7 +11,7 @@ use crate::protocol::write::WritePath;
 
 impl Shard {
     /// Passes one input to the `Strong` component, and applies its effects.
-    pub(crate) fn feed(&mut self, now: Time, input: StrongInput<'_>, output: &mut Output) {
+    pub(crate) fn run_strong(&mut self, now: Time, input: StrongInput<'_>, output: &mut Output) {
         let Self { strong, state, gossip, roster, expiry, collection, waiters, startup, .. } = self;
         let writer = WritePath { state, gossip, roster, expiry, collection, waiters };
         for effect in strong.handle(Env { now, writer, startup: startup.as_ref(), output }, input) {
@@ -39,14 +39,14 @@ impl Shard {
                     self.enroll_self(now, output);
                 }
             }
-            Effect::Resume(step) => self.feed(now, StrongInput::Resume(step), output),
+            Effect::Resume(step) => self.run_strong(now, StrongInput::Resume(step), output),
         }
     }
 
     /// Starts a quorum-loss recovery: continues as a new generation with the reachable peers. `plan` must have just
     /// been computed.
     pub(crate) fn begin_recovery(&mut self, now: Time, plan: &RecoveryPlan, output: &mut Output) {
-        self.feed(now, StrongInput::Recover(plan), output);
+        self.run_strong(now, StrongInput::Recover(plan), output);
         self.settle(now, output);
     }
 }

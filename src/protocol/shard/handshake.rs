@@ -113,7 +113,7 @@ impl Shard {
             return;
         }
         let from = Remote { peer, origin, epoch };
-        self.feed(now, StrongInput::PeerGeneration(from, &handshake), output);
+        self.run_strong(now, StrongInput::PeerGeneration(from, &handshake), output);
         if !self.strong.generations().is_same(peer) {
             return self.suspend_other_generation(now, peer, &handshake, output);
         }
@@ -122,7 +122,7 @@ impl Shard {
             self.renew_origin(now, handshake.yours, output);
             return;
         }
-        self.feed(now, StrongInput::PeerLedger(from, &handshake), output);
+        self.run_strong(now, StrongInput::PeerLedger(from, &handshake), output);
         if handshake.filling {
             // The peer is resyncing, so an earlier comparison of its cells is obsolete.
             self.gossip.forget_difference(peer);
@@ -231,7 +231,7 @@ impl Shard {
             }
             self.open_link(now, from, &handshake, clearance, is_new_incarnation, output);
             if epoch == self.state.epoch() {
-                self.feed(now, StrongInput::PeerData(from, &handshake), output);
+                self.run_strong(now, StrongInput::PeerData(from, &handshake), output);
             }
         }
     }
@@ -427,7 +427,7 @@ impl Shard {
         if self.roster.is_leaving() || !self.resync.begin(now, reason, preferred) {
             return false;
         }
-        self.feed(now, StrongInput::StopFollowing, output);
+        self.run_strong(now, StrongInput::StopFollowing, output);
         self.state.begin_resync();
         self.state.counters_mut().rebuilds += 1;
         self.writer().begin_incarnation(0, output);
@@ -476,7 +476,7 @@ impl Shard {
         };
         let Plan { removed, to_merge, orphans, kept, vector, horizon, shrinks } = plan;
         if self.is_strong_mode() {
-            self.feed(now, StrongInput::StopFollowing, output);
+            self.run_strong(now, StrongInput::StopFollowing, output);
         }
         self.gossip.close_all(&mut self.state, output);
         self.gossip.drop_exchanges();
@@ -502,7 +502,7 @@ impl Shard {
             self.resync.await_sync(self.state.request_sync_token(output));
             output.append.urgent = true;
         }
-        self.feed(now, StrongInput::Joined(orphans), output);
+        self.run_strong(now, StrongInput::Joined(orphans), output);
         output.append.end_unit();
         self.resync.end();
 

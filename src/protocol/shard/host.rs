@@ -54,8 +54,8 @@ impl Shard {
 
     /// Pushes the log's and the roster's writes even if `Config::eager` is off, as a server does. The simulator leaves
     /// those writes to rounds too, to show that no push is needed.
-    pub(crate) fn always_push_upkeep(&mut self) {
-        self.gossip.always_push_upkeep();
+    pub(crate) fn always_push_internal_writes(&mut self) {
+        self.gossip.always_push_internal_writes();
     }
 
     /// Starts a push round with one peer at once, if eager pushes are off. It is for a node that cannot wait for the
@@ -135,7 +135,7 @@ impl Shard {
     ) {
         if self.roster.abstaining != members {
             self.roster.abstaining = members;
-            self.feed(now, StrongInput::PollSoon, output);
+            self.run_strong(now, StrongInput::PollSoon, output);
         }
     }
 

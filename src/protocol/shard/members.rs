@@ -215,7 +215,7 @@ impl Shard {
         self.startup = Some(Startup::new(now, launch, is_new));
         self.folding.start(now, launch.folds);
         self.backlog.set_size(launch.backlog_size);
-        self.feed(self.state.now(), StrongInput::Launched, output);
+        self.run_strong(self.state.now(), StrongInput::Launched, output);
         self.publish_state();
     }
 
@@ -229,7 +229,7 @@ impl Shard {
         let has_just_joined = next.advance(now, self.peers(), &view);
         if has_just_joined && !next.launch().is_placed {
             let (latest, to_retire) = self.predecessors(&next);
-            self.feed(now, StrongInput::Replaces(latest), output);
+            self.run_strong(now, StrongInput::Replaces(latest), output);
             next.set_members_to_retire(to_retire);
         }
         let awaited =

@@ -221,7 +221,7 @@ impl Shard {
             if let Input::Request(token, _) = input {
                 output.reply.push((token, Reply::Refused(Refusal::NoQuorum)));
             }
-            self.feed(now, StrongInput::Settle, output);
+            self.run_strong(now, StrongInput::Settle, output);
             self.waiters.release_all(self.strong.answered());
 
             output.wake = self.next_wake();
@@ -241,7 +241,7 @@ impl Shard {
             Input::PeerDown(peer) => {
                 self.roster.on_link_down(peer, now);
                 self.gossip.link_down(&mut self.state, now, peer, output);
-                self.feed(now, StrongInput::LinkDown(peer), output);
+                self.run_strong(now, StrongInput::LinkDown(peer), output);
             }
             Input::Durable(token) => self.on_durable(now, token, output),
             Input::Wake(wall) => {
@@ -282,13 +282,13 @@ impl Shard {
             }
             Request::Ask { peer, dot } => {
                 // Asks whether a peer holds a dot. In strong mode, first send the decisions that batching holds back.
-                self.feed(now, StrongInput::SendDecisions, output);
+                self.run_strong(now, StrongInput::SendDecisions, output);
                 let requester = queries::DotRequester { token, awaits_yes: false };
-                self.gossip.questions.send_query(&mut self.state, requester, peer, dot, output);
+                self.gossip.dot_queries.send_query(&mut self.state, requester, peer, dot, output);
                 return None;
             }
             Request::Switch(order) => {
-                self.feed(now, StrongInput::Switch(token, order), output);
+                self.run_strong(now, StrongInput::Switch(token, order), output);
                 return None;
             }
             key_request => return self.submit_request(now, token, key_request, output),
@@ -310,10 +310,10 @@ impl Shard {
             self.collection.schedule(&self.state, now);
             self.expiry.schedule(&self.state, now);
         }
-        self.feed(now, StrongInput::Settle, output);
+        self.run_strong(now, StrongInput::Settle, output);
         if self.strong.is_poll_due(now) {
             self.advance_startup(now, output);
-            self.feed(now, StrongInput::Poll, output);
+            self.run_strong(now, StrongInput::Poll, output);
         }
         self.gossip.merge_deferred_vectors(&mut self.state, output);
         self.retry_evictions(now, output);
@@ -333,12 +333,12 @@ impl Shard {
             self.settle(now, output);
         }
         if self.strong.needs_flush() {
-            self.feed(now, StrongInput::Flush, output);
+            self.run_strong(now, StrongInput::Flush, output);
         }
         if self.waiters.has_changes() && self.halted().is_none() {
             self.settle_waiters(now);
         }
-        self.gossip.questions.confirm_arrivals(&self.state, output);
+        self.gossip.dot_queries.confirm_arrivals(&self.state, output);
         self.gossip.hold_back_pushes(now, output);
         // Publish before any message leaves: once a member has confirmed a fence, no reader may answer locally.
         self.publish_state();
@@ -388,7 +388,7 @@ impl Shard {
         output: &mut Output,
     ) {
         self.state.set_now(now);
-        self.feed(
+        self.run_strong(
             now,
             if is_up { StrongInput::LinkUp(node) } else { StrongInput::LinkDown(node) },
             output,
@@ -397,7 +397,7 @@ impl Shard {
 
     fn peer_up(&mut self, now: Time, peer: NodeId, round_trip: Duration, output: &mut Output) {
         let Some(is_new) = self.gossip.link_up(&self.state, now, peer, round_trip) else { return };
-        self.feed(now, StrongInput::LinkUp(peer), output);
+        self.run_strong(now, StrongInput::LinkUp(peer), output);
         if !is_new {
             return;
         }
@@ -457,7 +457,7 @@ impl Shard {
                 self.receive_handshake(now, peer, origin, epoch, *handshake, output)
             }
             Message::Strong(message) => {
-                self.feed(now, StrongInput::Message(from, *message), output)
+                self.run_strong(now, StrongInput::Message(from, *message), output)
             }
             Message::Report { .. } if self.roster.active(peer) != Some(origin) => {}
             Message::Report { vector, wants } => {
@@ -509,15 +509,15 @@ impl Shard {
                 self.gossip.receive_decline(&self.state, peer, round, output)
             }
             Message::Ask { round, dot } => {
-                self.feed(now, StrongInput::SendDecisions, output);
-                self.gossip.questions.receive(&self.state, peer, round, dot, output);
+                self.run_strong(now, StrongInput::SendDecisions, output);
+                self.gossip.dot_queries.receive(&self.state, peer, round, dot, output);
             }
             // The server handles these.
             Message::Members { .. } | Message::Publish { .. } => {
                 self.state.counters_mut().messages_refused += 1;
             }
             Message::Answer { round, covers, hash, fingerprint } => {
-                if let Some(token) = self.gossip.questions.take_requester(peer, round, covers) {
+                if let Some(token) = self.gossip.dot_queries.take_requester(peer, round, covers) {
                     output.reply.push((token, Reply::Answer { peer, covers, hash, fingerprint }));
                 }
             }
@@ -544,7 +544,7 @@ impl Shard {
             } else if self.state.integrity().is_resyncing() {
                 self.seek_source(now, output);
             }
-            self.feed(now, StrongInput::PollSoon, output);
+            self.run_strong(now, StrongInput::PollSoon, output);
         }
         self.gossip.abort_stalled(&mut self.state, now, output);
     }
@@ -552,7 +552,7 @@ impl Shard {
     /// Reports that the journal is synced up to `token`.
     pub(crate) fn on_durable(&mut self, now: Time, token: u64, output: &mut Output) {
         self.state.on_durable(token);
-        self.feed(now, StrongInput::Durable(token), output);
+        self.run_strong(now, StrongInput::Durable(token), output);
         if self.resync.on_durable(token) {
             self.handshake_all(now, output);
         }

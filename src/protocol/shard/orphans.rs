@@ -45,7 +45,7 @@ impl Shard {
     pub fn dismiss_orphans(&mut self, count: usize, output: &mut Output) -> bool {
         let has_seen_all = self.strong.orphans().count() == count;
         if has_seen_all {
-            self.feed(self.state.now(), StrongInput::DismissOrphans, output);
+            self.run_strong(self.state.now(), StrongInput::DismissOrphans, output);
         }
         output.wake = self.next_wake();
         has_seen_all
@@ -53,7 +53,7 @@ impl Shard {
 
     /// Records that these orphans were applied.
     pub(crate) fn mark_orphans_adopted(&mut self, dots: &[Dot], output: &mut Output) {
-        self.feed(self.state.now(), StrongInput::OrphansApplied(dots), output);
+        self.run_strong(self.state.now(), StrongInput::OrphansApplied(dots), output);
         output.wake = self.next_wake();
     }
 }

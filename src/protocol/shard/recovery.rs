@@ -395,7 +395,7 @@ impl Recovery {
         // Release 0.3.0 dropped the `left_out` flag when a resync began. So derive it again: it applies if the store
         // has a late write that cannot merge.
         if had_data_before_resync == Some(true) && holds_orphans(&state, &hard_state.ledger) {
-            hard_state.leave_out();
+            hard_state.require_resync();
         }
         let is_partial = had_data_before_resync == Some(false) && state.store().has_data();
         let due_resync = (was_resyncing || hard_state.left_out)
@@ -412,7 +412,7 @@ impl Recovery {
             for node in shard.view().members_without(&[shard.config().node]) {
                 shard.retire(Time::START, node, may_return, &mut output);
             }
-            shard.feed(Time::START, StrongInput::RosterRenewed, &mut output);
+            shard.run_strong(Time::START, StrongInput::RosterRenewed, &mut output);
         }
         (shard, output.append)
     }

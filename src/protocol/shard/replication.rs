@@ -38,7 +38,7 @@ impl Shard {
             self.strong.log().supplies(&self.state, self.strong.hard_state(), now, peer, theirs)
                 && self.gossip.peers().live(peer).is_some_and(|link| !link.awaits_full_copy);
         if is_supplied_by_log {
-            self.feed(now, StrongInput::PeerBehind(peer), output);
+            self.run_strong(now, StrongInput::PeerBehind(peer), output);
         }
         !is_supplied_by_log
     }
@@ -86,7 +86,7 @@ impl Shard {
             let unapplied =
                 Log::missing_writes(&self.state, self.strong.hard_state(), &captured.vector);
             if !unapplied.is_empty() {
-                self.feed(now, StrongInput::PeerAhead, output);
+                self.run_strong(now, StrongInput::PeerAhead, output);
             } else if !self.state.has_all(&refused) {
                 // The log has not brought the refused writes either. The handshake shows the peer that they have yet to
                 // go through the log.

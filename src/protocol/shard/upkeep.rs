@@ -36,7 +36,7 @@ impl Shard {
             if wall < expected {
                 self.expiry.rewind(now, wall);
             }
-            self.feed(now, StrongInput::ClockSet, output);
+            self.run_strong(now, StrongInput::ClockSet, output);
         }
     }
 
@@ -88,8 +88,8 @@ impl Shard {
             self.exchange_handshakes(now, partner.peer, output);
         }
         if self.state.config().roster {
-            // `uncleared` lists the peers whose links are not open both ways.
-            for peer in self.gossip.uncleared(&self.state, now) {
+            // `peers_due_for_handshake` lists the peers whose links are not open both ways.
+            for peer in self.gossip.peers_due_for_handshake(&self.state, now) {
                 self.exchange_handshakes(now, peer, output);
             }
         }
@@ -197,7 +197,7 @@ impl Shard {
             .is_some_and(|(log_time, deadline)| bucket_floor(log_time) < deadline)
             && self.service() == ServiceState::Propose
         {
-            self.feed(
+            self.run_strong(
                 now,
                 StrongInput::Call(Requester::Internal, Call::tick(self.state.wall())),
                 output,

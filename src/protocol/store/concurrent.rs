@@ -165,7 +165,8 @@ fn oldest_conflict<'a>(
     };
     let differs_from_new_type = |of_role| {
         if new_field.is_empty() {
-            // A numeric string and counts are one type, a counter. The rule is not applied to a string and a stream (`Other`).
+            // A numeric string and counts are one type, a counter. The rule is not applied to a string and a stream
+            // (`Other`).
             new_cell.content.value().is_some_and(|string| match of_role {
                 Role::Count => number::integer(string).is_none(),
                 _ => of_role != Role::Other,

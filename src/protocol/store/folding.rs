@@ -248,7 +248,7 @@ fn merge_group(mut group: Vec<Stamped>, fold: &Fold) -> Vec<Stamped> {
         let sum: i128 = values.map(|value| i128::from(role::count_sum(value))).sum();
         let Ok(sum) = i64::try_from(sum) else { return Vec::new() };
         let last_increment =
-            counts.map(|(stamp, cell)| role::counted_at(&cell.content, stamp)).max();
+            counts.map(|(stamp, cell)| role::last_increment_stamp(&cell.content, stamp)).max();
         // A fold has no `level` below wire level 24, where a merged count does not store that stamp.
         latest.content = role::merged_count(sum, fold.parameters.level.and(last_increment));
     }

@@ -121,8 +121,8 @@ impl Indexes {
         match old.map(|item| (item, item.as_cell_ref())) {
             None => self.add_cell(key, field, cell, slot.location(0)),
             Some((item, old)) => {
-                // Unless a writer overwrites its own plain value, the two versions must be compared in full, and the new one
-                // inherits the old one's causal context.
+                // Unless a writer overwrites its own plain value, the two versions must be compared in full, and the
+                // new one inherits the old one's causal context.
                 if item.has_context() || old.value.is_none() || !old.precedes(cell) {
                     merged = self.successor(&item.unpack(None), new, field);
                     let Some(merged) = &mut merged else { return false };

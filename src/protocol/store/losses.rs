@@ -74,8 +74,8 @@ impl Losses {
     /// Captures a pair of concurrent cells. `end_merge` and the caller of `take_losses` complete the record.
     fn record_pair(&mut self, key: &Key, winner: FieldWithCell<'_>, loser: FieldWithCell<'_>) {
         let ((_, winning_cell), (_, losing_cell)) = (winner, loser);
-        // A full causal context has dropped its lowest dots. If the loser's could be among them, the winner's writer may
-        // have seen the loser, so capture nothing.
+        // A full causal context has dropped its lowest dots. If the loser's could be among them, the winner's writer
+        // may have seen the loser, so capture nothing.
         let seen = winning_cell.seen();
         let may_be_seen = seen.entries().len() >= SEEN_DOTS_MAX
             && seen.iter().all(|dot| dot.seq >= losing_cell.dot().seq);
@@ -182,8 +182,8 @@ impl Store {
                 pair.loser.deadline().filter(|_| self.deadline_stamp(&pair.key) != Some(stamp));
             report.ttls.extend(lost_ttl.map(|deadline| (pair.key.clone(), stamp, deadline)));
             let Some(mut record) = self.evaluate_conflict(pair, now) else { continue };
-            // If a third write hides the winner, the winner gets a record too. It may have replaced many elements, so skip
-            // repetitions of that record.
+            // If a third write hides the winner, the winner gets a record too. It may have replaced many elements, so
+            // skip repetitions of that record.
             let hidden_winner = self.evaluate_winner(&mut record).filter(|second| {
                 last_hidden_winner.replace(second.loser.dot()) != Some(second.loser.dot())
             });

@@ -121,8 +121,8 @@ impl Store {
                     .map(|(key, kind)| (position, key, kind));
                 skipped += usize::from(visible.is_none());
                 if visible.is_some() && keys.len() >= count {
-                    // The first key too many ends the page. Keys with its position all go to the next page, unless that position is
-                    // `from`, because every page must advance.
+                    // The first key too many ends the page. Keys with its position all go to the next page, unless that
+                    // position is `from`, because every page must advance.
                     end = end.min(position.max(Position(from.0 + 1)));
                 }
                 keys.extend(visible);

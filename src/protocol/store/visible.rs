@@ -133,7 +133,9 @@ impl View<'_> {
             field if field.is_whole_key() => (kind == Kind::Text).then(|| cell.stamp()),
             field if Role::of(&field) != kind.role() => None,
             // A fold raises the stamp of a count that it merges, so use the stamp of the last increment.
-            _ if kind == Kind::Text => Some(role::counted_at(&cell.unpack().content, cell.stamp())),
+            _ if kind == Kind::Text => {
+                Some(role::last_increment_stamp(&cell.unpack().content, cell.stamp()))
+            }
             _ => Some(cell.stamp()),
         });
         stamps.max()

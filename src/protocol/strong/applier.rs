@@ -343,7 +343,7 @@ impl Applier<'_> {
 
     /// Pushes a write of the log to the non-voters, if this voter is the primary.
     fn push_to_non_voters(&mut self, write: &Write) {
-        let is_pushed = self.writer.gossip.pushes_upkeep(self.writer.state.config());
+        let is_pushed = self.writer.gossip.pushes_internal_writes(self.writer.state.config());
         if !is_pushed || !self.log.is_primary(self.hard_state) {
             return;
         }

@@ -230,7 +230,7 @@ impl Context<'_> {
             // The next strong epoch begins with everything that the fenced members hold, so no write here is late any
             // more.
             let has_late_writes = false;
-            self.hard_state.withhold(has_late_writes);
+            self.hard_state.set_has_late_writes(has_late_writes);
             self.state.store_mut().set_late(None);
             // Stop any repair, because it would change cells after this member has reported them.
             self.gossip.give_up_repair();

@@ -14,8 +14,8 @@
 //! Every step can be repeated, also by another member with the same writes, because a replica merges each dot once.
 //!
 //! Two flags of the hard state make this durable. `has_late_writes` is set from step 1 to step 4, through
-//! `HardState::withhold`. `left_out` is set, through `HardState::leave_out`, if some of the data cannot merge as it is.
-//! The member then resyncs before step 2, which sets that data aside (`lifecycle::join::disposition`).
+//! `HardState::set_has_late_writes`. `left_out` is set, through `HardState::require_resync`, if some of the data cannot
+//! merge as it is. The member then resyncs before step 2, which sets that data aside (`lifecycle::join::disposition`).
 
 mod batch;
 mod expired;
@@ -93,12 +93,12 @@ pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState)
         || has_missed_legacy_epoch
         || holds_orphans(state, ledger)
     {
-        return hard_state.leave_out();
+        return hard_state.require_resync();
     }
     let dots = beyond_base(state, ledger);
     let has_late_writes =
         state.store().cells_among(&dots).any(|(stamp, cell)| is_late(ledger, stamp, &cell));
-    hard_state.withhold(has_late_writes);
+    hard_state.set_has_late_writes(has_late_writes);
 }
 
 /// Starts a resync if this replica has cells that cannot merge, or a fold that the last strong epoch lacks.
@@ -178,7 +178,7 @@ impl LateWrites {
             && has_unlogged_writes(cx, peer, theirs)
         {
             let has_late_writes = true;
-            cx.hard_state.withhold(has_late_writes);
+            cx.hard_state.set_has_late_writes(has_late_writes);
             self.begin_catch_up(cx.state, cx.hard_state);
             cx.gossip.stop_sending();
             cx.record_hard_state();
@@ -272,7 +272,7 @@ impl LateWrites {
             |(origin, _)| Some(Dot { origin, seq: cx.state.vector().origin(origin)?.dense() });
         self.released = origins.filter_map(last_dot).collect();
         let has_late_writes = false;
-        cx.hard_state.withhold(has_late_writes);
+        cx.hard_state.set_has_late_writes(has_late_writes);
         // In strong mode the log has merged the late writes. In eventual mode they are left to gossip.
         if cx.hard_state.is_strong_mode() {
             cx.state.store_mut().set_late(None)
@@ -334,6 +334,6 @@ fn accepts_writes_from(cx: &Context<'_>, peer: NodeId) -> bool {
 
 /// Durably marks this replica as needing a resync. `resync_if_needed` starts it.
 fn request_resync(cx: &mut Context<'_>) {
-    cx.hard_state.leave_out();
+    cx.hard_state.require_resync();
     cx.record_hard_state();
 }

@@ -218,7 +218,7 @@ fn the_same_log_gives_the_same_state() {
                 let (expires, only) = (Ends::After(i64::from(rng.u8(..))), Only::Always);
                 Operation::Keys(Keys::Expire { key, ends: expires, only })
             }
-            _ => Operation::submit_set(key, value, Expiry::None),
+            _ => Operation::set(key, value, Expiry::None),
         };
         cluster.submit(node, &operation);
         if rng.usize(..10) == 0 {

@@ -157,15 +157,15 @@ impl HardState {
     }
 
     /// Records that this member must resync, because it missed a switch with writes that cannot merge as late writes.
-    pub(crate) fn leave_out(&mut self) {
+    pub(crate) fn require_resync(&mut self) {
         self.left_out = true;
         let has_late_writes = true;
-        self.withhold(has_late_writes);
+        self.set_has_late_writes(has_late_writes);
     }
 
     /// Sets `has_late_writes`. The flag stays false unless the last strong epoch began at wire level 24 or later,
     /// because only such an epoch can merge late writes.
-    pub(crate) fn withhold(&mut self, has_late_writes: bool) {
+    pub(crate) fn set_has_late_writes(&mut self, has_late_writes: bool) {
         self.has_late_writes = has_late_writes && self.ledger.merges_late_writes();
     }
 

@@ -68,8 +68,8 @@ pub(crate) struct Issuer {
 }
 
 impl Issuer {
-    /// Returns a generator of tickets for one message. `pending` yields the tickets that the sender still waits for, the
-    /// oldest of each sender id first.
+    /// Returns a generator of tickets for one message. `pending` yields the tickets that the sender still waits for,
+    /// the oldest of each sender id first.
     pub(crate) fn issue(
         &mut self,
         (epoch, sender, incarnation): (Epoch, u64, u64),

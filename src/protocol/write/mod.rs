@@ -122,7 +122,12 @@ impl WritePath<'_> {
     ) -> Option<(Stamp, Dot)> {
         let write = stamp(self.state, cells.into())?;
         assert!(write.is_well_formed(), "an internal write is malformed");
-        Some(self.commit(now, write, self.gossip.pushes_upkeep(self.state.config()), output))
+        Some(self.commit(
+            now,
+            write,
+            self.gossip.pushes_internal_writes(self.state.config()),
+            output,
+        ))
     }
 
     /// Advances the counters, pushes the write to the peers if `is_pushed` is set, and merges it here. Rounds deliver a

@@ -50,8 +50,10 @@ pub(crate) async fn serve(
             )
         }
         Command::Snapshot => CommandOutput::Snapshot(Box::new(snapshot::capture(admin))),
-        // `report::own` describes this node's replicas.
-        Command::Replicas(_) => CommandOutput::Replicas(report::own(&*admin.requests.router)),
+        // `report::own_report` describes this node's replicas.
+        Command::Replicas(_) => {
+            CommandOutput::Replicas(report::own_report(&*admin.requests.router))
+        }
         Command::Execute(bytes) => CommandOutput::Executed(execute(&admin.requests, &bytes).await?),
         Command::Inspect(key, field) => CommandOutput::Inspected(inspect::describe_key(
             &replica,

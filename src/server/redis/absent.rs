@@ -19,7 +19,7 @@ use futures_util::future::join_all;
 use super::Redis;
 use super::topology::PeerAddresses;
 use crate::lock::Mutex;
-use crate::net::wait::unless;
+use crate::net::wait::cancel_on;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::State;
@@ -221,7 +221,7 @@ impl KnownListeners {
             };
             let probes: Vec<_> = nodes.iter().filter_map(probe).collect();
             // Wait for at most `PROBE_TIME`. Slower probes continue in the background.
-            unless(task::sleep(PROBE_TIME), join_all(probes)).await;
+            cancel_on(task::sleep(PROBE_TIME), join_all(probes)).await;
             *probed_at = Some(Instant::now());
         }
         let mut refused = self.refused.lock();

@@ -33,7 +33,7 @@ impl Replica {
             Some(durable) if durable.is_short() => Disk::LowSpace,
             _ => Disk::Writable,
         };
-        shard.feed(now, StrongInput::Disk(disk), output);
+        shard.run_strong(now, StrongInput::Disk(disk), output);
         // `placed` is set in a data shard of a partitioned cluster. Otherwise this is the home replica, which speaks
         // for the node.
         if let Some(placed) = placed {
@@ -92,7 +92,7 @@ impl Replica {
     /// follow the writes made before them.
     pub(super) fn send_published(&self, data: &mut Guarded, now: Time, messages: Vec<Published>) {
         if self.deadlines.pushes_due().is_some() || !self.is_local() {
-            data.shard.feed(now, StrongInput::SendDecisions, &mut data.output);
+            data.shard.run_strong(now, StrongInput::SendDecisions, &mut data.output);
             data.output.comes_back = false;
             self.flush(data, now);
         }

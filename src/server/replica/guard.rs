@@ -239,7 +239,7 @@ impl<'a> ShardGuard<'a> {
 
     /// Makes the flush send all batched pushes and log decisions.
     pub(crate) fn send_pushes(&mut self) {
-        self.change(|shard, now, output| shard.feed(now, StrongInput::SendDecisions, output));
+        self.change(|shard, now, output| shard.run_strong(now, StrongInput::SendDecisions, output));
     }
 
     /// Whether clients' writes are accepted.

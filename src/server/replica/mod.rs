@@ -119,7 +119,7 @@ impl Replica {
             data.shard.record_losses();
         }
         // Internal writes, such as the roster's, are pushed even if eager pushes are off.
-        data.shard.always_push_upkeep();
+        data.shard.always_push_internal_writes();
         data.shard.use_transfers(&host.transfers);
         let convergence = Convergence::new(&host, sampler, holds_user_keys);
         let replica = Arc::new_cyclic(|this| Self {

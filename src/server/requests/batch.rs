@@ -181,7 +181,7 @@ impl<'a> Batch<'a> {
     ) -> Result<Option<Outcome>, Busy> {
         let Some(local) = self.replicas.placed(shard) else { return Ok(None) };
         // Restrict the task to the shard's hash slots.
-        let task = &*split::confined(layout, shard, Cow::Borrowed(task));
+        let task = &*split::confine_to_shard(layout, shard, Cow::Borrowed(task));
         let mut outcome = match path_of(local, client, task) {
             Path::Read => Some(self.read_locally(local, task)?),
             Path::Set | Path::Execute if self.lock_for_direct_write(local)? => {

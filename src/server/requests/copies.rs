@@ -15,7 +15,7 @@ use futures_lite::future;
 use futures_util::future::join_all;
 
 use super::Requests;
-use crate::net::wait::unless;
+use crate::net::wait::cancel_on;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::stamp::Dot;
 use crate::protocol::wire::outcome::Written;
@@ -248,6 +248,6 @@ impl Requests {
                 task::sleep(PAUSE_MAX).await;
             }
         };
-        unless(moved, wait).await
+        cancel_on(moved, wait).await
     }
 }

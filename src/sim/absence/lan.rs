@@ -386,7 +386,7 @@ impl Lan {
                 self.progress.on_node_lost(&self.world, &self.places, *node);
             }
         }
-        self.world.set_places(&self.places);
+        self.world.partition_network(&self.places);
         // A node that runs with `--consistency strong` after the cluster has switched back would hold its clients'
         // requests. Restart it with the current flag, as its operator would.
         for node in nodes.iter().filter(|_| place == OFFICE) {

@@ -243,8 +243,10 @@ impl Oracle {
                 }
                 // `Lost` is a cell that lost its merge.
                 let Ok(Record::Cell(recorded) | Record::Lost(recorded)) = record else { continue };
-                let (key, dot) =
-                    (records::text(&recorded.cell.key), Dot { origin: recorded.stamp.origin, seq: recorded.seq });
+                let (key, dot) = (
+                    records::text(&recorded.cell.key),
+                    Dot { origin: recorded.stamp.origin, seq: recorded.seq },
+                );
                 let Some(history) = self.keys.get_mut(&key) else { continue };
                 if history.writes.iter().any(|write| write.dots.contains(&dot)) {
                     // The cell belongs to a known write. It came from a peer, or a join has journaled one of the

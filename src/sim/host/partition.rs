@@ -225,7 +225,7 @@ impl HostContext<'_> {
         if serves_directly != Some(true) {
             return false;
         }
-        let task = split::confined(layout, shard, Cow::Borrowed(task));
+        let task = split::confine_to_shard(layout, shard, Cow::Borrowed(task));
         let moment = Moment { wall, dice: seed };
         // The host calls the shard again, so the shard may hold its pushes back to batch them.
         replica.output.comes_back = true;

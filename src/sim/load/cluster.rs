@@ -452,7 +452,7 @@ impl Cluster {
         self.requests.lower_owed(node, owed);
         // Nodes reach each other only if both are present or both are away.
         let is_away = Vec::from_iter(self.owed.iter().map(|owed| *owed <= OwedReply::Reply));
-        self.world.set_places(&is_away);
+        self.world.partition_network(&is_away);
     }
 
     fn await_rest(&mut self) -> Result<(), Fault> {

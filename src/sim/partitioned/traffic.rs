@@ -86,7 +86,7 @@ pub fn traffic(nodes: usize, layout: Layout, seed: u64) -> Result<Traffic, Traff
         let replicas = || placement.nodes().map(number_of);
         let writers = writes.iter().filter(|(_, key)| layout.shard_of(key.as_bytes()) == shard);
         for one in writers.map(|(node, _)| *node).chain(replicas()) {
-            replicas().for_each(|other| world.link_changed(one, other));
+            replicas().for_each(|other| world.reevaluate_link(one, other));
         }
     }
     run_for(&mut world, WARM_UP);

@@ -290,7 +290,7 @@ impl Trial<'_, PartitionedChecker<'_>> {
                 && self.world.durable_copy(node, CONTROL).is_some_and(has_joined)
             {
                 self.world.nodes[node].is_known = true;
-                self.world.review_links(node);
+                self.world.reevaluate_links_of(node);
             }
         }
         for node in

@@ -5,7 +5,7 @@
 //! majority, so the run's sync time is that of the median peer and not of the slowest.
 
 use super::session::{ByPeer, Session};
-use super::{AttachError, Relay};
+use super::{AttachError, MemberRpc};
 use crate::lab::format::short;
 use crate::lab::plan::config::Consistency;
 use crate::lab::results::finished::Run;
@@ -30,7 +30,7 @@ pub(super) struct Disks(ByPeer<Syncs>);
 
 impl Disks {
     /// Reads each node's totals since its start.
-    pub(super) async fn read<R: Relay>(session: &Session<'_, R>) -> Result<Self, AttachError> {
+    pub(super) async fn read<R: MemberRpc>(session: &Session<'_, R>) -> Result<Self, AttachError> {
         let mut all = Self::default();
         // The command for syncs came with the same wire level as the reporting of dots.
         if session.reports_dots() {

@@ -17,7 +17,7 @@ use async_io::Timer;
 use super::clock::Offset;
 use super::session::{ByPeer, POLL_INTERVAL, Session};
 use super::slowest::Delays;
-use super::{AttachError, Relay};
+use super::{AttachError, MemberRpc};
 use crate::lab::plan::config::Spreading;
 use crate::lab::plan::point::Point;
 use crate::lab::plan::read_at::ReadAt;
@@ -77,7 +77,7 @@ struct Arrivals {
     conflicts: Option<usize>,
 }
 
-impl<R: Relay> Runner<'_, R> {
+impl<R: MemberRpc> Runner<'_, R> {
     /// Performs run number `run`, and adds the time that each write took to each peer to `delays`.
     pub(super) async fn run(&self, run: usize, delays: &mut Delays) -> Result<Run, AttachError> {
         let mut offsets = self.session.measure_clock_offsets().await?;
@@ -110,7 +110,7 @@ impl<R: Relay> Runner<'_, R> {
         // An unpartitioned cluster in eventual mode needs no read phase, because the arrival times already show which
         // reads would be stale. A run in which the user makes a node fail has none either.
         let needs_reads = (point.is_strong() || self.layout.is_some() || read_at.is_some())
-            && !point.keeps_clients;
+            && !point.failing_node_has_clients;
         let (mut read_phase, mut read_phase_steps) = (Phase::default(), Vec::new());
         if needs_reads {
             let states = self.session.snapshots(&self.session.live_peers()).await?;
@@ -127,14 +127,17 @@ impl<R: Relay> Runner<'_, R> {
         let copies = replicas as f64 / shards as f64;
         let (costs, mut reads) = (load.costs, read_phase.reads_after_ack());
         if point.is_strong() && read_at != Some(ReadAt::Local) {
-            // A read that began within the clock error of the acknowledgement may really have overlapped the write. It may
-            // then miss the write without breaking linearizability, so it is left out.
+            // A read that began within the clock error of the acknowledgement may really have overlapped the write. It
+            // may then miss the write without breaking linearizability, so it is left out.
             reads.retain(|read| !read.stale || read.after > clock_error);
         }
         // The reported cluster size excludes peers that have dropped out, unless their failure is the experiment.
         let mut point = point.clone();
-        point.configuration.nodes =
-            if point.keeps_clients { live_at_start.len() } else { self.session.live_peers().len() };
+        point.configuration.nodes = if point.failing_node_has_clients {
+            live_at_start.len()
+        } else {
+            self.session.live_peers().len()
+        };
         let clock_error = Some(clock_error);
         let observed =
             Observed { final_states, costs, peers, clock_error, reads, routes, copies, by_shard };
@@ -147,7 +150,8 @@ impl<R: Relay> Runner<'_, R> {
         Ok(run)
     }
 
-    /// Plans the run's writes on the `live_peers` peers. Also returns each write as a step, with the peer that issues it.
+    /// Plans the run's writes on the `live_peers` peers. Also returns each write as a step, with the peer that issues
+    /// it.
     fn plan_writes(
         &self,
         live_peers: &[usize],

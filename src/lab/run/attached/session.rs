@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use async_io::Timer;
 
 use super::clock::Offset;
-use super::{AttachError, Relay};
+use super::{AttachError, MemberRpc};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::level::LEVEL_26;
@@ -65,7 +65,7 @@ pub(super) struct Session<'a, R> {
     now: Mutex<Duration>,
 }
 
-impl<'a, R: Relay> Session<'a, R> {
+impl<'a, R: MemberRpc> Session<'a, R> {
     /// Finds the members that respond, and the cluster's wire level. Changes nothing in the cluster.
     pub(super) async fn discover(rpc: &'a R, coordinator: NodeId) -> Result<Self, AttachError> {
         let (id, peers) = (fastrand::u64(..), vec![(coordinator, "the attached node".to_owned())]);
@@ -349,7 +349,7 @@ mod tests {
         }
     }
 
-    impl Relay for Lan {
+    impl MemberRpc for Lan {
         async fn call_all(&self, all: Vec<(NodeId, Request)>) -> Result<Responses, AttachError> {
             *self.now.lock() += SECOND / 3;
             let now = *self.now.lock();

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use async_io::Timer;
 
 use super::session::{ByPeer, COORDINATOR, POLL_INTERVAL, Session};
-use super::{AttachError, Relay};
+use super::{AttachError, MemberRpc};
 use crate::lab::results::finished::Dropout;
 use crate::lab::results::statistics::milliseconds;
 use crate::protocol::id::NodeId;
@@ -43,7 +43,7 @@ struct Absence {
     catch_up_time: Option<Duration>,
 }
 
-impl<'a, R: Relay> DropoutMonitor<'a, R> {
+impl<'a, R: MemberRpc> DropoutMonitor<'a, R> {
     pub(super) async fn new(session: &'a Session<'a, R>) -> Result<Self, AttachError> {
         let (peers, ids) = (session.live_peers(), session.ids());
         let snapshots = session.snapshots(&peers).await?;

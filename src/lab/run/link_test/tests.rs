@@ -112,7 +112,7 @@ impl Lan {
     }
 }
 
-impl Relay for Lan {
+impl MemberRpc for Lan {
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError> {
         let flows = Vec::from_iter(requests.iter().filter_map(|(to, request)| match request {
             Request::Probe(_, Command::Fetch(from, _)) => Some((from.0 as usize, to.0 as usize)),

@@ -86,8 +86,8 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
 }
 
 impl PatternMatch {
-    /// Returns the offset from which to search for the next match. After an empty match it skips a byte, so that the search
-    /// advances.
+    /// Returns the offset from which to search for the next match. After an empty match it skips a byte, so that the
+    /// search advances.
     fn next_start(&self) -> usize {
         self.range.end + usize::from(self.range.is_empty())
     }

@@ -365,8 +365,8 @@ impl Record<'_> {
         let live_change = i8::from(will_be_live) - i8::from(was_live);
         (header.role, header.live) = (name.role, header.live.wrapping_add_signed(live_change));
         if name.role == Role::Set && live_change != 0 {
-            // A set member has one cell for each origin that added it, and these are neighbours in the directory. If another of
-            // them is live, this one is or was a duplicate.
+            // A set member has one cell for each origin that added it, and these are neighbours in the directory. If
+            // another of them is live, this one is or was a duplicate.
             let (Ok(index) | Err(index)) = found;
             let is_same_member = |entry: &&DirectoryEntry| self.element(**entry).stem == name.stem;
             let before = self.directory[header.controls.into()..index].iter().rev();

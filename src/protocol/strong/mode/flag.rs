@@ -172,7 +172,7 @@ impl Switch {
         unreachable.retain(|node| !view.is_open_to(*node));
         if !self.knows_mode(view) {
             Some(SwitchBlocker::Contact)
-        } else if !tally.switches_mode() {
+        } else if !tally.can_switch_mode() {
             let others = view.members_without(&requesting);
             Some(SwitchBlocker::Restarts {
                 requesting: requesting.len(),

@@ -30,7 +30,7 @@ fn one_damaged_voter_is_outvoted() {
         let [damaged, lagging] = [voters[position], voters[(position + 1) % 3]];
         corrupt(&mut cluster, damaged);
         let shard = cluster.shards[lagging].as_mut().unwrap();
-        shard.feed(shard.state().now(), StrongInput::StopFollowing, &mut Output::default());
+        shard.run_strong(shard.state().now(), StrongInput::StopFollowing, &mut Output::default());
         let mut saw_corrupt_value = [false; 4];
         for _ in 0..600 {
             cluster.advance(Duration::from_millis(100));

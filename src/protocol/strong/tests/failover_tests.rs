@@ -175,7 +175,7 @@ fn delayed_clock_readings_shorten_no_ttl() {
     cluster.advance(Duration::from_millis(2_500));
     cluster.release_messages();
     cluster.advance(Duration::from_millis(5));
-    cluster.execute(2, &Operation::submit_set("lock", "held", Expiry::Ends(Ends::After(2_000))));
+    cluster.execute(2, &Operation::set("lock", "held", Expiry::Ends(Ends::After(2_000))));
     for (millis, expected) in [(1_900, Some("held")), (200, None)] {
         cluster.advance(Duration::from_millis(millis));
         assert_eq!(cluster.read(0, "lock").as_deref(), expected);

@@ -71,10 +71,10 @@ fn the_late_writes_of_a_key_win_or_lose_together() {
         let mut cluster = cluster_with_late_writes(0, |cluster| {
             let (hash, number) = (Argument::from("hash"), Argument::from("number"));
             let operations = [
-                Operation::submit_set("lock", "mine", Expiry::Ends(Ends::At(1 << 50))),
+                Operation::set("lock", "mine", Expiry::Ends(Ends::At(1 << 50))),
                 Operation::Keys(Keys::Delete(vec![hash])),
                 Operation::Hash(Hash::Set(hash, vec![("field".into(), "new".into())])),
-                Operation::submit_set(number, "100", Expiry::None),
+                Operation::set(number, "100", Expiry::None),
                 Operation::Text(Text::Add { key: number, by: 5 }),
             ];
             for operation in operations {
@@ -199,7 +199,7 @@ fn add_orphans(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, ou
         let cell = CellWrite::whole_key(seq.to_string().as_str(), Content::from(&value[..]));
         (stamp, Dot { origin, seq }, cell)
     });
-    shard.feed(shard.state().now(), StrongInput::Joined(orphans.collect()), output);
+    shard.run_strong(shard.state().now(), StrongInput::Joined(orphans.collect()), output);
 }
 
 /// A large batch of orphans, and the marks that they were applied (`adopted`), are recorded in pieces that fit the

@@ -57,7 +57,7 @@ fn overlong_keys_are_refused() {
     let (key, value) = (Argument(&long), Argument(b"v"));
     let (from, to) = (Argument(b"a"), key);
     let operations = [
-        Operation::submit_set(key, value, Expiry::None),
+        Operation::set(key, value, Expiry::None),
         Operation::Text(Text::SetMany(vec![(Argument(b"b"), value), (key, value)])),
         Operation::Keys(Keys::Rename { from, to, absent: false }),
         Operation::push(key, vec![value], End::Left),
@@ -121,10 +121,10 @@ fn a_forwarded_write_is_answered_once_durable() {
     let mut cluster = Cluster::new(2, default_config);
     let peer = Cluster::id(1);
     let shard = cluster.shards[0].as_mut().unwrap();
-    let set = Operation::submit_set("key", "value", Expiry::None);
+    let set = Operation::set("key", "value", Expiry::None);
     let call = Call::new(set.encode(), Moment::default());
     let mut output = Output::default();
-    shard.feed(
+    shard.run_strong(
         cluster.now,
         StrongInput::Call(Requester::Peer(peer, 7, cluster.now), call),
         &mut output,
@@ -326,7 +326,7 @@ fn one_wrong_clock_does_not_affect_expiry() {
         for node in 0..3 {
             let key = format!("key{node}");
             let expiry = Expiry::Ends(Ends::After(60_000));
-            cluster.execute(node, &Operation::submit_set(key.as_str(), "value", expiry));
+            cluster.execute(node, &Operation::set(key.as_str(), "value", expiry));
             for other in 0..3 {
                 cluster.write(other, "a", "again");
                 assert_eq!(
@@ -484,8 +484,9 @@ fn a_write_is_refused_at_once_if_no_voter_has_space() {
         let non_voter = (0..4).find(|node| !voters.contains(node)).unwrap();
         for (index, voter) in voters.into_iter().enumerate() {
             let disk = if index == full_voter { Disk::Unwritable } else { Disk::LowSpace };
-            cluster
-                .step(voter, |shard, now, output| shard.feed(now, StrongInput::Disk(disk), output));
+            cluster.step(voter, |shard, now, output| {
+                shard.run_strong(now, StrongInput::Disk(disk), output)
+            });
         }
         let began = cluster.now;
         assert_eq!(cluster.try_write(non_voter, "b", "2"), Reply::Unwritable);

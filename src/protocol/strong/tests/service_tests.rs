@@ -57,7 +57,7 @@ fn cluster_waiting_for(wait: Wait) -> (Cluster, usize) {
         Wait::MoreVoters => {
             cluster.bootstrap_group(Mode::Strong);
             cluster.step(0, |shard, now, output| {
-                shard.feed(now, StrongInput::RequireVoters(4), output)
+                shard.run_strong(now, StrongInput::RequireVoters(4), output)
             });
             return (cluster, 0);
         }
@@ -139,9 +139,9 @@ fn timeout_error(cluster: &mut Cluster, node: usize) -> String {
         StrongInput::Call(Requester::Client(Token(1 << 40), cluster.now), Call::tick(WallTime(0)));
     let (now, shard, output) =
         (cluster.now, cluster.shards[node].as_mut().unwrap(), &mut Output::default());
-    shard.feed(now, call, output);
+    shard.run_strong(now, call, output);
     // A request is held for at most 20 s.
-    shard.feed(now + Duration::from_secs(21), StrongInput::Poll, output);
+    shard.run_strong(now + Duration::from_secs(21), StrongInput::Poll, output);
     let (_, outcome) = shard.answered().pop().unwrap();
     outcome.answer.unwrap_err().to_string()
 }

@@ -326,8 +326,7 @@ fn the_log_decides_when_a_key_expires() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "other", "1");
     let deadline = cluster.now.as_nanos() / 1_000_000 + 500;
-    cluster
-        .execute(1, &Operation::submit_set("k", "short", Expiry::Ends(Ends::At(deadline as i64))));
+    cluster.execute(1, &Operation::set("k", "short", Expiry::Ends(Ends::At(deadline as i64))));
     assert_eq!(cluster.read(2, "k").as_deref(), Some("short"));
     cluster.advance(Duration::from_secs(1));
     for node in 0..3 {

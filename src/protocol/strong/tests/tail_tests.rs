@@ -65,7 +65,8 @@ fn tail_of_a_non_following_voter_is_capped_at_twice_its_budget() {
     cluster.drop_messages(move |_, to, message| {
         to == slow && matches!(message, StrongMessage::Install(_))
     });
-    cluster.step(slow, |shard, now, output| shard.feed(now, StrongInput::StopFollowing, output));
+    cluster
+        .step(slow, |shard, now, output| shard.run_strong(now, StrongInput::StopFollowing, output));
     let longest = write_burst(&mut cluster, (slow + 1) % 3, 20);
     assert!(longest.abs_diff(TAILS_BYTES_MAX / 2) < 3 * VALUE_BYTES, "{longest} bytes");
     cluster.release_messages();

@@ -63,7 +63,7 @@ fn handshakes_never_announce_a_half_applied_slot() {
     ];
     let entries = entries.iter().map(|entry| entry.encode().into()).collect();
     let mut output = Output::default();
-    shard.feed(now, StrongInput::Decided(slot, entries), &mut output);
+    shard.run_strong(now, StrongInput::Decided(slot, entries), &mut output);
     let voter_set = shard.ledger().voter_set.clone();
     assert!(voter_set.get(&new) == Some(&node) && !voter_set.contains_key(&old), "{voter_set:?}");
     let announced = announced_voter_sets(&output);
@@ -76,7 +76,11 @@ fn handshakes_never_announce_a_half_applied_slot() {
     let mut output = Output::default();
     let from =
         Remote { peer: node, origin: crate::protocol::id::Origin(0), epoch: shard.state().epoch() };
-    shard.feed(now, StrongInput::Message(from, StrongMessage::Seat { voter: new }), &mut output);
+    shard.run_strong(
+        now,
+        StrongInput::Message(from, StrongMessage::Seat { voter: new }),
+        &mut output,
+    );
     assert_eq!(announced_voter_sets(&output), [(node, voter_set)]);
 }
 
@@ -252,7 +256,7 @@ fn repeated_removal_proposals_remove_one_voter() {
     let (slot, after) = (ledger.slot, ledger.reconfigurations);
     let removal = |voter: &Voter| Entry::Seats { changes: vec![(*voter, None)], after };
     let entries = voters[1..].iter().map(|voter| removal(voter).encode().into()).collect();
-    shard.feed(now, StrongInput::Decided(slot, entries), &mut Output::default());
+    shard.run_strong(now, StrongInput::Decided(slot, entries), &mut Output::default());
     assert_eq!(shard.ledger().voter_set.len(), 4);
 }
 
@@ -303,7 +307,7 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
     cluster.drop_messages(|_, to, message| to == 2 && matches!(message, StrongMessage::Install(_)));
     let mut output = Output::default();
     let shard = cluster.shards[2].as_mut().unwrap();
-    shard.feed(shard.state().now(), StrongInput::StopFollowing, &mut output);
+    shard.run_strong(shard.state().now(), StrongInput::StopFollowing, &mut output);
     cluster.disks[2].push(output.append.records);
     let value = "v".repeat(500_000);
     let mut peak_bytes = 0;
@@ -476,7 +480,7 @@ fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
     }
     // Being the preferred primary makes a voter campaign.
     cluster.step(campaigner, |shard, now, output| {
-        shard.feed(now, StrongInput::Prefer(&[Cluster::id(campaigner)]), output)
+        shard.run_strong(now, StrongInput::Prefer(&[Cluster::id(campaigner)]), output)
     });
     cluster.report_round_trip(Duration::from_millis(1));
     cluster.advance(Duration::from_millis(milliseconds));

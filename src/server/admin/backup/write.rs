@@ -71,7 +71,7 @@ async fn restore_through_log(
             }
             guard.change(|shard, now, output| {
                 let call = StrongInput::Call(Requester::Client(token, now), part.call(moment));
-                shard.feed(now, call, output)
+                shard.run_strong(now, call, output)
             });
             // No immediate outcome: it arrives from the log, under `token`.
             None

@@ -220,11 +220,14 @@ fn trouble_notice(
 fn down_notice(overview: &Overview, node: NodeId) -> ShardNotice {
     // The table as the planner would change it next if the absent members with replicas were up. A move in it that
     // involves this member is therefore waiting for the member.
-    let planned = overview.planned(&overview.awaited());
-    let its_shards = || planned.shards.iter().filter(|placement| placement.role(node).is_some());
+    let planned_table = overview.planned_table(&overview.awaited());
+    let its_shards =
+        || planned_table.shards.iter().filter(|placement| placement.role(node).is_some());
     let blocks = if its_shards().any(Placement::is_moving) {
         " and blocks a move"
-    } else if planned.mode == Mode::Strong && its_shards().any(|placement| !placement.is_settled) {
+    } else if planned_table.mode == Mode::Strong
+        && its_shards().any(|placement| !placement.is_settled)
+    {
         " and blocks the switch to strong mode"
     } else {
         ""

@@ -18,7 +18,7 @@ use crate::server::rpc::{Request, Response};
 const REPORT_TIME: Duration = Duration::from_secs(2);
 
 /// Returns this node's report on its own replicas.
-pub(crate) fn own(router: &dyn Router) -> NodeReport {
+pub(crate) fn own_report(router: &dyn Router) -> NodeReport {
     let (version, home) = (router.table().table.version, &router.replicas().home);
     let report = |replica: &Arc<Replica>| {
         (replica.id, ReplicaReport::of(replica.lock().shard(), replica.host.now(), wall()))

@@ -26,7 +26,7 @@ pub(super) fn mode(partition: &Partition) -> StrongStatus {
 /// Returns the warnings about lost redundancy or service that this node can give without querying peers.
 pub(super) fn warning(partition: &Partition) -> Option<String> {
     let overview = partition.overview();
-    let own_report = Reports(BTreeMap::from([(overview.me, report::own(partition))]));
+    let own_report = Reports(BTreeMap::from([(overview.me, report::own_report(partition))]));
     // Keep only the notices about redundancy or service. `quorumor shards` lists the others too.
     let warnings = notices(&overview, &own_report).into_iter().filter(|notice| {
         use NoticeKind::{Forming, Leaving, NodeDown, Unwritable};

@@ -108,12 +108,12 @@ impl Partitioned {
         if !nodes.is_empty() {
             return Some(report(Switched::Unreachable { nodes }));
         }
-        let stuck = switching::stuck(overview, &reports, order.to);
-        (!stuck.is_empty()).then(|| SwitchReport {
+        let stuck_shards = switching::stuck_shards(overview, &reports, order.to);
+        (!stuck_shards.is_empty()).then(|| SwitchReport {
             text: format!(
                 "too few replicas of {} are up; nothing was changed. Start the nodes that `quorumor \
                  shards` shows as down, or run `quorumor recover` if they are lost",
-                format_shards(&stuck)
+                format_shards(&stuck_shards)
             ),
             ..report(Switched::NoQuorum)
         })
