@@ -3,17 +3,18 @@
 //! An *orphan* is a cell that a returning member wrote while it was away, and that could not merge by its stamp. It
 //! stays hidden until the operator applies it. That sends a `Step::Adopt`, which this file executes, key by key:
 //!
-//! 1. `MergedOrphans::of` merges the key's orphans with each other, as gossip would have.
+//! 1. `MergedOrphans::merge` merges the key's orphans with each other, as gossip would have.
 //! 2. `plan` compares the result with the key's current content, and finds the fields to write and any conflict. It
-//!    skips values that the key already has, so a second run changes nothing.
+//!    skips values that the key already has, so applying the same orphans again changes nothing.
 //! 3. `write` writes those fields under a new stamp.
 //!
-//! The step reads only visible cells, because the replicas of a log collect tombstones at different times. It therefore
-//! cannot distinguish a deleted key or field from one that never existed.
+//! The step reads only visible cells, because all voters must get the same result, and they collect tombstones at
+//! different times. It therefore cannot distinguish a deleted key or field from one that never existed.
 //!
-//! Counters need special care. A *count* is the cell with one origin's running total of increments, so applying it
-//! could add an increment twice. A *merged count* holds the counts of several finished origins, which a fold has added
-//! up.
+//! Counters need special care. A *count* is the cell with one origin's running total of increments, so an orphaned
+//! count may include increments from before its writer left. The cluster may since have deleted those, or included them
+//! in a string or a *merged count*, the cell into which a fold adds up the counts of finished origins. Applying the
+//! orphan would then add them again.
 //!
 //! The *whole-key* cell of a key holds its string, or the tombstone of a `DEL`. It supersedes the key's older cells.
 
@@ -54,7 +55,7 @@ pub(crate) struct History {
 }
 
 /// Why a key's orphans are not applied. The step answers with the variant's number, or with nil for a key that it
-/// applied.
+/// applied or skipped as reserved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Conflict {
     /// The orphans would replace a newer write.
@@ -124,8 +125,8 @@ struct Plan {
 
 impl<'a> MergedOrphans<'a> {
     fn of(orphans: &'a [(Stamp, Field, Content)], history: Option<&'a History>) -> Self {
-        // The newest `SET` or `DEL` among the orphans supersedes the older ones. `floor` is the stamp by which a cell
-        // is compared: for a count its start, and otherwise the cell's own.
+        // The newest `SET` or `DEL` among the orphans supersedes the older ones. `floor` returns the stamp that it must
+        // exceed to supersede a cell: the start stamp of a count, or any other cell's own stamp.
         let whole_key_orphans = orphans.iter().filter(|(_, field, _)| field.is_whole_key());
         let whole_key_stamp = whole_key_orphans.map(|(stamp, ..)| *stamp).max();
         let mut live: Vec<_> = orphans
@@ -174,7 +175,8 @@ impl<'a> MergedOrphans<'a> {
     }
 
     /// Returns `stamp`, the stamp of the visible cell in `field`, if that cell can conflict with the orphans. It cannot
-    /// if the orphans' writers had seen the cell, or the orphan from which an earlier `Adopt` wrote it.
+    /// in two cases: the orphans' writers had seen the cell, or an earlier `Adopt` made the cell from an orphan that
+    /// they had seen or written.
     fn stamp_if_unseen(&self, view: VisibleKey<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
         let is_seen = |dot: Dot| {
             self.seen.is_some_and(|seen| seen.contains(dot))
@@ -208,7 +210,8 @@ impl<'a> MergedOrphans<'a> {
             _ if role::is_merged_count(content) => true,
             // The orphan replaces an earlier version of the same count, which is safe unless that version is merged.
             Some((value, _)) => role::is_merged_count(&Content::from(value)),
-            // If the count had earlier versions, they have since been deleted or merged elsewhere.
+            // The key has no version of this count. That is safe only if the orphan is the count's first version,
+            // because earlier ones must have been deleted or merged.
             None => {
                 !role::is_first_count(content)
                     || view.cell(&Field::whole_key()).is_some_and(is_not_a_number)
@@ -287,7 +290,7 @@ impl<'a> MergedOrphans<'a> {
     /// Carries out `plan`. Writes values before removals, so that a key that keeps elements never looks empty, which
     /// would remove its TTL.
     ///
-    /// Each new cell records the dot of its orphan as its `source`, by which later runs recognize the orphan as
+    /// Each new cell records the dot of its orphan as its `source`, by which a later `Adopt` recognizes the orphan as
     /// applied.
     fn write(&self, cx: &mut Execution<'_>, key: &[u8], plan: &Plan) -> Result<(), Refused> {
         if plan.replaces_key {
@@ -341,8 +344,8 @@ fn write_element(
             let operation = Operation::Sets(change(Argument(key), vec![Argument(member)]));
             operation::perform_in_any_mode(cx, &operation)?;
         }
-        // Write the count without its start stamp, so that it starts at this write. Otherwise a string in the same
-        // write would supersede it.
+        // Write the count without its start stamp, so that it starts at this write. With its old start stamp it would
+        // be superseded by a string or whole-key tombstone that this step writes, or by an earlier one.
         (None, Some(value)) if role_of(field) == Role::Count => {
             // If the field holds a merged count, that includes other origins' increments, so add the orphan to it.
             let merged =

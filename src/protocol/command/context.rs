@@ -7,26 +7,28 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::time::WallTime;
 
-/// The client library name that `quorumor import` and `restore --as-new` send with `CLIENT SETINFO LIB-NAME`. The tasks
-/// of such a connection get `Context::is_copy`.
+/// The client library name that `quorumor import` and `restore --as-new` send with `CLIENT SETINFO LIB-NAME`. Such a
+/// connection gets `Context::decides_locally`, and from wire level 26 `Context::is_copy`.
 pub(crate) const COPY_LIBRARY: &str = "quorumor-copy";
 
 /// The settings that the client's connection and node attach to a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Context {
     pub(crate) database: Database,
-    /// Whether eventual mode may decide conditional writes on this replica's own view (`--conditional-writes local`),
-    /// instead of refusing them.
+    /// Whether eventual mode checks the conditions of writes against this replica's own data, instead of refusing the
+    /// writes. `--conditional-writes local` sets it, and so do imports.
     pub(crate) decides_locally: bool,
     /// Whether the reply is for RESP3, which shapes some replies differently.
     pub(crate) is_resp3: bool,
-    /// Whether a blocking command that finds nothing reports [`Blocked`] instead of nil.
+    /// Whether a blocking command that finds nothing reports [`Blocked`] along with its nil answer.
     pub(crate) may_block: bool,
     /// Whether the node was out of memory when it accepted a script.
     pub(crate) is_full: bool,
     /// In a partitioned cluster, the first and last hash slot that the task may touch.
     pub(crate) slots: Option<(u16, u16)>,
-    /// The wire level at which the task entered the log; `None` for 21. Commands and scripts behave as at that level.
+    /// The wire level whose behaviour commands and scripts follow in strong mode; `None` stands for 21. It is the level
+    /// at which the task entered the log, if its encoding carries that. Voters raise it to at least the level at which
+    /// the strong epoch began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) level: Option<u8>,
     /// Whether the task is part of an import or restore. It then chooses its cells so that importing the same key at

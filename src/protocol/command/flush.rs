@@ -13,7 +13,8 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Store;
 use crate::protocol::store::flushed::{MARKS_KEY, mark_field};
 
-/// A flush of up to this many keys deletes them at once: about a millisecond of work.
+/// A flush of up to this many keys deletes them at once: about a millisecond of work. Where a larger flush cannot use
+/// marks, as in eventual mode, this is also the number of tombstones per write.
 pub(crate) const AT_ONCE_MAX: usize = if cfg!(test) { 2 } else { 512 };
 
 /// Which keys a flush deletes.
@@ -38,7 +39,8 @@ impl Flush {
     }
 
     /// Hides the keys with marks. Deletes them at once instead in three cases: if they are few, in eventual mode, and
-    /// in a transaction or script, whose other writes would have the same stamp as a mark.
+    /// in a transaction or script. A mark hides only older cells, so it would miss the keys that the same transaction
+    /// has written before the flush, which have the mark's own stamp.
     pub(super) fn begin(self, cx: &mut Execution<'_>) -> Answer {
         let sizes = self
             .databases()
@@ -76,7 +78,7 @@ pub(super) fn sweep(cx: &mut Execution<'_>, stored: &[Argument<'_>]) -> Answer {
 }
 
 /// Returns the two writes that finish all flushes at once: tombstones for the hidden keys, and then for the marks.
-/// Marks must not outlast the log, so a switch to eventual mode and a recovery apply these writes.
+/// Marks must not outlast strong mode, so a switch to eventual mode and a quorum-loss recovery apply these writes.
 pub(crate) fn remainder(store: &Store, now: WallTime) -> [Vec<CellWrite>; 2] {
     let tombstone =
         |key, field| CellWrite { key, field, content: Content::Tombstone, seen: Seen::default() };

@@ -2,11 +2,12 @@
 //!
 //! A [`Task`] is a `Step`, which says what to do, with the `Context` of the client's connection. [`Operation`] is a
 //! released type and cannot gain variants, so `Step` wraps it, and adds scripts, internal steps and the commands in
-//! [`direct`](super::direct). The rules of [`operation`](super::operation) hold for all of them: above all, every
-//! replica computes the same result.
+//! [`direct`](super::direct). The rules of [`operation`](super::operation) hold for all of them: above all, every voter
+//! that executes a task must write the same data.
 //!
-//! A task that is just an operation with default settings is *plain*, and is encoded as that operation. Any other is
-//! *tagged*: it begins with `TAG`, and carries its context and wire level.
+//! A task that is just an operation with default settings is normally *plain*, and is encoded as that operation
+//! (`Task::encode_at` has the exception). Any other is *tagged*: it begins with `TAG`, and carries its context and wire
+//! level.
 //!
 //! A key's *stored name* is its name in the store, which also encodes its database.
 
@@ -142,7 +143,8 @@ impl<'a> Step<'a> {
     }
 
     /// Whether the step is refused while disk space is low. This includes a script that may write, unless it has the
-    /// flag `allow-oom`: another replica may execute the script, so the decision must be made before it runs.
+    /// flag `allow-oom`. A script cannot be checked at its first write, as for memory, because it may run at another
+    /// replica than the one whose disk is full.
     pub(crate) fn needs_space(&self) -> bool {
         self.may_grow()
         || self.any(|step| {
@@ -154,8 +156,8 @@ impl<'a> Step<'a> {
         self.any(|step| matches!(step, Self::Script(_)))
     }
 
-    /// Whether the answer may contain the current time or an idle time. This matters because the log's clock advances
-    /// only with entries.
+    /// Whether the answer may contain the current time or an idle time. The log's clock advances only with entries, so
+    /// in strong mode such a read has to enter the log to get a current time.
     pub(crate) fn reads_clock(&self) -> bool {
         self.any(|step| match step {
             Self::Command(arguments) => arguments.reads_clock(),
@@ -194,7 +196,8 @@ impl<'a> Step<'a> {
         })
     }
 
-    /// Whether the step may read keys that it does not name, and so needs the whole store under the shard's lock.
+    /// Whether the step needs the whole store under the shard's lock. It is false only for a single operation or direct
+    /// command that reads no keys but those that it names.
     #[inline]
     pub(crate) fn needs_store(&self) -> bool {
         match self {
@@ -218,7 +221,7 @@ impl<'a> Step<'a> {
     /// Returns the error text if eventual mode refuses the step. `describe_command` names the command in that text.
     ///
     /// With `decides_locally` (`--conditional-writes local`), only stream writes are refused. The commands inside a
-    /// transaction or script are checked one by one when they run.
+    /// `Step::Batch` or script are not checked here, but one by one when they run.
     #[inline]
     pub(crate) fn refusal(
         &self,
@@ -258,7 +261,9 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// Executes the step. A step that fails has changed nothing, unless it is a script.
+    /// Executes the step. A step that fails has written no cells, with two exceptions. A script keeps its writes from
+    /// before an error. A stream command may find its reply too large (`TooMuch`) after it has written, and then the
+    /// caller discards the writes.
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
         if cx.mode() == Mode::Eventual
             && let Some(text) =
@@ -328,8 +333,9 @@ impl<'a> Step<'a> {
 }
 
 impl<'a> Task<'a> {
-    /// Creates a task that keeps only the parts of `context` that `step` depends on, so that most tasks are encoded as
-    /// plain operations.
+    /// Creates a task. For a single operation it keeps only the context's database, and `decides_locally` if the
+    /// operation needs it, so that most tasks are encoded as plain operations. In particular, `is_copy` has no effect
+    /// on such a task.
     #[inline]
     pub(crate) fn new(context: Context, step: Step<'a>) -> Self {
         let context = match &step {
@@ -368,20 +374,21 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// Returns the stored names of the task's keys.
+    /// Returns the stored names that the task's keys have in the database of its context.
     pub(crate) fn stored_keys(&self) -> impl Iterator<Item = Cow<'a, [u8]>> + use<'a> {
         let database = self.context.database;
         self.step.keys().into_iter().map(move |key| database.stored(key.0))
     }
 
-    /// Encodes the task for a log entry or another node. `is_out_of_memory` is this node's state, by which a script's
-    /// writes are refused at every replica alike.
+    /// Encodes the task for a log entry or another node. `is_out_of_memory` says whether this node is at its memory
+    /// limit. A tagged task carries it, so that all replicas that run a script agree on whether to refuse its writes.
     pub(crate) fn encode(&self, is_out_of_memory: bool) -> Vec<u8> {
         self.encode_at(self.context.level.unwrap_or_default(), is_out_of_memory)
     }
 
-    /// Encodes the task for a log at wire level `level`. A plain operation carries no level. The exception is an
-    /// increment from level 23, because the cells that it writes depend on the level.
+    /// Encodes the task for a log at wire level `level`. An operation with default settings stays plain, and carries no
+    /// level. The exception is an increment from level 23, which may write a count instead of a string, and is tagged
+    /// so that voters know its level.
     pub(crate) fn encode_at(&self, level: u8, is_out_of_memory: bool) -> Vec<u8> {
         if let Step::Operation(operation) = &self.step
             && self.context == Context::default()
@@ -453,7 +460,7 @@ impl<'a> Task<'a> {
         if self.step.is_write() || self.step.needs_store() {
             return None;
         }
-        // Strong mode refuses no command, and the origin is never used, because nothing is written.
+        // Pass `Mode::Strong` to skip the `refusal` check. The origin is never used, because nothing is written.
         let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0).into());
         cx.context = self.context;
         let extent = || match &self.step {
@@ -530,6 +537,7 @@ mod tests {
         assert!(Task::decode(&task.encode_at(LEVEL_MAX + 1, IS_OUT_OF_MEMORY)).is_err());
     }
 
+    /// Voters below level 26 do not know `is_copy`, so at those levels a task must encode as if it were not set.
     #[test]
     fn copy_flag_is_encoded_only_from_level_26() {
         let step = Step::Batch { watched: Vec::new(), steps: Vec::new() };

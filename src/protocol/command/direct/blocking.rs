@@ -26,15 +26,16 @@ pub(crate) struct DryRun<'a>(Execution<'a>);
 pub(crate) enum Readiness {
     /// The command would return data or an error.
     Ready,
-    /// The command is a pop, and its keys have no elements.
+    /// The command is a pop, and none of its keys has the type that it pops from.
     Empty,
-    /// The command reads streams that have no new entries for it.
+    /// The command has found nothing for another reason: it reads streams that have no new entries for it, or it is a
+    /// move whose destination exists but whose source does not.
     Blocked,
 }
 
 impl<'a> DryRun<'a> {
     pub(crate) fn new(store: &'a Store, wall: WallTime) -> Self {
-        // The random seed (`dice`) and the origin do not matter here. Strong mode allows every command.
+        // The random seed and the origin do not matter here. Pass `Mode::Strong`, which allows every command.
         let mut cx = Execution::new(
             store.reader(),
             Some(store),

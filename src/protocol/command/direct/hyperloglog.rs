@@ -87,7 +87,7 @@ impl Sketch {
         let mut text = b"HYLL".to_vec();
         text.push(sparse.is_some().into());
         text.resize(HEADER_BYTES - 1, 0);
-        // Set the header's last bit, which tells Redis that the cached estimate is stale.
+        // Set the top bit of the header's last byte, which tells Redis that the cached estimate is stale.
         text.push(0x80);
         text.extend(sparse.unwrap_or_else(|| {
             let pack = |four: &[u8]| {
@@ -156,8 +156,8 @@ fn sigma(share: f64) -> f64 {
     terms.take(64).fold(share, |sum, (power, factor)| sum + power * factor)
 }
 
-/// Ertl's correction for saturated registers, where x is the `share` of the others: (1 − x − Σ (1 − x^(2^−k))² · 2^−k)
-/// / 3.
+/// Ertl's correction for saturated registers, where x is the `share` of the others:
+/// (1 − x − Σ (1 − x^(2^−k))² · 2^−k) / 3.
 fn tau(share: f64) -> f64 {
     if share == 0.0 {
         return 0.0;

@@ -4,7 +4,9 @@
 //! direct command enters the log as an `ArgumentList` instead. Every voter must therefore parse it alike, so its
 //! parsing may change only with the wire level.
 //!
-//! Each command is one function that checks everything before it writes, in Redis' order and with Redis' errors.
+//! Each command is one function that checks its arguments and keys before it writes, in Redis' order and with Redis'
+//! errors. Only a reply that is too large may be found afterwards. The whole task or script is then refused, and its
+//! writes are discarded.
 
 pub(super) mod bits;
 pub(crate) mod blocking;

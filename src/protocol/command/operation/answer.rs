@@ -81,7 +81,7 @@ pub enum Refused {
     /// There is no such element.
     #[error("ERR index out of range")]
     NoIndex,
-    /// A string or an offset into it exceeds the maximum string size.
+    /// A string, an offset into it or a cell exceeds the maximum size, or a transaction has already written too much.
     #[error("ERR string exceeds maximum allowed size (proto-max-bulk-len)")]
     TooLong,
     /// A negative offset.
@@ -137,7 +137,7 @@ pub enum Why {
     Count,
     /// The command must give an element to exactly one client.
     Take,
-    /// The command makes several commands atomic.
+    /// The command makes several commands atomic: it is `WATCH`, or a transaction with watched keys.
     Together,
     /// The command addresses elements by index.
     Position,

@@ -6,9 +6,9 @@
 //! - **Staging.** A single operation reads only the store. A transaction or script must also see its own earlier
 //!   writes, and calls `Execution::stage` for that (`staging`).
 //! - **Causal context.** In eventual mode, each cell records which versions its writer had seen (`CellWrite::seen`).
-//! - **Expired keys.** An expired key's cells stay in the store until they are purged. So the first write to such a key
-//!   includes an *end marker*, a cell that supersedes the expired content but not concurrent new writes
-//!   (`store::ends`).
+//! - **Expired keys.** An expired key's cells stay in the store until they are purged. A write that recreates such a
+//!   key must supersede them. Unless it replaces the whole key, as `SET` does, it includes an *end marker*: a cell that
+//!   supersedes the expired content but not concurrent new writes (`store::ends`).
 //!
 //! The *whole-key* cell of a key holds its string, or a tombstone. Either supersedes all older cells of the key. A
 //! key's *deadline* is its expiry time.
@@ -32,8 +32,9 @@ use crate::protocol::store::Version;
 use crate::protocol::store::scan::Position;
 use crate::protocol::store::{Extent, Kind, Limit, Reader, Store, VisibleKey};
 
-/// The maximum size of the values that a transaction or script writes. A command of a few dozen bytes can create a
-/// value of the maximum size, so even a short transaction could exhaust memory.
+/// The limit on the total size of the values that a transaction or script writes. Past it, a transaction's further
+/// writes are refused and a script is aborted. A command of a few dozen bytes can create a value of the maximum size,
+/// so even a short transaction could exhaust memory.
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
 /// The context through which one task reads and writes keys.
@@ -42,7 +43,7 @@ pub(in crate::protocol::command) struct Execution<'a> {
     pub(in crate::protocol::command) effects: Effects,
     /// The work that the task's scripts have used so far, in units of about one Lua instruction.
     pub(in crate::protocol::command) work: u64,
-    /// Bounds the data that a read without the shard's lock may touch.
+    /// For a read without the shard's lock: the limit on the data that it may touch, and how much of each key it needs.
     pub(in crate::protocol::command) limit: Option<(&'a Limit, Extent)>,
     reader: &'a Reader,
     /// `None` for a read without the shard's lock, which has only `reader`.
@@ -55,7 +56,7 @@ pub(in crate::protocol::command) struct Execution<'a> {
     cells: Cells,
     /// The total size of the values in `cells`.
     bytes: usize,
-    /// The latest end marker time among the expired keys that this task has recreated.
+    /// The latest time in the end markers for the expired keys that this task has recreated.
     latest_expiry: WallTime,
     staging: Option<Staging<'a>>,
     /// The indexes of the staged cells that get their causal context in `finish`, each with the value of
@@ -143,9 +144,9 @@ impl<'a> Execution<'a> {
         self.mode
     }
 
-    /// Whether the cells must be chosen so that they merge well with concurrent writes. That holds in eventual mode,
-    /// and in strong mode from wire level 24, where late writes may still be merged. Older log entries assume that no
-    /// concurrent write exists.
+    /// Whether the cells must be chosen so that they merge well with concurrent writes. That holds in eventual mode. It
+    /// also holds in strong mode from wire level 24, which merges late writes with the log's own. Log entries of older
+    /// levels assume that no concurrent write exists.
     pub(in crate::protocol::command) fn must_merge(&self) -> bool {
         self.mode == Mode::Eventual || self.context.level >= Some(LEVEL_24)
     }
@@ -166,7 +167,8 @@ impl<'a> Execution<'a> {
         self.random.below(end as u64) as usize
     }
 
-    /// Returns the store, for access beyond single keys. Only operations that declare `needs_store` may rely on it.
+    /// Returns the store, for access beyond single keys. It is `None` for a read without the shard's lock, so a read
+    /// may rely on it only if it declares `needs_store`.
     pub(in crate::protocol::command) fn store(&self) -> Option<&'a Store> {
         self.store
     }
@@ -189,8 +191,8 @@ impl<'a> Execution<'a> {
         self.staging.get_or_insert_with(|| Staging::new(reader, origin));
     }
 
-    /// Returns a savepoint for `roll_back`. Staging must have started. Until `release`, the cells written so far keep
-    /// their values even if they are overwritten, because a rollback needs them.
+    /// Returns a savepoint for `roll_back`. Staging must have started. Until `release_savepoint`, the cells written so
+    /// far keep their values even if they are overwritten, because a rollback needs them.
     pub(in crate::protocol::command) fn savepoint(&mut self) -> Savepoint {
         self.staging.iter_mut().for_each(|staging| staging.pin(self.cells.len()));
         Savepoint {
@@ -385,7 +387,7 @@ impl<'a> Execution<'a> {
         self.read(key, |view| view.kind())
     }
 
-    /// Returns a key's version, which `WATCH` uses to detect changes.
+    /// Returns the hash of a key's visible cells that `WATCH` uses to detect changes.
     pub(in crate::protocol::command) fn version(&self, key: &[u8]) -> Version {
         self.read(key, |view| Version(view.version()))
     }
@@ -395,7 +397,8 @@ impl<'a> Execution<'a> {
         self.put_replacing(key, field, content, None);
     }
 
-    /// Writes one cell, and adds `replaced_dot`, the dot of the version that it replaces, to its causal context.
+    /// Writes one cell. Adds `replaced_dot`, the dot of the value that it replaces, to its causal context, unless that
+    /// dot has this task's own origin.
     #[inline]
     pub(in crate::protocol::command) fn put_replacing(
         &mut self,
@@ -409,8 +412,8 @@ impl<'a> Execution<'a> {
         self.put_stored(&self.stored_name(key), field, content, replaced_dot);
     }
 
-    /// Runs `write`, and adds the dot `source` to the causal context of the cells that it writes. This records from
-    /// which orphan they were made.
+    /// Runs `write`, and records that the cells that it writes were made from the orphan with the dot `source`, by
+    /// adding that dot to their causal context. A dot of this task's own origin is not added.
     pub(in crate::protocol::command) fn with_source<T>(
         &mut self,
         source: Option<Dot>,
@@ -437,12 +440,14 @@ impl<'a> Execution<'a> {
             Mode::Eventual if !self.is_staged() => {
                 self.causal_context(key, &field, &content, self.latest_expiry)
             }
-            // The store may hold this task's own staged changes now, so `finish` adds the context.
+            // Staging changes large keys in place, so the store may show this task's own writes now. The causal context
+            // must not include those, so `finish` adds it after staging has undone them.
             Mode::Eventual => {
                 self.awaiting_context.push((index, self.latest_expiry));
                 (Key::from(key), Seen::default())
             }
-            // Replicas may have seen different versions of the cell, so strong writes take no context from the store.
+            // Voters must write identical cells, but their stores may hold different tombstones and histories. So
+            // strong writes take no causal context from the store.
             Mode::Strong => (Key::from(key), Seen::default()),
         };
         if let Some(replaced_dot) =
@@ -477,8 +482,9 @@ impl<'a> Execution<'a> {
         latest_expiry: WallTime,
     ) -> (Key, Seen) {
         let (key, mut seen) = self.reader.prepare_for(key, field, content, self.origin(), self.now);
-        // An end marker spares only the cells whose writers knew of the expiry. So a cell of a recreated key must know
-        // a time that is at least that of this task's own marker.
+        // The key has expired, and the context says that the writer knew this up to its own time. This task's end
+        // marker can have a later time, if other writers' clocks were ahead. A marker spares only the cells whose
+        // writers knew of an expiry at its time or later, so raise the context to that time.
         if seen.expired_until() > WallTime(0) {
             seen.insert_expired_until(latest_expiry);
         }
@@ -506,12 +512,13 @@ impl<'a> Execution<'a> {
     /// Prepares an absent or expired key for its first write, so that neither expired content nor an old TTL returns.
     /// Does nothing if the key exists.
     ///
-    /// Voters purge expired keys at different times, so only some of them may need an end marker. But all must write
-    /// the same number of cells, to use the same dots. So a voter that needs no marker writes a *filler*, a cell that
-    /// only uses up a dot.
+    /// Voters purge expired keys at different times, so one may need an end marker for a key that another has purged.
+    /// But all must write the same number of cells, to use the same dots. So a voter that needs no marker writes a
+    /// *filler*, a cell that only uses up a dot.
     pub(in crate::protocol::command) fn prepare_new_key(&mut self, key: &[u8]) {
-        // An asynchronous flush hides a key until the whole key is replaced, so a new key must be written that way
-        // during a flush. From wire level 25 only a flush of the key's own database counts; below that, any flush does.
+        // The key's old cells may be hidden by an asynchronous flush that has not deleted them yet. Only a write to the
+        // whole key replaces those, so during a flush a new key begins with a whole-key tombstone. From wire level 25
+        // only a flush of the key's own database counts; below that, any flush does.
         let is_flushing = |store: &Store| {
             if self.context.level >= Some(LEVEL_25) {
                 store.is_flushing_database(self.context.database)
@@ -542,8 +549,9 @@ impl<'a> Execution<'a> {
             }
             Some((_, marker_time)) => {
                 self.latest_expiry = self.latest_expiry.max(marker_time);
-                // If all members have agreed to purge the key, some may have done so already, and a real marker would
-                // supersede their new writes. So write a blank marker, which supersedes nothing.
+                // If all members have agreed to purge the key, another one may have purged it and then written it anew,
+                // without recording the expiry in its causal context. A real marker would supersede that write. So
+                // write a *blank* marker, which supersedes nothing.
                 let is_agreed = self.store.is_some_and(|store| store.is_agreed_purgeable(&stored));
                 return self.put_tombstone_quietly(
                     key,
@@ -561,7 +569,8 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Like [`Self::prepare_new_key`], for a value that cannot merge: it supersedes concurrent writes to the key.
+    /// Like [`Self::prepare_new_key`], but writes a whole-key tombstone, which also supersedes older concurrent writes
+    /// to the key. It is for values that cannot or need not merge with those.
     pub(in crate::protocol::command) fn prepare_new_key_exclusive(&mut self, key: &[u8]) {
         if self.kind(key).is_none() {
             self.put_tombstone_quietly(key, Field::whole_key());
@@ -596,8 +605,8 @@ impl<'a> Execution<'a> {
 
     /// Removes the TTL of a key that has lost its last element.
     pub(in crate::protocol::command) fn on_key_emptied(&mut self, key: &[u8]) {
-        // With staging, the key already looks absent here, so `persist` does nothing. Remove the TTL that it has left
-        // behind.
+        // Without staging, the key still looks as before the removal, and `persist` removes its TTL. With staging it
+        // already looks absent, so `persist` does nothing, and the leftover TTL is removed here.
         let has_leftover_ttl = |view: VisibleKey<'_>| view.leftover_deadline().is_some();
         if !self.persist(key) && self.must_merge() && self.read(key, has_leftover_ttl) {
             self.put(key, role::deadline_field(), Content::Tombstone);
@@ -630,6 +639,6 @@ pub(in crate::protocol::command) fn check_names<T: AsRef<[u8]>>(
     }
 }
 
-/// The maximum number of keys that one `SCAN` examines, whatever its `COUNT` hint, and that `KEYS` examines before it
-/// releases the shard's lock. That takes under a millisecond.
+/// The maximum number of keys in one `SCAN` page before filtering, whatever its `COUNT` hint. `KEYS` in the listener
+/// also releases the shard's lock after this many. That takes under a millisecond.
 pub const SCANNED_MAX: usize = 1_000;

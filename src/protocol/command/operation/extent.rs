@@ -67,8 +67,8 @@ impl Operation<'_> {
     }
 }
 
-/// Returns an upper bound on the length of the range from `start` to `end`, if both indexes have the same sign.
-/// Otherwise the length depends on the key's size.
+/// Returns an upper bound on the length of the range from `start` to `end`. Returns `None` if `end` is below `start`,
+/// or if only one index counts from the end, so that the length depends on the key's size.
 fn range_length(start: i64, end: i64) -> Option<usize> {
     let length = usize::try_from(end.checked_sub(start)?).ok()?.checked_add(1)?;
     ((start < 0) == (end < 0)).then_some(length)
@@ -127,6 +127,8 @@ mod tests {
         limit.is_exceeded()
     }
 
+    /// The keys are a string of 600 kB (`long`), a small set (`few`), a hash of 3,000 small fields (`wide`), the same
+    /// hash with one value of 600 kB (`deep`), and a long list and sorted set.
     #[test]
     fn a_read_is_slow_only_if_it_touches_much_data() {
         let pairs: String = (0..3_000).map(|n| format!(" {n} {n}")).collect();

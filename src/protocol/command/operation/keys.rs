@@ -4,9 +4,9 @@
 //! `SET` and `DEL` supersede that cell like any older one. Of a concurrent `EXPIRE` and `SET`, the greater stamp wins:
 //! the new value has the TTL only if the `EXPIRE` wins.
 //!
-//! A key whose deadline is past at an operation's time is invisible, without any further write. So that no expired
-//! content comes back, the next write to the key begins with an *end marker*, a cell that supersedes that content
-//! (`store::ends`). In strong mode it may begin with a delete instead.
+//! A key whose deadline is past at an operation's time is invisible, without any further write. Its cells remain in the
+//! store for a while, and must not come back when the key is recreated. So such a write either replaces the whole key,
+//! or begins with an *end marker*, a cell that supersedes the expired content (`store::ends`).
 
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +21,8 @@ use crate::protocol::store::Kind;
 use super::Mode;
 use super::execution::SCANNED_MAX;
 
-/// How many random slots `RANDOMKEY` probes before it scans for the next slot with a key. A *slot* here is an index
-/// into the store's table of keys, and may be empty.
+/// How many random slots `RANDOMKEY` tries before it scans for the next slot with a key. A *slot* here is an index into
+/// the store's table of keys, and may be empty.
 const RANDOM_PROBES_MAX: usize = 1_000;
 
 /// The condition under which `EXPIRE` sets a TTL.
@@ -181,7 +181,7 @@ impl<'a> Keys<'a> {
         matches!(self, Self::Copy { .. })
     }
 
-    /// Whether the operation reads more than the keys that it names.
+    /// Whether the operation reads keys that it does not name.
     pub(super) fn needs_store(&self) -> bool {
         matches!(self, Self::Size | Self::Random | Self::All { .. } | Self::Scan { .. })
     }
@@ -254,8 +254,9 @@ impl<'a> Keys<'a> {
             }),
             Self::Memory(key) => cx.read(key, |view| match view.kind() {
                 None => Answer::Nil,
-                // In a script or transaction, the answer may end up in a write, so it must be the same at every
-                // replica. Use a bound that depends only on the visible cells.
+                // A script may write this answer into a key, so every voter must get the same one. The real footprint
+                // differs between replicas. Wherever writes are staged, use a bound that depends only on the visible
+                // cells.
                 Some(_) if cx.mode() == Mode::Strong && cx.is_staged() => {
                     Answer::count(key.len() + view.bytes_max())
                 }
@@ -373,8 +374,9 @@ impl KeyCopy {
         event: &'static str,
     ) {
         cx.set_events(event, REPLACED);
-        // A whole-key tombstone removes the destination's old content, unless the copy is a string, which does that
-        // itself. An import (`is_copy`) into an absent key writes none, so that concurrent writes to the key survive.
+        // A whole-key tombstone removes the destination's old content. A string needs none, because it replaces the
+        // whole key itself. An import (`is_copy`) into an absent key writes none either, so that concurrent writes to
+        // the key survive.
         if cx.context.is_copy && cx.kind(key).is_none() {
             cx.prepare_new_key(key);
         } else if !self.cells.iter().any(|(field, _)| field.is_whole_key()) {
@@ -412,9 +414,9 @@ fn random_key(cx: &mut Execution<'_>) -> Answer {
         let from = cx.random_below(store.slots());
         return Answer::bulk_or_nil((from..store.slots()).chain(0..from).find_map(name_in));
     }
-    // In a transaction or script, some keys may not be in the store yet. Also, slots differ between replicas, so
-    // probing them would take a different number of draws at each. Make a single draw among the sorted names instead,
-    // so that later random numbers are the same at every replica.
+    // In a transaction or script, some keys may not be in the store yet. Also, slots differ between replicas, so each
+    // voter would need a different number of draws to find a key. Make a single draw among the sorted names instead, so
+    // that the key and all later random numbers are the same at every voter.
     let mut keys = Vec::new();
     cx.each_key(|key, _| keys.push(key.to_vec()));
     if keys.is_empty() {

@@ -5,8 +5,9 @@
 //! ones at that end, so concurrent pushes end up side by side in the order of their origins, and none is lost. Commands
 //! that write by list index need strong mode, where all replicas see one order.
 //!
-//! An import or a restore writes a *copy* of a list from elsewhere. Its places depend only on the elements, so if two
-//! nodes import the same list, they write the same cells, which merge into one list.
+//! An import or a restore (`Context::is_copy`) writes a *copy* of a list from elsewhere. The places of a copy depend
+//! only on its elements, and not on the writer. So if two nodes import the same list, they write the same cells, which
+//! merge into one list.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +34,8 @@ const STEP_MIN: i64 = 1 << 8;
 /// The origin in the places of a copy. No real writer has it.
 const COPY_ORIGIN: Origin = Origin(0);
 
-/// The elements of a copy form *runs* that share a number and differ in their index. A run ends at this many elements
-/// or bytes, because an insertion into it has to renumber the rest of the run.
+/// The elements of a copy form *blocks* that share a number and differ in their index. A block ends at this many
+/// elements or bytes, because an insertion into it has to renumber the rest of the block.
 const COPY_RUN_ELEMENTS_MAX: u32 = 500;
 const COPY_RUN_BYTES_MAX: usize = 1 << 20;
 
@@ -306,7 +307,7 @@ fn push(
 /// Appends elements of a copy, at places that do not depend on how the copy is divided into pushes. `next_number` is
 /// the number that a push at the list's end would take.
 fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], next_number: i64) {
-    // If the list ends with a run of the copy, continue that run: get its number, next index and size.
+    // If the list ends with a block of the copy, continue that block: get its number, next index and size.
     let open_run = cx.read(key, |view| {
         let (last, _) =
             view.elements().next_back().filter(|(place, _)| place.origin == COPY_ORIGIN)?;
@@ -327,9 +328,10 @@ fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], ne
 
 /// Returns the index in the place of a write's first element.
 ///
-/// A push after a pop may get the popped element's number and origin. If it got the same place, a concurrent pop of the
-/// old element at another node would remove the new one. So in eventual mode the index is a hash of the store's newest
-/// stamp, which differs for each write. In strong mode it is 0, because the log's pops are never concurrent.
+/// Suppose that node A pops the last element and then pushes a new one, while node B concurrently pops the same old
+/// element. The new element may get the old one's number and origin. If it also got the same index, B's tombstone could
+/// remove it. So in eventual mode the index is a hash of the store's newest stamp, which differs for each write. In
+/// strong mode it is 0, because the log's pops are never concurrent.
 fn first_place_index(cx: &Execution<'_>) -> u32 {
     let newest = cx.store().filter(|_| cx.mode() == Mode::Eventual).and_then(Store::newest);
     newest.map_or(0, |stamp| {
@@ -392,7 +394,8 @@ fn move_one(
     // Push before removing, so that rotating a list of one element never empties it.
     let only_if_present = false;
     push(cx, to, &[Argument(&element)], to_end, only_if_present)?;
-    // After the push, a rotated list is longer than `len`. Pass a length at which it cannot count as emptied.
+    // If `from` and `to` are one list, the push has just added an element, so this removal cannot empty it. Pass a
+    // length that keeps `remove_places` from treating it as emptied.
     remove_places(cx, from, &[place], if from == to { usize::MAX } else { len });
     Ok(Answer::Bulk(element))
 }

@@ -1,17 +1,24 @@
 //! Operations: clients' commands on keys, and the single function that turns them into cells.
 //!
 //! [`execute`] takes an operation and the store, and returns the cells to write and the client's answer. Both modes use
-//! the same code. In eventual mode each node executes its own clients' operations. In strong mode every replica
-//! executes every entry of the replicated log: an encoded operation ([`Operation::encode`]) with its [`Moment`].
+//! the same code. In eventual mode each node executes its own clients' operations. In strong mode a write enters the
+//! replicated log as an encoded operation ([`Operation::encode`]) with its [`Moment`], and every voter that follows the
+//! log executes it. Other members receive the resulting cells by gossip.
 //!
 //! Invariants:
-//! - The result depends only on the arguments and on visible cells. It never depends on tombstones, which a replica may
-//!   have collected already, or on anything that only one node knows. In strong mode it does not depend on the
-//!   executing node either.
-//! - The proposer fixes the inputs that would differ between replicas: the time and the random seed are in the
+//! - The cells that an operation writes depend only on its arguments, the visible cells and the wire level. They never
+//!   depend on tombstones, which a replica may have collected already. In strong mode they do not depend on the
+//!   executing node either. The exception is the cell with which a write creates a key, which varies with whether the
+//!   replica has purged the key's expired content (`Execution::prepare_new_key`). Eventual mode also uses the replica's
+//!   own history for causal contexts and list positions.
+//! - Answers follow the same rule, except for those that show how a replica stores its keys: `SCAN`, `KEYS`,
+//!   `RANDOMKEY` and `MEMORY USAGE`. Scripts, which could write such an answer into a key, get reproducible versions of
+//!   them.
+//! - The proposer fixes the inputs that would differ between voters: the time and the random seed are in the
 //!   [`Moment`].
-//! - In strong mode a command has Redis' semantics. In eventual mode the commands that [`Operation::needs_order`] names
-//!   are refused, and the others write cells that merge without any avoidable lost update.
+//! - In strong mode a command has Redis' semantics. Eventual mode refuses the commands for which
+//!   [`Operation::needs_order`] gives a reason, unless the task sets `Context::decides_locally`. The other commands
+//!   write cells that merge without any avoidable lost update.
 //! - Each mode can read the other's data: the modes differ in which cells they write, not in what cells mean. For
 //!   example, a counter is a string plus each origin's *count* of later increments. Strong mode writes a count too, or
 //!   the string if a count would overflow or an older wire level requires it.
@@ -19,6 +26,20 @@
 //!
 //! Each data type has a file with its operations, which read and write through `execution`. Command names and options
 //! are parsed elsewhere, in `parse`.
+//!
+//! The public names here are released and cannot change. These are the less obvious ones:
+//!
+//! | Name | Meaning |
+//! |---|---|
+//! | `Text` | An operation on Redis strings |
+//! | `Why` | The reason why a command needs strong mode; `Together` is that of `WATCH` |
+//! | `Expiry`, `Ends` | What a write does to a key's TTL; an expiry time |
+//! | `When`, `Only`, `Toward` | The conditions of `SET` and `ZADD` (`NX`, `XX`), of `EXPIRE`, and of `ZADD` (`GT`, `LT`) |
+//! | `End`, `By` | An end of a list; a range of a sorted set |
+//! | `Part` | The cursor and options of one page of `HSCAN`, `SSCAN` or `ZSCAN` |
+//! | `Inside` | A subcommand of `OBJECT` |
+//! | `Refused::TooLong`, `Refused::TooMuch` | A write is too large; a reply is too large |
+//! | `Answer::Misread` | An error reply with any text |
 
 mod answer;
 mod events;
@@ -79,9 +100,9 @@ pub const BATCH_MAX: usize = 65_536;
 /// The initial buffer size for an encoded operation. Most operations fit, and so need only one allocation.
 const INITIAL_CAPACITY: usize = 192;
 
-/// The first byte of an encoded `SET` without options: the one byte that MessagePack never uses. It is followed by the
-/// key's length in one byte, the key and the value. In MessagePack, the names of four enum variants would take a fifth
-/// of a typical entry, and every voter would have to parse them.
+/// The first byte of the short encoding of a `SET` that has no options and a key of up to 255 bytes. It is the one byte
+/// that MessagePack never uses, and is followed by the key's length in one byte, the key and the value. In MessagePack,
+/// the names of four enum variants would take a fifth of a typical entry, and every voter would have to parse them.
 const PLAIN_SET: u8 = 0xc1;
 
 /// One argument of an operation, as borrowed bytes.
@@ -115,7 +136,7 @@ pub enum Operation<'a> {
     },
 }
 
-/// The time and random seed of an operation. Its proposer chooses them, so that all replicas compute the same result.
+/// The time and random seed of an operation. Its proposer chooses them, so that all voters compute the same result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Moment {
     /// The wall-clock time at which the operation executes.
@@ -200,7 +221,7 @@ pub enum DecodeError {
     /// Extra bytes follow the operation.
     #[error("an operation is followed by bytes that do not belong to it")]
     Surplus,
-    /// A batch is nested or too long.
+    /// A batch contains another batch, or has more than `BATCH_MAX` operations.
     #[error("a batch of operations that no client can have asked for")]
     Batch,
 }
@@ -252,8 +273,8 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Whether the operation may use more memory, and so is refused at the memory limit. It is false for operations
-    /// that only remove data or change a TTL. This matches Redis' `denyoom` flag.
+    /// Whether the operation may use more memory, and so is refused at the memory limit. Like Redis' `denyoom` flag, it
+    /// is false for reads, removals, changes of a TTL, `RENAME` and `SMOVE`.
     #[inline]
     pub fn may_grow(&self) -> bool {
         match self {
@@ -267,7 +288,8 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Returns the reason why eventual mode refuses the operation, if it does.
+    /// Returns the reason why the operation needs the total order of strong mode, if it does. Eventual mode refuses
+    /// such an operation, unless its task sets `Context::decides_locally`.
     #[inline]
     pub fn needs_order(&self) -> Option<Why> {
         match self {
@@ -313,7 +335,7 @@ impl<'a> Operation<'a> {
         Self::Text(Text::Set { key, value, expiry, when: When::Always, get: false })
     }
 
-    /// Whether the operation reads more than the keys that it names.
+    /// Whether the operation reads keys that it does not name, as `SCAN` and `DBSIZE` do.
     pub(crate) fn needs_store(&self) -> bool {
         match self {
             Self::Keys(operation) => operation.needs_store(),
@@ -343,7 +365,7 @@ impl<'a> Operation<'a> {
         bytes
     }
 
-    /// Returns the key and value of an encoded plain `SET`, the only operation that is not MessagePack.
+    /// Returns the key and value of a `SET` in its short encoding (`PLAIN_SET`), the only one that is not MessagePack.
     #[inline]
     pub(crate) fn plain_set(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
         let [PLAIN_SET, length, rest @ ..] = bytes else { return None };
@@ -397,12 +419,12 @@ pub fn read(reader: &Reader, operation: &Operation<'_>, moment: Moment) -> Optio
     if operation.is_write() || operation.needs_store() {
         return None;
     }
-    // Strong mode refuses no operation, and the origin is never used, because nothing is written.
+    // Pass `Mode::Strong` to skip the `needs_order` check. The origin is never used, because nothing is written.
     let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0).into());
     Some(perform(&mut cx, operation))
 }
 
-/// Returns the answer that an operation would get, without changing `store`. The cells of a write are discarded.
+/// Executes an operation as a dry run: returns the answer that it would get in strong mode, and discards its cells.
 pub fn look(store: &Store, operation: &Operation<'_>, moment: Moment) -> Answer {
     let read = read(store.reader(), operation, moment);
     read.unwrap_or_else(|| execute(store, operation, moment, Mode::Strong, Origin(0).into()).answer)
@@ -453,7 +475,8 @@ pub(super) fn perform_in_any_mode(
 }
 
 /// Executes the steps of a transaction in order. As in Redis, a refused step changes nothing and the others still run.
-/// If the combined answer is too large, the whole transaction is refused.
+/// Once the transaction has written too much, its further writes are refused (`TooLong`). If one answer or all of them
+/// together are too large, the whole transaction is refused (`TooMuch`).
 ///
 /// Each item is the step's operation (if it has one), whether it writes, and the function that executes it.
 pub(super) fn perform_transaction<'s>(
@@ -465,9 +488,9 @@ pub(super) fn perform_transaction<'s>(
     let (mut answers, mut answer_bytes, mut scan_bytes) = (Vec::with_capacity(steps.len()), 0, 0);
     for (operation, is_write, perform) in steps {
         let answer = match operation {
-            // A scan's results differ between replicas, so their size must not decide whether the transaction is
-            // refused. Scans therefore have a separate limit, past which they return an empty page with the same
-            // cursor.
+            // The keys of a `SCAN` page differ between replicas. If their size counted towards the limit on answers,
+            // one voter could refuse a transaction that another applies. Scans therefore have a separate limit, past
+            // which they return an empty page with the same cursor.
             Some(Operation::Keys(Keys::Scan { cursor, .. }))
                 if scan_bytes > ANSWER_BYTES_MAX / 2 =>
             {

@@ -1,8 +1,8 @@
 //! Property tests of the data types in eventual mode. However messages are lost, duplicated or reordered, all nodes
 //! converge, and no update is lost needlessly.
 //!
-//! A run is a random list of `Step`s on three shards. A step names its operation by a number, its *kind*, which the
-//! function `operation` maps to a command. After the steps, `Cluster::settle` lets the nodes converge, and the test
+//! A test case is a random list of `Step`s on three nodes. A step names its operation by a number, its *kind*, which
+//! the function `operation` maps to a command. After the steps, `Cluster::settle` lets the nodes converge, and the test
 //! compares their answers with each other or with a small model.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,7 +27,7 @@ const NODES: usize = 3;
 /// The keys that get operations of every data type, so that concurrent writes leave values of several types.
 const MIXED_TYPE_KEYS: [&str; 2] = ["m", "n"];
 
-/// A step of a run.
+/// A step of a test case.
 #[derive(Clone, Debug)]
 enum Step {
     /// A client sends an operation of this `kind` to a node. `key` and `name` are indexes that choose the key, and the
@@ -71,7 +71,7 @@ const NAMES: [&str; 3] = ["x", "y", "z"];
 /// The total number of operation kinds.
 const ALL_KINDS: u8 = 26;
 
-/// Generates runs whose operations have kinds below `kinds`.
+/// Generates test cases whose operations have kinds below `kinds`.
 fn steps(kinds: u8) -> impl Strategy<Value = Vec<Step>> {
     let execute = (0..NODES, 0..kinds, 0..2u8, 0..3u8);
     let execute =
@@ -279,7 +279,7 @@ fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
     }
 }
 
-/// Returns one operation for every way to read a key, except those with random answers.
+/// Returns reads of a key for every data type, and `DBSIZE`. None of them has a random answer.
 pub(in crate::protocol) fn reads(key: &'static str) -> Vec<Operation<'static>> {
     let (key, member): (Argument<'static>, Argument<'static>) = (key.into(), "x".into());
     let part = Part { cursor: 0, count: 2, pattern: None };
@@ -467,7 +467,7 @@ proptest! {
         let mut resets = BTreeMap::new();
         // The stamp at which each node's current count began.
         let mut count_starts = [None; NODES];
-        // Each increment's amount, after the stamp at which its count began.
+        // For each increment: the stamp at which its count began, and its amount.
         let mut increments = Vec::new();
         for step in steps {
             let Step::Execute { node, kind, .. } = step else {
@@ -541,7 +541,7 @@ proptest! {
                         let seen = adds.iter().filter(|(dot, member)| **member == name && has_seen(dot));
                         removed.extend(seen.map(|(dot, _)| *dot));
                     } else {
-                        // The dot may be that of an existing add, but never of one that a removal has seen.
+                        // Every `SADD` writes a cell with a new dot, even for an existing member.
                         let (stamp, add) = written.expect("an add has a dot");
                         stamps.insert(add, stamp);
                         prop_assert!(!removed.contains(&add), "{:?} was removed", add);

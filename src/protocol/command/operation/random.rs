@@ -1,4 +1,4 @@
-//! The random sequence behind `SPOP`, `SRANDMEMBER`, `HRANDFIELD`, `ZRANDMEMBER` and `RANDOMKEY`.
+//! The random sequence behind `SPOP`, `SRANDMEMBER`, `HRANDFIELD`, `ZRANDMEMBER`, `RANDOMKEY` and Lua's `math.random`.
 //!
 //! A log entry stores only a seed, and every voter derives the result from it, also when a later
 //! version replays the entry. The sequence is therefore part of the storage format, and cannot come

@@ -2,8 +2,10 @@
 //!
 //! A member has one cell for each origin that has added it, and that origin rewrites the cell with every `SADD`. A
 //! removal writes tombstones into the cells that it sees, and records which adds those were. A later add by the same
-//! origin then wins over the tombstone, whatever the stamps (`model::role`). In strong mode below wire level 24, an
-//! existing member is not written again.
+//! origin then wins over the tombstone, whatever the stamps (`model::role`).
+//!
+//! Below wire level 24, strong mode merges no late writes and so expects no concurrent removal. There, `SADD` does not
+//! write an existing member again.
 
 use std::collections::BTreeSet;
 

@@ -5,8 +5,8 @@
 //! place under a [`Loan`], which undoes the changes when it is dropped.
 //!
 //! Of two writes to one cell, only the later is kept. A write to the whole key, such as `DEL`, also drops the task's
-//! earlier writes to the key's fields. A merge would not supersede them, because all of a task's cells get the same
-//! stamp.
+//! earlier writes to the key's fields. Otherwise they would survive the `DEL`: it supersedes only cells with lower
+//! stamps, and all of a task's cells get the same stamp.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -82,7 +82,7 @@ impl<'a> Staging<'a> {
         let (origin, pinned, CellWrite { key, field, content, .. }) =
             (self.origin, self.pinned, cell);
         let staged = self.entry_for(key, now);
-        // A whole-key write or the marker of an expiry clears the key, so its view starts empty. This also ends any
+        // A whole-key write or an expiry's end marker clears the key, so its view starts empty. This also ends any
         // loan.
         if role::clears_held_cells(field) && staged.view.get().is_some() {
             staged.view = OnceCell::from(View::Copy(Draft::default()));
@@ -116,7 +116,8 @@ impl<'a> Staging<'a> {
         })
     }
 
-    /// Applies a key's staged cells: in place if the key is large, and otherwise to a copy.
+    /// Applies a key's staged cells: in place if the key is large and the task has not cleared it, and otherwise to a
+    /// copy.
     fn build_view(&self, key: &[u8], staged: &StagedKey<'a>, cells: &[CellWrite]) -> View<'a> {
         let is_cleared = staged.cells.keys().any(role::clears_held_cells);
         // The cells are ordered by field, so the whole-key cell, whose field is empty, is applied first.

@@ -22,7 +22,6 @@ impl SingleWriter {
     /// Executes an operation at `wall` milliseconds since 1970, and merges its cells. The operation is first encoded
     /// and decoded, as in the log.
     fn execute_at<'a>(&mut self, wall: u64, operation: impl Into<Operation<'a>>) -> Answer {
-        // `dice` is the random seed.
         let moment = Moment { wall: WallTime(wall), dice: 7 };
         let bytes = operation.into().encode();
         let operation = Operation::decode(&bytes).unwrap();
@@ -399,7 +398,8 @@ fn a_plain_set_has_a_short_form() {
     }
 }
 
-/// A cursor from one replica is valid at another, although they have received their keys in different orders.
+/// Two stores receive the same keys in different orders, and each page of one `SCAN` is read from a random one of them.
+/// A cursor from one must be valid at the other.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_scan_that_alternates_between_stores_returns_each_lasting_key_once() {

@@ -428,10 +428,9 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     // `SET` is superseded and invisible, so a new one starts. The result is `None` if the count would overflow.
     let count = own_count
         .map_or(Some((by, None)), |(sum, start)| Some((sum.checked_add(by)?, Some(start))));
-    // Strong mode writes a string instead of a count:
-    // - if the total or this count does not fit 64 bits;
-    // - below wire level 24, if the key has no counts yet (`sum_fits` is `None`);
-    // - below wire level 23, always.
+    // Strong mode writes a string instead of a count if the old total or the new count does not fit 64 bits, or if the
+    // wire level requires it. Level 23 lets the log write counts, but only to a key that already has some (`sum_fits`
+    // is not `None`). Level 24 lets it write a key's first count too.
     let may_write_count = sum_fits.unwrap_or(cx.must_merge())
         && count.is_some()
         && cx.context.level >= Some(LEVEL_23);

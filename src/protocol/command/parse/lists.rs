@@ -8,11 +8,11 @@ use super::reader::{CommandError, CommandRequest, ParsedOperation};
 use crate::protocol::command::operation::{Answer, End, Lists, Operation, Refused};
 use crate::protocol::store::Kind;
 
-/// The values of the argument `present` of `push`.
+/// The values of the argument `only_if_present` of `push`.
 const ALWAYS: bool = false;
 const ONLY_IF_PRESENT: bool = true;
 
-/// Parses `key element [element ...]` into a push that happens only if the list exists (`present`), or in any case.
+/// Parses `key element [element ...]` into a push.
 fn push<'a>(request: &CommandRequest<'a>, end: End, present: bool) -> ParsedOperation<'a> {
     Ok(Operation::Lists(Lists::Push {
         key: request.argument(1),

@@ -1,8 +1,8 @@
 //! The command table: the supported commands, and the Redis commands that are not supported.
 //!
 //! Names, arities, flags and key positions are those of Redis 7, because clients read them through `COMMAND` and route
-//! by them. Every command of Redis 7 is in exactly one of the two lists, `SERVED` and `NOT_YET`, so a client never gets
-//! "unknown command" for a valid Redis command.
+//! by them. Every command of Redis 7.0 is in exactly one of the two lists, `SERVED` and `NOT_YET`, so a client never
+//! gets "unknown command" for one of them.
 //!
 //! A row begins with the function that says how the command is executed:
 //!
@@ -13,8 +13,9 @@
 //! | `run`, `stream` | A *direct* command: one function parses and executes it at the replica |
 //! | `script` | A command about Lua scripts |
 //!
-//! Its other arguments are the name, arity, flags, documentation group, first Redis version and summary. The groups
-//! `Text`, `Together` and `Own` are the commands on strings, transactions and Quorumor's own commands.
+//! Its other arguments are the name, arity, flags, documentation group, first Redis version and summary. `stream` and
+//! `script` fill in the group and version themselves. The groups `Text`, `Together` and `Own` are the commands on
+//! strings, transactions and Quorumor's own commands.
 //!
 //! `Verb` is public and cannot gain variants, so some rows borrow the verb of a similar command: `XGROUP` uses
 //! `Verb::Object`, for example.

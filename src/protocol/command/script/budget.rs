@@ -1,4 +1,5 @@
-//! The limits of one run of a script, and the errors that end it.
+//! The limits of a script, and the errors that end it. A *run* here is one attempt to execute a script in one
+//! interpreter.
 //!
 //! Every voter runs a script, and all must stop it at the same point, so nothing here depends on a clock. *Work* is
 //! measured in units of about one Lua instruction, and has three parts:
@@ -7,8 +8,9 @@
 //! - *Charges* are for library calls and commands, by size. From wire level 22, the [meter](super::meter) adds charges
 //!   for work inside single instructions, such as hash collisions. It runs a script in an *estimated* pass first, and
 //!   in an *exact* pass if the estimate is too high.
-//! - *Surcharges* are derived from the heap's growth. For example, one instruction can copy or compare a long string,
-//!   so every instruction *weighs* more once a large allocation was seen.
+//! - *Surcharges* are upper bounds on work that cannot be measured, and are mostly derived from the heap's size and
+//!   growth. For example, one instruction can copy or compare a long string, so every instruction *weighs* more once a
+//!   large allocation was seen. Table traversals, chains of metatables and garbage collections are surcharged too.
 //!
 //! A script normally runs in a reused interpreter, whose heap differs between replicas. Such a run is a *trial*: it has
 //! much lower limits, and if it exceeds them, `runtime` repeats it in a fresh interpreter, where the real limits apply.
@@ -161,7 +163,8 @@ pub(super) struct Budget {
     is_trial: Cell<bool>,
     instructions: Cell<u64>,
     charges: Cell<u64>,
-    /// Work that depends on the allocator's statistics. It counts towards `WORK_MAX` only in a fresh interpreter.
+    /// Work whose amount may differ between a reused and a fresh interpreter. It counts towards `WORK_MAX` only in a
+    /// fresh one.
     surcharges: Cell<u64>,
     /// The most bytes allocated within one tick, or the length of the longest string given to the script if that is
     /// more.
@@ -288,9 +291,9 @@ impl Budget {
 
     /// Charges for the empty slots that a table traversal may visit.
     ///
-    /// Lua skips empty slots inside one instruction, and does not report how many there are. So this charges an upper
-    /// bound: no more than the script has had the instructions to empty, and no more than its largest table could have.
-    /// A trial uses only the first bound, because it does not measure allocations.
+    /// Lua skips empty slots inside one instruction, and does not report how many there are. So this charges the lower
+    /// of two upper bounds: the slots that the script could have emptied with its instructions so far, and the slots
+    /// that its largest table could have. A trial uses only the first bound, because it does not measure allocations.
     pub(super) fn charge_traversal(&self) -> mlua::Result<()> {
         if !self.is_metered() {
             return Ok(());
@@ -362,8 +365,8 @@ impl Budget {
         };
         let weight = self.largest_allocation.get() / weight_bytes;
         let mut surcharge = grown / BYTES_PER_UNIT + weight * TICK_INSTRUCTIONS as usize;
-        // A trial does not track metatable chains, so charge for them only after the point where a trial would have
-        // ended.
+        // A trial does not track metatable chains, and a fresh interpreter must not stop a script that a trial would
+        // have finished. So charge for chains only beyond a trial's limit on instructions.
         if self.instructions.get() > TRIAL_INSTRUCTIONS_MAX
             && let Some(inheritance) = &mut *self.inheritance.borrow_mut()
         {
@@ -372,8 +375,8 @@ impl Budget {
         let has_many_collisions =
             self.meter.borrow().wants_collection((used / BYTES_PER_UNIT) as u64);
         if used >= self.collect_at.get() || has_many_collisions {
-            // A collection restarts Lua's automatic collector, which must stay off: only these points are the same at
-            // every replica.
+            // A collection also restarts Lua's automatic collector, so stop that again after each one. Garbage must be
+            // collected only here, at points that are the same at every replica.
             self.meter(|meter| meter.forgetting_work())?;
             lua.gc_collect()?;
             lua.gc_stop();

@@ -48,8 +48,8 @@ pub(super) struct Numbers(Chains<true>);
 /// hash. For numbers it divides by an odd number, the table's size minus one, which `HAS_ODD_MODULUS` models.
 #[derive(Default)]
 struct Chains<const HAS_ODD_MODULUS: bool> {
-    /// For each member, a 64-bit *fingerprint* that identifies it, and its hash in Lua. The iteration order has no
-    /// effect on any result.
+    /// For each member, a 64-bit hash of its whole content, which identifies it, and its hash in Lua. The iteration
+    /// order has no effect on any result.
     members: HashTable<(u64, u32)>,
     /// The number of members in each bucket.
     lengths: Vec<u32>,

@@ -44,7 +44,7 @@ pub(super) fn kind(value: &Value) -> &'static str {
 
 /// Formats a number like C's `%.*g`, with `digits` significant digits.
 pub(super) fn format(number: f64, digits: i32) -> String {
-    // Integers of up to 14 digits print in full, and the rest of this case is `inf` and `nan`.
+    // Rust prints integers of up to 14 digits as C does, and in lower case also `inf` and `nan`.
     if number.fract() == 0.0 && number.abs() < 1e14 || !number.is_finite() {
         return number.to_string().to_ascii_lowercase();
     }

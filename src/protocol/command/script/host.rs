@@ -225,8 +225,8 @@ impl<'h, 'd> Host<'h, 'd> {
         if let Some(refusal) = self.refusal(&call) {
             return Ok(error_reply(refusal));
         }
-        // A command that is not about keys has no step. `execute_keyless` refuses most of those, and any that Redis
-        // bans from scripts.
+        // A command that is not about keys has no step, and the filter drops the step of one that Redis bans from
+        // scripts. Both go to `execute_keyless`, which executes a few commands and refuses the rest.
         let answer =
             match call.step(self.cx.now(), None).filter(|_| !command.flags.has(Flags::NOSCRIPT)) {
                 Some(Ok(step)) => self.perform(&call, &step)?,
@@ -293,8 +293,8 @@ impl<'h, 'd> Host<'h, 'd> {
             self.charge_linear(call)?;
         }
         let cx = &mut *self.cx;
-        // Each replica keeps its keys in its own order. So that a script sees the same everywhere, `KEYS` is sorted,
-        // and `SCAN` returns all keys in one sorted page.
+        // Each replica keeps its keys in its own order, but a script must get the same reply at all of them. So `KEYS`
+        // is sorted, and `SCAN` returns all keys in one sorted page.
         Ok(match step {
             Step::Operation(Operation::Keys(Keys::All { pattern })) => {
                 sorted_keys(cx, Some(pattern), None)

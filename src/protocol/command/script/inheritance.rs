@@ -48,8 +48,8 @@ impl Inheritance {
     }
 }
 
-/// Returns the length of the chain that starts at `table`. Returns 0 for a cycle, because following it raises an error,
-/// which is charged separately.
+/// Returns the length of the chain that starts at `table`. Returns 0 for a cycle or a chain longer than `LINKS_MAX`:
+/// Lua raises an error on those, and catching an error is charged separately.
 fn chain_length(table: &Table, metamethod: &str) -> usize {
     let parent =
         |child: &Table| child.metatable()?.raw_get::<Value>(metamethod).ok()?.as_table().cloned();

@@ -10,7 +10,7 @@
 //! | `a .. b` | `made(text(a) .. text(b))` | `made` reports the new string; `text` drops a NaN's sign | Both |
 //! | `a % b`, `a ^ b` | `(mod(a, b))`, `(pow(a, b))` | Computes the same result on every platform | Both |
 //! | `...` | `many(...)` | Charges for a long list of values | Both |
-//! | `t.a[key(k)]` | `t.a[key(k, t, 'a')]` | Samples the table; `source` has inserted `key` | Both, from wire level 23 |
+//! | `t.a[key(k)]` | `t.a[key(k, t, 'a')]` | `key`, inserted by `source::prepare`, now also samples the table | Both, from wire level 23 |
 //! | `a + b`, `a < b` | `operand(a) + operand(b)`, `operand(a) < b` | Charges for converting or comparing a long string | Exact |
 //! | `t[k]` | `t[index(k)]` | Charges for the key's hash collisions | Exact |
 //! | `#t` | `#sized(t)` | Supplies the length of a lazy list | Exact |
@@ -428,7 +428,8 @@ impl<'a> Rewriter<'a> {
             edits.push((self.tokens[tokens.start].start, OPENING, opening.clone()));
             let end = self.tokens[tokens.end - 1].end;
             edits.push((end, CLOSING, ")".to_owned()));
-            // After a literal, `(` starts a new statement. After the guard it would be a call, so insert a `;`.
+            // In `local y = ... (f)(x)`, the `(` starts a new statement. After a guard's closing parenthesis it would
+            // start a call instead, so insert a `;`.
             edits
                 .extend((self.token(tokens.end) == b"(").then(|| (end, SEMICOLON, ";".to_owned())));
         }

@@ -1,11 +1,11 @@
 //! Measures *hidden work*: the work inside single Lua instructions, which an instruction count misses. Its unit is
 //! about one ordinary instruction. Applies from wire level 22.
 //!
-//! Every string that a script creates is charged for its hash [collisions](super::chains). Comparisons, conversions and
-//! table lookups are too frequent to be charged one by one. So a script first runs in an *estimated* pass, which
-//! assumes that each instruction is the most expensive one possible with the values created so far. If that estimate
-//! grows too large, the script restarts in an *exact* pass, which charges each operand and garbage-collects colliding
-//! strings early.
+//! The strings that a script creates are charged for their hash [collisions](super::chains), except for some short
+//! ones. Comparisons, conversions and table lookups are too frequent to be charged one by one. So a script first runs
+//! in an *estimated* pass, which assumes that each instruction is the most expensive one possible with the values
+//! created so far. If that estimate grows too large, the script restarts in an *exact* pass, which charges each operand
+//! and garbage-collects colliding strings early.
 //!
 //! All replicas must charge the same, so nothing here depends on the allocator or on earlier scripts. The exception is
 //! those garbage collections, but an exact pass always has a fresh interpreter.
@@ -21,8 +21,8 @@ use super::convert;
 /// The estimate above which a script restarts in an exact pass.
 const ESTIMATE_MAX: u64 = 50_000_000;
 
-/// Collisions count this many times in the estimate. The work of the estimated pass is charged to the exact pass too,
-/// so an early restart leaves most of the budget for it.
+/// The work of collisions counts this many times in the estimate, so that a script with many collisions restarts early.
+/// The exact pass is also charged for the estimated pass, so an early restart leaves it more of the budget.
 const COLLISION_FACTOR: u64 = 8;
 
 /// The hidden work per instruction that the estimate ignores.
@@ -61,7 +61,7 @@ pub(super) struct Meter {
     numbers: Numbers,
     /// The most work that one instruction can hide.
     hidden_work_max: u64,
-    /// An upper bound on the hidden work so far.
+    /// An upper bound on the hidden work so far, with collisions weighted by `COLLISION_FACTOR`.
     estimate: u64,
     /// In an exact pass, the strings in long hash chains. A garbage collection reveals which of them were unused.
     colliding: Vec<Vec<u8>>,
@@ -172,8 +172,8 @@ impl Meter {
         self.hidden_work_max.saturating_sub(HIDDEN_WORK_FREE) * u64::from(TICK_INSTRUCTIONS)
     }
 
-    /// Whether collisions have cost enough to justify a garbage collection, which may shorten the chains. That is more
-    /// than twice the collection's own `work`.
+    /// Whether collisions have cost enough to justify a garbage collection, which may shorten the chains: more than
+    /// twice `collection_work`, and more than `collision_work_min`.
     pub(super) fn wants_collection(&self, work: u64) -> bool {
         self.is_exact && self.collisions > self.collisions_min.max(2 * work)
     }
@@ -185,7 +185,7 @@ impl Meter {
 
     /// Removes the colliding strings that a garbage collection has just freed from the model of Lua's string table. Lua
     /// does not report them, so this creates each string again: if that allocates memory, the string had been freed. A
-    /// second collection then frees these probes.
+    /// second collection then frees the recreated strings.
     pub(super) fn forget_collected(&mut self, lua: &Lua) -> mlua::Result<()> {
         if self.colliding.is_empty() {
             return Ok(());
@@ -199,8 +199,8 @@ impl Meter {
                 self.colliding.push(bytes)
             }
         }
-        // The remaining strings are in use. Wait until collisions have cost several times as much as probing them
-        // again.
+        // The remaining strings are in use. Before the next collection, wait until collisions have cost four times as
+        // much as checking these strings again.
         (self.collisions, self.collisions_min) = (0, 4 * self.forgetting_work());
         lua.gc_collect()
     }

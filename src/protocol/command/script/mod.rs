@@ -1,7 +1,7 @@
 //! Lua 5.1 scripts. `Script::compile` checks and prepares a source once, and an `Invocation` is one call of it.
 //!
-//! In strong mode every voter runs a script, so its result may depend only on its arguments, the keys and the
-//! [`Moment`](super::operation::Moment):
+//! In strong mode every voter that follows the log runs a script that may write, so its result may depend only on its
+//! arguments, the keys and the [`Moment`](super::operation::Moment):
 //!
 //! | What could differ between replicas | Remedy (and where it is) |
 //! |---|---|
@@ -16,8 +16,9 @@
 //! | State left by earlier scripts | Globals and libraries are read-only (`prelude.lua`) |
 //! | The order of `KEYS` and `SCAN` | Sorted (`host`) |
 //!
-//! A task of wire level 21 runs as in release 0.2.0, without the meter and `portable`, and with the dependencies'
-//! error texts.
+//! In strong mode, a script runs as its task's wire level demands. Level 21 is the behaviour of release 0.2.0. Level 22
+//! adds the meter and `portable`, and replaces the dependencies' error texts. Level 23 adds the sampling of tables. In
+//! eventual mode a script always has all of these.
 
 mod bit;
 mod budget;
@@ -184,7 +185,8 @@ impl<'a> Invocation<'a> {
         })
     }
 
-    /// Runs the script. As in Redis, writes before an error are kept. A script that exceeds a limit writes nothing.
+    /// Runs the script. As in Redis, writes before an error are kept. A script writes nothing if it exceeds a limit, or
+    /// if it fails because a command needs strong mode.
     pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
         // A script's `SELECT` and `redis.setresp` must not outlast it.
         let context = cx.context;

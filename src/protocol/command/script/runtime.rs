@@ -533,8 +533,8 @@ impl Runtime {
 
     /// Prepares a reused interpreter for its next run. Returns `None` if it is not worth keeping.
     fn recycle(mut self) -> Option<Self> {
-        // An aborted run may have grown the interpreter's stacks, which changes when they overflow. So drop the
-        // interpreter.
+        // An aborted run may have left the interpreter's stacks enlarged. A later script would then overflow them at a
+        // different point than on other replicas, so drop the interpreter.
         if self.budget.aborted().is_some() {
             return None;
         }

@@ -1,4 +1,5 @@
-//! Deduplicates script code within a log entry: the code appears once, however many of the entry's calls run it.
+//! Deduplicates script code within a log entry, so that several calls of one script carry its code once. A call inside
+//! a transaction always carries its own code.
 //!
 //! The proposer calls `omit` for each task of the entry, which leaves later calls of a script with empty code. A
 //! replica calls `restore` for each task, which gives such a call the code of the last earlier call with the same SHA-1

@@ -35,7 +35,6 @@ impl Replica {
         let owned: OwnedArguments = arguments.iter().map(|argument| argument.as_bytes()).collect();
         let script =
             (arguments[0] == "eval").then(|| Script::compile(arguments[1].as_bytes()).unwrap());
-        // `dice` is the random seed.
         let moment = Moment { wall: WallTime(1_000), dice: 7 };
         let step = Call::new(owned.arguments())
             .unwrap()
@@ -92,6 +91,8 @@ impl Replica {
     }
 }
 
+/// Each script sets a key and then runs away. Its row names the limit that the error must mention, and the key must not
+/// be written. Endless nesting and recursion must end with an error too.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_runaway_script_is_aborted_and_writes_nothing() {
@@ -123,6 +124,7 @@ fn a_runaway_script_is_aborted_and_writes_nothing() {
     );
 }
 
+/// A script cannot reach the system, change what later scripts see, or use an object's address as a table key.
 #[test]
 fn sandbox_blocks_system_access_and_global_state() {
     let mut replica = Replica::new(Mode::Strong);
@@ -161,6 +163,7 @@ fn sandbox_blocks_system_access_and_global_state() {
     ] {
         replica.assert_fails(script, "cannot be a table key");
     }
+    // This is MessagePack for a map whose key is an empty array.
     replica.assert_fails("return cmsgpack.unpack('\\129\\144\\1')", "key must be");
 }
 
@@ -179,6 +182,8 @@ fn a_run_that_outgrows_the_reused_interpreter_takes_effect_once() {
     assert_eq!(large.execute(&["get", "n"]), Answer::bulk("2"));
 }
 
+/// Each `cmsgpack.unpack` has an input small enough that `build_within_limit` lifts the memory limit while it runs. The
+/// script keeps all results, and must still be stopped at the limit.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn many_small_replies_reach_the_memory_limit() {
@@ -188,8 +193,8 @@ fn many_small_replies_reach_the_memory_limit() {
     replica.assert_fails(script, "64 MiB of memory");
 }
 
-/// Arguments take slots from a pool of a few thousand in mlua. Cached scripts must not use that pool, or a replica's
-/// cache would decide whether a call succeeds.
+/// Each argument of `redis.call` holds one of mlua's few thousand references. Cached scripts must not use up these
+/// references, or a replica's cache would decide whether a call with many arguments succeeds.
 #[test]
 fn cached_scripts_do_not_change_how_many_arguments_a_call_takes() {
     let mut replica = Replica::new(Mode::Strong);

@@ -5,7 +5,7 @@
 //!
 //! | Field | Value |
 //! |---|---|
-//! | `xm` | [`Meta`]; an empty stream has only this |
+//! | `xm` | [`Meta`], which keeps even an empty stream in existence |
 //! | `xe` ID | The entry's field names and values, alternating |
 //! | `xg` group | [`Group`] |
 //! | `xc` length group `00` consumer | When the consumer was last seen, in milliseconds since 1970 |
@@ -83,7 +83,8 @@ fn field_within_group(tag: u8, group: &[u8], rest: &[u8]) -> Vec<u8> {
         .concat()
 }
 
-/// The zero byte before the name gives `Stream::consumers` a range of fields to read.
+/// The name is preceded by a zero byte, so that `Stream::consumers` can read all of a group's consumers as the range of
+/// fields from that byte to the byte 1.
 fn consumer_field(group: &[u8], consumer: &[u8]) -> Vec<u8> {
     field_within_group(b'c', group, &[&[0], consumer].concat())
 }

@@ -26,6 +26,8 @@ fn with_jobs(mut replica: Replica, jobs: &[String]) -> Replica {
     replica
 }
 
+/// A script reads a list of 30,000 colliding strings. Iterating needs only one of them in Lua at a time, and stays
+/// within the work limit. Sorting needs all at once, and exceeds it. The expected sum is that of the ids 0 to 29,999.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn colliding_jobs_can_be_read_one_by_one_but_not_kept() {
@@ -36,6 +38,8 @@ fn colliding_jobs_can_be_read_one_by_one_but_not_kept() {
     replica.assert_fails(&format!("{read} table.sort(jobs)"), "steps");
 }
 
+/// Each script executes few instructions, but hides much work in them: hash collisions, comparing, converting or
+/// copying long strings, passing many values, or skipping a table's empty slots. Each must exceed the work limit.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn work_inside_one_instruction_is_charged() {
@@ -82,6 +86,8 @@ fn a_source_that_compiles_slowly_is_refused() {
     assert!(is_refused(format!("local a if a then {} end", "elseif a then ".repeat(10_000))));
 }
 
+/// Scripts with syntax that is tricky to rewrite return the same without guards, in the estimated pass and in the exact
+/// pass.
 #[test]
 fn guards_change_no_result() {
     let (mut plain, mut metered) = (Replica::at_level(LEVEL_FIRST), Replica::new(Mode::Strong));
@@ -174,6 +180,8 @@ proptest! {
     }
 }
 
+/// `SINTER` is charged mainly by its smallest set, and `SDIFF` by its first. If both were charged in full for the set
+/// of 20,000 members, 500 calls would exceed the work limit.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_intersection_is_charged_by_its_smallest_set() {

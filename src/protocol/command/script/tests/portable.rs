@@ -25,8 +25,8 @@ fn known_answer_script_matches() {
     assert!(wrong.is_empty() && actual.len() == cases.len(), "{wrong:#?}");
 }
 
-/// Members with different fingerprints refuse scripts that write, so this number must never change. After a release,
-/// change the sandbox only at a new wire level.
+/// Strong mode refuses scripts that may write while members have different fingerprints, so this number must never
+/// change. After a release, change the sandbox only at a new wire level.
 #[test]
 fn fingerprint_is_equal_on_all_platforms() {
     assert_eq!(fingerprint(), 10_858_146_644_534_677_289);
@@ -39,6 +39,7 @@ fn powers_of_ten_equal_their_constants() {
     assert_eq!(in_both_passes(script), Answer::bulk("all"));
 }
 
+/// `0 / 0` has a sign that depends on the processor. Raised as an error, a NaN of either sign must print as `nan`.
 #[test]
 fn a_nan_that_is_raised_has_no_sign() {
     for nan in ["0 / 0", "-(0 / 0)"] {
