@@ -124,12 +124,12 @@ struct Plan {
 }
 
 impl<'a> MergedOrphans<'a> {
-    fn of(orphans: &'a [(Stamp, Field, Content)], history: Option<&'a History>) -> Self {
+    fn merge(orphans: &'a [(Stamp, Field, Content)], history: Option<&'a History>) -> Self {
         // The newest `SET` or `DEL` among the orphans supersedes the older ones. `floor` returns the stamp that it must
         // exceed to supersede a cell: the start stamp of a count, or any other cell's own stamp.
         let whole_key_orphans = orphans.iter().filter(|(_, field, _)| field.is_whole_key());
         let whole_key_stamp = whole_key_orphans.map(|(stamp, ..)| *stamp).max();
-        let mut live: Vec<_> = orphans
+        let mut surviving: Vec<_> = orphans
             .iter()
             .filter(|(stamp, field, content)| {
                 role_of(field) != Role::EndMarker
@@ -138,15 +138,15 @@ impl<'a> MergedOrphans<'a> {
             .collect();
         // Of several orphans for one field, the map below keeps the last. So sort by stamp, but put the adds of set
         // members at the end: an add wins over a removal, whatever the stamps.
-        live.sort_by_key(|(stamp, field, content)| {
+        surviving.sort_by_key(|(stamp, field, content)| {
             (role_of(field) == Role::Set && content.value().is_some(), *stamp)
         });
-        let values = live.iter().filter(|(.., content)| content.value().is_some());
+        let values = surviving.iter().filter(|(.., content)| content.value().is_some());
         let newest = values.filter_map(|(stamp, field, _)| Some((*stamp, kind_of(field)?))).max();
         let kind = newest.map(|(_, kind)| kind);
         // Concurrent writers may have left values of several types, of which only the newest type was visible. Values
         // of the other types become tombstones.
-        let cells = live.into_iter().map(|(stamp, field, content)| {
+        let cells = surviving.into_iter().map(|(stamp, field, content)| {
             let is_hidden = kind_of(field).is_some_and(|field_kind| Some(field_kind) != kind);
             (
                 canonical_field(field),
@@ -178,13 +178,13 @@ impl<'a> MergedOrphans<'a> {
     /// in two cases: the orphans' writers had seen the cell, or an earlier `Adopt` made the cell from an orphan that
     /// they had seen or written.
     fn stamp_if_unseen(&self, view: VisibleKey<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
-        let is_seen = |dot: Dot| {
+        let writers_saw = |dot: Dot| {
             self.seen.is_some_and(|seen| seen.contains(dot))
                 || self.last_seq_by_writer.get(&dot.origin).is_some_and(|last| *last >= dot.seq)
         };
-        let is_known =
-            view.dot(field).is_some_and(is_seen) || view.source_orphan(field).is_some_and(is_seen);
-        (!is_known).then_some(stamp)
+        let is_cell_or_source_seen = view.dot(field).is_some_and(writers_saw)
+            || view.source_orphan(field).is_some_and(writers_saw);
+        (!is_cell_or_source_seen).then_some(stamp)
     }
 
     /// Whether the key already contains this orphan, or a later version of its count.
@@ -245,10 +245,12 @@ impl<'a> MergedOrphans<'a> {
             conflict,
         };
         // An orphaned `SET` or `DEL` replaces the whole key, so it conflicts with a newer write to any field.
-        let whole = Field::whole_key();
-        let is_whole_key_applied =
-            view.source_orphan(&whole).is_some_and(|dot| self.dots.get(&whole) == Some(&dot));
-        if let Some((stamp, _)) = self.cells.get(&whole).filter(|_| !is_whole_key_applied) {
+        let whole_key_field = Field::whole_key();
+        let is_whole_key_applied = view
+            .source_orphan(&whole_key_field)
+            .is_some_and(|dot| self.dots.get(&whole_key_field) == Some(&dot));
+        if let Some((stamp, _)) = self.cells.get(&whole_key_field).filter(|_| !is_whole_key_applied)
+        {
             return if changes.is_empty() && other_cells().next().is_none() {
                 Plan::default()
             } else {
@@ -294,8 +296,9 @@ impl<'a> MergedOrphans<'a> {
     /// applied.
     fn write(&self, cx: &mut Execution<'_>, key: &[u8], plan: &Plan) -> Result<(), Refused> {
         if plan.replaces_key {
-            let whole = self.cells.get(&Field::whole_key());
-            let content = whole.map_or(Content::Tombstone, |(_, content)| (*content).clone());
+            let whole_key_orphan = self.cells.get(&Field::whole_key());
+            let content =
+                whole_key_orphan.map_or(Content::Tombstone, |(_, content)| (*content).clone());
             let source = self.dots.get(&Field::whole_key()).copied();
             cx.with_source(source, |cx| cx.put(key, Field::whole_key(), content));
         } else if self.kind.is_some() {

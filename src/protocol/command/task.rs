@@ -445,7 +445,7 @@ impl<'a> Task<'a> {
         let mut cx = Execution::new(store.reader(), Some(store), moment, mode, origin.into());
         cx.context = Context { is_full: is_out_of_memory || self.context.is_full, ..self.context };
         cx.hint_events();
-        self.run(cx)
+        self.perform_and_finish(cx)
     }
 
     /// Executes a read without the shard's lock. Returns `None` if the task writes or needs more than the keys that it
@@ -469,7 +469,7 @@ impl<'a> Task<'a> {
             _ => Extent::Whole(0),
         };
         cx.limit = limit.is_on().then(|| (limit, extent()));
-        Some(self.run(cx))
+        Some(self.perform_and_finish(cx))
     }
 
     /// Raises the task's wire level to at least `level`. Plain operations carry no level, and take the level of their
@@ -485,12 +485,12 @@ impl<'a> Task<'a> {
         // No other replica has to reproduce the result, so the latest level is safe.
         cx.context = Context { level: Some(LEVEL_MAX), ..self.context };
         cx.hint_events();
-        self.run(cx)
+        self.perform_and_finish(cx)
     }
 
     /// Performs the step in `cx`, and collects the result. A refused task has no cells and no effects.
     #[inline]
-    fn run(&self, mut cx: Execution<'_>) -> TaskResult {
+    fn perform_and_finish(&self, mut cx: Execution<'_>) -> TaskResult {
         let answer = self.step.perform(&mut cx);
         let (effects, work) = (std::mem::take(&mut cx.effects), cx.work);
         let (cells, answer) = cx.finish(answer);

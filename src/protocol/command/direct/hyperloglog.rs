@@ -108,7 +108,7 @@ impl Sketch {
                 (0, stored_length @ ..64) => body.push(stored_length as u8),
                 (0, stored_length) => body.extend((0x4000 | stored_length as u16).to_be_bytes()),
                 (value @ ..=32, _) => body.extend(
-                    run.chunks(4).map(|piece| 0x80 | (value - 1) << 2 | (piece.len() as u8 - 1)),
+                    run.chunks(4).map(|chunk| 0x80 | (value - 1) << 2 | (chunk.len() as u8 - 1)),
                 ),
                 _ => return None,
             }

@@ -57,10 +57,10 @@ pub(in crate::protocol::command) struct Execution<'a> {
     /// The total size of the values in `cells`.
     bytes: usize,
     /// The latest time in the end markers for the expired keys that this task has recreated.
-    latest_expiry: WallTime,
+    end_marker_time_max: WallTime,
     staging: Option<Staging<'a>>,
     /// The indexes of the staged cells that get their causal context in `finish`, each with the value of
-    /// `latest_expiry` when it was written.
+    /// `end_marker_time_max` when it was written.
     awaiting_context: Vec<(usize, WallTime)>,
     /// The keyspace events to attach to the next values and tombstones; `None` if this execution attaches none.
     events: Option<(&'static str, &'static str)>,
@@ -72,7 +72,7 @@ pub(in crate::protocol::command) struct Execution<'a> {
 pub(in crate::protocol::command) struct Savepoint {
     cell_count: usize,
     random: StableRng,
-    latest_expiry: WallTime,
+    end_marker_time_max: WallTime,
     published_count: usize,
     has_written_reserved: bool,
 }
@@ -98,7 +98,7 @@ impl<'a> Execution<'a> {
             writer,
             cells: Cells::new(),
             bytes: 0,
-            latest_expiry: WallTime(0),
+            end_marker_time_max: WallTime(0),
             staging: None,
             awaiting_context: Vec::new(),
             events: None,
@@ -117,21 +117,22 @@ impl<'a> Execution<'a> {
         }
         // Staging changes large keys in place in the store. Dropping it here undoes that, so that the causal contexts
         // below come from the store's real content.
-        let Some(live) = self.staging.take().map(|staging| staging.live_cells()) else {
+        let Some(live_indexes) = self.staging.take().map(|staging| staging.live_cells()) else {
             return (self.cells, answer);
         };
-        for (index, latest_expiry) in std::mem::take(&mut self.awaiting_context) {
-            if live.binary_search(&index).is_ok() {
+        for (index, end_marker_time_max) in std::mem::take(&mut self.awaiting_context) {
+            if live_indexes.binary_search(&index).is_ok() {
                 let cell = &self.cells[index];
                 let (key, seen) =
-                    self.causal_context(&cell.key, &cell.field, &cell.content, latest_expiry);
+                    self.causal_context(&cell.key, &cell.field, &cell.content, end_marker_time_max);
                 self.cells[index].key = key;
                 self.cells[index].seen.merge(&seen);
             }
         }
         let mut indexes = 0..;
-        self.cells
-            .retain(|_| indexes.next().is_some_and(|index| live.binary_search(&index).is_ok()));
+        self.cells.retain(|_| {
+            indexes.next().is_some_and(|index| live_indexes.binary_search(&index).is_ok())
+        });
         (self.cells, answer)
     }
 
@@ -198,7 +199,7 @@ impl<'a> Execution<'a> {
         Savepoint {
             cell_count: self.cells.len(),
             random: self.random.clone(),
-            latest_expiry: self.latest_expiry,
+            end_marker_time_max: self.end_marker_time_max,
             published_count: self.effects.published.len(),
             has_written_reserved: self.has_written_reserved,
         }
@@ -210,8 +211,11 @@ impl<'a> Execution<'a> {
         self.cells.truncate(savepoint.cell_count);
         self.awaiting_context.retain(|(index, _)| *index < savepoint.cell_count);
         self.effects.published.truncate(savepoint.published_count);
-        (self.random, self.latest_expiry, self.has_written_reserved) =
-            (savepoint.random.clone(), savepoint.latest_expiry, savepoint.has_written_reserved);
+        (self.random, self.end_marker_time_max, self.has_written_reserved) = (
+            savepoint.random.clone(),
+            savepoint.end_marker_time_max,
+            savepoint.has_written_reserved,
+        );
         // Rebuild the staging area from the cells that remain.
         let mut staging = Staging::new(self.reader, self.origin());
         self.cells
@@ -438,12 +442,12 @@ impl<'a> Execution<'a> {
         let index = self.cells.len();
         let (key, mut seen) = match self.mode {
             Mode::Eventual if !self.is_staged() => {
-                self.causal_context(key, &field, &content, self.latest_expiry)
+                self.causal_context(key, &field, &content, self.end_marker_time_max)
             }
             // Staging changes large keys in place, so the store may show this task's own writes now. The causal context
             // must not include those, so `finish` adds it after staging has undone them.
             Mode::Eventual => {
-                self.awaiting_context.push((index, self.latest_expiry));
+                self.awaiting_context.push((index, self.end_marker_time_max));
                 (Key::from(key), Seen::default())
             }
             // Voters must write identical cells, but their stores may hold different tombstones and histories. So
@@ -479,14 +483,14 @@ impl<'a> Execution<'a> {
         key: &[u8],
         field: &Field,
         content: &Content,
-        latest_expiry: WallTime,
+        end_marker_time_max: WallTime,
     ) -> (Key, Seen) {
         let (key, mut seen) = self.reader.prepare_for(key, field, content, self.origin(), self.now);
         // The key has expired, and the context says that the writer knew this up to its own time. This task's end
         // marker can have a later time, if other writers' clocks were ahead. A marker spares only the cells whose
         // writers knew of an expiry at its time or later, so raise the context to that time.
         if seen.expired_until() > WallTime(0) {
-            seen.insert_expired_until(latest_expiry);
+            seen.insert_expired_until(end_marker_time_max);
         }
         (key, seen)
     }
@@ -548,14 +552,15 @@ impl<'a> Execution<'a> {
                 return self.put_tombstone_quietly(key, role::deadline_field());
             }
             Some((_, marker_time)) => {
-                self.latest_expiry = self.latest_expiry.max(marker_time);
+                self.end_marker_time_max = self.end_marker_time_max.max(marker_time);
                 // If all members have agreed to purge the key, another one may have purged it and then written it anew,
                 // without recording the expiry in its causal context. A real marker would supersede that write. So
                 // write a *blank* marker, which supersedes nothing.
-                let is_agreed = self.store.is_some_and(|store| store.is_agreed_purgeable(&stored));
+                let is_agreed_purgeable =
+                    self.store.is_some_and(|store| store.is_agreed_purgeable(&stored));
                 return self.put_tombstone_quietly(
                     key,
-                    role::end_marker_field(if is_agreed {
+                    role::end_marker_field(if is_agreed_purgeable {
                         role::BLANK_END_DEADLINE
                     } else {
                         marker_time

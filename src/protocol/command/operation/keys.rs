@@ -23,7 +23,7 @@ use super::execution::SCANNED_MAX;
 
 /// How many random slots `RANDOMKEY` tries before it scans for the next slot with a key. A *slot* here is an index into
 /// the store's table of keys, and may be empty.
-const RANDOM_PROBES_MAX: usize = 1_000;
+const RANDOM_DRAWS_MAX: usize = 1_000;
 
 /// The condition under which `EXPIRE` sets a TTL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -405,7 +405,7 @@ fn random_key(cx: &mut Execution<'_>) -> Answer {
             let (key_database, name) = Database::split(&stored);
             (key_database == database).then(|| name.to_vec())
         };
-        for _ in 0..RANDOM_PROBES_MAX {
+        for _ in 0..RANDOM_DRAWS_MAX {
             if let Some(name) = name_in(cx.random_below(store.slots())) {
                 return Answer::bulk(name);
             }

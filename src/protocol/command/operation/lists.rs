@@ -29,15 +29,15 @@ use crate::protocol::store::{Kind, VisibleKey};
 const SPACING: i64 = 1 << 20;
 
 /// The minimum gap between renumbered elements. It leaves room for eight more insertions at any spot.
-const STEP_MIN: i64 = 1 << 8;
+const RENUMBERED_SPACING_MIN: i64 = 1 << 8;
 
 /// The origin in the places of a copy. No real writer has it.
 const COPY_ORIGIN: Origin = Origin(0);
 
 /// The elements of a copy form *blocks* that share a number and differ in their index. A block ends at this many
 /// elements or bytes, because an insertion into it has to renumber the rest of the block.
-const COPY_RUN_ELEMENTS_MAX: u32 = 500;
-const COPY_RUN_BYTES_MAX: usize = 1 << 20;
+const COPY_BLOCK_ELEMENTS_MAX: u32 = 500;
+const COPY_BLOCK_BYTES_MAX: usize = 1 << 20;
 
 /// An end of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -308,16 +308,16 @@ fn push(
 /// the number that a push at the list's end would take.
 fn append_copy(cx: &mut Execution<'_>, key: &[u8], elements: &[Argument<'_>], next_number: i64) {
     // If the list ends with a block of the copy, continue that block: get its number, next index and size.
-    let open_run = cx.read(key, |view| {
+    let open_block = cx.read(key, |view| {
         let (last, _) =
             view.elements().next_back().filter(|(place, _)| place.origin == COPY_ORIGIN)?;
-        let run = view.elements().rev().take_while(|(place, _)| place.number == last.number);
-        let bytes: usize = run.map(|(_, element)| element.len()).sum();
+        let block = view.elements().rev().take_while(|(place, _)| place.number == last.number);
+        let bytes: usize = block.map(|(_, element)| element.len()).sum();
         Some((last.number, last.index.saturating_add(1), bytes))
     });
-    let (mut number, mut index, mut bytes) = open_run.unwrap_or((next_number, 0, 0));
+    let (mut number, mut index, mut bytes) = open_block.unwrap_or((next_number, 0, 0));
     for element in elements {
-        if index >= COPY_RUN_ELEMENTS_MAX || bytes >= COPY_RUN_BYTES_MAX {
+        if index >= COPY_BLOCK_ELEMENTS_MAX || bytes >= COPY_BLOCK_BYTES_MAX {
             (number, index, bytes) = (step_towards(number, End::Right), 0, 0);
         }
         let place = ListPosition { number, origin: COPY_ORIGIN, index };
@@ -431,7 +431,7 @@ fn insert(
         for (place, element) in elements {
             // Try to keep this element in place. The new and the moved elements divide the gap before it evenly.
             let step = place.number.saturating_sub(left_number) / (moved.len() as i64 + 2);
-            if step >= STEP_MIN || step > 0 && moved.is_empty() {
+            if step >= RENUMBERED_SPACING_MIN || step > 0 && moved.is_empty() {
                 return (left_number, step, moved);
             }
             moved.push((place, element.to_vec()));

@@ -23,7 +23,7 @@ pub(super) struct Staging<'a> {
     origin: Origin,
     keys: BTreeMap<Key, StagedKey<'a>>,
     /// The number of cells that were written before the current savepoint. A rollback may need their values again.
-    pinned: usize,
+    pinned_count: usize,
     /// Held while any key is lent, so that other threads retry their reads instead of seeing uncommitted changes.
     /// Declared after `keys`, so that it is dropped after the loans.
     lending: OnceCell<MultiCellWrite>,
@@ -47,7 +47,7 @@ enum View<'a> {
 
 impl<'a> Staging<'a> {
     pub(super) fn new(reader: &'a Reader, origin: Origin) -> Self {
-        Self { reader, origin, keys: BTreeMap::new(), pinned: 0, lending: OnceCell::new() }
+        Self { reader, origin, keys: BTreeMap::new(), pinned_count: 0, lending: OnceCell::new() }
     }
 
     /// Returns the written keys, and whether each existed before.
@@ -69,18 +69,18 @@ impl<'a> Staging<'a> {
 
     /// Keeps `add` from freeing the values of the first `count` cells, until `unpin`.
     pub(super) fn pin(&mut self, count: usize) {
-        self.pinned = count;
+        self.pinned_count = count;
     }
 
     pub(super) fn unpin(&mut self) {
-        self.pinned = 0;
+        self.pinned_count = 0;
     }
 
     /// Stages the task's cell number `index`. Returns the indexes of the cells that it replaces and whose values can be
     /// freed.
     pub(super) fn add(&mut self, cell: &CellWrite, index: usize, now: WallTime) -> Vec<usize> {
-        let (origin, pinned, CellWrite { key, field, content, .. }) =
-            (self.origin, self.pinned, cell);
+        let (origin, pinned_count, CellWrite { key, field, content, .. }) =
+            (self.origin, self.pinned_count, cell);
         let staged = self.entry_for(key, now);
         // A whole-key write or an expiry's end marker clears the key, so its view starts empty. This also ends any
         // loan.
@@ -95,7 +95,7 @@ impl<'a> Staging<'a> {
         let cleared =
             if field.is_whole_key() { std::mem::take(&mut staged.cells) } else { BTreeMap::new() };
         let overwritten = staged.cells.insert(field.clone(), index);
-        cleared.into_values().chain(overwritten).filter(|index| *index >= pinned).collect()
+        cleared.into_values().chain(overwritten).filter(|index| *index >= pinned_count).collect()
     }
 
     /// Returns a copy of the key with its staged cells applied. Returns `None` if the caller should read the store

@@ -59,17 +59,17 @@ impl Strings {
     pub(super) fn add(&mut self, bytes: &[u8]) -> InsertionCost {
         let work = self.creation_work(bytes);
         let (hash, prefix_hash) = hashes(bytes);
-        let fingerprint = XxHash3_64::oneshot(bytes);
+        let content_hash = XxHash3_64::oneshot(bytes);
         if let Some(prefix_hash) = prefix_hash {
-            self.same_prefix.insert(fingerprint, prefix_hash);
+            self.same_prefix.insert(content_hash, prefix_hash);
         }
-        InsertionCost { work, is_new: self.all.insert(fingerprint, hash) }
+        InsertionCost { work, is_new: self.all.insert(content_hash, hash) }
     }
 
     pub(super) fn remove(&mut self, bytes: &[u8]) {
-        let fingerprint = XxHash3_64::oneshot(bytes);
-        self.all.remove(fingerprint);
-        self.same_prefix.remove(fingerprint);
+        let content_hash = XxHash3_64::oneshot(bytes);
+        self.all.remove(content_hash);
+        self.same_prefix.remove(content_hash);
     }
 
     /// Returns the work that collisions add to creating this string: following the links, and comparing with the
@@ -91,8 +91,8 @@ impl Strings {
 impl Numbers {
     pub(super) fn add(&mut self, number: f64) -> InsertionCost {
         let work = self.lookup_work(number);
-        let fingerprint = XxHash3_64::oneshot(&canonical_bits(number).to_le_bytes());
-        InsertionCost { work, is_new: self.0.insert(fingerprint, number_hash(number)) }
+        let content_hash = XxHash3_64::oneshot(&canonical_bits(number).to_le_bytes());
+        InsertionCost { work, is_new: self.0.insert(content_hash, number_hash(number)) }
     }
 
     pub(super) fn lookup_work(&self, number: f64) -> u64 {
@@ -114,7 +114,7 @@ impl<const HAS_ODD_MODULUS: bool> Chains<HAS_ODD_MODULUS> {
     }
 
     /// Inserts a member. Returns whether it is new.
-    fn insert(&mut self, fingerprint: u64, hash: u32) -> bool {
+    fn insert(&mut self, content_hash: u64, hash: u32) -> bool {
         if self.members.len() >= self.lengths.len() {
             let buckets = BUCKETS_MIN.max(2 * self.lengths.len());
             self.lengths = vec![0; buckets];
@@ -123,19 +123,20 @@ impl<const HAS_ODD_MODULUS: bool> Chains<HAS_ODD_MODULUS> {
             }
         }
         let entry = self.members.entry(
-            fingerprint,
-            |(known, _)| *known == fingerprint,
-            |(known, _)| *known,
+            content_hash,
+            |(stored_hash, _)| *stored_hash == content_hash,
+            |(stored_hash, _)| *stored_hash,
         );
         let Entry::Vacant(entry) = entry else { return false };
-        entry.insert((fingerprint, hash));
+        entry.insert((content_hash, hash));
         let bucket = Self::bucket(hash, self.lengths.len());
         self.lengths[bucket] += 1;
         true
     }
 
-    fn remove(&mut self, fingerprint: u64) {
-        if let Ok(entry) = self.members.find_entry(fingerprint, |(known, _)| *known == fingerprint)
+    fn remove(&mut self, content_hash: u64) {
+        if let Ok(entry) =
+            self.members.find_entry(content_hash, |(stored_hash, _)| *stored_hash == content_hash)
         {
             let ((_, hash), _) = entry.remove();
             let bucket = Self::bucket(hash, self.lengths.len());

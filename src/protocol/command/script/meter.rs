@@ -56,7 +56,7 @@ pub(super) enum Pass {
 pub(super) struct Meter {
     is_exact: bool,
     /// How many short strings have gone unmeasured so far.
-    unmeasured: u32,
+    unmeasured_strings: u32,
     strings: Strings,
     numbers: Numbers,
     /// The most work that one instruction can hide.
@@ -64,11 +64,11 @@ pub(super) struct Meter {
     /// An upper bound on the hidden work so far, with collisions weighted by `COLLISION_FACTOR`.
     estimate: u64,
     /// In an exact pass, the strings in long hash chains. A garbage collection reveals which of them were unused.
-    colliding: Vec<Vec<u8>>,
+    colliding_strings: Vec<Vec<u8>>,
     /// The work of collisions since the last garbage collection.
-    collisions: u64,
+    collision_work: u64,
     /// The work of collisions below which another garbage collection is not worthwhile.
-    collisions_min: u64,
+    collision_work_min: u64,
 }
 
 /// Returns an upper bound on the work of comparing a string or converting it to a number. A conversion reads the
@@ -119,8 +119,8 @@ impl Meter {
 
     /// Records a string, and returns the work of creating it.
     pub(super) fn record_string(&mut self, bytes: &[u8]) -> u64 {
-        if bytes.len() <= SHORT_BYTES && self.unmeasured < UNMEASURED_STRINGS {
-            self.unmeasured += 1;
+        if bytes.len() <= SHORT_BYTES && self.unmeasured_strings < UNMEASURED_STRINGS {
+            self.unmeasured_strings += 1;
             return 0;
         }
         let insertion = self.strings.add(bytes);
@@ -130,8 +130,9 @@ impl Meter {
         if insertion.work > 0 {
             self.raise_hidden_work_max(self.strings.lookup_work(bytes));
             self.estimate += COLLISION_FACTOR * insertion.work;
-            self.collisions += insertion.work;
-            self.colliding.extend((self.is_exact && insertion.is_new).then(|| bytes.to_vec()));
+            self.collision_work += insertion.work;
+            self.colliding_strings
+                .extend((self.is_exact && insertion.is_new).then(|| bytes.to_vec()));
         }
         let recording_work = VALUE_WORK * (1 + u64::from(insertion.is_new))
             + bytes.len() as u64 / RECORDED_BYTES_PER_UNIT;
@@ -174,34 +175,37 @@ impl Meter {
 
     /// Whether collisions have cost enough to justify a garbage collection, which may shorten the chains: more than
     /// twice `collection_work`, and more than `collision_work_min`.
-    pub(super) fn wants_collection(&self, work: u64) -> bool {
-        self.is_exact && self.collisions > self.collisions_min.max(2 * work)
+    pub(super) fn wants_collection(&self, collection_work: u64) -> bool {
+        self.is_exact && self.collision_work > self.collision_work_min.max(2 * collection_work)
     }
 
     /// Returns the work that [`Self::forget_collected`] would take.
     pub(super) fn forgetting_work(&self) -> u64 {
-        self.colliding.iter().map(|bytes| VALUE_WORK + self.strings.creation_work(bytes) / 2).sum()
+        self.colliding_strings
+            .iter()
+            .map(|bytes| VALUE_WORK + self.strings.creation_work(bytes) / 2)
+            .sum()
     }
 
     /// Removes the colliding strings that a garbage collection has just freed from the model of Lua's string table. Lua
     /// does not report them, so this creates each string again: if that allocates memory, the string had been freed. A
     /// second collection then frees the recreated strings.
     pub(super) fn forget_collected(&mut self, lua: &Lua) -> mlua::Result<()> {
-        if self.colliding.is_empty() {
+        if self.colliding_strings.is_empty() {
             return Ok(());
         }
-        for bytes in std::mem::take(&mut self.colliding) {
+        for bytes in std::mem::take(&mut self.colliding_strings) {
             let before = lua.used_memory();
             build_within_limit(lua, 0, || lua.create_string(&bytes))?;
             if lua.used_memory() > before + bytes.len() {
                 self.strings.remove(&bytes)
             } else {
-                self.colliding.push(bytes)
+                self.colliding_strings.push(bytes)
             }
         }
         // The remaining strings are in use. Before the next collection, wait until collisions have cost four times as
         // much as checking these strings again.
-        (self.collisions, self.collisions_min) = (0, 4 * self.forgetting_work());
+        (self.collision_work, self.collision_work_min) = (0, 4 * self.forgetting_work());
         lua.gc_collect()
     }
 }
