@@ -87,7 +87,7 @@ pub(super) fn perform(
             return Ok(Answer::Nil);
         }
         let ((database, name), orphans) =
-            (Database::split(key), MergedOrphans::of(cells, history.as_ref()));
+            (Database::split(key), MergedOrphans::merge(cells, history.as_ref()));
         cx.with_database(database, |cx| {
             let plan = cx.read(name, |view| orphans.plan(view));
             match plan.conflict.filter(|_| !overwrites) {

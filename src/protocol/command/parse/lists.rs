@@ -13,12 +13,12 @@ const ALWAYS: bool = false;
 const ONLY_IF_PRESENT: bool = true;
 
 /// Parses `key element [element ...]` into a push.
-fn push<'a>(request: &CommandRequest<'a>, end: End, present: bool) -> ParsedOperation<'a> {
+fn push<'a>(request: &CommandRequest<'a>, end: End, only_if_present: bool) -> ParsedOperation<'a> {
     Ok(Operation::Lists(Lists::Push {
         key: request.argument(1),
         elements: request.arguments_from(2),
         end,
-        present,
+        present: only_if_present,
     }))
 }
 
