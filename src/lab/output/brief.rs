@@ -1,5 +1,4 @@
-//! The short form of a `compare` report, for a terminal: tables that fit 80 columns, notes, and a closing "Result:"
-//! paragraph.
+//! The short form of a `compare` report, for a terminal: narrow tables, notes, and a closing "Result:" paragraph.
 //!
 //! A `Row` is the repeated runs of one configuration. A *question* is a named experiment such as `compare failover`,
 //! and `Findings` holds its answer in prose and its tables (`View`s). `columns` is always a width in characters.

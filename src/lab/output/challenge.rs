@@ -65,7 +65,8 @@ impl GradeSheet {
             labels.chain(bounds.map(|bound| format!("< {bound}"))).chain([lost_allowed]).collect()
         }));
         if self.challenge.second_run().is_some() {
-            // The second run has partitions. The appended 0 is the cell in the line of limits.
+            // The second run has partitions. Its column has a cell for each program, and then a 0 for the line of
+            // limits.
             names.push("lost in cuts");
             let lost = self.grades.iter().map(|it| it.lost_with_partitions).chain([Some(0)]);
             rows.iter_mut().zip(lost).for_each(|(row, lost)| row.push(or_dash(lost)));
@@ -159,6 +160,8 @@ mod tests {
     use super::*;
     use crate::lab::results::challenge::History;
 
+    /// The first program ends early, and its name has a spreadsheet formula and a terminal escape, which must be made
+    /// harmless. The second misses the limit on the median latency.
     #[test]
     fn each_program_has_one_line_with_its_own_figures() {
         let (challenge, mut history) = ("3d".parse().unwrap(), History::default());

@@ -37,7 +37,7 @@ pub(in crate::lab) fn write(
     csv.flush()
 }
 
-/// Returns the name and value of each column from `format_version` on, in the order in which the formats added them. A
+/// Returns the name and value of each column after the base columns, in the order in which the formats added them. A
 /// run that compares layouts has availability columns for up to `nodes_max` failures.
 fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(String, String)> {
     let mut cells = vec![("format_version".to_owned(), version.to_string())];
@@ -45,7 +45,8 @@ fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(Strin
     let objects = [serde_json::json!(detail.conditions), serde_json::json!(detail.measures)];
     let fields = objects.iter().filter_map(Value::as_object).flatten();
     cells.extend(fields.map(|(name, value)| (name.clone(), json_cell(value))));
-    // This sort and the next are stable, and `None` sorts first, so they move the listed columns to the end.
+    // Move the columns of formats 4 and 5 to the end. All others have the key `None`, which sorts first, and keep their
+    // order because the sort is stable.
     cells.sort_by_key(|(name, _)| {
         FORMAT_4_AND_5_COLUMNS.iter().position(|of_format| of_format.contains(&name.as_str()))
     });
@@ -54,6 +55,7 @@ fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(Strin
     cells.extend(times.map(|(name, time)| {
         (format!("issue_to_all_ms.{name}"), time.map_or(String::new(), number_cell))
     }));
+    // In the same way, move the columns of formats 7 and 8 behind those of `issue_to_all_ms`.
     cells.sort_by_key(|(name, _)| FORMAT_7_AND_8_COLUMNS.iter().position(|it| it == name));
     cells
 }

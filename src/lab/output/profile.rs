@@ -258,10 +258,12 @@ mod tests {
         }
         // Node 9 was not measured, so it joins the largest group, that of node 0.
         assert_eq!(profile.link(9, 5), profile.link(0, 5));
+        // A profile holds rates in bytes per second: 800, 4 and 800 Mbit/s.
         assert_eq!(
             [0, 5, 9].map(|it| profile.ports.rate(it).unwrap().get()),
             [100_000_000, 500_000, 100_000_000]
         );
+        // There is one table for near to far members, one for far to far, and one for the outlier.
         assert_eq!(text.matches("[[link]]").count(), 3, "{text}");
         assert!(network.weakest().ends_with("and *: down to 4.00 Mbit/s, so 1 MB takes 2000 ms."));
     }

@@ -12,7 +12,7 @@
 //! per run.
 //!
 //! Times are in milliseconds with three significant digits. A dash means that the event did not happen before the
-//! deadline.
+//! deadline, or that the figure was not measured.
 
 use std::fmt::Write as _;
 use std::io;
@@ -132,7 +132,7 @@ pub struct Report {
     pub runs: Vec<RunResult>,
     /// The summary of each configuration over its runs.
     pub configurations: Vec<Summarised>,
-    /// Each `--fail-if` condition that triggered, with the configuration that triggered it.
+    /// Each `--fail-if` condition that was crossed, with the configuration that crossed it.
     pub crossed: Vec<Crossed>,
     /// The seed of the first run. The other runs' seeds are derived from it.
     pub seed: u64,
@@ -150,9 +150,10 @@ pub struct Report {
     baseline: Option<Vec<Option<Match>>>,
     /// Parallel to `rows`: the same matches as in `baseline`, but as whole rows.
     pairs: Vec<Option<Pair>>,
-    /// The `--fail-if` conditions that could not be evaluated for lack of samples.
+    /// The `--fail-if` conditions that could not be evaluated, because samples or a value to compare were missing.
     inconclusive: Vec<String>,
-    /// Whether the baseline, if any, has enough samples of every row that needs them.
+    /// Whether every row has a match in the baseline, with enough samples on both sides. A contrast row need not have a
+    /// match. It is true without a baseline.
     is_comparable: bool,
     /// Parallel to `runs`: the fields that later report formats added to a run.
     details: Vec<Detail>,
@@ -195,7 +196,7 @@ impl Serialize for Report {
     }
 }
 
-/// A `--fail-if` condition that triggered, and so made the comparison fail.
+/// A `--fail-if` condition that was true, and so made the comparison fail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Crossed {
     /// The condition, as it was written.
@@ -207,9 +208,9 @@ pub struct Crossed {
 /// The overall result, which determines the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// All runs converged, and no condition triggered.
+    /// All runs converged, and no condition was crossed.
     Ok,
-    /// A run did not converge, or a condition triggered.
+    /// A run did not converge, or a condition was crossed.
     Failed,
     /// Nothing failed, but there are too few samples to evaluate a condition or to compare with the baseline.
     TooFewSamples,
@@ -360,11 +361,11 @@ impl Report {
         crate::lab::output::csv::write(&self.runs, &self.details, self.format_version(), to)
     }
 
-    /// Returns the lowest format version that can represent these runs.
+    /// Returns the lowest format version, from 2 on, that can represent these runs.
     ///
-    /// An older reader would misread newer data. It would treat runs that differ only in their conditions as
-    /// repetitions, times measured by dots as times measured by stamps, and corrected profiles and workloads as the
-    /// earlier ones of the same name.
+    /// A reader of an earlier version would misread them. It would ignore a new condition, and take runs that differ
+    /// only in it for repetitions. It would take times by dot for times by stamp. And it would take a corrected profile
+    /// or workload for the earlier one of the same name.
     fn format_version(&self) -> u32 {
         let version_needed = |detail: &Detail| match &detail.conditions {
             // Each arm names what its version introduced.
@@ -534,7 +535,7 @@ impl Report {
             config.deadline.as_secs_f64(),
             method::batching_note(&self.rows),
         );
-        // The configuration describes the rows only if they have no further parameters, and all runs were made.
+        // `config` describes the rows only if they have no further parameters, and all runs were made.
         let config_describes_rows = self
             .rows
             .iter()
@@ -721,8 +722,9 @@ pub(in crate::lab) fn definitions<'a>(
     [DEFINITIONS, if has_layouts { layouts::DEFINITIONS } else { &[] }].concat()
 }
 
-/// Evaluates every threshold on every configuration. Returns the conditions that triggered, and those with too few
-/// samples. A contrast row is checked only against its own baseline.
+/// Evaluates each threshold on the rows that it applies to. Returns the conditions that were crossed, and those that
+/// could not be evaluated. A contrast row is checked only by a condition that refers to the baseline, and only if the
+/// baseline has that row.
 fn check_thresholds(
     thresholds: &[Threshold],
     configurations: &[Row],
@@ -893,7 +895,7 @@ mod tests {
         assert!(text.contains("theory p50") && text.contains("own timer phases"), "{text}");
     }
 
-    /// A triggered condition fails the comparison, and both the text and the JSON report it.
+    /// A crossed condition fails the comparison, and both the text and the JSON report it.
     #[test]
     fn crossed_conditions_fail() {
         let report = report(vec![sample_run(0, 1)], "p50>99ms,lost>0", None);

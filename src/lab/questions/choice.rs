@@ -35,10 +35,11 @@ const GENERAL: [&Question; 4] =
 
 const NO_RANKING_ANSWER: &str = "too much varies, so nothing is ranked.";
 
-/// The maximum length of a sentence about a ratio. A longer one is omitted, and the table has the figures.
+/// If the user varied two parameters, each gets a sentence of at most this many words. A longer one is omitted, and the
+/// table has the figures.
 const WORDS_MAX: usize = 30;
 
-/// A report's headline: the answer, with its tables and charts.
+/// A report's answer, with its tables and charts.
 pub(in crate::lab) struct Findings<'a> {
     /// The answer, and then the writes that were refused, lost or discarded.
     pub(in crate::lab) text: String,
@@ -54,7 +55,7 @@ impl<'a> Findings<'a> {
         let mut user_varied = Parameter::varied_in(&all);
         user_varied.retain(|parameter| parameter.headline_value(&all).is_none());
         let studies = SPECIFIC.into_iter().chain(GENERAL).filter_map(Question::study);
-        // A study fits if it compares all that the user varied, and covers every row.
+        // A study fits if it compares all that the user varied, and its answer would use every row.
         let mut fitting = studies.filter(|study| {
             user_varied.iter().all(|parameter| study.compares(*parameter, &all))
                 && all.iter().all(|row| {

@@ -62,7 +62,8 @@ const STRANDED_WRITES: Metric = metric("Only at the dead node", "write", |row| {
     Spread::of(&[stranded_writes(row).map(|it| it as f64)])
 });
 
-/// Returns the stranded writes of all runs, or `None` if the failing node had no clients.
+/// Returns the stranded writes of all runs. Returns `None` if the failing node had no clients, and for a running
+/// cluster, where they are not counted.
 fn stranded_writes(row: &Row) -> Option<usize> {
     row.runs.iter().filter_map(|it| it.detail.stranded).reduce(usize::saturating_add)
 }
@@ -136,7 +137,8 @@ fn describe_worst_fault(rows: &[&Row]) -> Option<String> {
         (0, Some(count @ 1..)) => {
             format!(", but left {} only at the dead node", counted(count, "acknowledged write"))
         }
-        // A node without clients has no unreplicated writes to lose.
+        // In eventual mode, a failure loses only writes that the node had accepted itself. If it had no clients, "lost
+        // no write" would prove nothing.
         (0, None) if !row.is_strong() => "; it had no clients".to_owned(),
         (0, _) => ", and lost no write".to_owned(),
         (count, _) => format!(", and lost {}", counted(count, "acknowledged write")),

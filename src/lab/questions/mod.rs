@@ -8,7 +8,8 @@
 //! reports the measured rows even where they contradict the textbook result.
 //!
 //! `choice` selects the question for a report, and `throughput` does so for `--peak`. Rows that fit no question get the
-//! tables and charts of `topics`, and one ratio from `sweep` if a single parameter varies.
+//! tables and charts of `topics`. If the user varied at most two parameters, `sweep` gives a ratio for each as their
+//! answer.
 
 mod attached;
 pub(super) mod choice;
@@ -76,7 +77,8 @@ pub(crate) enum Attach {
         /// such questions.
         is_unattended: bool,
     },
-    /// The question cannot be measured there, but can be simulated on a saved profile of the cluster's network.
+    /// The question cannot be measured there. Unless it measures peak throughput, it can be simulated on a saved
+    /// profile of the cluster's network.
     Never {
         /// The reason, phrased to follow "because".
         why: &'static str,
@@ -117,8 +119,8 @@ impl Question {
         }
     }
 
-    /// Whether the default strategies include rounds without eager push only for reference. Such rows are exempt from
-    /// `--fail-if` conditions that were written for the others, and a baseline may lack them.
+    /// Whether the default strategies include rounds without eager push only for reference. Such *contrast* rows are
+    /// exempt from the fixed bounds of `--fail-if`, and a baseline may lack them.
     pub(crate) fn adds_contrast(&self, is_attached: bool) -> bool {
         self.name == failover::QUESTION.name && !is_attached
     }

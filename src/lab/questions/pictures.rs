@@ -13,8 +13,8 @@ use crate::lab::summary::lists::{CLUSTER_SIZE, Parameter};
 use crate::lab::summary::row::Row;
 use crate::text::counted;
 
-/// Runs at a fixed request rate, so low that the writes do not compete for bandwidth, and compares cluster sizes. It
-/// can also measure a running cluster (`--attach`) without the user's help.
+/// Runs at a fixed request rate, and compares cluster sizes. The rate is so low that the writes do not compete for
+/// bandwidth. It can also measure a running cluster (`--attach`) without the user's help.
 pub(super) const QUESTION: Question = Question {
     name: "pictures",
     default_flags: "--simulate --profiles=narrow --nodes=2,4,8,12,20 --values=1mb --consistency=eventual \

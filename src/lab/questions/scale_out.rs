@@ -45,7 +45,8 @@ fn answer(rows: &[&Row], cores: usize) -> Option<Vec<String>> {
     // Each scheme (replicated or partitioned) comes with its name in the sentence.
     let describe_workload = |workload: Mix, schemes: &[(Scheme, &str)]| {
         let speedups = Vec::from_iter(schemes.iter().filter_map(|(scheme, name)| {
-            // Sharding a single node gains nothing, so its baseline is the unsharded layout.
+            // Nobody would shard a single node, so if the smallest cluster has one node, compare with its unpartitioned
+            // layout.
             let base =
                 rate(workload, if fewest == 1 { Scheme::Replicated } else { *scheme }, fewest)?;
             Some(format!("{} with {name}", speedup_phrase(rate(workload, *scheme, most)?, base)?))

@@ -2,7 +2,8 @@
 //! results, both where they agree with the textbook result and where they contradict it.
 //!
 //! A test describes each row (configuration) by the fields of a run's JSON that differ from a base run. The extra field
-//! `ms` sets the time from issue to all nodes.
+//! `ms` sets the time from issue to all nodes. `check` makes 3 runs of each row, so a count in an answer is three times
+//! that in the row.
 
 use serde_json::{Value, json};
 
@@ -38,7 +39,8 @@ fn noisy_runs(seed: u64, base: &Value, rows: &[Value]) -> Vec<Value> {
     all
 }
 
-/// Also checks the limit on an answer's length: three sentences of 30 words, without the remark on failed writes.
+/// Checks that the answer is `expected`, and that it has at most three sentences of 30 words. The remark on failed
+/// writes does not count towards that limit.
 #[track_caller]
 fn assert_short_and_equal(text: &str, expected: &str) {
     assert_eq!(text, expected);
@@ -47,8 +49,8 @@ fn assert_short_and_equal(text: &str, expected: &str) {
     assert!(word_counts.len() <= 3 && word_counts.iter().all(|it| *it <= 30), "{word_counts:?}");
 }
 
-/// Checks the answer to the question `name`. By default a row has 200 writes that reach 3 nodes in 10 `ms`, with 4
-/// messages each.
+/// Checks the answer to the question `name`. By default a row has 200 writes, which each reach all 3 nodes in 10 ms and
+/// take 4 messages.
 #[track_caller]
 fn check_named(name: Option<&str>, rows: &[Value], expected: &str) {
     let undisturbed = json!({"ms": 10, "available_percent": 100, "conflicts": 0});
@@ -73,6 +75,8 @@ fn stale_reads(percent: u32) -> Value {
     json!({"reads": 100, "stale": percent})
 }
 
+/// The cases are: eventual mode is faster, strong mode is faster, both are equally fast, and strong mode refuses a
+/// quarter of its writes.
 #[test]
 fn modes_names_the_faster_mode_and_what_it_costs() {
     let rows = |ms| {
@@ -103,6 +107,8 @@ fn modes_names_the_faster_mode_and_what_it_costs() {
     );
 }
 
+/// `clocks` needs rows with two clocks, and `voters` needs crashed nodes. Without them, the first report compares the
+/// modes, and the second gives a plain ratio.
 #[test]
 fn rows_that_cannot_answer_a_question_get_another_answer() {
     check_named(
@@ -140,6 +146,7 @@ fn clocks_names_the_better_clock_only_if_the_difference_is_clear() {
     }
 }
 
+/// Without a failure, writers wait up to 5 ms. With one they wait longer, wait no longer, or get no acknowledgement.
 #[test]
 fn failover_reports_the_pause_and_the_lost_writes() {
     for (row, effect) in [
@@ -297,6 +304,8 @@ fn pictures_compares_the_measured_time_with_the_calculated_ones() {
     }
 }
 
+/// The rows vary first in their size, then also in their profile, and finally in their rate too. Without a named
+/// question, at most two parameters are compared.
 #[test]
 fn each_parameter_that_the_user_varied_is_compared() {
     let mut rows = vec![json!({"nodes": 2, "ms": 200}), json!({"nodes": 4, "ms": 201})];
@@ -336,7 +345,8 @@ fn each_parameter_that_the_user_varied_is_compared() {
     check(&rows, "Too much varies, so nothing is ranked.");
 }
 
-/// Each case has the runs of 2 and of 3 nodes. A run's median is 100 ms times its factor.
+/// Each case has the runs of 2 and of 3 nodes. A run's median is 100 ms times its factor. A single run counts as a
+/// range of ±10 %, so 10 and 12 overlap, but 10 and 13 do not.
 #[test]
 fn overlapping_runs_have_no_winner() {
     let cases: [([&[_]; 2], _); 4] = [
@@ -356,6 +366,8 @@ fn overlapping_runs_have_no_winner() {
     }
 }
 
+/// The runs with one thread serve 100 and 200 requests per second. The slower run with two threads serves 210 or 190,
+/// so the ranges are disjoint or overlap.
 #[test]
 fn overlapping_peak_rates_have_no_winner() {
     for (slowest, expected_text) in [(210, "2.0 times as fast"), (190, "not clearly faster")] {
@@ -447,6 +459,8 @@ fn scale_out_prefers_projected_rates_to_measured_ones() {
     );
 }
 
+/// Three partitioned nodes must be compared with two partitioned ones. Against two replicated nodes, the gain would be
+/// 4.5 times, and most of it would come from the layout.
 #[test]
 fn added_nodes_get_no_credit_for_a_change_of_layout() {
     let rows = [("replicated", 2, 100), ("partitioned", 2, 300), ("partitioned", 3, 450)];

@@ -68,7 +68,8 @@ pub(in crate::lab) fn choose_and_answer(
     (study, format!("None, because {problem}."))
 }
 
-/// A single run is taken as ±10 %, so two single runs must differ by this factor.
+/// A single run has no range, so it is taken as ±10 %. If either side has only one run, the rates must therefore differ
+/// by this factor.
 const SINGLE_RUN_MARGIN: f64 = 1.1 / 0.9;
 
 /// Says how the throughput `own` compares with `base`, as in "2.0 times as fast". A difference counts only if the

@@ -1,4 +1,4 @@
-//! The tables and charts of comparisons that no named question (such as `compare failover`) covers.
+//! The tables and charts of `compare` that belong to no named question (such as `compare failover`).
 //!
 //! Each `Topic` defines one table with its chart. Its `includes_row` gets a row (the runs of one configuration) and all
 //! rows, and says whether that row belongs in the table.
@@ -87,8 +87,8 @@ const CLASSIC_ROUNDS: Topic = Topic {
         log2 ln n with push-pull, each without a small constant. The theory of times is a Monte Carlo model.",
 };
 
-/// Returns the topics that may include some of `rows`, the most specific first. Each numeric parameter with several
-/// values gets a topic with curves along it.
+/// Returns the topics that may include some of `rows`, in the order in which a report shows them. Each numeric
+/// parameter with several values gets a topic with curves along it, but the cluster size needs `SIZES_MIN` values.
 pub(super) fn all(rows: &[&Row]) -> Vec<Topic> {
     let conditions = || rows.iter().map(|it| &it.totals.conditions);
     let is_classic = conditions().any(|it| it.classic);

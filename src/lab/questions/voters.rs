@@ -54,7 +54,8 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     if survival.is_empty() {
         return None;
     }
-    // Both lists hold (voters, failures): the most failures before the first stop, and those of that stop.
+    // Both lists hold (voters, failures). `survived` has the most failures that were survived before writes first
+    // stopped, and `stopped` the fewest that stopped them.
     let (mut survived, mut stopped, mut matches_theory) = (Vec::new(), Vec::new(), true);
     for (&voters, by_failures) in &survival {
         let last_survived = by_failures.iter().take_while(|(_, is_up)| **is_up).last();
@@ -87,9 +88,10 @@ fn answer(rows: &[&Row]) -> Option<Vec<String>> {
     Some(all.into_iter().flatten().collect())
 }
 
-/// Whether every run still acknowledged some writes, and replicated all of those. On slow links a few writes time out
-/// during a failover, whereas a log without a majority acknowledges none. A run that compares layouts never counts,
-/// because its other shards can go on when one has stopped.
+/// Whether every run still acknowledged some writes, and replicated all of those. This is weaker than a complete row,
+/// because on slow links a few writes time out while a new primary takes over. A log that has lost its majority
+/// acknowledges none. A run that compares layouts never counts, because its other shards can go on when one has
+/// stopped.
 fn kept_serving(row: &Row) -> bool {
     row.runs.iter().all(|run| {
         run.detail.layout.is_none()

@@ -1,7 +1,7 @@
 //! The share of keys that a cluster still serves after f nodes fail at once.
 //!
-//! The mean over all sets of f nodes is exact: the number of a shard's members in a random set is
-//! hypergeometric. The worst set is found by trying all sets, or greedily if there are too many.
+//! The mean over all sets of f nodes is computed exactly, because the number of a shard's members among f random nodes
+//! has a hypergeometric distribution. The worst set is found by trying all sets, or greedily if there are too many.
 
 use std::cmp::Reverse;
 
@@ -92,8 +92,8 @@ fn keys_served(shards: &[Quorum<'_>], failed: &[bool]) -> usize {
     shards.iter().filter(|shard| shard.margin(failed) > 0).map(|shard| shard.keys).sum()
 }
 
-/// Tries every way to fail `more` further nodes, numbered `from` or higher. Returns the fewest keys that are then
-/// served, and the flags of that set of failed nodes.
+/// Tries every way to fail `failures_left` further nodes, numbered `first_node` or higher. Returns the fewest keys that
+/// are then served, and the flags of that set of failed nodes.
 fn worst_exhaustive(
     shards: &[Quorum<'_>],
     failed: &mut [bool],
@@ -124,8 +124,10 @@ fn worst_greedy(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<boo
         {
             shard.members.iter().for_each(|node| keys_at_risk[*node] += shard.keys);
         }
-        // Scores a shard that can still be stopped, and picks its member with the most keys at risk. A shard
-        // with one copy scores all keys of that node, which makes the search exact for such layouts.
+        // A shard that can still be stopped scores its keys divided by the failures that would stop it, and nominates
+        // its live member with the most keys at risk. A shard with one copy scores all keys at risk on its node,
+        // because that failure loses them together. If all shards have one copy, the fullest nodes thus fail first,
+        // which is the worst case.
         let score = |shard: &Quorum<'_>| {
             let margin =
                 Some(shard.margin(&failed)).filter(|it| (1..=failures_left).contains(it))?;
@@ -141,7 +143,7 @@ fn worst_greedy(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<boo
     failed
 }
 
-/// The binomial coefficient.
+/// Returns the number of ways to choose `count` out of `total` items.
 fn binomial(from: usize, count: usize) -> f64 {
     if count <= from {
         (0..count).fold(1.0, |ways, chosen| ways * (from - chosen) as f64 / (chosen + 1) as f64)
@@ -161,7 +163,8 @@ mod tests {
         (found.mean_percent, found.worst_percent, found.worst_is_exact)
     }
 
-    /// Of the 6 pairs of 4 nodes, 3 stop each majority of three, and the pair 1, 2 stops both.
+    /// There are 6 ways in which 2 of 4 nodes can fail. Each shard loses its majority in 3 of them, so on average half
+    /// of the keys are served. If nodes 1 and 2 fail, both shards stop.
     #[test]
     fn the_availability_of_majorities_matches_a_count_by_hand() {
         let shards = [
@@ -175,7 +178,7 @@ mod tests {
         assert_eq!(after_failures(&[], 4, 1), None);
     }
 
-    /// Node 0 has two shards of 30 keys, and so more than node 1 with its 40.
+    /// Node 1 has the largest shard, of 40 keys. But node 0 has two shards of 30 keys, so its failure is worse.
     #[test]
     fn the_greedy_search_is_exact_for_single_copies() {
         let shards = [(&[0], 30), (&[0], 30), (&[1], 40)].map(|(members, keys)| Quorum {
@@ -187,6 +190,8 @@ mod tests {
         assert_eq!(percents(&shards, 100, 50), (50.0, 0.0, true));
     }
 
+    /// There are too many sets of 4 among 100 nodes to try them all. Four failures can stop one shard, and the greedy
+    /// search picks the larger.
     #[test]
     fn a_greedy_worst_case_is_marked_as_inexact() {
         let shards = [(&[0, 1, 2], 25), (&[3, 4, 5], 75)].map(|(members, keys)| Quorum {

@@ -3,8 +3,9 @@
 //! that its node has.
 //!
 //! A value's latency is that of Jepsen's `set-full` checker. It runs from the value's acknowledgement, or from the
-//! first read that returns it if that ends earlier, to the start of the last read that lacks it. Reads are rare, so
-//! this is well below the time until the last node has the value.
+//! first read that returns it if that ends earlier, to the start of the last read that lacks it. Each node is read only
+//! now and then, so that read usually starts well before the last node gets the value. This latency is therefore well
+//! below the time to reach all nodes.
 //!
 //! Two rules are stricter than Maelstrom's: a value is lost if any node's final read lacks it, where Maelstrom takes
 //! the last read only, and a value that nobody broadcast fails the program.
@@ -20,7 +21,7 @@ use crate::text::counted;
 /// A read of a node's own values takes this long only if it waits behind other work.
 const SLOW_READ: Duration = Duration::from_millis(100);
 
-/// A run counts as overloaded if more than one in this many reads is slow.
+/// A run counts as overloaded if more than one in this many reads is slow or unanswered.
 const SLOW_READS_ONE_IN: usize = 100;
 
 /// The clients' observations. Each broadcast's value is its index in `values`.
@@ -112,8 +113,8 @@ impl History {
         self.reads += 1;
     }
 
-    /// Records the reply to a read at `node`, which was `sent` then and is answered `now`. An `Err` among the `values`
-    /// holds the text of a value that is not a number. A final read is the node's last, after the load has ended.
+    /// Records the reply to a read at `node`, which arrives `now`. An `Err` among the `values` holds the text of a
+    /// value that is not a number. A final read is the node's last, after the load has ended.
     pub(in crate::lab) fn record_read_reply(
         &mut self,
         node: usize,
@@ -229,8 +230,9 @@ impl Grade {
         }
     }
 
-    /// Adds the result of the run with partitions. Only lost values count there, and malformed replies if the program
-    /// had passed so far.
+    /// Adds the result of the second run, which has partitions. The limits do not apply to it. It fails if values are
+    /// lost, or if a program that had passed so far gives a malformed reply. If it does not finish, the verdict is an
+    /// error.
     pub(in crate::lab) fn add_partitions(&mut self, run: Result<History, String>) {
         self.lost_with_partitions = run.as_ref().ok().map(|it| it.lost_values().count());
         let failure = match run {
@@ -279,7 +281,8 @@ mod tests {
         Grade::of(&challenge.parse().unwrap(), "node", Ok(history))
     }
 
-    /// Builds a history of 3 broadcasts and 3 reads, so 6 messages are one per operation.
+    /// Builds a history of 3 broadcasts with these latencies in ms, and 3 reads. That is 6 operations, so `messages`
+    /// divided by 6 is the cost per operation.
     fn with_latencies([least, median, max]: [u32; 3], messages: u64) -> History {
         let mut history = History { messages, ..History::default() };
         for latency in [max, median, least] {
@@ -316,6 +319,7 @@ mod tests {
         assert_eq!((grade.verdict, figures.overloaded), (GradeOutcome::Fail, false));
     }
 
+    /// Each case is the challenge, the three latencies, the messages, and the reason for failing if there is one.
     #[test]
     fn a_figure_passes_only_below_its_limit() {
         for (challenge, latencies, messages, failed) in [

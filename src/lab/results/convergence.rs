@@ -1,8 +1,9 @@
-//! The convergence time that every output of `compare` shows: from a write's issue until the last live replica has it.
+//! The convergence time that the tables and charts of `compare` show: from a write's issue until the last live replica
+//! has it.
 //!
-//! A write that was refused, or has not arrived, is *censored*: it counts as slower than all others. The released JSON
-//! key `converge_from_issue_ms` leaves refused writes out, so tables and charts do not show it. JSON and CSV have it,
-//! and `--fail-if issue.p99` and its like check it.
+//! A write that was refused, or has not arrived, is *censored*: it counts as slower than all others. The older,
+//! released figure `converge_from_issue_ms` leaves refused writes out instead, so a cluster that refuses writes can
+//! look fast in it. That figure remains in JSON and CSV, and is what `--fail-if issue.p99` and its like check.
 //!
 //! The p99 of a configuration is taken over the writes of all its runs together. To allow that without storing every
 //! time, each run keeps a sample of its slowest ones. A *rank* here counts from the slowest finished write, which has
@@ -35,7 +36,8 @@ impl Convergence {
     /// Summarizes one run of a configuration that is run `runs` times.
     pub(in crate::lab) fn new(measured: &Measured, runs: usize) -> Self {
         let samples = measured.converge_from_issue.censored_up_to(measured.writes);
-        // The slowest 1 % of all runs' writes could all belong to this run.
+        // The p99 of all runs is the time below their slowest 1 % of writes. All of those could belong to this run, so
+        // keep times up to that rank.
         let needed = kept_ranks().take_while(|rank| *rank <= samples.len() * runs / 100);
         let slowest = needed.map_while(|rank| samples.slowest(rank)).map(milliseconds).collect();
         Self { times: samples.summary(), slowest }
@@ -78,7 +80,8 @@ impl ByStamp {
 /// store these, so if it has refused writes, they are derived from its plot data.
 pub(in crate::lab) fn of_run(run: &Run) -> Summary {
     let (writes, acked) = (run.result.writes, run.result.acked);
-    // Plot data has percentiles 0 to 100 of the acknowledged writes only, so scale the percentage up.
+    // Plot data has percentiles 0 to 100 of the acknowledged writes only, and refused writes sort above them. If half
+    // were acknowledged, the p50 of all writes is thus the p100 of the plot data.
     let from_plot = |percent: usize| {
         let plotted = &run.detail.plots.as_ref().filter(|_| acked > 0)?.issue_to_all_ms;
         plotted.get(percent.saturating_mul(writes).div_ceil(acked)).copied()
@@ -96,7 +99,8 @@ pub(in crate::lab) fn of_run(run: &Run) -> Summary {
 }
 
 /// Returns the percentiles of a configuration, as medians over its runs. Only the p99 is that of all writes together,
-/// since a median would hide one run's slow writes.
+/// since a median would hide one run's slow writes. An older report lacks the sample for that, so its p99 is a median
+/// too.
 pub(in crate::lab) fn of_runs(runs: &[Run]) -> Percentiles {
     let mut times = Percentiles::of(runs, of_run);
     let all: Option<Vec<_>> = runs.iter().map(|run| run.detail.issue_to_all_ms.as_ref()).collect();
@@ -152,7 +156,7 @@ mod tests {
         assert_eq!((times.p50, times.p90, times.n, times.censored), (Some(5.0), None, 10, 4));
     }
 
-    /// Of 300 writes, 3 are slower than the p99.
+    /// Three runs have 300 writes, so the p99 is the fourth slowest. With 4 refused writes it falls on one of them.
     #[test]
     fn the_p99_is_that_of_all_writes() {
         let fast = run(1..=100, 0);
@@ -161,7 +165,8 @@ mod tests {
         assert_eq!(pooled_p99(&[&fast, &run(1..=96, 4), &fast]), None);
     }
 
-    /// The exact p99 is at rank 3,000 of the slow run.
+    /// Three runs have 300,000 writes, so the exact p99 is at rank 3,000 of the slow run: 97,000 ms. Sampling may be
+    /// off by 1/64 of that rank, which is 47 ms here.
     #[test]
     fn long_runs_keep_few_times() {
         let (fast, slow) = (run((0..100_000).map(|_| 1), 0), run(1..=100_000, 0));

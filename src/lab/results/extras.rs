@@ -1,9 +1,9 @@
 //! Optional measurements of a `compare` run, which only some experiments produce.
 //!
 //! A `Point` describes the experiment. `History` holds each write with its arrival times, and `Observed` what else the
-//! run's driver saw. A *port* is a node's uplink, which all its links share, and a *medium* is bandwidth that all nodes
-//! share, as on Wi-Fi. A *rumor* is a push that nodes pass on at random until they lose interest, so it may miss some
-//! nodes.
+//! run's driver saw. A *port* is a node's uplink, which all its links share, and a *medium* is bandwidth that several
+//! nodes share, as on Wi-Fi. A *rumor* is a push that nodes pass on at random until they lose interest, so it may miss
+//! some nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,13 +28,14 @@ pub(in crate::lab) struct Measures {
     /// A reader's wait. For a client that reads its own write, it begins at the acknowledgement.
     pub(in crate::lab) read_p50_ms: Option<f64>,
     pub(in crate::lab) read_p99_ms: Option<f64>,
-    /// The percentage of clients whose write and read each took at most a second.
+    /// The percentage of clients whose write and read each took at most a second. It includes the clients that only
+    /// write or only read.
     pub(in crate::lab) pairs_available_percent: Option<f64>,
-    /// The share of nodes to which no rumor brought a write.
+    /// The share of nodes that a write's rumor did not reach, averaged over the writes.
     pub(in crate::lab) rumor_missed_percent: Option<f64>,
     /// The same share, as the theory of rumor mongering predicts it.
     pub(in crate::lab) rumor_theory_percent: Option<f64>,
-    /// The time from issue to arrival at all nodes, for the writes whose rumor missed a node.
+    /// The median time from issue to arrival at all nodes, for the writes whose rumor missed a node.
     pub(in crate::lab) repair_p50_ms: Option<f64>,
     /// On a graph topology: the calculated latency of the hops to the farthest node, for the median write and for the
     /// worst.
@@ -43,20 +44,22 @@ pub(in crate::lab) struct Measures {
     /// The time from the joining node's first dial until it has caught up, and the bytes that all nodes sent meanwhile.
     pub(in crate::lab) catch_up_ms: Option<f64>,
     pub(in crate::lab) catch_up_bytes: Option<f64>,
-    /// For a store that is polled from outside: the most by which an arrival may be timed late, at the median and at
-    /// p99.
+    /// For an external store or a user's program, which are polled: the most by which an arrival may be timed late, at
+    /// the median and at p99.
     pub(in crate::lab) resolution_p50_ms: Option<f64>,
     pub(in crate::lab) resolution_p99_ms: Option<f64>,
     /// The percentage of the busiest thread's runnable time in which it waited for a core.
     pub(in crate::lab) queued_percent: Option<f64>,
-    /// The latency of every link, as theory assumes it.
+    /// The latency that all links have. `None` unless the run meets the assumptions of the theory, such as equal links
+    /// and no failures.
     pub(in crate::lab) latency_ms: Option<f64>,
     /// The bytes of all messages, as a share of a shared medium's capacity over the load's duration, or over a second
     /// if that is longer.
     pub(in crate::lab) medium_percent: Option<f64>,
-    /// The rate of the writer's port for the median write, in Mbit/s. If that has no limit, the profile's lowest rate.
+    /// The rate of the writer's port in Mbit/s, as the median over all writes. If that is unlimited, the lowest rate of
+    /// any port in the profile.
     pub(in crate::lab) port_mbit: Option<f64>,
-    /// Whether the median write's port has no limit, so that `port_mbit` is the rate of another node's port.
+    /// Whether that median is unlimited, so that `port_mbit` is the rate of another node's port.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::lab) writer_port_unlimited: bool,
     /// The number of Zipf ranks that a YCSB workload hashed onto its keys.
@@ -120,8 +123,8 @@ impl Measures {
             && point.configuration.spreading.eager
             && observed.clock_error.is_none()
         {
-            // A push floods the graph, so theory expects one link latency per hop to the farthest node. A run
-            // with a clock error is on a running cluster, which the profile does not describe.
+            // A push floods the graph, so theory expects one link latency per hop to the farthest node. The test of
+            // `clock_error` excludes a running cluster (`--attach`), whose links the profile does not describe.
             let mut hops_by_writer = BTreeMap::new();
             let hops_to_farthest =
                 |from: &usize| graph.hops(*from).into_iter().flatten().max().unwrap_or(0) as u32;
@@ -148,8 +151,8 @@ impl Measures {
 
     /// Records the median rate of the writers' ports, or the lowest rate of any port if that median is unlimited.
     fn record_port_rate(&mut self, point: &Point, history: &History, observed: &Observed) {
-        // Profiles give the first primary the number 0, so it swaps numbers with the cluster's node 0. Its name is
-        // `n1`.
+        // A profile's node 0 is the first primary, which `observed.peers` names `n1`. That node and the cluster's node
+        // 0 swap numbers, and all others keep theirs.
         let first_primary = observed.peers.iter().position(|it| it == "n1").unwrap_or(0);
         let profile_number = |node| {
             if node == 0 {
@@ -218,9 +221,9 @@ impl Measures {
         self.repair_p50_ms = Spread::of(&missed.map(time_to_all).collect::<Vec<_>>()).median;
     }
 
-    /// Combines runs of equal size. Shares are averaged and reads are summed. The worst hop time and the voters down
-    /// take the maximum, and other measured values the median. Values that follow from the configuration come from the
-    /// first run.
+    /// Combines runs of equal size. The numbers of reads are summed. The shares of clients served and of nodes missed,
+    /// and the messages per operation, are averaged. The worst hop time and the voters down take the maximum, and other
+    /// measured values the median. Values that follow from the configuration come from the first run.
     pub(in crate::lab) fn combine(runs: &[Self]) -> Self {
         let pooled = |share: fn(&Self) -> Option<f64>| {
             Spread::pooled(runs.iter().map(|it| (share(it), 1))).median

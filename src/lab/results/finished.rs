@@ -1,6 +1,8 @@
 //! A finished run of `compare`: its [`RunResult`], whose fields are a stable format, and everything measured beyond it.
 //!
-//! Runs of every kind are evaluated by [`Run::new`], so all metrics have one definition.
+//! Every run at a fixed request rate is evaluated by [`Run::new`], whether it measured Quorumor, an external store or a
+//! user's program. So they all share one definition of each metric. (`--peak` and `--challenge` have their own
+//! results.)
 //!
 //! An *attached* run measures a running cluster (`--attach`). Two definitions say when a write has arrived at a node:
 //! *by dot*, when the node's version vector contains the write, and *by stamp*, when the node holds its stamp or a
@@ -92,11 +94,12 @@ pub(crate) struct Detail {
     /// A hash that distinguishes two versions of a profile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) network_hash: Option<String>,
-    /// Whether the attached nodes ran an old release, in which all writes have the same value.
+    /// Whether the attached cluster was below wire level 28, where a node gives all its writes the same value.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::lab) equal_values: bool,
-    /// If clients kept writing to a failing node: the acknowledged writes that only that node has. No other number
-    /// includes them.
+    /// If clients kept writing to a failing node in this process: the acknowledged writes that only that node has. They
+    /// are removed from the run's other counts and times of writes. In strong mode it is 0, because such writes count
+    /// as lost there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::lab) stranded: Option<usize>,
     /// Two counts for the first network partition: the nodes that acknowledged most of their writes during it, and all
@@ -111,14 +114,15 @@ pub(crate) struct Detail {
     pub(in crate::lab) measures: Measures,
 }
 
-/// A peer to which the attached member lost its link during a run.
+/// A peer that dropped out of an attached run: the attached member lost its link to it, or stopped measuring it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::lab) struct Dropout {
     pub(in crate::lab) name: String,
     pub(in crate::lab) was_primary: bool,
     /// Whether its link came back before the run ended.
     pub(in crate::lab) returned: bool,
-    /// How long its link was seen to be down. A link outlasts about 2 s of silence.
+    /// How long its link was seen to be down. The peer's outage was longer, because a link ends only after about 2 s of
+    /// silence.
     pub(in crate::lab) unlinked_ms: f64,
     /// How long it took to catch up after its return. That runs from the last poll that found it unlinked, to the first
     /// poll at which it had every write that the others held at its return.
@@ -170,11 +174,14 @@ impl Run {
         let needs_real_reads =
             point.is_strong() || conditions.reads_back || conditions.external_system().is_some();
         let staleness = if conditions.has_readers() {
-            // These reads follow no write, so they have no time since its acknowledgement.
+            // A workload's reads are not timed to follow a write, so there is no curve by the time since its
+            // acknowledgement.
             Staleness { curve: Vec::new(), ..Staleness::of_reads(&observed.reads) }
         } else if is_unsharded && !needs_real_reads {
             Staleness::from_arrival_times(&history)
         } else if point.shape.is_some() && !needs_real_reads {
+            // Layouts are shown side by side, so the total must be comparable with that of the unpartitioned layout
+            // above.
             Staleness::of_reads_at_once(&observed.reads)
         } else {
             Staleness::of_reads(&observed.reads)
@@ -228,10 +235,11 @@ impl Run {
         Some(run)
     }
 
-    /// Returns the epidemic model, if only rounds carry the writes and the nodes form a full mesh of equal links.
+    /// Returns the epidemic model for this run. Returns `None` unless only rounds carry the writes, the nodes form an
+    /// undisturbed full mesh of equal links, and the model is cheap enough to simulate.
     pub(in crate::lab) fn epidemic_model(&self) -> Option<Model> {
         let Self { result, detail, .. } = self;
-        // Reports of earlier formats have a model without latency.
+        // An older report has `rounds_expected` but no `latency_ms`, because its model assumed a latency of zero.
         let latency = detail.measures.latency_ms.or(result.rounds_expected.map(|_| 0.0))?;
         let latency_rounds = latency / result.interval_ms;
         let classic_fanout = detail.conditions.classic.then_some(result.fanout);

@@ -19,12 +19,14 @@ pub(in crate::lab) struct Footprint {
     /// For a whole configuration, the median of each cost over its runs.
     #[serde(flatten)]
     costs: Costs,
-    /// Only for a whole configuration: the mean costs. Unlike the medians, the message counts add up to the total.
+    /// Only for a whole configuration: the mean costs. Tables show these, because the means of the three kinds of
+    /// message add up to the mean of all messages, and their medians need not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mean: Option<Costs>,
     /// For 1, 2, … failures, up to all nodes. Empty if no key was written.
     pub(in crate::lab) availability: Vec<Availability>,
-    /// All shards in the runs that keep plot data; in later runs, those whose verdict is not ok.
+    /// A run that keeps plot data lists all shards, and a later run only those whose verdict is not ok. Empty for a
+    /// whole configuration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::lab) placement: Vec<ShardResult>,
 }
@@ -40,7 +42,7 @@ pub(in crate::lab) struct Costs {
     pub(in crate::lab) replication_per_write: f64,
     /// Messages per write that take a request to a node that holds the shard, or bring the reply.
     pub(in crate::lab) forwarding_per_write: f64,
-    /// Messages per write of anti-entropy rounds and of all other background work.
+    /// Messages per write of anti-entropy rounds, and of every kind that the two fields above do not count.
     pub(in crate::lab) rounds_per_write: f64,
 }
 

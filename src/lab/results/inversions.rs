@@ -19,8 +19,8 @@ pub(in crate::lab) struct Inversions {
 impl Inversions {
     /// Counts the inversions. Writes that overlap, or are at most `margin` apart, have no known order and do not count.
     pub(in crate::lab) fn count(writes: &[Trace], margin: Duration) -> Self {
-        // Each write has two events: its issue and its acknowledgement. They are (key, time, is_ack, stamp), so at
-        // equal times an issue sorts first.
+        // Each write has two events: its issue and its acknowledgement. An event is (key, time, is_ack, stamp), so at
+        // equal times an issue sorts first. Acknowledgements are moved later by `margin`.
         let mut events = Vec::new();
         for write in writes {
             if let (Some(issued), Some((acked, stamp))) = (write.issued, write.acked) {
@@ -58,7 +58,7 @@ mod tests {
     use crate::lab::results::record::tests::{ms, trace};
 
     /// The second write overlaps the first, the third loses to the first, the fourth wins, and the fifth has another
-    /// key.
+    /// key. With a margin of 3 ms, the third is too close to the earlier ones to count.
     #[test]
     fn only_writes_with_a_known_order_count() {
         // (key, issue in ms, acknowledgement in ms, Lamport counter)

@@ -1,4 +1,5 @@
-//! What one run of a lab experiment records, and the figures that follow from it. JSON reports hold these types.
+//! What one run of a lab experiment records, and the figures that follow from it. Many of these types are stored in the
+//! JSON reports.
 
 pub mod availability;
 pub(crate) mod challenge;

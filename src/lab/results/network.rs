@@ -12,7 +12,8 @@ const DIFFERENCE_FACTOR: f64 = 1.25;
 /// Two loss rates differ if the higher exceeds twice the lower by more than this many percentage points.
 pub(in crate::lab) const LOSS_DIFFERENCE: f64 = 3.0;
 
-/// A pair's loss rate must also differ from its groups' by more than this many packets, because fewer may be chance.
+/// A pair is an outlier by its loss only if the difference also amounts to more than this many pings. A smaller one may
+/// be chance.
 const CHANCE_PACKETS: f64 = 3.0;
 
 /// The measured network of a running cluster.
@@ -59,7 +60,7 @@ pub(in crate::lab) struct Path {
     pub(in crate::lab) shortest_ms: f64,
     /// The loss per direction, assuming that it is equal in both.
     pub(in crate::lab) loss_percent: f64,
-    /// The number of probe packets behind these figures.
+    /// The number of pings that were sent to measure the link.
     pub(in crate::lab) packets: u16,
 }
 
@@ -94,8 +95,9 @@ impl Path {
 }
 
 impl Network {
-    /// Divides the members into groups, each a list of indexes into `members`. A member joins the first group whose
-    /// first member has a similar round trip and loss, and is wireless if it is.
+    /// Divides the members into groups, each a list of indexes into `members`. A member is compared with the first
+    /// member of each group. It joins the first group where both have a similar round trip and loss, and both are
+    /// wireless or both wired.
     pub(in crate::lab) fn groups(&self) -> Vec<Vec<usize>> {
         let mut groups: Vec<Vec<usize>> = Vec::new();
         for (number, member) in self.members.iter().enumerate() {

@@ -17,7 +17,7 @@ pub(crate) struct Run {
     pub(in crate::lab) ops_per_second: f64,
     /// The CPU time of the nodes' busiest thread, or `None` if the system does not report it.
     pub(in crate::lab) busiest_thread_seconds: Option<f64>,
-    /// The operations per second of that CPU time. It estimates the rate with a core for each thread.
+    /// The operations divided by `busiest_thread_seconds`. It estimates the rate if each thread had a core of its own.
     pub(in crate::lab) projected_ops_per_second: Option<f64>,
     /// The convergence times of sampled writes. There are no samples if each key has one copy.
     pub(in crate::lab) convergence_ms: Summary,

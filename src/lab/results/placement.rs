@@ -28,7 +28,7 @@ pub struct Placement {
 #[derive(Debug, Clone)]
 pub(in crate::lab) struct ShardNodes {
     pub(in crate::lab) id: ShardId,
-    /// The preferred primary first.
+    /// The nodes that hold the shard. In a partitioned cluster, the preferred primary comes first.
     pub(in crate::lab) replicas: Vec<usize>,
     /// Empty in eventual mode.
     pub(in crate::lab) voters: Vec<usize>,
@@ -126,7 +126,7 @@ impl ShardNodes {
     }
 
     /// Returns the voters, which are none in eventual mode. Returns `None` until every replica takes requests, and all
-    /// voters know a primary and agree on who they are.
+    /// voters know a primary and agree on the voter set.
     fn settled_voters(&self, hosts: &(impl Hosts + ?Sized)) -> Option<Vec<usize>> {
         let (mut voters, mut voter_lists, mut is_strong) = (Vec::new(), Vec::new(), false);
         for node in &self.replicas {
@@ -157,7 +157,7 @@ impl ShardNodes {
 }
 
 /// Returns the replicas of each shard. Returns `None` until all nodes follow the same balanced table, no shard is
-/// moving or switching modes, and the control shard has all its voters.
+/// moving or switching modes, and each node's replica of the control shard is ready.
 fn settled_replicas(hosts: &(impl Hosts + ?Sized), table: &Table) -> Option<Vec<Vec<usize>>> {
     let nodes = hosts.running();
     let follows_table = |node: &usize| {

@@ -1,4 +1,4 @@
-//! The data behind the charts of one `compare` run, reduced to a size that depends on neither writes nor nodes.
+//! The data behind the charts of one `compare` run, reduced to a bounded size however many writes and nodes it had.
 //!
 //! Charts over time divide the run into equal time *slots*. Charts per peer show each peer in a *lane*. The input is
 //! the run's `History`: its `writes`, and in `visible` each live node's arrival time for each write.
@@ -28,7 +28,9 @@ const SLOTS: usize = 80;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::lab) struct Plots {
+    /// From issue to acknowledgement.
     pub(in crate::lab) ack_ms: Vec<f64>,
+    /// From issue to arrival at all live replicas, over the acknowledged writes.
     pub(in crate::lab) issue_to_all_ms: Vec<f64>,
     /// From issue to visibility, over all pairs of a write and another peer.
     pub(in crate::lab) issue_to_peer_ms: Vec<f64>,
@@ -191,7 +193,7 @@ impl Lane {
                 lane.unavailable.insert(slot(from));
             }
             // A write that is still waiting for its quorum is not missing anywhere. So skip an unacknowledged write,
-            // and count the lag of a late one only from its acknowledgement.
+            // and count the lag of a slow one only from its acknowledgement.
             let Some((acked, _)) = write.acked else { continue };
             let from = if is_late { acked.as_secs_f64() } else { from };
             let until = visible.map_or(seconds, |at| at.as_secs_f64());

@@ -8,17 +8,18 @@
 //! reached a node that holds its stamp or a higher one for its key. That is exact if each write has its own key.
 //! Otherwise a write that loses a conflict counts as present wherever the winner is, as in reports before version 7.
 //!
-//! Nodes report what they apply without knowing which write it is, because other nodes may have a write before its
-//! issuer learns its dot. Matching happens after the run.
+//! A node's arrivals are recorded as stamps and dots, not as write numbers, because a write can reach other nodes
+//! before its client learns its stamp and dot. They are matched with the writes after the run.
 //!
 //! A run is evaluated on the nodes' final state, not on what they once held:
 //! - *lost* is an acknowledged write of which no live node holds its stamp or a greater one;
-//! - *diverged* counts nodes whose fingerprint differs from that of others which hold the very same writes (equal
-//!   version vectors): they will never notice by digests alone;
+//! - *diverged* counts nodes whose fingerprint differs from the most common one among the nodes with the same version
+//!   vector. Digests cannot reveal such a difference;
 //! - *unfinished* is an acknowledged write that is not lost and that some live node never saw or no longer holds.
 //!
-//! The recorder is fed from many threads while the run is measured, so it does as little as possible then: one short
-//! lock without contention and one append per event, into memory that was reserved in advance.
+//! The recorder is fed from many threads while the run is measured, so it has a separate lock for each write and each
+//! node. Recording a stamp is one append, into memory that was reserved in advance. Recording dots costs more: it
+//! compares two version vectors, and may allocate.
 //!
 //! Invariants: all instants are on one clock, counted from the start of the run; every issued write ends up in exactly
 //! one of converged, unfinished, lost or unacknowledged.
@@ -74,7 +75,7 @@ pub(in crate::lab) struct Trace {
     pub(in crate::lab) everywhere: Option<Duration>,
     /// Like `everywhere`, but by [`ReachedBy::Stamp`].
     pub(in crate::lab) everywhere_by_stamp: Option<Duration>,
-    /// How long its client then waited for a read at another peer.
+    /// If the client then read the key back: the time from the acknowledgement to the reply to that read.
     pub(in crate::lab) read: Option<Duration>,
 }
 
@@ -103,7 +104,7 @@ impl History {
     }
 }
 
-/// A node held this stamp for this key from this instant on.
+/// Records that a node held `stamp` for `key` from the instant `at` on.
 #[derive(Debug, Clone, Copy)]
 struct Sighting {
     key: usize,
@@ -154,7 +155,7 @@ pub struct Measured {
     pub lost: usize,
     /// Nodes that differ from others which hold the same writes.
     pub diverged: usize,
-    /// Acknowledged writes that some live node lacks.
+    /// Acknowledged writes that are not lost, but that some live node never got or no longer holds.
     pub unfinished: usize,
     /// From issue to acknowledgement; a write never acknowledged is censored.
     pub ack: Samples,
@@ -247,8 +248,8 @@ impl Recorder {
         self.finish_keys(final_states, |_| true)
     }
 
-    /// Evaluates the writes to the keys of one shard, and sets `everywhere` in their traces. Only the shard's replicas
-    /// have an entry in `final_states`.
+    /// Evaluates the writes to the keys of one shard, and sets `everywhere` in their traces. `final_states` has an
+    /// entry for every node, which is `None` unless the node has a live replica of the shard.
     pub(in crate::lab) fn finish_keys(
         &self,
         final_states: &[Option<NodeEnd>],
@@ -487,8 +488,8 @@ pub(in crate::lab) mod tests {
         Some(NodeEnd { stamps, digest_hash: numbered(1), fingerprint: numbered(1) })
     }
 
-    /// Two shards use the same stamp. The write that shard 1 lost is not covered by that of shard 0, and
-    /// node 2, which holds only shard 1, is not awaited for shard 0.
+    /// Two shards each have a write with the same stamp. Shard 1 loses its write, and the equal stamp in shard 0 must
+    /// not hide that. Node 2 holds only shard 1, so the write of shard 0 converges without it.
     #[test]
     fn each_shard_is_evaluated_on_its_own_replicas() {
         let recorder = Recorder::new(3, &plan(&[0, 1]));
@@ -529,8 +530,8 @@ pub(in crate::lab) mod tests {
         assert_eq!(measured.issue_lag.percentile(100), Some(ms(2)));
     }
 
-    /// Node 1 sees only the second of two writes to a key, at 5. Both are visible there from then
-    /// on, so the first counts as arrived although node 1 never gets it.
+    /// Node 1 sees only the second of two writes to a key, at 5 ms. By stamp, the first counts as having arrived then
+    /// too, although node 1 never gets it.
     #[test]
     fn a_later_write_counts_as_the_arrival_of_an_earlier_one() {
         let recorder = Recorder::new(2, &plan(&[0, 0]));
@@ -725,18 +726,19 @@ pub(crate) struct Observed {
     /// The final state of each node; `None` if it is down.
     pub(crate) final_states: Vec<Option<NodeEnd>>,
     pub(crate) costs: Costs,
-    /// How each write first came to each node.
+    /// How each write first came to each node, as far as the nodes have recorded it.
     pub(crate) routes: Vec<Route>,
     /// The live replicas of a shard, on average.
     pub(crate) copies: f64,
-    /// Node names, by number; empty for `n1`, `n2` and so on.
+    /// Node names, by number. A node without an entry is called `n1`, `n2` and so on.
     pub(crate) peers: Vec<String>,
     /// Error bound of the recorded times, if the nodes share no clock.
     pub(crate) clock_error: Option<Duration>,
-    /// The reads that were issued.
+    /// The answered reads that were checked for staleness.
     pub(crate) reads: Vec<Read>,
-    /// The combined result of a run that was evaluated shard by shard. Such a run has no plots per peer, since a peer
-    /// may hold only some of the writes, and its stale reads come from real reads in both modes.
+    /// The combined result of a run that was evaluated shard by shard. In such a run a peer may hold only some of the
+    /// writes. So it has no plots per peer, and even in eventual mode its stale reads come from `reads` and not from
+    /// the arrival times.
     pub(crate) by_shard: Option<Measured>,
 }
 

@@ -23,16 +23,17 @@ use crate::text::printable;
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
-    /// Every write was acknowledged and reached every live node, and all nodes are the same.
+    /// Every acknowledged write reached every live node, and no node diverged. Writes went unacknowledged only where
+    /// that was expected, as in a partition in strong mode.
     #[default]
     Ok,
     /// The runs succeeded, but a threshold was crossed. This applies only to a whole comparison.
     Threshold,
-    /// Some writes were never acknowledged.
+    /// Some writes were never acknowledged, or some reads never answered, where that was not expected.
     Unacknowledged,
-    /// Some acknowledged writes had not reached every live node at the deadline.
+    /// Some acknowledged writes had not reached every live node at the deadline, or a joining node had not caught up.
     Unfinished,
-    /// Nodes that hold the same writes differ.
+    /// Nodes that hold the same writes differ, or a node of a user's program returned a value that nobody wrote.
     Diverged,
     /// No live node holds some acknowledged write.
     Lost,
@@ -53,7 +54,7 @@ pub struct RunResult {
     pub nodes: usize,
     /// The period of each node's rounds.
     pub interval_ms: f64,
-    /// The most peers to which a write was pushed directly.
+    /// The fan-out setting: the most peers to which a write is pushed directly, or the partners of a classic round.
     pub fanout: usize,
     /// Writes issued.
     pub writes: usize,
@@ -65,7 +66,7 @@ pub struct RunResult {
     pub lost: usize,
     /// Nodes that differ from others which hold the same writes.
     pub diverged: usize,
-    /// Acknowledged writes that some live node lacks.
+    /// Acknowledged writes that are not lost, but that some live node lacks.
     pub unfinished: usize,
     /// Writes that were discarded for a concurrent write, whose writer had not seen them.
     pub conflicts: u64,
@@ -131,8 +132,7 @@ pub struct Costs {
     pub messages: u64,
     /// Bytes that all nodes sent.
     pub bytes: u64,
-    /// Writes dropped for a concurrent one: distinct (winner, loser) pairs, however many nodes saw
-    /// them.
+    /// Writes that were discarded for a concurrent one. Each counts once, however many nodes saw it lose.
     pub conflicts: u64,
     /// From the first issue until the run was over.
     pub seconds: f64,
@@ -155,7 +155,7 @@ pub struct Summarised {
     pub runs: usize,
     /// The worst of their verdicts.
     pub verdict: Verdict,
-    /// Writes per run.
+    /// The writes of the first run.
     pub writes: usize,
     /// Acknowledged writes over all runs, which is the sample size of the convergence times.
     pub samples: usize,
@@ -206,8 +206,8 @@ pub struct Percentiles {
 }
 
 impl Verdict {
-    /// Returns the verdict on a run. With `may_refuse`, unacknowledged writes are expected, because nodes that are cut
-    /// off in strong mode must refuse them.
+    /// Returns the verdict on a run. With `may_refuse`, unacknowledged writes are expected and do not count against it.
+    /// For example, a node that is cut off in strong mode must refuse writes.
     pub fn of(measured: &Measured, may_refuse: bool) -> Self {
         if measured.lost > 0 {
             Verdict::Lost
@@ -237,7 +237,7 @@ impl Verdict {
 
 impl RunResult {
     /// Builds the result of run number `run` of `configuration`. `config` has the parameters that all configurations
-    /// share, and `fanout` is the fan-out that the nodes actually used.
+    /// share, and `fanout` is the nodes' fan-out setting.
     pub fn new(
         config: &crate::lab::plan::config::CompareConfig,
         configuration: &Configuration,
@@ -317,7 +317,8 @@ impl RunResult {
 
     /// Whether another run had the same parameters, apart from its seed and number of writes.
     ///
-    /// A missing parameter (0, as in a file with only the stable fields) matches every value.
+    /// A rate, number of keys or value size of 0 matches every value, because a file with only the stable fields has
+    /// none of them.
     pub fn same_configuration(&self, other: &Self) -> bool {
         let agree = |mine: f64, theirs: f64| mine == theirs || mine == 0.0 || theirs == 0.0;
         self.consistency == other.consistency

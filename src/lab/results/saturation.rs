@@ -1,22 +1,23 @@
 //! Detects when the measuring machine, not the protocol, limits a `compare` run.
 //!
-//! There are three signs: writes are issued late, a thread of this process is nearly always running or waiting for a
-//! core, or other processes keep its threads waiting. Only Linux reports the waits.
+//! This file covers three signs: writes are issued late, a thread of this process is nearly always running or waiting
+//! for a core, or other processes keep its threads waiting. Only Linux reports the waits. `summary::warnings` applies
+//! the limits.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use crate::system::runnable_nanos;
 
-/// The highest acceptable p99 of the *issue lag*, the time by which writes are issued later than planned. It is five
-/// times the timer overshoot of a machine that is merely busy.
+/// The highest acceptable p99 of the *issue lag*, the time by which writes are issued later than planned. A machine
+/// that is busy but keeps up overshoots its timers by about a fifth of this.
 pub(in crate::lab) const ISSUE_LAG_MS_MAX: f64 = 10.0;
 
 /// Above this utilisation, queueing takes several times as long as the work.
 pub(in crate::lab) const BUSY_PERCENT_MAX: f64 = 80.0;
 
-/// The highest acceptable `Load::queued_percent`. Beyond it, waiting for a core adds over half to the time of the work.
-/// On an idle machine it adds almost nothing.
+/// The highest acceptable `CpuLoad::queued_percent`. At this value, a thread waits for a core half as long as it runs.
+/// On an idle machine it hardly waits at all.
 pub(in crate::lab) const QUEUED_PERCENT_MAX: f64 = 33.0;
 
 /// How busy this process was during a run.

@@ -1,10 +1,10 @@
 //! Measures stale reads in a `compare` run: the share of reads at another peer that miss a write, if they start a time
 //! t after its acknowledgement.
 //!
-//! This is the t-visibility of Bailis et al. 2012, "Probabilistically Bounded Staleness for Practical
-//! Partial Quorums". An eventual-mode read returns the local replica, so the curve follows from
-//! when each write reached each peer. A strong-mode read may wait for the log, so it has to be issued;
-//! see [`crate::lab::run::clients`].
+//! This is the t-visibility of Bailis et al. 2012, "Probabilistically Bounded Staleness for Practical Partial Quorums".
+//! In eventual mode without shards, a read returns the local replica, so the curve follows from when each write reached
+//! each peer. Elsewhere a read may wait for the log or go to another node, so real reads have to be issued; see
+//! [`crate::lab::run::clients`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use crate::lab::results::record::History;
 use crate::lab::results::statistics::milliseconds;
 
-/// An answered read of an acknowledged write, at another peer.
+/// An answered read, which was checked for whether it missed an acknowledged write.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Read {
-    /// From the acknowledgement to the start of the read.
+    /// From the acknowledgement to the start of the read. It is zero for a workload's reads, which do not measure it.
     pub(crate) after: Duration,
     /// Whether the read missed the write.
     pub(crate) stale: bool,
@@ -32,7 +32,8 @@ pub(in crate::lab) struct StaleReads {
 
 /// The stale reads of one run.
 pub(in crate::lab) struct Staleness {
-    /// The count at t = 0 if staleness is computed from the replicas, or else over all issued reads.
+    /// The counts that tables show. Depending on the constructor, they cover t = 0, the first millisecond, or all
+    /// reads.
     pub(in crate::lab) total: StaleReads,
     /// Pairs of t in ms and the percentage of stale reads, by ascending t.
     pub(in crate::lab) curve: Vec<(f64, f64)>,

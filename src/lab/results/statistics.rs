@@ -1,8 +1,7 @@
 //! Percentiles of censored samples, and the spread over repeated runs.
 //!
 //! Two kinds of number come out of an experiment. Within one run there are many *samples*, one per write; among
-//! repeated runs there are a few *observations*, one per run. They are summarised differently, and every table says
-//! which it shows:
+//! repeated runs there are a few *observations*, one per run. They are summarised differently:
 //!
 //! - A **percentile** of samples is by *nearest rank*: the p-th percentile of n samples is the one at rank ⌈p·n/100⌉ of
 //!   the sorted samples (Hyndman and Fan 1996, their definition 1). It is always a sample that really occurred, never
@@ -11,9 +10,9 @@
 //!   not dropped, which would make a system that loses its slowest writes look fast. It sorts above every finished
 //!   sample, so a percentile whose rank falls among the censored ones is *not reached*: `None` here, `null` in JSON, a
 //!   dash in tables. With nothing censored, and only then, the maximum is reached.
-//! - The **median over runs** is the usual one (the mean of the middle two if their number is even), since with two or
-//!   three runs a rank would favour the lower half. It is shown with the range and the quartiles, the latter by nearest
-//!   rank.
+//! - The **median over runs** is the usual one (the mean of the middle two if their number is even), since with two
+//!   runs the nearest rank would always be the lower one. It is stored with the range and the quartiles, the latter by
+//!   nearest rank.
 //!
 //! Invariants: ranks are computed in whole numbers, so that 99 % of 100 samples is rank 99 on every machine. A value
 //! that was not reached is greater than every number, everywhere.
@@ -54,7 +53,8 @@ pub struct Summary {
 /// How the same number differs over repeated runs; `None` is "not reached", above every number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Spread {
-    /// The median. It is not reached if a middle run did not reach the value.
+    /// The median. It is not reached if a middle run did not reach the value. Tables show this field, so some spreads
+    /// of a report hold a weighted mean or the maximum here instead.
     pub median: Option<f64>,
     /// The smallest.
     pub min: Option<f64>,
@@ -115,7 +115,7 @@ impl Samples {
         }
     }
 
-    /// Returns a copy with `total` samples, in which all but the finished ones are censored.
+    /// Returns a copy that has as many censored samples as it takes to make `total` samples.
     pub(in crate::lab) fn censored_up_to(&self, total: usize) -> Self {
         Self {
             finished: self.finished.clone(),
@@ -163,8 +163,8 @@ impl Spread {
         }
     }
 
-    /// Returns the spread of a share or rate over runs, given each run's value and number of writes. Despite its name,
-    /// `median` then holds the mean weighted by writes, because that is the field that tables show.
+    /// Returns the spread of a share or rate over runs, given each run's value and weight, such as its number of
+    /// writes. Despite its name, `median` then holds the weighted mean, because that is the field that tables show.
     pub(in crate::lab) fn pooled(runs: impl Iterator<Item = (Option<f64>, usize)>) -> Self {
         let runs: Vec<_> =
             runs.filter_map(|(value, writes)| Some((value?, writes as f64))).collect();
@@ -295,7 +295,7 @@ mod tests {
         assert_eq!(Spread::of(&[]), Spread::default());
     }
 
-    /// The ratio of 3 to 2 is 1.5. There is no ratio with a missing value, or to zero.
+    /// The ratio of 3 to 2 is 1.5. There is no ratio with a missing value, or of a positive number to zero.
     #[test]
     fn ratios_of_medians_need_both() {
         assert_eq!(ratio(Some(3.0), Some(2.0)), Some(1.5));

@@ -1,7 +1,7 @@
 //! Predicts how many rounds a write takes to reach all nodes without eager push.
 //!
-//! The report prints these numbers beside the measured ones whenever eager push is off, so that a reader sees whether
-//! the protocol does what epidemics are known to do.
+//! Where the model applies (see `Run::epidemic_model`), the report prints these numbers beside the measured ones, so
+//! that a reader sees whether the protocol does what epidemics are known to do.
 //!
 //! **Closed forms**, for n nodes that all act at the same instants and choose partners uniformly:
 //!
@@ -21,16 +21,16 @@
 //! timer matters, whose next firing is uniform over one period, hence a median of 0.5; with push-pull the earlier of
 //! two counts, P(T > t) = (1 − t)², hence a median of 1 − √½ ≈ 0.293.
 //!
-//! Phases stay as they are for a whole run, so one run of many writes at one small cluster is not a sample of all
-//! phases. The reference therefore also says between which bounds the median of a single run falls nine times out of
-//! ten; with three nodes that is a wide range.
+//! Phases stay the same for a whole run. In a small cluster, a run with lucky phases is therefore fast however many
+//! writes it has. So the reference also gives the bounds between which the median of a single run falls nine times out
+//! of ten; with three nodes that is a wide range.
 //!
-//! The same simulation, with synchronous rounds and uniform partners ([`Schedule::InStep`]), is tested against the
-//! closed forms, which validates its results for our schedule.
+//! Quorumor's schedule has no closed form for larger clusters. To check the simulation, tests run the same code with
+//! synchronous rounds and uniform partners ([`Schedule::InStep`]), and compare that with the closed forms.
 //!
 //! An exchange takes the two to four messages of `protocol::gossip::round`, each with the links' latency.
 //!
-//! Not modelled: lost messages, and the preference that rounds give to partners of unknown origin.
+//! Not modelled: lost messages, and the preference that rounds give to a peer that has not had a round yet.
 
 use serde::{Deserialize, Serialize};
 
@@ -74,8 +74,8 @@ impl RoundsExpected {
     }
 }
 
-/// How many clusters (sets of phases) are simulated; the fifth and ninety-fifth percentile of the runs' medians are
-/// then ranks 10 and 190.
+/// The most clusters (sets of phases) that are simulated. The fifth and ninety-fifth percentile of the runs' medians
+/// are then ranks 10 and 190.
 const CLUSTERS: usize = 200;
 /// How many writes are simulated in each cluster of up to [`NODES_SMALL`] nodes.
 const WRITES_SMALL: usize = 250;
@@ -156,7 +156,7 @@ impl Model {
             return 0.0;
         }
         let (n, fanout) = (self.nodes as f64, self.classic_fanout.unwrap_or(1) as f64);
-        // The rounds of the final phase, in which the uninformed share is squared each time.
+        // The rounds of the final phase. Each raises the uninformed share to the power `fanout + 1`.
         let final_rounds = n.ln().max(1.0).log(fanout + 1.0);
         let leading = match self.strategy {
             Strategy::Push => n.log(fanout + 1.0) + n.ln() / fanout,
@@ -168,8 +168,9 @@ impl Model {
 
     /// Returns the delays from the start of a round until the initiator sends its delta, and until the partner does.
     fn send_delays(self) -> (f64, f64) {
-        // The initiator sends after the open and the partner's digest. The partner can answer the open with its
-        // delta only if the open includes the version vector, which is so in small clusters.
+        // The initiator sends its delta after two messages: its `Open`, and the partner's digest. The partner needs the
+        // initiator's version vector. In a small cluster that fits into the `Open`, so one message is enough. Otherwise
+        // the vector comes with the third message.
         (
             2.0 * self.latency_rounds,
             if self.nodes <= INLINE_RANGES_MAX {
@@ -278,8 +279,8 @@ struct PartnerCycle {
 }
 
 impl PartnerCycle {
-    /// Starts at a random position in a permutation. The remaining partners are a uniformly random subset in random
-    /// order, so it is enough that the draws differ from each other.
+    /// Starts at a random position in a permutation. The partners that were drawn before it need not be known: those
+    /// that remain are a random subset in random order, so any distinct random draws will do.
     fn midway(nodes: usize, rng: &mut fastrand::Rng) -> Self {
         Self { left: rng.usize(1..nodes), drawn: Vec::new() }
     }
@@ -370,8 +371,9 @@ mod tests {
         assert_near(expected.run_p50_high, 0.475, 0.05);
     }
 
-    /// Three nodes, push: at worst the writer's old permutation ends with A in its first period, and
-    /// the fresh one names A again before B, so B has it before the third period ends.
+    /// Three nodes with push rounds, where A and B are the writer's peers. In the worst case the writer calls A twice
+    /// in a row, at the end of one permutation and at the start of the next. It must then call B, so B has the write
+    /// within three periods.
     #[test]
     fn a_permutation_bounds_the_wait_among_three() {
         let mut rng = fastrand::Rng::with_seed(3);
@@ -443,8 +445,8 @@ mod tests {
         }
     }
 
-    /// With independent phases, nodes pass on a write within the period in which they received it, so it is never
-    /// slower than with synchronous rounds. In a large cluster, push-pull is the fastest and push the slowest.
+    /// With independent phases, nodes can pass on a write within the period in which they received it, so on average it
+    /// spreads faster than with synchronous rounds. In a large cluster, push-pull is the fastest and push the slowest.
     #[test]
     fn our_schedule_is_faster_than_acting_in_step() {
         let own = |strategy| mean(strategy, Schedule::OwnPhases, 200, 60);
@@ -456,7 +458,6 @@ mod tests {
         assert!(own(Strategy::Pull) < own(Strategy::Push));
     }
 
-    /// The same seed gives the same expectation.
     #[test]
     fn the_expectation_is_a_function_of_its_seed() {
         let once = rounds_expected(Strategy::PushPull, 5, 9);

@@ -7,7 +7,7 @@ pub(in crate::lab) struct Traffic {
     pub(super) replication: u64,
     /// Requests to a node that holds the key's shard, and their replies.
     pub(super) forwarding: u64,
-    /// Anti-entropy rounds and all other background messages.
+    /// Anti-entropy rounds, and every kind of message that the two fields above do not count.
     pub(super) rounds: u64,
     pub(in crate::lab) bytes: u64,
 }

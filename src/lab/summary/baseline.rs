@@ -1,12 +1,13 @@
 //! `compare --baseline`: compares the results with those of an earlier report.
 //!
-//! Configurations are matched when they have the same parameters (see [`RunResult::same_configuration`]); seeds and
-//! numbers of writes may differ. The report shows the ratio of the medians over runs, current to baseline: 2.00 is
-//! twice as much. Timings from two invocations on a busy machine differ by 15 to 25 % without any cause, so a ratio is
-//! called *clear* only if both sides have at least [`RUNS_CLEAR`] runs whose ranges do not overlap.
+//! Configurations are matched when they have the same parameters (see [`RunResult::same_configuration`]). Seeds may
+//! differ, and so may the number of writes, unless a node misses them and catches up. The report shows the ratio of the
+//! medians over runs, current to baseline: 2.00 is twice as much. Timings from two invocations on a busy machine differ
+//! by 15 to 25 % without any cause, so a ratio is called *clear* only if both sides have at least [`RUNS_CLEAR`] runs
+//! whose ranges do not overlap.
 //!
-//! Too few samples give no verdict: a p99 of fewer than [`SAMPLES_MIN`] writes is only their maximum. Then, or if
-//! nothing matches, the comparison says so (exit code 8) and shows what it has.
+//! Too few samples give no verdict: a p99 of fewer than [`SAMPLES_MIN`] writes is only their maximum. Then, or if the
+//! baseline lacks a configuration that it should have, the comparison says so (exit code 8) and shows what it has.
 //!
 //! Releases have changed what some flags and built-in profiles mean. So that the ratios show changes of the software
 //! and not of the experiment, `Baseline::align` repeats the baseline's version of the experiment, and `adopt_load`
@@ -177,7 +178,8 @@ impl Baseline {
         }
     }
 
-    /// Restores the baseline's skew of YCSB keys, and its failing node without clients.
+    /// Undoes two later changes to the load, if the baseline predates them: the YCSB keys' lower skew, and the clients
+    /// that stay at a failing node until it fails.
     fn align_load(&self, point: &mut Point, notes: &mut Vec<&'static str>) {
         let details = || self.runs.iter().map(|it| &it.detail);
         // Here and below, `take` switches the newer behaviour off, and tells whether it was on.
@@ -233,7 +235,8 @@ impl Baseline {
                     && missed_writes(run) == missed_writes(&old.result)
             })
         };
-        // An exact name wins: a baseline can hold one file under two spellings.
+        // The baseline may have measured one file under two names, such as `a.toml` and `./a.toml`. Those are separate
+        // rows, so if the exact name occurs, take only its runs.
         let has_exact_name = candidates().any(|old| old.result.profile == run.profile);
         let is_same_profile =
             |name: &str| name == run.profile || (!has_exact_name && same_file(name, &run.profile));
@@ -369,7 +372,6 @@ mod tests {
         }
     }
 
-    /// A missing file and a malformed one give different errors.
     #[test]
     fn unreadable_baselines_are_named() {
         let directory = tempfile::tempdir().unwrap();

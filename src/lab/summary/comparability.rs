@@ -15,9 +15,9 @@ pub(super) fn repeated_values(runs: &[Run]) -> Option<String> {
     runs.iter().any(is_affected).then(|| format!("In this report {REPEATED_VALUES_WARNING}"))
 }
 
-/// Describes the differences in sentences. A parameter that an old report lacks does not count as one.
+/// Describes in sentences how the set-ups of two runs differ.
 pub(super) fn differences(one: &Run, other: &Run) -> Vec<String> {
-    // A parameter that a report lacks is 0.
+    // A number that an old report lacks is 0, and counts as no difference.
     let differs_in = |of: fn(&Run) -> f64| of(one) != of(other) && of(one) > 0.0 && of(other) > 0.0;
     let only_one_has = |has: fn(&Run) -> bool| has(one) != has(other);
     let (a, b) = (&one.detail, &other.detail);

@@ -11,7 +11,7 @@ use crate::lab::results::statistics::Spread;
 use crate::lab::summary::row::{Row, pooled};
 use crate::text::counted;
 
-/// A p99 gets its own column if it is this many times the median, and long enough for a person to notice.
+/// A p99 gets its own column if it exceeds this many times the median, and is long enough for a person to notice.
 const TAIL_FACTOR: f64 = 5.0;
 const TAIL_MS_MIN: f64 = 100.0;
 
@@ -47,8 +47,8 @@ pub(in crate::lab) const READ_LATENCY: Metric = Metric {
     tail: Some(&metric("Reader's p99", "ms", |row| row.spread(|it| it.read_p99_ms))),
     ..metric("Reader's wait", "ms", |row| row.spread(|it| it.read_p50_ms))
 };
-/// The convergence time in round intervals, rounded up. A write waits less than one interval for its first round, so
-/// this counts the rounds that it takes part in.
+/// The convergence time in round intervals, rounded up. A write waits only part of an interval for its first round, so
+/// a time of 2.3 intervals means that it took 3 rounds.
 pub(in crate::lab) const ROUNDS: Metric = Metric {
     theory: |row| {
         // The formulas assume that an exchange, of up to four messages, ends within its round.
@@ -148,8 +148,9 @@ pub(in crate::lab) fn format_range(spread: Spread) -> String {
 }
 
 impl Metric {
-    /// Returns the row's value, or `None` if it was not measured. It is infinite if the percentile was not reached,
-    /// which means that it falls on an operation that never finished.
+    /// Returns the row's value, or `None` if it was not measured. If the row has operations that were not served, a
+    /// missing time is taken to be a percentile that falls on one of them. It is then *not reached*, and returned as
+    /// infinite.
     pub(in crate::lab) fn value(&self, row: &Row) -> Option<f64> {
         let has_unserved = !row.totals.complete
             || row.totals.measures.pairs_available_percent.is_some_and(|it| it < 100.0);

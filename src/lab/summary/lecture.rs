@@ -1,5 +1,5 @@
-//! The JSON of `compare lecture`, which runs all *questions* (named experiments such as `compare failover`). It holds
-//! the report of each question that finished.
+//! The JSON of `compare lecture`, which runs the *questions* (named experiments such as `compare failover`) one after
+//! another. It holds the report of each question that finished.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -22,7 +22,7 @@ pub(crate) struct Lecture {
     /// With `--attach`: the running cluster's measured network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) network: Option<crate::lab::results::network::Network>,
-    /// With `--attach`: the title of each question that was left out, and the command that simulates it instead.
+    /// With `--attach`: the title of each question that was left out, and the command that runs it without the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) replays: Vec<(String, String)>,
     /// Each question's report, as unparsed JSON.

@@ -98,9 +98,9 @@ impl Parameter {
         split_by(values, String::clone).into_iter().map(|(value, _)| value).collect()
     }
 
-    /// By default, `compare` measures two values of some parameters. If `rows` have exactly these two, returns the one
-    /// that the report's answer is about. `None` thus means that the parameter has one value, or that the user chose
-    /// its values.
+    /// By default, `compare` measures two values of some parameters, such as 3 and 5 nodes. If `rows` have exactly
+    /// these two, returns the *headline value*: the one that the report's answer is about. For a parameter that varies,
+    /// `None` thus means that its values were chosen by the user or by a question.
     pub(in crate::lab) fn headline_value(self, rows: &[&Row]) -> Option<&'static str> {
         let [headline, other] = match self {
             Self::Mode => ["eventual", "strong"],

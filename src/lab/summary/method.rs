@@ -1,7 +1,8 @@
 //! The sentences that say how a comparison was measured, for the terminal and the HTML report.
 //!
-//! A `Row` is the repeated runs of one configuration, and its `swept` lists the numeric parameters that vary between
-//! rows. With `Swept::Missed`, the load is the writes that an absent node misses, so it has no single size.
+//! A `Row` is the repeated runs of one configuration, and its `swept` lists the numeric parameters that the rows'
+//! labels name. With `Swept::MissedWrites`, the load is the writes that an absent node misses. Each row's label then
+//! gives their number, so these sentences leave it out.
 
 use crate::lab::format::{bytes, number, plain, short};
 use crate::lab::results::extras::Measures;

@@ -32,8 +32,8 @@ pub(in crate::lab) struct Line {
 }
 
 impl<'a> Panel<'a> {
-    /// Returns one panel for each network profile, cluster size, mode, strategy and clock with which layouts were
-    /// compared.
+    /// Returns one panel for each set of rows that compare layouts and agree in everything else, such as the profile,
+    /// cluster size and mode.
     pub(in crate::lab) fn all(rows: &'a [Row]) -> Vec<Self> {
         let columns = rows.iter().filter_map(|row| Some((row, row.totals.layout.as_ref()?)));
         let groups = split_by(columns, |(row, _)| {
@@ -80,8 +80,8 @@ impl<'a> Panel<'a> {
             self.line("Acknowledged within 1 s (%)", |row, _| row.served_cell()),
             self.line("Stale reads (%)", |row, _| row.stale_reads_cell()),
         ];
-        // Omit the breakdown of messages if there are reads: it is per write, so it would charge the reads to the
-        // writes.
+        // The breakdown divides all messages by the writes. With reads, it would charge their messages to the writes,
+        // so omit it.
         lines.retain(|line| !(has_reads && line.is_part));
         if self.columns.iter().any(|(row, _)| row.has_conflicts()) {
             lines.push(self.line("Conflicts (% of writes)", |row, _| row.conflicts_cell()));

@@ -15,8 +15,8 @@ use crate::text::counted;
 /// The `kind` that distinguishes this report from the others of `compare --json`.
 pub(super) const KIND: &str = "peak";
 
-/// The highest share of the cores that other processes may take without a warning. The load fills the cores by itself,
-/// so only their share shows a busy machine.
+/// The highest share of the cores that other processes may take without a warning. The total CPU use would say nothing,
+/// because a peak load fills the cores by itself.
 const OTHERS_PERCENT_MAX: f64 = 20.0;
 
 const REPEATED_VALUES_NOTE: &str = "Note: before 0.9.0, the load repeated its large values, and some travelled only once, so \

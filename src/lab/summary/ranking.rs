@@ -8,7 +8,8 @@ use crate::lab::summary::row::Row;
 /// can differ by about 20 %.
 const SINGLE_RUN_MARGIN: f64 = 0.1;
 
-/// Whether every run of `one` had a lower value than every run of `other`, by enough to show in the table.
+/// Whether every run of `one` had a lower value than every run of `other`, by enough to show in the table. The time of
+/// a single run counts as the range within `SINGLE_RUN_MARGIN` of it.
 pub(in crate::lab) fn beats(metric: Metric, one: &Row, other: &Row) -> bool {
     let ranges = value_range(metric, one).zip(value_range(metric, other));
     metric.formatted(one) != metric.formatted(other)

@@ -40,7 +40,7 @@ pub(crate) struct Row {
     pub(in crate::lab) shows_clock: bool,
     /// Whether labels include the topology, for the same reasons.
     pub(in crate::lab) shows_topology: bool,
-    /// The numeric parameters that labels include, for the same reasons.
+    /// The numeric parameters that labels include; see `Swept::varied_in`.
     pub(in crate::lab) swept: Vec<Swept>,
 }
 
@@ -53,8 +53,8 @@ pub(in crate::lab) struct Totals {
     pub(in crate::lab) busy_percent: Option<f64>,
     /// Whether the measuring machine, and not the protocol, limited the runs.
     pub(in crate::lab) saturated: bool,
-    /// Whether every read was answered, and every write was acknowledged and reached all live replicas. Only such a row
-    /// can be named best.
+    /// Whether every read was answered, every write was acknowledged and reached all live replicas, and every run's
+    /// verdict is ok. An incomplete row can look fast, so reports show no ratio to it.
     pub(in crate::lab) complete: bool,
     /// The share of the writes of all runs that was acknowledged within a second.
     pub(in crate::lab) served_percent: Option<f64>,
@@ -196,15 +196,14 @@ impl Row {
         }
     }
 
-    /// Whether mode, strategy, clock and layout fully describe the row.
+    /// Whether the profile, cluster size, mode, strategy, clock and layout fully describe the row.
     pub(in crate::lab) fn has_default_conditions(&self) -> bool {
         self.swept.is_empty()
             && self.totals.conditions == Conditions::default()
             && !self.shows_topology
     }
 
-    /// Returns the network profile and the cluster size, as in "lan, 3 nodes". Rows that are compared have these in
-    /// common.
+    /// Returns the network profile and the cluster size, as in "lan, 3 nodes". Tables group rows under this heading.
     pub(in crate::lab) fn profile_and_size(&self) -> String {
         let Summarised { profile, nodes, .. } = &self.summary;
         format!("{}, {nodes} node{}", printable(profile), if *nodes == 1 { "" } else { "s" })
@@ -339,8 +338,8 @@ impl Row {
         self.totals.inversions.map_or("-".to_owned(), cell)
     }
 
-    /// Returns the verdict to display. It is "incomplete" instead of "ok" if writes were refused, even where that was
-    /// correct behaviour.
+    /// Returns the verdict to display. It is "incomplete" instead of "ok" if writes or reads were refused, even where
+    /// that was correct behaviour.
     pub(in crate::lab) fn verdict_label(&self) -> &'static str {
         match self.summary.verdict {
             Verdict::Ok if !self.totals.complete => "incomplete",

@@ -32,8 +32,8 @@ pub(in crate::lab) struct Titles {
 }
 
 impl Swept {
-    /// Returns the parameters that a row's label must name: those that differ between `runs`, or are not at their
-    /// default.
+    /// Returns the parameters that a row's label must name: those that differ between `runs`. Missed writes, packet
+    /// loss and crashed nodes are named even if all runs have the same value, provided that they were asked for.
     pub(in crate::lab) fn varied_in(runs: &[Run]) -> Vec<Self> {
         let needs_label = |axis: &Self| {
             // Classic (synchronous) rounds have another default fan-out, so compare only runs of the same kind.

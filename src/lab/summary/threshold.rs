@@ -7,17 +7,18 @@
 //! unit       = "us" | "ms" | "s" | "x"
 //! ```
 //!
-//! Metrics are named as in the JSON. `p50`, `p90`, `p99` and `max` are times from the acknowledgement until all nodes
-//! have a write. With the prefix `issue.` they start at the issue instead, and with `ack.` they run from the issue to
-//! the acknowledgement. The other metrics are `lost`, `diverged`, `unfinished`, `conflicts`, `messages_per_write`,
+//! The metrics `p50`, `p90`, `p99` and `max` are times from the acknowledgement until all nodes have a write. With the
+//! prefix `issue.` they start at the issue instead, and with `ack.` they run from the issue to the acknowledgement. The
+//! other metrics are named as in the JSON: `lost`, `diverged`, `unfinished`, `conflicts`, `messages_per_write`,
 //! `bytes_per_write` and `acked_per_second`.
 //!
 //! A time without unit is in milliseconds, as in the JSON; other metrics have no unit. The unit `x` means a multiple of
 //! the baseline's value, for any metric, and needs `--baseline`.
 //!
-//! A condition is checked for every configuration: for times and costs against the median over its runs (one noisy run
-//! must not fail a build), for counts against the worst run (one lost write must). A percentile that falls on a write
-//! that never finished is *not reached*. It is greater than every number, so `p99>500ms` then fails the comparison.
+//! A condition is checked for each configuration, with the exceptions in `Threshold::rows_to_check`. Times and costs
+//! are checked against the median over its runs (one noisy run must not fail a build), and counts against the worst run
+//! (one lost write must). A percentile that falls on a write that never finished is *not reached*. It is greater than
+//! every number, so `p99>500ms` then fails the comparison.
 
 use std::fmt;
 use std::str::FromStr;
@@ -62,7 +63,7 @@ pub enum Metric {
     AckedPerSecond,
 }
 
-/// A column of a summary.
+/// The percentile of a time that a condition checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Percentile {
     /// The median.
@@ -172,7 +173,8 @@ impl Threshold {
     }
 
     /// Returns the rows to check, with their indexes. If there are user programs, Quorumor's rows are only a reference
-    /// and are skipped, except for metrics that depend on keys and values, which a program does not get.
+    /// and are skipped. But a program gets no keys or values, so `conflicts` and `bytes_per_write` are still checked on
+    /// all rows.
     pub(in crate::lab) fn rows_to_check<'a>(
         &self,
         rows: &'a [Row],
@@ -392,7 +394,6 @@ mod tests {
         assert_eq!(check("lost>1x", Some(before)), Finding::Kept, "0 against 0");
     }
 
-    /// Several conditions are separated by commas, spaces do not matter.
     #[test]
     fn several_conditions_are_read() {
         let conditions = Threshold::parse_all("p99>500ms, lost>0 ,ack.p99 >= 2 ms").unwrap();
@@ -400,7 +401,6 @@ mod tests {
         assert_eq!(texts, ["p99>500ms", "lost>0", "ack.p99 >= 2 ms"]);
     }
 
-    /// Each kind of mistake gives its own error.
     #[test]
     fn mistakes_are_named() {
         let error = |text: &str| text.parse::<Threshold>().unwrap_err();

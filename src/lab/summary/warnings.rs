@@ -24,21 +24,22 @@ pub(in crate::lab) const SATURATED: &str = "machine saturated";
 pub(in crate::lab) const FEW_WRITES: &str = "p99 is only its slowest write";
 const WRONG_DELAY: &str = "The emulated delay is off";
 
-/// The highest acceptable use of a shared medium such as Wi-Fi. With headers, acknowledgements and bursts, this load
-/// already fills its queue.
+/// The highest acceptable use of a shared medium such as Wi-Fi. The figure counts only the bytes of messages. Packet
+/// headers, acknowledgements and bursts come on top, so the medium's queue already fills at this share.
 const MEDIUM_PERCENT_MAX: f64 = 60.0;
 
 /// The highest acceptable p99 of the time between two polls of a user's program. A program that answers later has a
 /// long queue of messages.
 const RESOLUTION_MS_MAX: f64 = 250.0;
 
-/// Polling is too coarse if the median convergence time is shorter than this many times between polls.
+/// Polling is too coarse if fewer than this many polls fit into the median convergence time.
 const POLLS_PER_CONVERGENCE_MIN: f64 = 4.0;
 
 /// A burst is assumed to have this many times as many writes in flight as the average.
 const BURST_FACTOR: f64 = 3.0;
 
-/// Describes the unacknowledged, unfinished and lost writes of a row, if there are any.
+/// Describes the unacknowledged, unfinished and lost writes of a row, and its verdict unless that is ok. Returns `None`
+/// if there is nothing to report.
 pub(in crate::lab) fn shortfall(runs: &[Run]) -> Option<String> {
     let sum = |count: fn(&RunResult) -> usize| {
         runs.iter().map(|it| count(&it.result)).fold(0, usize::saturating_add)
@@ -94,7 +95,7 @@ pub(in crate::lab) fn saturation(
 }
 
 /// Returns the caveats that follow from how a row was measured. `run` is its first run, and `swept` lists the numeric
-/// parameters that vary between rows.
+/// parameters that the rows' labels name.
 pub(in crate::lab) fn of_method(
     run: &Run,
     summary: &Summarised,
@@ -250,11 +251,13 @@ mod tests {
     use crate::lab::plan::config::tests::small_config;
     use crate::lab::results::result::tests::sample_run;
 
+    /// The planned delay is 250 µs. Each case has the measured delays of three runs in µs, and a part of the note if
+    /// one is expected.
     #[test]
     fn a_delay_that_is_off_by_half_in_most_runs_gets_one_note() {
         let run = |micros| {
             let mut run = Run::from(sample_run(0, 1));
-            // One stalled packet changes nothing.
+            // A run's delay is the median of its packets, so one packet that stalls for 90 ms changes nothing.
             let packets = [micros, 90_000, micros].map(Duration::from_micros).into_iter();
             run.detail.measures.record_delays(packets.map(|it| (Duration::from_micros(250), it)));
             run

@@ -25,10 +25,12 @@ pub(super) struct Answer {
     pub(super) set_up: String,
     /// How to read the chart.
     pub(super) note: String,
-    /// A bar chart uses `columns` and `bars`. A curve chart uses `figures`, with `keys` as its legend.
+    /// The bar chart. `bars` is empty if the view is plotted as curves.
     pub(super) columns: Vec<Column>,
     pub(super) bars: Vec<BarRow>,
+    /// The legend of `figures`: a label and a pen for each series.
     pub(super) keys: Vec<(String, Pen)>,
+    /// The other charts: curves instead of the bars, or a latency timeline in addition to them.
     pub(super) figures: Vec<Figure>,
 }
 
@@ -51,7 +53,7 @@ pub(super) struct Bar {
 }
 
 /// A column gets a log scale if its largest value exceeds its smallest by this factor. Otherwise the shortest bar would
-/// be a sliver.
+/// be a sliver. Percentages always have a linear scale.
 const LINEAR_RATIO_MAX: f64 = 20.0;
 
 /// A log scale starts below the smallest value, by this fraction of the values' range in decades. That keeps the
@@ -78,7 +80,8 @@ impl Answer {
         let figures = match view.topic.plot {
             Plot::Bars => Vec::new(),
             Plot::BarsWithLatencyTimeline => {
-                // These are the rows that have a timeline. On a running cluster, the user causes the fault.
+                // The legend names the rows in which a node fails. A run on a running cluster has no scheduled fault,
+                // because the user causes the failure by hand, so such rows are included too.
                 let with_faults = view.rows.iter().filter(|row| {
                     row.totals.conditions.faults.is_some() || row.runs[0].is_attached()
                 });
@@ -111,7 +114,7 @@ impl Answer {
         Self { title, text, set_up, note: view.note(), columns, bars, keys, figures }
     }
 
-    /// Drops the bars if there are curves.
+    /// Drops the bars if the answer also has a figure, such as the latency timeline.
     pub(super) fn with_one_chart(mut self) -> Self {
         self.bars.retain(|_| self.figures.is_empty());
         self
@@ -154,8 +157,8 @@ impl Column {
 
 /// Returns a figure for each measured metric, such as time or cost, against the swept parameter `axis`.
 ///
-/// Dashed lines show the theoretical values, or for the time to all nodes without theory, its p99. Crosses mark rows in
-/// which some operations did not complete.
+/// Dashed lines show the theoretical values. If the metric is the time to all nodes and has no theoretical value, they
+/// show its p99. Crosses mark rows in which some operations did not complete.
 fn sweep_figures(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<Figure> {
     let values: Vec<_> = curves.iter().flatten().map(|(value, _)| *value).collect();
     let highest = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
@@ -220,7 +223,7 @@ fn sweep_figures(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<F
 }
 
 /// Plots a time against the number of peers, with the calculated `bounds` as dashed lines. Adds an entry for each bound
-/// to the legend `keys`.
+/// to `legend`.
 fn versus_calculated(
     curves: &[Curve<'_>],
     metric: Metric,

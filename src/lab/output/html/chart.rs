@@ -1,7 +1,8 @@
 //! Draws the HTML report's charts as SVG, with the `plotters` crate. A chart is a list of *marks*: lines, markers or
 //! areas, each with its points.
 //!
-//! Plotters rounds to whole pixels, so charts are drawn at three times their displayed size.
+//! Plotters rounds coordinates to whole pixels, which makes curves jagged. So charts are drawn at three times their
+//! displayed size, and scaled down.
 
 use std::error::Error;
 

@@ -13,8 +13,8 @@ pub(super) struct Drawing {
 }
 
 impl Drawing {
-    /// Lays out the topology of a row, which is the runs of one configuration. Returns `None` if the report does not
-    /// compare topologies, the row has too many nodes, or its edges were not recorded.
+    /// Lays out the topology of a row, which is the runs of one configuration. Returns `None` if the row's label does
+    /// not name its topology, the row has too many nodes, or its edges were not recorded.
     pub(super) fn of(row: &Row) -> Option<Self> {
         let (count, topology) = (row.summary.nodes, row.totals.conditions.topology);
         if !row.shows_topology || count > GRAPH_NODES_MAX {

@@ -26,7 +26,7 @@ struct Page<'a> {
     notes: &'a [String],
     /// With `--attach`: the cluster's measured network.
     network: Option<&'a Network>,
-    /// The title of each question that could not be measured on the running cluster, and the command that simulates it.
+    /// With `--attach`: the title of each question that was left out, and the command that runs it without the cluster.
     replays: &'a [(String, String)],
     sections: Vec<Section>,
     /// The table of `--peak`, with its rows grouped by workload and mode.

@@ -35,7 +35,7 @@ fn timeline(timeline: &Timeline, pen: Pen) -> Figure {
     let y = Axis::lanes(&names, 1.0);
     let mut chart = Chart::default();
     timeline.partitions.iter().for_each(|period| chart.shade(*period, &y));
-    // The floor avoids a division by zero if no peer lagged.
+    // The peak is at least 1e-9, which avoids a division by zero if no peer lagged.
     let peak = timeline.peers.iter().flat_map(|lane| &lane.lag_ms).copied().fold(1e-9, f64::max);
     for (lane, &(base, _)) in timeline.peers.iter().zip(&y.ticks) {
         let time = |slot: usize| timeline.seconds * slot as f64 / lane.lag_ms.len() as f64;

@@ -101,7 +101,7 @@ const WIDE_TABLE_TERMS: [&str; 3] = ["to all", "acked/s", "available, gap"];
 #[template(path = "report.html", config = "src/lab/output/html/askama.toml")]
 struct Page<'a> {
     sources: Vec<Source<'a>>,
-    /// The charts that answer questions. The first is shown, and the others are collapsed.
+    /// The charts that answer questions. They are collapsed, except for the first if the page shows one comparison.
     answers: Vec<Answer>,
     /// The comparison of replicated and partitioned layouts, if the rows have them.
     layouts: Vec<layouts::Setting<'a>>,
@@ -111,7 +111,7 @@ struct Page<'a> {
     ratios: Option<Ratios>,
     sections: Vec<Section<'a>>,
     definitions: Vec<(&'static str, &'static str)>,
-    /// How many runs of each configuration have plot data.
+    /// The most runs of a configuration that have plot data.
     plotted_runs: usize,
 }
 

@@ -31,7 +31,7 @@ enum Body<'a> {
 /// Returns the name and contents of each SVG file.
 pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, String)> {
     let mut files = Vec::new();
-    // Adds one file. `keys` is its legend: the label and the pen (colour and marker) of each series.
+    // Adds one file. `legend` has the label and the pen (colour and marker) of each series.
     let mut add = |heading: &str, keys: &[(String, Pen)], body: Body<'a>| {
         let (title, caption) = match body {
             Body::Figure(figure) => (figure.title, figure.caption.as_str()),
