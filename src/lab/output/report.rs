@@ -665,7 +665,7 @@ impl<'a> ResultsTable<'a> {
         names.extend(self.rows.iter().find_map(Row::shape).map(|_| "layout"));
         names.extend(self.has_topologies.then_some("topology"));
         names.extend(self.swept.iter().map(|axis| axis.titles().table_column));
-        names.extend(self.swept.contains(&Swept::Missed).then_some("joiner"));
+        names.extend(self.swept.contains(&Swept::MissedWrites).then_some("joiner"));
         names.extend(self.has_faults.then_some("faults"));
         names.extend(self.has_voters.then_some("voters down"));
         names
@@ -727,13 +727,13 @@ pub(in crate::lab) fn definitions<'a>(
 /// baseline has that row.
 fn check_thresholds(
     thresholds: &[Threshold],
-    configurations: &[Row],
+    rows: &[Row],
     matches: Option<&[Option<Match>]>,
     is_contrast: impl Fn(&Row) -> bool,
 ) -> (Vec<Crossed>, Vec<String>) {
     let (mut crossed, mut inconclusive) = (Vec::new(), Vec::new());
     for threshold in thresholds {
-        for (index, row) in threshold.rows_to_check(configurations) {
+        for (index, row) in threshold.rows_to_check(rows) {
             let matched = matches.and_then(|matches| matches[index].as_ref());
             if is_contrast(row) && !(threshold.needs_baseline() && matched.is_some()) {
                 continue;

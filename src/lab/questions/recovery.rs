@@ -28,7 +28,7 @@ pub(super) const QUESTION: Question = Question {
     },
     experiment: Experiment::FixedRate(Study {
         topic: TOPIC,
-        compared: &[Parameter::Joiner, Parameter::Number(Swept::Missed)],
+        compared: &[Parameter::Joiner, Parameter::Number(Swept::MissedWrites)],
         answer,
     }),
 };
@@ -38,7 +38,7 @@ const TOPIC: Topic = Topic {
     title: "How long does a node take to catch up?",
     includes_row: |row, _| row.totals.conditions.joiner.is_some(),
     columns: |_| &[CATCH_UP_TIME, CATCH_UP_BYTES],
-    plot: Plot::Curves(Swept::Missed, &[CATCH_UP_TIME, CATCH_UP_BYTES]),
+    plot: Plot::Curves(Swept::MissedWrites, &[CATCH_UP_TIME, CATCH_UP_BYTES]),
     note: "From the node's first dial until it is a full member and agrees with its peers. A new node also fetches \
         the keys from before the writes. Traffic is that of all nodes meanwhile.",
 };

@@ -462,7 +462,7 @@ fn scale_out_prefers_projected_rates_to_measured_ones() {
 /// Three partitioned nodes must be compared with two partitioned ones. Against two replicated nodes, the gain would be
 /// 4.5 times, and most of it would come from the layout.
 #[test]
-fn added_nodes_get_no_credit_for_a_change_of_layout() {
+fn scale_out_compares_cluster_sizes_within_one_layout() {
     let rows = [("replicated", 2, 100), ("partitioned", 2, 300), ("partitioned", 3, 450)];
     check_peak(
         &rows.map(|(layout, nodes, rate)| peak_row("ycsb-a", layout, [nodes, 1, rate, 0])),
@@ -472,7 +472,7 @@ fn added_nodes_get_no_credit_for_a_change_of_layout() {
 }
 
 #[test]
-fn a_peak_warns_of_a_busy_machine_and_ranks_nothing_that_diverged() {
+fn a_peak_report_warns_of_a_busy_machine_and_has_no_answer_if_replicas_differ() {
     let mut rows = [("ycsb-a", 400), ("ycsb-c", 1_000)]
         .map(|(workload, rate)| peak_row(workload, "replicated", [1, 1, rate, 0]));
     let ratio = "On 2 shared cores, compared with ycsb-a, ycsb-c was 2.5 times as fast (1,000 against 400 requests per second).";

@@ -97,15 +97,15 @@ fn keys_served(shards: &[Quorum<'_>], failed: &[bool]) -> usize {
 fn worst_exhaustive(
     shards: &[Quorum<'_>],
     failed: &mut [bool],
-    from: usize,
-    more: usize,
+    first_node: usize,
+    failures_left: usize,
 ) -> (usize, Vec<bool>) {
-    if more == 0 {
+    if failures_left == 0 {
         return (keys_served(shards, failed), failed.to_vec());
     }
-    let candidates = (from..=failed.len() - more).map(|node| {
+    let candidates = (first_node..=failed.len() - failures_left).map(|node| {
         failed[node] = true;
-        let worst = worst_exhaustive(shards, failed, node + 1, more - 1);
+        let worst = worst_exhaustive(shards, failed, node + 1, failures_left - 1);
         failed[node] = false;
         worst
     });
@@ -144,9 +144,9 @@ fn worst_greedy(shards: &[Quorum<'_>], nodes: usize, failures: usize) -> Vec<boo
 }
 
 /// Returns the number of ways to choose `count` out of `total` items.
-fn binomial(from: usize, count: usize) -> f64 {
-    if count <= from {
-        (0..count).fold(1.0, |ways, chosen| ways * (from - chosen) as f64 / (chosen + 1) as f64)
+fn binomial(total: usize, count: usize) -> f64 {
+    if count <= total {
+        (0..count).fold(1.0, |ways, chosen| ways * (total - chosen) as f64 / (chosen + 1) as f64)
     } else {
         0.0
     }

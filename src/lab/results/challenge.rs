@@ -118,11 +118,11 @@ impl History {
     pub(in crate::lab) fn record_read_reply(
         &mut self,
         node: usize,
-        (sent, now): (Duration, Duration),
+        (sent_at, now): (Duration, Duration),
         values: impl Iterator<Item = Result<usize, String>>,
         is_final: bool,
     ) {
-        self.prompt_reads += usize::from(now - sent <= SLOW_READ);
+        self.prompt_reads += usize::from(now - sent_at <= SLOW_READ);
         let mut in_reply = vec![false; self.values.len()];
         for value in values {
             match value {
@@ -136,7 +136,7 @@ impl History {
             if is_in_reply {
                 value.known_at.get_or_insert(now);
             } else {
-                value.last_absent_at = value.last_absent_at.max(sent);
+                value.last_absent_at = value.last_absent_at.max(sent_at);
                 value.lacking_node = value.lacking_node.or(is_final.then_some(node));
             }
         }
@@ -322,7 +322,7 @@ mod tests {
     /// Each case is the challenge, the three latencies, the messages, and the reason for failing if there is one.
     #[test]
     fn a_figure_passes_only_below_its_limit() {
-        for (challenge, latencies, messages, failed) in [
+        for (challenge, latencies, messages, expected_reason) in [
             ("3d", [0, 399, 599], 179, ""),
             ("3d", [0, 399, 599], 180, "30.0 messages per operation are not below 30"),
             ("3d", [0, 400, 599], 179, "the median latency of 400 ms is not below 400 ms"),
@@ -334,13 +334,13 @@ mod tests {
             ("3c", [0, 4_000, 5_000], 9_999, ""),
         ] {
             let grade = grade(challenge, with_latencies(latencies, messages));
-            assert_eq!(grade.reasons.concat(), failed);
-            assert_eq!(grade.verdict == GradeOutcome::Pass, failed.is_empty());
+            assert_eq!(grade.reasons.concat(), expected_reason);
+            assert_eq!(grade.verdict == GradeOutcome::Pass, expected_reason.is_empty());
         }
     }
 
     #[test]
-    fn the_run_with_partitions_is_judged_on_lost_values_alone() {
+    fn the_run_with_partitions_counts_lost_values_but_not_latency_or_messages() {
         let slow = || with_latencies([0, 4_000, 5_000], 9_999);
         let mut lossy = slow();
         read(&mut lossy, 2, 9_000, &[1], true);
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn inventing_values_or_accepting_none_fails() {
+    fn inventing_a_value_or_acknowledging_no_broadcast_fails() {
         let mut history = with_latencies([0; 3], 0);
         read(&mut history, 1, 9_500, &[0, 1, 2, 3], false);
         assert_eq!(grade("3a", history).reasons, ["n1 returned 3, which had not been broadcast"]);

@@ -168,7 +168,7 @@ mod tests {
     /// Three runs have 300,000 writes, so the exact p99 is at rank 3,000 of the slow run: 97,000 ms. Sampling may be
     /// off by 1/64 of that rank, which is 47 ms here.
     #[test]
-    fn long_runs_keep_few_times() {
+    fn a_long_run_keeps_few_times_but_gives_a_close_p99() {
         let (fast, slow) = (run((0..100_000).map(|_| 1), 0), run(1..=100_000, 0));
         let p99 = pooled_p99(&[&fast, &slow, &fast]).unwrap();
         assert!(slow.slowest.len() < 300 && (97_000.0..97_047.0).contains(&p99), "{p99}");

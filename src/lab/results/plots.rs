@@ -22,7 +22,7 @@ const LANES_MAX: usize = 10;
 pub(in crate::lab) const GRAPH_NODES_MAX: usize = 40;
 
 /// The number of time slots into which a run is divided.
-const SLOTS: usize = 80;
+const TIME_SLOTS: usize = 80;
 
 /// Plot data of one run. A distribution holds percentiles 0 to 100 in ms. It ends early if some writes never finished.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -101,7 +101,7 @@ impl Plots {
 
     /// Adds `waits`, if a node fails during the load.
     pub(in crate::lab) fn with_waits(self, history: &History, point: &Point) -> Self {
-        let slot_seconds = point.config.issuing().as_secs_f64() / SLOTS as f64;
+        let slot_seconds = point.config.issuing().as_secs_f64() / TIME_SLOTS as f64;
         let has_failure = point.conditions.faults.is_some() || point.has_manual_failure();
         if !has_failure {
             return self;
@@ -182,20 +182,20 @@ impl Lane {
         visible: &[Option<Duration>],
         seconds: f64,
     ) -> Self {
-        let slot_seconds = seconds / SLOTS as f64;
-        let slot = |at: f64| ((at / slot_seconds) as usize).min(SLOTS - 1);
-        let mut lane = Self { name, lag_ms: vec![0.0; SLOTS], unavailable: BTreeSet::new() };
+        let slot_seconds = seconds / TIME_SLOTS as f64;
+        let slot = |at: f64| ((at / slot_seconds) as usize).min(TIME_SLOTS - 1);
+        let mut lane = Self { name, lag_ms: vec![0.0; TIME_SLOTS], unavailable: BTreeSet::new() };
         for (write, visible) in history.writes.iter().zip(visible) {
             let Some(issued) = write.issued else { continue };
-            let is_late = write.acked.is_none_or(|(at, _)| at > issued + AVAILABLE_WITHIN);
+            let is_slow = write.acked.is_none_or(|(at, _)| at > issued + AVAILABLE_WITHIN);
             let from = issued.as_secs_f64();
-            if is_late && write.planned.node == node {
+            if is_slow && write.planned.node == node {
                 lane.unavailable.insert(slot(from));
             }
             // A write that is still waiting for its quorum is not missing anywhere. So skip an unacknowledged write,
             // and count the lag of a slow one only from its acknowledgement.
             let Some((acked, _)) = write.acked else { continue };
-            let from = if is_late { acked.as_secs_f64() } else { from };
+            let from = if is_slow { acked.as_secs_f64() } else { from };
             let until = visible.map_or(seconds, |at| at.as_secs_f64());
             for index in slot(from)..=slot(until) {
                 let slot_end = (index + 1) as f64 * slot_seconds;
@@ -252,7 +252,7 @@ fn thin_to_lanes<T: Clone>(items: Vec<T>) -> Vec<T> {
 }
 
 /// Returns the start and end of each period in which any link was cut, in a run that lasts `seconds`. A repeating
-/// partition of the profile yields at most `SLOTS` periods.
+/// partition of the profile yields at most `TIME_SLOTS` periods.
 fn partition_periods(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64, f64)> {
     let mut cuts = BTreeSet::new();
     if profile.first_cut().is_some() {
@@ -267,7 +267,8 @@ fn partition_periods(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64,
     let mut periods = Vec::new();
     for (start, length, every) in cuts {
         let starts = std::iter::successors(Some(start), |at| at.checked_add(every?));
-        let starts = starts.map(|at| at.as_secs_f64()).take_while(|at| *at < seconds).take(SLOTS);
+        let starts =
+            starts.map(|at| at.as_secs_f64()).take_while(|at| *at < seconds).take(TIME_SLOTS);
         periods.extend(starts.map(|at| (at, seconds.min(at + length.as_secs_f64()))));
     }
     periods

@@ -549,7 +549,7 @@ pub(in crate::lab) mod tests {
     /// Node 1 has held a higher stamp for the key since 2 ms, and learns of the write at 3,000 ms. Node 2 holds the
     /// higher stamp too, and never learns of it.
     #[test]
-    fn a_write_that_loses_arrives_with_its_dot() {
+    fn a_write_that_loses_a_conflict_arrives_only_with_its_dot() {
         let recorder = Recorder::with(ReachedBy::Dot, 3, &plan(&[0]));
         let (shard, dot) = (ShardId(0), Dot { origin: Origin(1), seq: 1 });
         recorder.issued(0, ms(5));

@@ -21,7 +21,7 @@ pub(in crate::lab) const BUSY_PERCENT_MAX: f64 = 80.0;
 pub(in crate::lab) const QUEUED_PERCENT_MAX: f64 = 33.0;
 
 /// How busy this process was during a run.
-pub(in crate::lab) struct Load {
+pub(in crate::lab) struct CpuLoad {
     /// The share of time in which the busiest thread ran or waited for a core.
     pub(in crate::lab) busy_percent: f64,
     /// The share of that time in which it waited.
@@ -41,7 +41,7 @@ impl LoadMeter {
     }
 
     /// Returns the load of the busiest thread that has existed since the start, or `None` if the system reports none.
-    pub(in crate::lab) fn read(&self) -> Option<Load> {
+    pub(in crate::lab) fn read(&self) -> Option<CpuLoad> {
         let now = runnable_nanos();
         // A thread's time running or waiting for a core since the start, and the waiting part of it.
         let spent = |(thread, [ran_before, waited_before]): (_, &[u64; 2])| {
@@ -52,7 +52,7 @@ impl LoadMeter {
         let (busy, waited) = self.runnable.iter().filter_map(spent).max()?;
         let percent =
             |part: u64, whole: u64| (100.0 * part as f64 / whole.max(1) as f64).round().min(100.0);
-        Some(Load {
+        Some(CpuLoad {
             busy_percent: percent(busy, self.start.elapsed().as_nanos() as u64),
             queued_percent: percent(waited, busy),
         })

@@ -167,13 +167,13 @@ impl Spread {
     /// writes. Despite its name, `median` then holds the weighted mean, because that is the field that tables show.
     pub(in crate::lab) fn pooled(runs: impl Iterator<Item = (Option<f64>, usize)>) -> Self {
         let runs: Vec<_> =
-            runs.filter_map(|(value, writes)| Some((value?, writes as f64))).collect();
-        let (weighted_sum, all_writes) =
-            runs.iter().fold((0.0, 0.0), |(sum, all_writes), &(value, writes)| {
-                (sum + value * writes, all_writes + writes)
+            runs.filter_map(|(value, weight)| Some((value?, weight as f64))).collect();
+        let (weighted_sum, total_weight) =
+            runs.iter().fold((0.0, 0.0), |(sum, total_weight), &(value, weight)| {
+                (sum + value * weight, total_weight + weight)
             });
         Self {
-            median: Some(weighted_sum / all_writes).filter(|it: &f64| it.is_finite()),
+            median: Some(weighted_sum / total_weight).filter(|it: &f64| it.is_finite()),
             ..Self::of_numbers(runs.iter().map(|(value, _)| *value))
         }
     }

@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_baselines_are_named() {
+    fn a_missing_and_a_malformed_baseline_give_different_errors() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("baseline.json");
         assert!(matches!(Baseline::read(&path), Err(BaselineError::Read { .. })));

@@ -37,7 +37,7 @@ const ALL_PARAMETERS: [Parameter; 17] = [
     Parameter::Strategy,
     Parameter::Profile,
     Parameter::Number(Swept::Nodes),
-    Parameter::Number(Swept::Missed),
+    Parameter::Number(Swept::MissedWrites),
     Parameter::Topology,
     Parameter::Number(Swept::Fanout),
     Parameter::Number(Swept::Interval),

@@ -24,7 +24,7 @@ pub(in crate::lab) fn clock_error_note(rows: &[Row]) -> Option<String> {
 pub(in crate::lab) fn sample_sentence(rows: &[Row]) -> Option<String> {
     let run = &rows.first()?.runs[0].result;
     let mut sample = counted(rows.iter().map(|row| row.runs.len()).min()?, "run");
-    if !rows[0].swept.contains(&Swept::Missed) {
+    if !rows[0].swept.contains(&Swept::MissedWrites) {
         sample += &format!(" of {}", load_size(rows));
     }
     Some(format!("{}, {sample}.", if run.simulated { "Simulated" } else { "Real nodes" }))
@@ -93,14 +93,14 @@ pub(in crate::lab) fn description(rows: &[Row]) -> Option<String> {
     let is_fixed = |axis| !row.swept.contains(&axis);
     let text_if = |applies: bool, text: String| if applies { text } else { String::new() };
     let writes = load_size(rows);
-    let keys = if is_fixed(Swept::Missed) && !is_external_store {
+    let keys = if is_fixed(Swept::MissedWrites) && !is_external_store {
         counted(rows.iter().map(|it| it.runs[0].result.keys).max()?, "key")
     } else {
         "distinct keys".to_owned()
     };
     Some(format!(
         "{cluster}. {runs} of {}{} to {keys}, with {}-byte values{} and seed {}.{}{}",
-        if is_fixed(Swept::Missed) { &writes } else { "the missed writes" },
+        if is_fixed(Swept::MissedWrites) { &writes } else { "the missed writes" },
         text_if(is_fixed(Swept::Rate), format!(" at {}/s", run.rate)),
         run.value_bytes,
         text_if(

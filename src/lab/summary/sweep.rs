@@ -9,7 +9,7 @@ use crate::lab::results::finished::Run;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::lab) enum Swept {
     /// The writes that a node misses before it catches up.
-    Missed,
+    MissedWrites,
     Fanout,
     /// The time between anti-entropy rounds.
     Interval,
@@ -45,13 +45,14 @@ impl Swept {
             };
             let first_value = runs.iter().find_map(|run| axis.value(run));
             let is_not_default = match axis {
-                Self::Missed | Self::Loss => first_value.is_some(),
+                Self::MissedWrites | Self::Loss => first_value.is_some(),
                 Self::Down => first_value > Some(0.0),
                 _ => false,
             };
             [true, false].into_iter().any(varies_among) || is_not_default
         };
-        let all = [Self::Missed, Self::Fanout, Self::Interval, Self::Loss, Self::Down, Self::Rate];
+        let all =
+            [Self::MissedWrites, Self::Fanout, Self::Interval, Self::Loss, Self::Down, Self::Rate];
         all.into_iter().filter(needs_label).collect()
     }
 
@@ -62,7 +63,7 @@ impl Swept {
             result.consistency == Consistency::Eventual && conditions.program.is_none();
         let uses_fanout = uses_gossip && conditions.has_fanout(result.eager);
         match self {
-            Self::Missed => conditions.joiner.map(|_| result.writes as f64),
+            Self::MissedWrites => conditions.joiner.map(|_| result.writes as f64),
             Self::Fanout => uses_fanout.then_some(result.fanout as f64),
             Self::Interval => uses_gossip.then_some(result.interval_ms),
             Self::Loss => conditions.loss_percent,
@@ -76,7 +77,7 @@ impl Swept {
     pub(in crate::lab) fn label(self, value: f64) -> String {
         let value = plain(value);
         match self {
-            Self::Missed => format!("{value} missed"),
+            Self::MissedWrites => format!("{value} missed"),
             Self::Fanout => format!("fan-out {value}"),
             Self::Interval => format!("rounds every {value} ms"),
             Self::Loss => format!("{value} % loss"),
@@ -88,7 +89,7 @@ impl Swept {
 
     pub(in crate::lab) fn titles(self) -> Titles {
         let (table_column, chart_axis, question) = match self {
-            Self::Missed => {
+            Self::MissedWrites => {
                 ("missed", "Writes missed (log scale)", "How long does a node take to catch up?")
             }
             Self::Fanout => ("fanout", "Fan-out (log scale)", "Which fan-out is best?"),

@@ -395,14 +395,14 @@ mod tests {
     }
 
     #[test]
-    fn several_conditions_are_read() {
+    fn conditions_are_split_at_commas_and_spaces_are_ignored() {
         let conditions = Threshold::parse_all("p99>500ms, lost>0 ,ack.p99 >= 2 ms").unwrap();
         let texts: Vec<String> = conditions.iter().map(ToString::to_string).collect();
         assert_eq!(texts, ["p99>500ms", "lost>0", "ack.p99 >= 2 ms"]);
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn each_kind_of_mistake_gives_its_own_error() {
         let error = |text: &str| text.parse::<Threshold>().unwrap_err();
         assert_eq!(error(""), ThresholdError::Operator(String::new()));
         assert_eq!(error("p99"), ThresholdError::Operator("p99".to_owned()));

@@ -76,7 +76,7 @@ impl Answer {
             view.metrics().into_iter().map(|it| Column::new(it, &view.rows)).collect();
         let curves = view.topic.axis().into_iter().flat_map(|axis| view.curves(axis));
         let (labels, curves): (Vec<_>, Vec<_>) = curves.unzip();
-        let mut keys = Vec::from_iter(labels.into_iter().zip((0..).map(Pen)));
+        let mut legend = Vec::from_iter(labels.into_iter().zip((0..).map(Pen)));
         let figures = match view.topic.plot {
             Plot::Bars => Vec::new(),
             Plot::BarsWithLatencyTimeline => {
@@ -85,19 +85,20 @@ impl Answer {
                 let with_faults = view.rows.iter().filter(|row| {
                     row.totals.conditions.faults.is_some() || row.runs[0].is_attached()
                 });
-                keys.extend(with_faults.map(|row| (view.row_label(row), pen(row))));
+                legend.extend(with_faults.map(|row| (view.row_label(row), pen(row))));
                 vec![latency_timeline(&view.rows, &pen)]
             }
             Plot::Curves(axis, metrics) => sweep_figures(axis, &curves, metrics),
             Plot::VersusCalculated(metric, bounds) => {
-                vec![versus_calculated(&curves, metric, bounds, &mut keys)]
+                vec![measured_and_calculated_figure(&curves, metric, bounds, &mut legend)]
             }
         };
-        let has_programs = view.rows.iter().any(|it| it.totals.conditions.program.is_some());
+        let measures_user_program =
+            view.rows.iter().any(|it| it.totals.conditions.program.is_some());
         let bar_row = |row: &&Row| BarRow {
             label: view.row_label(row),
             pen: pen(row),
-            graph: Drawing::of(row).filter(|_| !has_programs),
+            graph: Drawing::of(row).filter(|_| !measures_user_program),
             bars: columns.iter().map(|column| column.bar(row)).collect(),
         };
         let bars = view.rows.iter().filter(|_| curves.is_empty()).map(bar_row).collect();
@@ -206,15 +207,15 @@ fn sweep_figures(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<F
         Figure { title: metric.title, caption, svg: chart.svg(size, x.clone(), y) }
     };
     let measured = metrics.iter().filter(|it| rows().any(|row| it.value(row).is_some()));
-    let uses_log_scale = matches!(axis, Swept::Nodes | Swept::Missed);
+    let plots_costs_on_log_scale = matches!(axis, Swept::Nodes | Swept::MissedWrites);
     let figures = measured.map(|&metric| {
         let (y_title, is_log) = match metric.unit {
             "ms" => ("ms (log scale)", true),
             "%" => ("%", false),
-            "B" if uses_log_scale => ("Bytes (log scale)", true),
+            "B" if plots_costs_on_log_scale => ("Bytes (log scale)", true),
             "B" => ("Bytes", false),
             _ if metric.title == criteria::ROUNDS.title => ("Rounds", false),
-            _ if uses_log_scale => ("Messages (log scale)", true),
+            _ if plots_costs_on_log_scale => ("Messages (log scale)", true),
             _ => ("Messages", false),
         };
         figure(metric, y_title, is_log)
@@ -224,17 +225,17 @@ fn sweep_figures(axis: Swept, curves: &[Curve<'_>], metrics: &[Metric]) -> Vec<F
 
 /// Plots a time against the number of peers, with the calculated `bounds` as dashed lines. Adds an entry for each bound
 /// to `legend`.
-fn versus_calculated(
+fn measured_and_calculated_figure(
     curves: &[Curve<'_>],
     metric: Metric,
     bounds: &[Metric],
-    keys: &mut Vec<(String, Pen)>,
+    legend: &mut Vec<(String, Pen)>,
 ) -> Figure {
     let mut chart = median_curves(curves, metric);
     for bound in bounds {
         let lines = curves.iter().map(|it| points(it, |row| (bound.spread_of)(row).median));
-        let (lines, pen) = (Vec::from_iter(lines.filter(|it| !it.is_empty())), Pen(keys.len()));
-        keys.extend(lines.first().map(|_| (bound.title.to_owned(), pen)));
+        let (lines, pen) = (Vec::from_iter(lines.filter(|it| !it.is_empty())), Pen(legend.len()));
+        legend.extend(lines.first().map(|_| (bound.title.to_owned(), pen)));
         for line in lines {
             chart.add(Mark::Markers(pen), line.last().copied().into_iter().collect());
             chart.add(Mark::Dashed(pen), line);

@@ -81,9 +81,9 @@ fn placement_map(row: &Row, pen: Pen) -> Option<Map> {
 
 /// Plots the share of keys that each layout still serves against the number of failed nodes. Returns `None` if no key
 /// was written.
-fn availability_figure(panel: &Panel<'_>, keys: &[(String, Pen)]) -> Option<Figure> {
+fn availability_figure(panel: &Panel<'_>, legend: &[(String, Pen)]) -> Option<Figure> {
     let mut chart = Chart::default();
-    for ((_, footprint), (_, pen)) in panel.columns.iter().zip(keys) {
+    for ((_, footprint), (_, pen)) in panel.columns.iter().zip(legend) {
         let curve = |share: fn(&Availability) -> f64| {
             let points = footprint.availability.iter().map(|it| (it.failures as f64, share(it)));
             std::iter::once((0.0, 100.0)).chain(points).collect::<Vec<_>>()

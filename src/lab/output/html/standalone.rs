@@ -32,7 +32,7 @@ enum Body<'a> {
 pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, String)> {
     let mut files = Vec::new();
     // Adds one file. `legend` has the label and the pen (colour and marker) of each series.
-    let mut add = |heading: &str, keys: &[(String, Pen)], body: Body<'a>| {
+    let mut add = |heading: &str, legend: &[(String, Pen)], body: Body<'a>| {
         let (title, caption) = match body {
             Body::Figure(figure) => (figure.title, figure.caption.as_str()),
             Body::Bars(answer, column) => {
@@ -41,8 +41,8 @@ pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, Strin
         };
         let mut text = String::new();
         [heading, caption].iter().for_each(|it| write_wrapped(&mut text, "", it, ""));
-        let keys = keys.iter().map(|(label, pen)| (label.clone(), Some(*pen)));
-        let lines = text.trim_end().lines().map(|it| (it.to_owned(), None)).chain(keys).collect();
+        let legend = legend.iter().map(|(label, pen)| (label.clone(), Some(*pen)));
+        let lines = text.trim_end().lines().map(|it| (it.to_owned(), None)).chain(legend).collect();
         let name = format!(
             "{:02}-{}.svg",
             files.len() + 1,
@@ -59,9 +59,9 @@ pub(super) fn files<'a>(page: &'a Page<'_>, command: &str) -> Vec<(String, Strin
         mode.figure.iter().for_each(|it| add(&mode.panel.title, &mode.keys, Body::Figure(it)));
     }
     for section in &page.sections {
-        let keys: Vec<_> =
+        let legend: Vec<_> =
             section.legend.iter().map(|series| (series.label.clone(), series.pen)).collect();
-        section.figures.iter().for_each(|it| add(&section.title, &keys, Body::Figure(it)));
+        section.figures.iter().for_each(|it| add(&section.title, &legend, Body::Figure(it)));
         for (series, figures) in &section.per_peer {
             figures.iter().for_each(|it| {
                 add(&section.title, &[(series.label.clone(), series.pen)], Body::Figure(it))
