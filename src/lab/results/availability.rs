@@ -109,7 +109,7 @@ fn worst_exhaustive(
         failed[node] = false;
         worst
     });
-    candidates.min().expect("at least `more` nodes are left")
+    candidates.min().expect("at least `failures_left` nodes are left")
 }
 
 /// Greedily fails one node at a time, each from the shard that would lose the most keys per failure still needed to

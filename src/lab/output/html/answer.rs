@@ -112,7 +112,7 @@ impl Answer {
         } else {
             String::new()
         };
-        Self { title, text, set_up, note: view.note(), columns, bars, keys, figures }
+        Self { title, text, set_up, note: view.note(), columns, bars, keys: legend, figures }
     }
 
     /// Drops the bars if the answer also has a figure, such as the latency timeline.
