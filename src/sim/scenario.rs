@@ -335,7 +335,7 @@ impl PlanBuilder {
         }
     }
 
-    /// Shuts down or crashes a node, and schedules `then` right afterwards.
+    /// Shuts down or crashes a node, and schedules `then` 5 ms later.
     fn stop_then(&mut self, at: Duration, node: usize, then: Act) {
         let stop = if self.rng.bool() { Act::End(node) } else { Act::Crash(node) };
         self.act(at, stop);
@@ -403,13 +403,14 @@ fn disks(builder: &mut PlanBuilder) {
     }
 }
 
-/// Up to half of all messages never arrive, of every kind: pushes, digests, chunks, credit.
+/// Up to half of all messages never arrive, whatever their kind.
 fn lossy(builder: &mut PlanBuilder) {
     builder.link.loss = 0.5 * builder.rng.f64();
     builder.add_usual_load();
 }
 
-/// Up to half of all messages arrive twice: applying must be idempotent, exchanges must not mix.
+/// Up to half of all messages arrive twice. Merging must be idempotent, and a duplicate must not be taken for a part of
+/// another exchange.
 fn duplicates(builder: &mut PlanBuilder) {
     builder.link.duplicate = 0.5 * builder.rng.f64();
     builder.link.loss = [0.0, 0.1][builder.rng.usize(..2)];
@@ -538,7 +539,7 @@ fn netconfig(builder: &mut PlanBuilder) {
     builder.add_pauses(pauses);
 }
 
-/// A random mix of all the faults above.
+/// A random mix of lost, duplicated and reordered messages, crashes, partitions, pauses and flapping links.
 fn mixed(builder: &mut PlanBuilder) {
     let rng = &mut builder.rng;
     builder.link.loss = [0.0, 0.05, 0.3][rng.usize(..3)];

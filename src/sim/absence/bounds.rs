@@ -7,7 +7,7 @@
 //! An *item* is a string, or one field, member or element of a collection. Three rules still hold:
 //! - An item stays removed if its remover had seen it.
 //! - No write is applied twice.
-//! - An item is present if no command could have removed it.
+//! - An acknowledged item is present if no command could have removed it, and the key has no orphan.
 
 use super::command::{Action, Contents, NOT_INTEGER, Type, WRONG_TYPE, format_item};
 use super::history::{History, Write};
@@ -49,7 +49,8 @@ fn survivors<'a>(
     wall: WallTime,
 ) -> (Vec<&'a WriteCommand<'a>>, Vec<&'a WriteCommand<'a>>) {
     let is_orphan = |command: &WriteCommand<'_>| history.orphans.contains(&command.write.stamp);
-    // An offline write that an orphan has replaced has no cell of its own, and is set aside with the orphan.
+    // A writer past the backlog may have overwritten its own write with one that became an orphan. The earlier write
+    // then has no cell left, and counts as set aside too.
     let is_set_aside = |command: &WriteCommand<'_>| {
         is_orphan(command)
             || command.write.is_past_backlog
@@ -125,7 +126,7 @@ fn is_within_bounds(
     }
 }
 
-/// Returns the history's commands, except those that failed or found nothing to remove.
+/// Returns the history's commands, except those that failed, and deletes and removals that replied 0.
 fn effective_commands(history: &History) -> Vec<WriteCommand<'_>> {
     let mut commands = Vec::new();
     for (write_index, write) in history.writes.iter().enumerate() {

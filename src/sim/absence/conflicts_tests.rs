@@ -3,9 +3,10 @@
 //! - If a concurrent write replaces a value, some node must record that value as lost.
 //! - A value must not be recorded as lost to a write whose node had held the value or a successor of it.
 //!
-//! The first rule is not checked for a late value that a writer elsewhere saw and overwrote. Writes through the log do
-//! not say what they had seen, so a node with a stale copy of the value cannot distinguish that case from the one in
-//! `a_late_value_overwritten_through_the_log_is_no_conflict`, and records nothing.
+//! The first rule has an exception: a late value that some writer saw and overwrote. A write through the log does not
+//! say what it had seen. Suppose that such a write replaces a stale copy of the value at another node. That node cannot
+//! tell whether the write had seen the value, as in `a_late_value_overwritten_through_the_log_is_no_conflict`, and so
+//! records nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -235,6 +236,8 @@ fn a_replaced_value_is_recorded_unless_its_winner_had_seen_it() {
     assert!(required.iter().all(|(lost, late)| *lost > 100 && *late > 5), "{required:?}");
 }
 
+/// Both laptops hold a late value. The first returns, and a write through the log overwrites the value. The second
+/// laptop then returns with its stale copy.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_late_value_overwritten_through_the_log_is_no_conflict() {

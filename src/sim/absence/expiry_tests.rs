@@ -1,5 +1,7 @@
 //! Tests of a key that expires on an offline member (a *laptop*), while the other members (the *servers*, in the
 //! *office*) write a key of the same name in strong mode. The expiry must not affect the servers' key.
+//!
+//! Expiry times are in milliseconds since the start of the run. 900000 is beyond the end of every test.
 
 use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND};
 use super::scripted_tests::{LAPTOP, OTHER_LAPTOP, all_conditions};
@@ -9,7 +11,7 @@ use crate::protocol::shard::Shard;
 /// What a laptop writes while it is away. `; ` joins the commands of a transaction.
 const OFFLINE_WRITES: [&str; 4] =
     ["RPUSH q l", "HSET s user one; HSET s admin 1", "INCRBY n 50", "SADD own x"];
-/// What a server writes after the laptop's keys have expired. The time 900000 is beyond the end of every test.
+/// What a server writes after the laptop's keys have expired. Only the laptop writes the key `own`.
 const STRONG_WRITES: [&str; 6] = [
     "RPUSH q o",
     "RPUSH q p",
@@ -63,6 +65,8 @@ fn a_key_expired_offline_has_no_effect_after_folds_restarts_and_a_switch_back() 
     }
 }
 
+/// Both laptops hold a late key with a TTL of 40 s. The first returns in time, and a server extends the TTL. The second
+/// returns after its own copy has expired, which must not delete the key.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_late_key_survives_if_the_cluster_extended_its_ttl() {
@@ -84,6 +88,8 @@ fn a_late_key_survives_if_the_cluster_extended_its_ttl() {
     }
 }
 
+/// The laptop's list expires offline, and so counts as deleted. A late delete of a stream that has been written since
+/// would become an orphan, but this one must leave the servers' stream alone.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_stream_of_the_same_name_makes_no_orphan() {

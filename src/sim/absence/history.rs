@@ -2,8 +2,8 @@
 //! rules.
 //!
 //! A *view* is the set of writes that a replica had seen. Given a view, the model predicts a command's reply. The
-//! comparison is exact until a replica drops state that an absent member still needs (the member is *past the
-//! backlog*). From then on the key only has to satisfy the weaker `bounds`.
+//! comparison is exact until the key has an orphan, or a replica *forgets* state that an absent member's writes have to
+//! merge with (the member is *past the backlog*). From then on the key only has to satisfy the weaker `bounds`.
 //!
 //! Requests on a key do not overlap. Strong mode is therefore linearizable if each reply follows from a set of writes
 //! that includes all that earlier strong requests saw or made. A late write may enter that set at any time, as another
@@ -18,7 +18,7 @@ use crate::protocol::id::Origin;
 use crate::protocol::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::time::WallTime;
 
-/// The stamp with which the model runs a request that wrote nothing.
+/// The stamp with which the model runs a request that wrote nothing. It is above all real stamps.
 const LAST_STAMP: Stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(0), origin: Origin(0) };
 
 /// The writes to one key. A write is identified by its index in `writes`.
@@ -29,7 +29,7 @@ pub(super) struct History {
     pub(super) ranks: Ranks,
     /// The writes that every later request in strong mode must see.
     committed: BTreeSet<usize>,
-    /// Whether a replica dropped a delete, an expiry or a count before it received a write that had to merge with it.
+    /// Whether a replica forgot a delete, an expiry or a count before it received a write that had to merge with it.
     pub(super) has_forgotten: bool,
     /// The stamps of the orphans seen at any replica, all of which `justifies_orphan` allowed.
     pub(super) orphans: BTreeSet<Stamp>,
@@ -47,7 +47,6 @@ pub(super) struct View {
 /// The part of a client's request that names one key.
 #[derive(Clone)]
 pub(super) struct Call {
-    /// The node to which the client sent the request.
     pub(super) client: usize,
     pub(super) actions: Vec<Action>,
     /// The time at which the model runs the actions.
@@ -63,10 +62,11 @@ pub(super) struct Write {
     pub(super) dots: Vec<Dot>,
     /// The reply to each action, or `None` unless the write was acknowledged.
     pub(super) replies: Option<Vec<String>>,
-    /// Whether a replica still lacked this write after it had dropped the backlog for the writer.
+    /// Whether a replica still lacked this write after it had stopped keeping tombstones for the absent writer.
     pub(super) is_past_backlog: bool,
     /// Whether the write has a cell that replaces an expired key. No such cell is needed once all members have
-    /// confirmed the expiry.
+    /// confirmed the expiry. `add` sets this to `true`, and the oracle then corrects it from the journaled cells of a
+    /// client's write. It matters only if there is an `expiry_delete`.
     pub(super) replaces_expired: bool,
     /// The effect that deletes the old key, if this write found it expired.
     expiry_delete: Option<Effect>,
@@ -87,8 +87,8 @@ impl History {
         self.writes_where(|write| write.dots.iter().any(|dot| holds(*dot)))
     }
 
-    /// Adds a write that a replica has just made. Fails if its stamp is too low, or if the model says that the call
-    /// writes nothing.
+    /// Adds a write that a replica has just made. While the check is exact, it fails if the stamp is too low, or if the
+    /// model says that the call writes nothing.
     pub(super) fn add(
         &mut self,
         call: Call,
@@ -129,8 +129,8 @@ impl History {
         }
     }
 
-    /// Adds the delete of a key that has expired offline. Its stamp must be just above the key's writes, so that it
-    /// deletes nothing that others have written since.
+    /// Adds the delete that a join writes for a key that expired while its node was disconnected. Its stamp must be
+    /// just above the writes in `view`, so that it deletes nothing that others have written since.
     pub(super) fn add_expiry_delete(
         &mut self,
         view: View,
@@ -268,9 +268,9 @@ impl History {
 
     /// Prepares a request to the model, at a replica that holds the writes in `seen`.
     fn model_request(&self, seen: &BTreeSet<usize>, stamp: Stamp, wall: WallTime) -> Request<'_> {
-        // A write is overtaken if the replica lacks it, but holds a write that had seen it. Suppose that an overtaken
-        // write recreated the key after all members had confirmed its expiry. That expiry is final, so the old contents
-        // count as deleted even without the overtaken write.
+        // The replica may hold write B but lack write A, which B had seen. Suppose that A recreated the key after all
+        // members had confirmed its expiry. That expiry is final, so the old contents are gone even without A. So apply
+        // A's `expiry_delete`.
         let overtaken = seen
             .iter()
             .flat_map(|index| self.writes[*index].view.seen.difference(seen))

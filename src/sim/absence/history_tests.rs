@@ -1,6 +1,6 @@
 //! Tests that each check of a key's `History` rejects a wrong result.
 //!
-//! Writes are numbered from 0, and a `seen` argument lists those that the replica holds. With `has_forgotten`, a
+//! Writes are numbered from 0, and a `seen` argument lists those that the replica holds. With `has_forgotten_state`, a
 //! replica has dropped state that an absent member needed, so only the weaker `bounds` apply.
 
 use super::command::{Action, Contents, Type};
@@ -29,7 +29,7 @@ impl History {
         self.acknowledge(vec![reply.to_owned()], false)
     }
 
-    /// Whether a replica in strong mode may give `reply`, without writing, to a client of node `client`.
+    /// Whether a replica in strong mode may give `reply`, without writing, to a client of `client_node`.
     fn may_answer(&mut self, client: usize, line: &str, seen: &[usize], reply: &str) -> bool {
         let view = View { node: 0, is_strong: true, seen: seen.iter().copied().collect() };
         self.check_read(&call(client, line), &[view], &[reply.to_owned()]).is_ok()

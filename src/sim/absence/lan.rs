@@ -44,10 +44,11 @@ use crate::sim::world::World;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-/// Stands for an absence of days: long enough for the office to retire a laptop, collect tombstones and fold.
+/// With `has_short_timers`, this is long enough for the office to retire a laptop, collect tombstones and fold. It also
+/// serves as a generous timeout for requests.
 pub(super) const DAYS: Duration = Duration::from_secs(25);
 
-/// Stands for an absence of weeks: long enough to purge expired keys as well.
+/// Longer than the minute for which replicas keep an expired key before they may purge it.
 pub(super) const WEEKS: Duration = Duration::from_secs(100);
 
 /// Nodes 0 to 2 are servers, which stay in the office. The others are laptops.
@@ -56,7 +57,8 @@ pub(super) const OFFICE: u8 = 0;
 /// The first place other than the office. Any greater number is a place too.
 pub(super) const HOME: u8 = 1;
 
-/// A key that no history changes. A node that lacks it exposes a partial store, which a join must never do.
+/// A key that is written once, at the start. A node that lacks it exposes a partial store, which a join must never do.
+/// A flush or `run_unmodelled` may delete it, and so ends this check.
 const SENTINEL_KEY: &str = "fixed";
 
 /// How many times `switch` waits 2 s for a switch to finish.
@@ -137,7 +139,7 @@ pub(super) struct Lan {
     sentinel_holders: usize,
     /// Whether a node had a warning of a possible split for its operator when `retire_others` was called on it.
     has_warned_of_split: bool,
-    /// Whether two clusters have met that cannot merge. The history then ends with `reunite`.
+    /// Whether two clusters have met that cannot merge. The history then ends with `check_and_end_split`.
     pub(super) is_split: bool,
     #[cfg(test)]
     pub(super) conflict_observer: super::conflicts_tests::ConflictObserver,

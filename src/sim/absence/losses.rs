@@ -2,8 +2,8 @@
 //!
 //! The checker replays all answered requests on a model of a single Redis server, and compares the converged cluster
 //! with it. The cluster may lack content that Redis would have, or show content that would have expired there, only if
-//! a node has counted a conflict on that key or has an orphan of it. To check TTLs too, each key is also read as of
-//! just after each of its future expiry times.
+//! a node has reported a conflict on that key (`Event::Conflict`) or has an orphan of it. Any other such difference is
+//! a *silent loss*. To check TTLs too, each key is also read as of just after each of its future expiry times.
 //!
 //! A key with a request of unknown outcome is not compared with the model.
 //!
@@ -33,13 +33,13 @@ pub(super) struct Losses {
     requests: BTreeMap<Token, Request>,
     /// The node of each origin.
     writers: BTreeMap<Origin, usize>,
-    /// The keys on which a node has counted a conflict.
+    /// The keys on which a node has reported a conflict.
     pub(super) conflicts: BTreeSet<String>,
-    /// Whether a replica has forgotten a delete or an expiry that an absent member may lack.
+    /// Whether a replica has collected tombstones or purged keys in a history in which members can be past the backlog.
     pub(super) has_forgotten: bool,
     /// Each key's expiry times. For a relative TTL the time is known only as a range.
     expiries: BTreeMap<String, Vec<RangeInclusive<u64>>>,
-    /// How many keys had no conflict and no orphan at the last check, and so had to match.
+    /// How many keys had to match at the last check: those without a conflict, an orphan or a pending request.
     pub(super) keys_compared: usize,
 }
 
@@ -115,7 +115,7 @@ impl Losses {
         self.writers.extend(replicas.map(|(.., shard)| (shard.config().origin, node)));
     }
 
-    /// Records that a node is about to crash with the default durability, and so may lose its last eventual writes.
+    /// Records that a node with `Durability::Interval` is about to crash, and so may lose its last eventual writes.
     pub(super) fn on_crash(&mut self, world: &World, node: usize) {
         let is_unsynced = |(writer, end)| writer == node && end > world.nodes[node].disk.durable();
         for reply in self.requests.values_mut().filter_map(|it| it.reply.as_mut()) {

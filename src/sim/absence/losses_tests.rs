@@ -1,5 +1,6 @@
-//! Tests which histories count a conflict, and that the check for silent losses can fail. In most tests a *laptop*
-//! leaves the other members (the *office*), both sides write the same key, and the laptop returns.
+//! Tests when a conflict is reported. A *silent loss* is data that disappears without one, and one test shows that the
+//! checker detects it. In most tests a *laptop* leaves the other members (the *office*), both sides write the same key,
+//! and the laptop returns.
 
 use super::lan::{Conditions, DAYS, HOME, Lan, SECOND, WEEKS};
 use super::scripted_tests::LAPTOP;
@@ -32,8 +33,8 @@ impl Lan {
     }
 }
 
-/// Separates a laptop from the office, runs `rows` and rejoins them. The laptop writes first, and the office writes
-/// once the laptop's TTLs have run out. Node `ahead` gets the higher stamps.
+/// Separates a laptop from the office, runs `cases` and brings the laptop back. The laptop writes first, and the office
+/// writes once the laptop's TTLs have run out.
 fn write_while_apart(mut lan: Lan, rows: &[Row], mode: Mode, ahead: usize) -> Lan {
     // Both sides share this counter before one increments it and the other resets it.
     lan.send_each(LAPTOP, "reset", &["INCRBY 1"]);
@@ -50,14 +51,22 @@ fn write_while_apart(mut lan: Lan, rows: &[Row], mode: Mode, ahead: usize) -> La
     lan
 }
 
-/// Writes that must count as a conflict.
+/// Writes that must be reported as a conflict.
 const CONFLICTS: [Row; 8] = [
+    // The laptop's TTL would also remove the office's elements.
     ("queue", &["RPUSH l", "EXPIRE"], &["RPUSH o", "RPUSH p"]),
+    // Only one TTL can win. The office's would revive the laptop's expired field, and the laptop's would remove the
+    // office's field.
     ("session", &["HSET admin 1", "EXPIRE"], &["HSET user two", "EXPIRE"]),
+    // The laptop's TTL would also remove the office's increment.
     ("limit", &["INCRBY 50", "EXPIRE"], &["INCRBY 1"]),
+    // The office's TTL would apply to a member that the office had not seen.
     ("kept", &["SADD l"], &["SADD o", "EXPIRE"]),
+    // The `SET` replaces a counter that the laptop has incremented meanwhile.
     ("reset", &["INCRBY 5"], &["SET 0"]),
+    // One type hides the other.
     ("types", &["HSET f v"], &["RPUSH o"]),
+    // An increment meets a string that is not a number. The last case swaps the sides.
     ("text", &["INCRBY 1"], &["SET word"]),
     ("word", &["SET word"], &["INCRBY 1"]),
 ];
@@ -67,6 +76,7 @@ const MERGES: [Row; 4] = [
     ("count", &["INCRBY 5"], &["INCRBY 1"]),
     ("list", &["RPUSH l"], &["RPUSH o"]),
     ("hash", &["HSET l 1"], &["HSET o 1"]),
+    // Only one side writes, so the TTL affects nobody else's data.
     ("alone", &["RPUSH l", "EXPIRE"], &[]),
 ];
 
@@ -79,6 +89,7 @@ fn assert_counts_conflicts(layout: Option<Layout>) {
     }
 }
 
+/// A `SET`, a TTL and a change of type each affect the whole key, unlike a write to one field or element.
 #[test]
 fn a_write_to_a_whole_key_conflicts_with_any_concurrent_write() {
     assert_counts_conflicts(None);
@@ -90,6 +101,7 @@ fn the_same_conflicts_count_in_a_partitioned_cluster() {
     assert_counts_conflicts(Layout::new(2, 5).ok());
 }
 
+/// Hides one reported conflict at a time from the checker, which must then find that key's lost or expired content.
 #[test]
 fn the_check_rejects_lost_and_expired_content_without_a_conflict() {
     let mut lan = write_while_apart(lan(None), &CONFLICTS, Mode::Eventual, 0);
@@ -103,7 +115,8 @@ fn the_check_rejects_lost_and_expired_content_without_a_conflict() {
     }
 }
 
-/// The office purges the expired key, so the join removes the content although the laptop has extended its TTL.
+/// The office purges the expired key, so the join removes the content although the laptop has extended its TTL. The new
+/// expiry time, 900 s after the start, is beyond the end of the test.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_write_concurrent_with_a_purged_expiry_is_a_conflict() {
@@ -140,6 +153,7 @@ fn causally_ordered_writes_count_no_conflict() {
     ];
     for (round, mode) in [Mode::Eventual, Mode::Strong, Mode::Eventual].into_iter().enumerate() {
         assert!(round == 0 || lan.switch(mode));
+        // The servers see this write before they replace it below, so it must not cause a conflict either.
         lan.send_each(LAPTOP, "key8", &["SET 0"]);
         lan.rejoin_and_check();
         lan.move_to(&[LAPTOP], HOME);

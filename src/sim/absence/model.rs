@@ -26,7 +26,8 @@ struct Order(Stamp, usize);
 #[derive(Clone, Debug)]
 pub(super) struct Effect {
     order: Order,
-    /// The time up to which the writer knew of the key's expiries, or 0 if it knew of none. See `Change::Recreate`.
+    /// The writer knew of the key's expiries up to this time. It is 0 if the writer knew of none. See
+    /// `Change::Recreate`.
     expired_until: WallTime,
     change: Change,
 }
@@ -38,7 +39,8 @@ enum Change {
     /// The sum of one writer's increments from `since` on. A `SET` or `DEL` that is ordered after `since` discards the
     /// whole sum.
     Count { since: Order, sum: i64 },
-    /// Removes a set member or list element, unless it has a later version than the one that the writer had seen.
+    /// Removes a set member or list element. The `Order` is that of the add that the writer had seen, and a later add
+    /// survives.
     Retract(Part, Order),
     /// Marks the first write after the key expired at this time. It discards earlier effects whose writers did not know
     /// of that expiry. So writers that recreate the key concurrently keep each other's writes.

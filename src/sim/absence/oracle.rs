@@ -1,4 +1,4 @@
-//! Builds the `History` of each key by observing a simulated cluster, and reports mismatches with the model of the
+//! Builds the `KeyHistory` of each key by observing a simulated cluster, and reports mismatches with the model of the
 //! merge rules. A mismatch is stored as a `Fault`, which means a failed check.
 //!
 //! A *call* is the part of a request that names one key. A replica's *view* of a key is the set of writes to it that
@@ -346,15 +346,16 @@ impl Oracle {
         };
         pending.has_written = true;
         let mut seen = history.writes_held(|dot| holds(shard, dot) && !merged_later.contains(dot));
-        // `merged_later` may include dots that the node held before this step, so add the writes of its previous view.
+        // `merged_later` may include dots that the node already held before this step, so the line above may have left
+        // out writes that the writer had seen. Add them back from the node's previous view.
         let previous_view = pending.views.iter().rfind(|it| it.node == node);
         let is_held =
             |index: &&usize| history.writes[**index].dots.iter().any(|dot| holds(shard, *dot));
         seen.extend(previous_view.iter().flat_map(|it| &it.seen).filter(is_held));
         let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
         let mut call = pending.call.clone();
-        // A request whose outcome was unknown may run long after it was sent, when its key has expired. If the write
-        // found the key empty, run the model at the log's clock, which the same step may have advanced.
+        // A request whose outcome was unknown may run long after it was sent, when its key has expired. So if the write
+        // found the key empty, run the model at the log's clock instead of the time of sending.
         if view.is_strong && starts_empty {
             call.wall = call.wall.max(shard.ledger().wall);
         }
@@ -579,8 +580,8 @@ pub(super) fn read_contents(shard: &Shard, key: &str, wall: WallTime) -> Content
     })
 }
 
-/// Sets `has_forgotten` if the replica still lacks a write, but has forgotten a delete, an expiry or a count that this
-/// write has to merge with. Also marks the missing writes whose writers are past the backlog.
+/// Sets `has_forgotten_state` if the replica still lacks a write, but has forgotten a delete, an expiry or a count that
+/// this write has to merge with. Also marks the missing writes whose writers are past the backlog.
 fn observe_forgetting(history: &mut History, key: &str, shard: &Shard, wall: WallTime) {
     let seen = history.writes_held(|dot| holds(shard, dot));
     for missing_index in (0..history.writes.len()).filter(|index| !seen.contains(index)) {

@@ -1,9 +1,9 @@
 //! The liveness check: which requests must get a real answer, and which mode switches must finish.
 //!
 //! A request is *owed* an answer if its node is in the office (the servers' side of the network) and has links to a
-//! majority of its shard, and both stay there. A refusal, an unknown outcome or a long silence then fails the check.
-//! The check uses the simulator's own view of places and links. From the nodes it takes only the voters and the holders
-//! of each shard, never their opinion of which peers are up.
+//! majority of its shard, and both stay there. A refusal (other than for needing strong mode), an unknown outcome or a
+//! long silence then fails the check. The check uses the simulator's own view of places and links. From the nodes it
+//! takes only the mode, the voters and the holders of each shard, never their opinion of which peers are up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -97,7 +97,8 @@ impl Progress {
         });
     }
 
-    /// Stops tracking a request. Returns `Some` if the request was owed an answer and `outcome` is none.
+    /// Stops tracking a request. Returns `Some` if the request was owed an answer, but was refused or has an unknown
+    /// outcome. An unknown outcome is allowed for a request without a ticket that may have been routed to a lost node.
     pub(super) fn on_reply(
         &mut self,
         now: Time,
@@ -135,9 +136,9 @@ pub(super) fn can_switch(world: &World, places: &[u8]) -> bool {
     shards.all(|id| has_majority(world, id, |node| places[node] == OFFICE))
 }
 
-/// Whether the present nodes are a majority of a shard's holders, and in strong mode of its voters, by the records of
-/// every present node. During a voter change, the former voters still decide the slots up to the change, so every such
-/// set needs a majority.
+/// Whether the present nodes are a majority of a shard's holders, and in strong mode of its voters. Nodes may disagree
+/// on these sets, so this must hold for the sets that each present node has. During a voter change, the former voters
+/// still decide the slots up to the change, so they need a majority too.
 fn has_majority(world: &World, shard: ShardId, is_present: impl Fn(usize) -> bool) -> bool {
     let is_majority_present = |members: Vec<NodeId>| {
         members.is_empty()

@@ -3,10 +3,11 @@
 //! switched.
 //!
 //! Odd seeds have default settings and switch the mode while laptops are away. Even seeds vary the clock, the backlog
-//! and the size of deltas, retire absent members within seconds, and restore old data directories. One seed in 16 runs
-//! at the previous release's wire level.
+//! and the size of a delta's chunks, and retire absent members within seconds. A third of them switch the mode, and
+//! those without shards restore old data directories. One seed in 4 has shards, and one in 16 runs at the previous
+//! release's wire level.
 //!
-//! Tests pin rare seeds of `laptops`, so its sequence of random draws must not change.
+//! `tests/sweeps/returns.rs` pins rare seeds of both scenarios, so the sequence of random draws must not change.
 
 use std::time::Duration;
 
@@ -134,7 +135,7 @@ struct Driver {
     backup: Option<Append>,
     /// The laptop whose data directory was copied and is not rolled back yet.
     copied_laptop: Option<usize>,
-    /// Rises with each command, so that each written value is unique.
+    /// Rises with each command, so that each written string, hash value and list element is unique.
     value_counter: usize,
 }
 
@@ -213,7 +214,7 @@ impl Driver {
         self.lan.switch(if self.lan.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong });
     }
 
-    /// Moves all laptops to one place and writes there, so that they share their offline writes.
+    /// Moves all laptops to one place and writes there, so that each also holds the others' offline writes.
     fn leave_together(&mut self) {
         self.lan.move_to(&Vec::from_iter(SERVERS..self.nodes), HOME);
         self.lan.advance(2 * SECOND);
@@ -232,7 +233,8 @@ impl Driver {
         }
     }
 
-    /// Copies a laptop's data directory, or restores the copy once the other nodes hold all writes that it lacks.
+    /// Copies a laptop's data directory, or restores the copy once the other nodes hold all writes that it lacks. If
+    /// there are orphans, it does neither and drops the copy.
     fn copy_or_roll_back(&mut self, laptop: usize) {
         if self.copied_laptop.is_some() {
             self.lan.rejoin_and_check();
@@ -379,7 +381,7 @@ struct KeyFamily {
     name: &'static str,
     /// The types whose commands the keys get.
     types: &'static [Type],
-    /// Whether the keys get `SET` and `DEL`.
+    /// Whether the keys get `DEL`, `RENAME` and `SET` without a TTL.
     is_replaced: bool,
     /// Whether the keys get TTLs.
     expires: bool,

@@ -20,7 +20,8 @@ fn random_histories_match_the_model() {
             );
             failed.push(seed);
         } else if seed % 2 == 1 {
-            // Odd seeds have the default backlog and switch the mode, so every key must have matched the model exactly.
+            // Odd seeds always switch the mode. They never fill their backlog, so every key must have been compared
+            // exactly.
             assert!(coverage.answers_owed > 0, "seed {seed}: {coverage}");
             assert!(result.switches > 0, "seed {seed} has no switch");
             assert!(

@@ -82,8 +82,8 @@ fn shows(read: &Contents, command: &str) -> bool {
         read.key_type == Some(key_type) && read.value.split(' ').any(|it| it == item)
     };
     let number = read.value.parse::<i64>().ok().filter(|_| read.key_type == Some(Type::String));
-    // The increments are 1000 and 2000, and `SET` writes less than 1000. So the thousands are a bit set of the
-    // surviving increments.
+    // The increments are 1000 and 2000, and `SET` writes less than 1000. So `number / 1000` is a bit mask of the
+    // surviving increments, and `number % 1000` identifies the `SET`.
     let includes_increment =
         |thousands: i64| number.is_some_and(|it| (it / 1_000) & thousands != 0);
     match Vec::from_iter(command.split(' '))[..] {
@@ -103,8 +103,8 @@ fn shows(read: &Contents, command: &str) -> bool {
     }
 }
 
-/// Runs every pair of writes concurrently on every type of key, after restarts and a fold. Asserts that the conflict
-/// records list exactly the writes that a read no longer shows. Node `ahead` gets the higher stamps.
+/// Runs every pair of writes concurrently on every type of key, after restarts and a fold. Asserts that exactly those
+/// writes have a conflict record that a read no longer shows.
 fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
     let mut lan = lan(layout, 1);
     let pairs = WRITES.into_iter().flat_map(|one| WRITES.map(|other| [one, other]));
@@ -117,7 +117,7 @@ fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
     [0, LAPTOP].into_iter().for_each(|node| lan.restart(node));
     lan.advance(DAYS);
     lan.leave(&[LAPTOP]);
-    // Raise the Lamport counter of `ahead`.
+    // Writes to `busy` only raise the node's Lamport counter.
     (0..5_000).for_each(|it| lan.write(ahead, &format!("busy{}", it % 16), &["SET 1"]));
     // For each case, the commands of the laptop and of the office. A command that changed nothing is `None`.
     let mut written = Vec::new();
@@ -166,7 +166,8 @@ fn lost_writes_are_listed_for_either_stamp_order_and_with_shards() {
     }
 }
 
-/// Both sides run the same commands, as the same script would. Only a write whose effect differs is listed.
+/// Both sides run the same commands, as if one program had run on each. Only the keys `edited` and `hidden` get
+/// different contents, so only they may have a record.
 #[test]
 fn a_script_that_ran_on_both_sides_lists_only_its_difference() {
     let fields = String::from_iter((0..12).map(|it| format!(" f{it} v")));
@@ -243,6 +244,8 @@ fn one_writer_at_a_time_counts_no_conflict_for_minutes() {
     assert_eq!(Vec::from_iter(counts.filter(|(_, count)| *count > 0)), []);
 }
 
+/// The laptop writes `note` and restarts, so that a fold drops the origin of that write. While it is away, a server
+/// overwrites `note`, and all other nodes restart. The server had seen the old value, so this is no conflict.
 #[test]
 fn restarts_and_folds_cause_no_false_conflict() {
     let mut lan = lan(None, 1);

@@ -6,6 +6,7 @@
 //! - A flush does not say which keys it found.
 //! - A removal does not say whether it emptied its key, which clears the TTL.
 //! - A crash may have lost a write that was not synced.
+//! - A delete may have had no effect on a concurrent write, if a replica dropped it because the backlog was full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -65,7 +66,7 @@ impl SentCommand {
         }
     }
 
-    /// Whether the command deletes a key or its TTL.
+    /// Whether the command is `DEL` or `PERSIST`.
     pub(super) fn deletes(&self) -> bool {
         matches!(&*self.arguments[0], "DEL" | "PERSIST")
     }
@@ -227,8 +228,8 @@ impl Value {
         self
     }
 
-    /// Removes an item. If that empties the key, the replica may have held other items, so the TTL may or may not
-    /// remain.
+    /// Removes an item. Emptying a key clears its TTL, but the replica may have held items that this model lacks. So if
+    /// the key is now empty, it has two possible values: with the TTL and without it.
     fn remove(mut self, key_type: Type, name: &str) -> Vec<Self> {
         if self.key_type == Some(key_type) {
             self.items.remove(name);

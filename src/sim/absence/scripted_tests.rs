@@ -2,8 +2,9 @@
 //! `Lan::rejoin_and_check` compares every replica with the model of the merge rules, and each test also asserts its
 //! expected values.
 //!
-//! Nodes 0 to 2 are the servers. `DAYS` is long enough to retire a laptop and collect tombstones, and `WEEKS` to purge
-//! expired keys too. With a backlog of 0 the servers keep none of that for a laptop, so its return needs a join.
+//! Nodes 0 to 2 are the servers. `LONG_WAIT` (25 s) is long enough to retire a laptop, and `PURGE_WAIT` (100 s) for an
+//! expired key to become purgeable. With a backlog of 0 the servers keep neither tombstones nor expired keys for a
+//! retired laptop, so its return needs a join. Expiry times are in milliseconds since the start of the run.
 
 use std::time::Duration;
 
@@ -88,7 +89,7 @@ impl Lan {
         self.advance(3 * SECOND);
     }
 
-    /// Lets days pass in which a server restarts, so that there is a finished origin to fold.
+    /// Waits, restarts a server so that there is a finished origin to fold, and waits again.
     pub(super) fn advance_until_fold(&mut self) {
         self.advance(DAYS);
         self.restart(1);
@@ -112,6 +113,8 @@ impl Lan {
     }
 }
 
+/// The laptop misses a delete. It then returns 20 times, for 0 to 570 ms, and restarts after each visit. It must never
+/// lose `k39`, which it keeps incrementing.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_interrupted_return_leaves_the_store_complete() {
@@ -133,6 +136,8 @@ fn an_interrupted_return_leaves_the_store_complete() {
     }
 }
 
+/// Both laptops hold the same offline writes. The first returns, and the office deletes those keys. The second returns
+/// much later with its copies.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_second_laptop_does_not_resurrect_deleted_offline_writes() {
@@ -151,6 +156,8 @@ fn a_second_laptop_does_not_resurrect_deleted_offline_writes() {
     }
 }
 
+/// The laptop writes two keys. The office then overwrites one and deletes the other, with higher stamps. The laptop's
+/// writes must not win merely because they arrive last.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_offline_write_keeps_its_stamp() {
@@ -172,6 +179,8 @@ fn an_offline_write_keeps_its_stamp() {
     }
 }
 
+/// Offline, the laptop deletes and restarts the counter `n`, adds a field to `hash`, and removes the TTL of `kept`.
+/// Meanwhile the office folds, and `hash` and `kept` expire there.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
@@ -193,6 +202,8 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
     }
 }
 
+/// The office deletes a counter of 100, to which the laptop adds 5. The result may be 5 or nothing, but never 105. The
+/// counter `new` exists only at the laptop, and must arrive whole.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_increment_never_brings_back_a_deleted_count() {
@@ -220,6 +231,8 @@ fn an_increment_never_brings_back_a_deleted_count() {
     }
 }
 
+/// The laptop adds set members offline, and misses a delete, which forces a join if the backlog is 0. After its return,
+/// one `SREM` through the log must remove such a member.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn strong_mode_removes_a_set_member_that_a_laptop_added() {
@@ -346,6 +359,8 @@ fn deletes_that_missed_a_switch_remove_keys_of_every_type() {
     }
 }
 
+/// The spare starts from a backup that is older than a delete and a fold. It must not bring back the deleted key, or
+/// count the first increment twice.
 #[test]
 fn a_backup_seeds_a_member_after_a_fold() {
     let mut lan = Lan::new(short_timers());
@@ -378,6 +393,8 @@ fn a_fold_does_not_uncover_a_hidden_counter() {
     lan.assert_values(&[("k", "a=1")]);
 }
 
+/// With a backlog of 0, the laptop leaves 12 times and misses a delete each time. A read 2 s after each return must
+/// give the office's latest write.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_member_that_returns_often_does_not_wait() {

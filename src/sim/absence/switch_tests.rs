@@ -1,8 +1,9 @@
-//! Tests in which two members (*laptops*) write offline, the others (the *servers*, in the *office*) switch to strong
-//! mode, and the laptops return with late writes.
+//! Tests in which members (*laptops*) write offline, the others (the *servers*, in the *office*) switch to strong mode,
+//! and the laptops return with late writes. The two laptops usually leave together, so both hold the same late writes.
 //!
 //! Node 0 is a server. `rejoin_and_check` brings all laptops back and compares every replica with the model of the
-//! merge rules. `assert_values` also asserts that no orphan is left.
+//! merge rules. `assert_values` also asserts that no orphan is left. Expiry times are in milliseconds since the start
+//! of the run, and 900000 is beyond the end of every test.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::SwitchOrder;
 
-/// With deltas of 300 bytes, this many elements take over a dozen messages.
+/// With chunks of 300 bytes, this many elements take over a dozen messages.
 const JOBS: usize = 60;
 
 /// Defines two tests for each function: without shards and with them.
@@ -84,8 +85,8 @@ fn cluster(layout: Option<Layout>) -> Lan {
 }
 
 impl Lan {
-    /// Runs `shared` at a laptop, `offline` there after both laptops have left, and `strong` at a server in strong
-    /// mode.
+    /// Runs `before_leaving` at a laptop, `offline` there after both laptops have left, and `strong` at a server in
+    /// strong mode.
     pub(super) fn diverge(&mut self, shared: &[&str], offline: &[&str], strong: &[&str]) {
         self.run_all(LAPTOP, shared);
         self.leave(&[LAPTOP, OTHER_LAPTOP]);
@@ -111,6 +112,7 @@ impl Lan {
     }
 }
 
+/// A server pops jobs while first one laptop and then the other returns with the same pushes.
 fn shared_offline_pushes_are_delivered_once(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     let jobs = lan.return_with_jobs();
@@ -123,6 +125,7 @@ fn shared_offline_pushes_are_delivered_once(cluster: &dyn Fn() -> Lan) {
     lan.assert_values(&[("jobs", "nil")]);
 }
 
+/// The laptop leaves again and crashes, at several points of its return. It brings the rest of its pushes later.
 fn an_interrupted_return_delivers_each_push_once(cluster: &dyn Fn() -> Lan) {
     for pause_ms in [5, 15, 30, 60, 120, 400] {
         let mut lan = cluster();
@@ -154,6 +157,8 @@ fn a_client_that_works_through_the_return_sees_one_redis(cluster: &dyn Fn() -> L
     lan.assert_values(&[("n", "114"), ("old", "nil"), ("k0", "nil"), ("list", &list)]);
 }
 
+/// The laptop adds to a list, a hash and a set. The servers either never had these keys or empty them, and then add
+/// items of their own. Both sides' items must survive.
 fn both_sides_add_to_a_new_or_drained_key(cluster: &dyn Fn() -> Lan) {
     let fill = ["RPUSH {t}list old", "HSET {t}hash old 0", "SADD {t}set old"];
     for shared in [&[][..], &fill] {
@@ -167,6 +172,8 @@ fn both_sides_add_to_a_new_or_drained_key(cluster: &dyn Fn() -> Lan) {
     }
 }
 
+/// Two keys expire while the laptop is away, and it then writes them again. Their old contents must not come back,
+/// whether or not the servers knew of the TTLs.
 fn a_key_that_expired_offline_starts_empty(cluster: &dyn Fn() -> Lan) {
     for is_ttl_shared in [false, true] {
         let mut lan = cluster();
@@ -182,6 +189,8 @@ fn a_key_that_expired_offline_starts_empty(cluster: &dyn Fn() -> Lan) {
     }
 }
 
+/// The laptop extends a TTL, while a server adds a field and then sees the key expire. After the merge the key is back,
+/// with both fields.
 fn an_extended_ttl_keeps_the_other_sides_field(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.run_all(0, &["HSET hash a 1", "PEXPIREAT hash 35000"]);
@@ -195,6 +204,8 @@ fn an_extended_ttl_keeps_the_other_sides_field(cluster: &dyn Fn() -> Lan) {
     lan.assert_values(&[("hash", "a=1 b=2 until 900000")]);
 }
 
+/// The laptop removes items, while a server adds them again with unchanged values. These adds must still count as
+/// writes, and win.
 fn a_repeated_strong_add_beats_an_offline_removal(cluster: &dyn Fn() -> Lan) {
     let (mut lan, adds) = (cluster(), ["SADD set x", "ZADD sorted 1 x", "HSET hash x 1"]);
     lan.diverge(&adds, &["SREM set x", "ZREM sorted x", "HDEL hash x"], &adds);
@@ -210,6 +221,8 @@ fn offline_and_strong_increments_add_up_under_the_ttl(cluster: &dyn Fn() -> Lan)
     lan.assert_values(&[("new", "6 until 900000"), ("old", "106 until 900000")]);
 }
 
+/// Both laptops hold three late writes. They separate, and one of them overwrites or deletes all three. The result must
+/// not depend on which laptop returns first.
 fn a_shared_offline_write_stays_replaced(cluster: &dyn Fn() -> Lan) {
     for first in [LAPTOP, OTHER_LAPTOP] {
         let mut lan = cluster();
@@ -241,6 +254,8 @@ fn a_strong_set_or_delete_defeats_unmerged_writes(cluster: &dyn Fn() -> Lan) {
     lan.assert_values(&[("hash", "nil"), ("n", "100")]);
 }
 
+/// One expired key is recreated each second, so that some writes come before the purge and some after it. No key may
+/// get its old field back.
 fn a_recreated_key_is_the_same_before_and_after_purging(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     let keys: Vec<_> = (0..50).map(|key| format!("k{key}")).collect();
@@ -276,6 +291,7 @@ fn a_key_that_is_recreated_during_a_flush_starts_empty(cluster: &dyn Fn() -> Lan
     lan.assert_values(&[("hash", "new=2"), ("n", "1"), ("{hash}0", "nil"), ("offline", "1")]);
 }
 
+/// The servers' lists hide the laptop's late hash and string. Popping the only element must delete the whole key.
 fn a_drained_list_uncovers_no_late_value_of_another_type(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&[], &["HSET one a 1", "SET two text"], &["RPUSH one x", "RPUSH two y"]);
@@ -285,6 +301,7 @@ fn a_drained_list_uncovers_no_late_value_of_another_type(cluster: &dyn Fn() -> L
     lan.assert_values(&[("one", "nil"), ("two", "nil")]);
 }
 
+/// The laptop deletes a list and pushes to it again, while a server pops the old element.
 fn a_pop_spares_an_element_that_was_pushed_after_an_offline_delete(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&["RPUSH list old"], &["DEL list", "RPUSH list new"], &[]);
@@ -293,6 +310,8 @@ fn a_pop_spares_an_element_that_was_pushed_after_an_offline_delete(cluster: &dyn
     lan.assert_values(&[("list", "new")]);
 }
 
+/// The first laptop returns, a server removes two of its writes, and all nodes restart. The second laptop then brings
+/// the same late writes.
 fn a_merged_write_is_not_merged_again_after_restarts(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&[], &["INCRBY n 5", "RPUSH list a", "SET gone 1"], &["INCRBY n 1"]);
@@ -305,6 +324,7 @@ fn a_merged_write_is_not_merged_again_after_restarts(cluster: &dyn Fn() -> Lan) 
     lan.assert_values(&[("n", "6"), ("list", "nil"), ("gone", "nil")]);
 }
 
+/// A strong transaction removes the only field that the servers know. The laptop's field survives, without the TTL.
 fn a_transaction_that_drains_a_key_removes_its_ttl(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(

@@ -19,8 +19,8 @@ const ROUNDS: usize = 6;
 /// The side of a write that was made before the partition.
 const BEFORE_PARTITION: usize = usize::MAX;
 
-/// The commands, without their key. `#` is a number below 1,000 that is unique to the write. `%` is a unique power of
-/// two, so the thousands of a counter show which increments it includes.
+/// The commands, without their key. `#` is a number below 1,000 that is unique to the write, and `%` is a unique power
+/// of two. So for a counter, `value / 1000` is a bit mask of its increments, and `value % 1000` identifies its `SET`.
 const COMMANDS: [&str; 13] = [
     "SET v#",
     "SET #",
@@ -64,10 +64,10 @@ impl Write {
         }
     }
 
-    /// Whether this write takes the place of an `earlier` one, which then needs no record of its own.
+    /// Whether this write takes the place of an `earlier` one, which then needs no conflict record of its own.
     fn supersedes(&self, earlier: &Self) -> bool {
         let is_superseded = match (&earlier.action, &self.action) {
-            // A counter's record has its node's total, which includes that node's earlier increments.
+            // The conflict record of an increment holds its origin's total, which includes the earlier increments.
             (Action::Increment(_), Action::Increment(_)) => {
                 self.stamp.origin == earlier.stamp.origin
             }
@@ -116,7 +116,7 @@ fn write_at_random(
     }
 }
 
-/// Runs a random history. Returns how many writes were lost, and a message for each missing or false record.
+/// Runs a random history. Returns how many writes were lost, and a message for each missing or false conflict record.
 fn run(seed: u64) -> (usize, Vec<String>) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let layout = Layout::new(2, SERVERS + 2).ok().filter(|_| seed % 2 == 1);
@@ -208,6 +208,9 @@ fn every_lost_value_is_listed_with_shards_three_sides_and_small_chunks() {
     assert_lists_every_loss(1..8);
 }
 
+/// A hash field is *hidden* if a newer value of another type masks it. In the key `large`, a set of 100 members hides
+/// three fields at the merge, and later writes to the set must not record them again. In `small`, two fields become
+/// hidden only when a third is removed.
 #[test]
 fn hidden_fields_are_listed_once_in_a_large_key_and_after_a_removal() {
     let take_listed_fields = |lan: &mut Lan| {
@@ -220,8 +223,8 @@ fn hidden_fields_are_listed_once_in_a_large_key_and_after_a_removal() {
     lan.leave(&[SERVERS]);
     lan.write(SERVERS, "large", &["HSET a 1 b 2 c 3"]);
     lan.write(SERVERS, "small", &["HSET d 4 e 5"]);
-    // Writes to `busy` only raise a node's stamps. In `large` the set hides the hash. In `small` the field `top` keeps
-    // the hash visible, until it is deleted below.
+    // Writes to `busy` only raise a node's stamps. The field `top` is newer than the set in `small`, so that key stays
+    // a hash until `top` is deleted below.
     lan.write(0, "busy", &["SET 1"; 20]);
     lan.write(0, "small", &["SADD m"]);
     lan.write(0, "large", &[&format!("SADD{members}")]);

@@ -1,12 +1,12 @@
 //! Checks that an acknowledged write is lost only to a greater stamp, or with the last node that held it.
 //!
 //! A write that only one node held, and not on its disk, is lost when that node crashes. To allow exactly this loss,
-//! the checker keeps a *floor* for each key: the lowest stamp that a read may return at the end. An acknowledgement
-//! raises the floor to the write's stamp. A crash resets it to the greatest stamp that has reached a running node or a
-//! disk, according to the `Oracle` (the reference model) rather than the nodes' own state. A write that was only in
+//! the checker keeps a *minimum stamp* for each key: the lowest that a read may return at the end. An acknowledgement
+//! raises the minimum to the write's stamp. A crash resets it to the greatest stamp that has reached a running node or
+//! a disk, according to the `Oracle` (the reference model) rather than the nodes' own state. A write that was only in
 //! flight at that time may or may not arrive.
 //!
-//! A key may also end below its floor if the tombstone of a delete was collected. The key is then absent, or has a
+//! A key may also end below its minimum if the tombstone of a delete was collected. The key is then absent, or has a
 //! value that the delete had not seen and that a node brought when it joined later.
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ pub(super) struct DurabilityChecker {
 }
 
 impl DurabilityChecker {
-    /// Raises the floors for a write that was acknowledged to its client.
+    /// Raises the minimum stamps for a write that was acknowledged to its client.
     pub(super) fn add(&mut self, record: &OracleWrite) {
         for cell in &record.cells {
             let floor = self.floors.entry(cell.key).or_insert(record.stamp);
@@ -33,7 +33,7 @@ impl DurabilityChecker {
         }
     }
 
-    /// Resets the floors after a crash. The oracle must already have dropped the writes that the node lost.
+    /// Resets the minimum stamps after a crash. The oracle must already have dropped the writes that the node lost.
     pub(super) fn on_crash(&mut self, world: &World, oracle: &Oracle) {
         let nodes = 0..world.plan().nodes;
         // A stopped node still holds data only if it has a disk.
@@ -60,7 +60,7 @@ impl DurabilityChecker {
         self.cells_lost
     }
 
-    /// Checks that every running node shows at least the floor of each key.
+    /// Checks that every running node shows at least the minimum stamp of each key.
     pub(super) fn check(&self, world: &World, oracle: &Oracle) -> Result<(), Fault> {
         for (node, shard) in world.shards() {
             let reader = shard.reader();

@@ -2,8 +2,9 @@
 //! this.
 //!
 //! The check runs when the confirmation arrives. By then each of those cells, or a greater version, must have reached
-//! the peer according to the `Oracle` (the reference model). A confirmation is not checked if the peer has restarted or
-//! resynced since the query, because its data may have been lost.
+//! the peer according to the `Oracle` (the reference model), unless the peer has collected a delete that replaced it. A
+//! confirmation is not checked if the peer has restarted or resynced since the query, because its data may have been
+//! lost.
 
 use std::collections::BTreeMap;
 

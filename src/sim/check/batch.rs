@@ -1,9 +1,10 @@
-//! Checks that a multi-key write is atomic: if one of its cells is visible at a node, so is every other cell that no
-//! greater write has superseded.
+//! Checks that a multi-key write is atomic. If one of its cells is visible at a node, each other cell must be visible
+//! too, be superseded by a greater write, or be a tombstone that the node has collected.
 //!
 //! The greater write need not have reached this node yet, because a sender that has superseded a cell sends the
 //! remaining cells and the replacement separately. So a cell may be missing if the `Oracle` (the reference model) knows
-//! of a greater write to its key anywhere. Otherwise a message must never carry one cell of a write and omit another.
+//! of a greater write to its key anywhere. Apart from these cases, a message must never carry one cell of a write and
+//! omit another.
 //!
 //! The check runs after each step, on the writes that the step delivered. That suffices, because a key's stamp can only
 //! increase afterwards.
@@ -12,7 +13,7 @@ use super::Fault;
 use super::oracle::Oracle;
 use crate::sim::world::World;
 
-/// Checks `writes`, which are indexes of the oracle's records, at one node.
+/// Checks `writes`, which are the oracle's write numbers, at one node.
 pub(super) fn check(
     world: &World,
     node: usize,

@@ -1,8 +1,9 @@
 //! Checks resource limits, and that no node raises a false alarm.
 //!
 //! The checker `bounds` limits a node's concurrent exchanges of deltas in either direction, and so their memory. The
-//! checker `alarm` relies on all simulated nodes running the same correct code without memory corruption: no peer may
-//! be quarantined, equal vectors must have equal fingerprints, and no message may be refused.
+//! checker `alarm` relies on all simulated nodes running the same correct code without memory corruption. So no peer
+//! may be quarantined or taken for a member of another cluster, equal vectors must have equal fingerprints, and no
+//! message may be refused.
 
 use std::collections::BTreeSet;
 
@@ -54,8 +55,9 @@ pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Resul
                 let differences = world
                     .shard(other)
                     .map_or_else(Vec::new, |it| differing_cells(shard, it, oracle));
-                // The nodes differ only where one merged a write while it had a tombstone, and the other after
-                // collecting that tombstone. Repair resolves this, so the alarm is expected.
+                // The fingerprints may differ in a key with a *survivor*. One node merged that write while it had a
+                // greater tombstone, and dropped it. The other had collected the tombstone, and kept the write. Repair
+                // resolves this, so the alarm is expected if no other cell differs.
                 if differences.is_empty()
                     && oracle.keys().any(|(_, key)| oracle.may_have_survivor(key))
                 {

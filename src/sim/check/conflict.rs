@@ -2,7 +2,8 @@
 //!
 //! Two writes are concurrent if neither writer had seen the other write. A node merges them when one is its current
 //! version and the other arrives. The `Oracle` (the reference model) predicts the conflicts of a step from explicit
-//! sets of the writes that each writer had seen, and the step's events must match the prediction.
+//! sets of the writes that each writer had seen. The step's events must match the prediction, with the exemptions that
+//! `check` lists.
 
 use super::Fault;
 use super::oracle::Oracle;

@@ -4,7 +4,8 @@
 //! reference model, the `Oracle`. After the step, it compares the node with that model. A violation is reported as a
 //! `Fault`, under one of the names below.
 //!
-//! A node *shows* the version of a key that a read there returns.
+//! A node *shows* the version of a key that a read there returns. The table is a summary, and each module gives the
+//! exceptions, such as crashes, joins and collected tombstones.
 //!
 //! | checker | invariant | module |
 //! |---|---|---|
@@ -82,7 +83,7 @@ pub struct Checks {
     vectors: VectorChecker,
     durability: DurabilityChecker,
     confirmations: ConfirmationChecker,
-    /// The writes whose replies have not reached their clients, as indexes of the oracle's records.
+    /// The writes whose replies have not reached their clients, by the oracle's numbers.
     unacknowledged: BTreeMap<Token, usize>,
     /// The expected results of the current step.
     expected: ExpectedStep,
@@ -102,7 +103,7 @@ struct ExpectedStep {
     requests: Vec<(Token, ClientRequest)>,
     /// The keys that the step may change, by the oracle's numbers.
     touched_keys: Vec<usize>,
-    /// The writes that the step delivers or makes, as indexes of the oracle's records.
+    /// The writes that the step delivers or makes, by the oracle's numbers.
     writes: Vec<usize>,
     /// The dots that the step's message has delivered so far, to recognize one that it repeats.
     dots: BTreeSet<Dot>,
@@ -117,7 +118,7 @@ struct ExpectedStep {
 /// A cell in a chunk of a peer's full copy.
 #[derive(Clone, Copy, Debug)]
 struct CopiedCell {
-    /// The index of its write in the oracle's records.
+    /// The oracle's number of its write.
     write_number: usize,
     key: usize,
     /// Its dot, unless the receiver held that dot already.

@@ -72,11 +72,12 @@ pub(super) struct Oracle {
     deletions: BTreeMap<usize, Vec<usize>>,
     /// The dots of the deletes whose tombstones any node has collected.
     collected: BTreeSet<Dot>,
-    /// The dots that are not modelled, such as those of the store's internal cells.
+    /// The dots that are not modelled: those of internal writes, and of writes to keys that may have a TTL.
     excluded: BTreeSet<Dot>,
     /// For each node, its expected state at each length of its journal, in frames.
     checkpoints: Vec<Vec<(usize, NodeModel)>>,
-    /// Whether any node has joined a copy. From then on a write may survive a delete that had not seen it.
+    /// Whether any node has received part of a full copy, or joined one. From then on a write may survive a delete that
+    /// had not seen it.
     has_joined: bool,
     /// The writes, by key and stamp, whose dots a node held after a join while it showed another version or none.
     lost_in_join: BTreeSet<(usize, Stamp)>,
@@ -158,7 +159,8 @@ impl Oracle {
         self.excluded.insert(dot);
     }
 
-    /// Excludes from the checks the write whose last dot is `last`: that dot, and the unknown ones directly before it.
+    /// Excludes from the checks the write whose last dot is `last`. Its first dot is not known, so this goes back from
+    /// `last` until it meets a dot that is already recorded or excluded.
     pub(super) fn exclude_write(&mut self, last: Dot) {
         let known = |dot: &Dot| self.by_dot.contains_key(dot) || self.excluded.contains(dot);
         let new = (1..=last.seq).rev().map(|seq| Dot { seq, ..last });
@@ -182,8 +184,8 @@ impl Oracle {
         self.deletions(key).any(|(deleted_at, cell)| deleted_at >= stamp && is_gone(cell.dot))
     }
 
-    /// Whether a delete explains why a node shows less than the acknowledged write `floor`. The key may be absent after
-    /// a delete. Once the delete is collected, the key may also have a value that the delete had not seen.
+    /// Whether a delete explains why a node shows a lower stamp than `acknowledged`. The key may be absent after a
+    /// delete. Once the delete is collected, the key may also have a value that the delete had not seen.
     pub(super) fn is_explained_by_delete(
         &self,
         key: usize,
@@ -355,8 +357,8 @@ impl Oracle {
         self.by_stamp.get(&stamp).copied()
     }
 
-    /// Returns the number of the recorded write that a message carries, in whole or in part. Fails if the cells differ
-    /// from the record.
+    /// Returns the number of the recorded write that a message carries, in whole or in part. Fails if no such write was
+    /// recorded, or if its cells differ.
     pub(super) fn find_matching_write(&self, node: usize, write: &Write) -> Result<usize, Fault> {
         let invented = |what: String| Fault::at(node, "invented", what);
         let stamp = write.stamp;

@@ -95,7 +95,7 @@ fn content(shard: &Shard, key: &[u8]) -> Option<(Stamp, Content)> {
     Some((stamp, value.unwrap_or(Content::Tombstone)))
 }
 
-/// Checks that the nodes have sent only the first messages of rounds since the tally was last reset, and that no
+/// Checks that since the tally was last reset, the nodes have kept opening rounds and sent nothing else, and that no
 /// exchange is unfinished. If the cluster uses a roster, no tombstone, expired key or resync may remain either, except
 /// at nodes that keep a backlog.
 pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {

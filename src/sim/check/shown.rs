@@ -2,8 +2,8 @@
 //!
 //! After every step that may have changed a key, the node's version is compared with its previous one, and with that of
 //! the `Oracle` (the reference model). Three checkers share that read:
-//! - `shown`: the version is exactly the greatest write that reached the node.
-//! - `order`: its stamp only increases. An undone delete gets a message of its own.
+//! - `shown`: the version is exactly the greatest write that reached the node, unless the node has collected a delete.
+//! - `order`: its stamp only increases. An undone delete is reported with its own failure text.
 //! - `invented`: its value is the one that was written with this stamp.
 
 use std::collections::BTreeMap;
@@ -49,8 +49,8 @@ impl VisibilityChecker {
                 Some(current) => self.last[node].insert(key, current),
                 None => self.last[node].get(&key).copied(),
             };
-            // A collected tombstone leaves the key absent, which is allowed. `last` then keeps the tombstone, so that
-            // no older version may take its place.
+            // A collected tombstone leaves the key absent, which is allowed. `last_shown` then keeps the tombstone, so
+            // that no older version may take its place.
             let is_collected = before.is_some_and(|(stamp, is_value)| {
                 !is_value && current.is_none() && oracle.is_collected(shard, key, stamp)
             });

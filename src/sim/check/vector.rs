@@ -1,4 +1,5 @@
-//! Checks that a version vector never shrinks, and that a node has the cell of every dot in it, or a greater version.
+//! Checks that a version vector shrinks only in a crash or a join. For every dot in it, the node must have the cell or
+//! a greater version, or have collected the key's tombstone.
 //!
 //! If a vector contained a dot whose cell never arrived, no peer would ever send that cell (see invariant 4 in
 //! ARCHITECTURE.md). Only the dots that a step adds are checked. That suffices, because a key's stamp at a node only

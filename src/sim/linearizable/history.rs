@@ -51,9 +51,9 @@ pub enum Answer {
 
 /// An operation's position in the total order, as reported by the node that executed it.
 ///
-/// Two writes never share a witness, so if log entries are batches, the index counts operations. A read has the witness
-/// of the last write before it. With witnesses the checker verifies this one order, instead of searching for any valid
-/// order.
+/// Two writes never share a witness. If a log entry holds several operations, `index` must therefore count operations
+/// rather than entries. A read has the witness of the last write before it. With witnesses the checker verifies this
+/// one order, instead of searching for any valid order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Witness {
     /// The epoch of the log.

@@ -1,6 +1,6 @@
-//! Tests the linearizability checker on fixed histories whose result is known. The checker has three methods: `witness`
-//! verifies the order that the nodes reported, `zones` handles only reads and unique writes, and `search` tries all
-//! orders.
+//! Tests the linearizability checker on fixed histories whose result is known. The checker has three algorithms:
+//! `witness` verifies the order that the nodes reported, `zones` handles only reads and unique writes, and `search`
+//! tries all orders.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ impl HistoryBuilder {
         self.unknown(client, sent, Action::Write(value.to_owned()))
     }
 
-    /// Checks the history, and asserts that the methods `search` and `zones` agree if both apply.
+    /// Checks the history, and asserts that the algorithms `search` and `zones` agree if both apply.
     fn verdict(&self) -> Verdict {
         let operations: Vec<&Operation> = self.0.operations().iter().collect();
         let by_search = search::check(&operations, Budget::default());
@@ -295,6 +295,7 @@ fn keys_are_checked_independently() {
     assert_eq!(violation.key, "other");
 }
 
+/// Repeated values rule out `zones`, so the search must try the orders of eight writes before it can reject the read.
 #[test]
 fn a_small_budget_is_undecided() {
     let mut builder = HistoryBuilder::default();
@@ -357,8 +358,8 @@ fn witnesses_must_be_unique_and_agree_with_real_time_and_the_answers() {
 /// An unknown operation needs no witness to explain an answer, but must have been sent by then.
 #[test]
 fn an_unknown_operation_explains_an_answer_without_a_witness() {
-    // Three increments with witnesses, of which the last is answered with `sum` at 25 ms, and two of unknown outcome
-    // that were sent at `sent`.
+    // Three increments have witnesses, and the last of them is answered with `sum` at 25 ms. Two more increments, of
+    // unknown outcome, were sent at `sent`.
     let is_linearizable = |sent: u64, sum: i64| {
         let mut history = History::default();
         for index in 0..3 {

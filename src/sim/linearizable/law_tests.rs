@@ -1,5 +1,5 @@
 //! Property tests of the linearizability checker: each of its algorithms (`witness`, `zones` and `search`) accepts the
-//! histories of a single copy, and agrees with brute force.
+//! histories of a single unreplicated copy, and rejects those that brute force rejects.
 
 use std::collections::BTreeSet;
 
@@ -177,8 +177,8 @@ fn assert_agrees_with_brute_force(history: &History, witnesses: Witnesses) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
-    /// All algorithms accept a single copy's history. After one answer is changed, they reject it exactly if brute
-    /// force does.
+    /// All algorithms accept a single copy's history. After one answer is changed, `zones` and `search` must agree with
+    /// brute force, and `witness` must reject at least what brute force rejects.
     #[test]
     fn small_histories_agree_with_brute_force(seed: u64, is_plain: bool) {
         let random = &mut fastrand::Rng::with_seed(seed);

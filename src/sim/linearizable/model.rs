@@ -7,7 +7,7 @@ use super::history::{Action, Answer};
 /// A key's value, or `None` if it is absent.
 pub(super) type Value = Option<Arc<str>>;
 
-/// Applies an action. Returns the new value, or `None` if it is unchanged, and the answer.
+/// Applies an action. Returns the new value, or `None` if the action writes nothing, and the answer.
 pub(super) fn apply(value: &Value, action: &Action) -> (Option<Value>, Answer) {
     let set = |text: &str| Some(Some(Arc::from(text)));
     match action {

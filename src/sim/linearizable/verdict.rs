@@ -12,7 +12,7 @@ const LISTED_OPERATIONS_MAX: usize = 12;
 pub enum Verdict {
     /// There is an order that explains every answer.
     Linearizable,
-    /// No order explains the answers.
+    /// No order explains the answers, or the order that the witnesses give does not.
     Violated(Box<Violation>),
     /// These keys took more steps than the budget allows. The others are linearizable.
     Undecided(Vec<String>),
@@ -35,7 +35,7 @@ impl Verdict {
         matches!(self, Self::Linearizable)
     }
 
-    /// Whether no order explains the answers.
+    /// Whether the check has found a violation.
     pub fn is_violated(&self) -> bool {
         matches!(self, Self::Violated(_))
     }

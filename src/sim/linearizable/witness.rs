@@ -11,7 +11,7 @@
 //!
 //! # Unknown outcomes
 //! An operation of unknown outcome has no witness. It is applied only if an answer cannot be explained without it, and
-//! directly before that answer. An earlier position would be indistinguishable, and a later one constrains less. Among
+//! directly before that answer. An earlier position would explain nothing more, and could contradict real time. Among
 //! unknown operations with the same action, the earliest is used. If an answer has several explanations and the chosen
 //! one fails later, or there are too many to try, this check leaves the history to the next algorithm.
 

@@ -126,7 +126,8 @@ impl Requests {
         world.placed_replicas().filter(|(_, id, _)| *id == shard).all(|(.., it)| it.holds(dot))
     }
 
-    /// The nodes whose replica lacks a write's value; all replicas until it is acknowledged.
+    /// Returns the nodes whose replica lacks a write's value. Until the write is acknowledged, all replicas count as
+    /// lacking it.
     pub(super) fn lacking(&self, world: &World, key: Key) -> Vec<usize> {
         let dot = match self.all[key.number] {
             (_, Outcome::Answered(_, dot)) => dot,
@@ -205,7 +206,7 @@ impl Requests {
         matches!(self.all[key.number].1, Outcome::Unknown) && !self.pending.contains(&key.number)
     }
 
-    /// The requests that wait, oldest first.
+    /// The requests that are still owed a reply, oldest first.
     pub(super) fn pending(&self) -> impl Iterator<Item = &Request> {
         self.pending.iter().map(|number| &self.all[*number].0)
     }
@@ -225,7 +226,8 @@ impl Requests {
         done.map(|(request, _)| request.key)
     }
 
-    /// Checks that the replicas of a converged cluster have every acknowledged write, and no refused one.
+    /// Checks the last write to each key in a converged cluster. It must be present if it was acknowledged, and the key
+    /// must be absent if it was refused.
     pub(super) fn check_contents(&mut self, world: &World) -> Result<(), String> {
         // `dice` is the seed of random commands, which a `GET` is not.
         let moment = Moment { wall: wall_at(world.now()), dice: 0 };
@@ -258,8 +260,10 @@ impl Requests {
         Ok(())
     }
 
-    /// Whether a `SET` got `OK`, or a `GET` got its value. A `GET` may also get nil, unless the write was acknowledged
-    /// before it and either strong mode orders the two, or the cluster has converged since the write.
+    /// Whether a `SET` got `OK`, or a `GET` got its value or a permitted nil. Nil is wrong if the write was
+    /// acknowledged before the `GET` was sent, and one of these holds:
+    /// - The cluster has been in strong mode since before the write, and both requests are owed an answer.
+    /// - The cluster has converged since the write.
     fn is_valid_answer(&self, request: &Request, answer: &Answer) -> bool {
         if !request.is_read {
             return *answer == Answer::Ok;

@@ -208,12 +208,13 @@ impl Cluster {
         self.lacking(key).is_empty()
     }
 
-    /// The running nodes whose replica lacks the value of this write; all replicas until it is acknowledged.
+    /// The running nodes whose replica lacks the value of this write. Until the write is acknowledged, all replicas
+    /// count as lacking it.
     pub fn lacking(&self, key: Key) -> Vec<usize> {
         self.requests.lacking(&self.world, key)
     }
 
-    /// Waits until a write is at the replicas of all healthy nodes, unless it was allowed to end in `UNKNOWN`.
+    /// Waits until a write is at the replicas of all healthy nodes, or has ended with a permitted `UNKNOWN`.
     pub(super) fn await_copies(&mut self, key: Key) -> Result<(), Fault> {
         self.wait(REQUEST_TIME_MAX, |cluster| {
             let lagging = cluster
@@ -260,7 +261,8 @@ impl Cluster {
         self.set_owed(node, OwedReply::Reply);
     }
 
-    /// Cuts a node off during a burst of small writes, so that some have left the node and their votes never reach it.
+    /// Cuts a node off during a burst of small writes. Some of the writes have then left the node, but the votes on
+    /// them never reach it.
     pub fn cut_off_while_writing(&mut self, node: usize) -> Result<(), Fault> {
         for _ in 0..16 {
             self.set(node, SMALL_BYTES)?;
@@ -270,9 +272,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Relaxes the checks for a node that is about to fail in eventual mode. A routed write has no ticket there, so by
-    /// invariant 12 of ARCHITECTURE.md it may end in `UNKNOWN` if it was sent to that node before the failure was
-    /// detected.
+    /// Relaxes the checks for a node that is about to fail in eventual mode. Other nodes may route writes to it until
+    /// they detect the failure. Such a write has no ticket in this mode, so it is not sent again (invariant 12 of
+    /// ARCHITECTURE.md), and may end in `UNKNOWN`.
     pub(super) fn allow_unknown_writes_via(&mut self, lost: usize) {
         let replicas = Vec::from_iter(self.world.placed_replicas().map(|(node, id, _)| (node, id)));
         let shards = replicas.iter().filter(|(node, _)| *node == lost).map(|(_, id)| *id);
@@ -289,7 +291,7 @@ impl Cluster {
         self.world.network.set_delay(node, delay);
     }
 
-    /// Replaces a node by one without data.
+    /// Kills a node and erases its disk. `bring_back` starts it again.
     pub fn wipe(&mut self, node: usize) {
         self.crash(node);
         // The node must fetch all values again, so allow for that traffic.

@@ -146,7 +146,7 @@ impl Meter {
         self.received.len() - 1
     }
 
-    /// Keeps `wire` busy for `time` after the frames that it has queued already.
+    /// Keeps `bottleneck` busy for `time` after the frames that it has queued already.
     fn enqueue(&mut self, now: Time, bottleneck: Bottleneck, time: Duration) {
         let free_at = self.free_at.entry(bottleneck).or_default();
         *free_at = now.max(*free_at) + time;

@@ -7,7 +7,8 @@
 //! # What is checked
 //! A script keeps a majority connected. Time limits grow with the bytes of the clients' requests, and never with those
 //! that the nodes send, so wasted traffic cannot excuse a delay.
-//! - Each request at a healthy node succeeds. During an overload, and at a returning node, it may be refused.
+//! - Each request at a healthy node succeeds. During an overload, and at a returning node, it may be refused. In
+//!   eventual mode, a write that was routed to a failing node may end in `UNKNOWN`.
 //! - Mode switches finish and returning nodes catch up. Every replica then has the acknowledged writes and no refused
 //!   one.
 //! - A large value, such as a picture, reaches the healthy nodes even if a node that relays it fails.

@@ -5,7 +5,8 @@
 //! returned as a `Fault`.
 //!
 //! Some runs then have an outage during a steady stream of pictures. Odd seeds end with the failure of a node that
-//! forwards a picture, and in half of them each node has an uplink rate, with one node's rate drawn separately.
+//! receives a picture, and may have to forward it. In half of the odd seeds the rate applies to each node's uplink, and
+//! one node's rate is drawn separately.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -169,7 +170,7 @@ impl Script {
     }
 
     /// Fails a receiver while the first copy of a picture is being sent. The others must get the picture before that
-    /// node returns.
+    /// node returns, even if it was to forward the picture to them.
     fn forwarder_fault(&mut self) -> Result<(), Fault> {
         self.picture_bytes = self.picture_bytes.clamp(STREAM_BYTES / 5, STREAM_BYTES);
         self.begin_episode("a forwarder's fault");

@@ -171,7 +171,8 @@ impl Scenario {
         let mut script = self.script(seed, None);
         script.setup.defect = Some(defect);
         if defect == Defect::DiscardsOrphans {
-            // Only old wire levels turn every write that missed a switch into an orphan, so the bug needs one to show.
+            // The bug shows only if there are orphans. At this old wire level, late writes are not merged through the
+            // log, and become orphans instead.
             script.setup.level = LEVEL_22;
         }
         trial::run(&script, None)
@@ -436,12 +437,15 @@ mod tests {
         assert!(scenario.run(seed, None, None).fault.is_none());
     }
 
+    /// With the injected bug, a voter sends only some of a connection's pipelined reads through the log.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_lost_update_is_caught() {
         assert_caught("shards-strong", InjectedBug::SplitsReads, "lost-update");
     }
 
+    /// With the first injected bug, the log applies writes that their node has given up. With the second, a lock's TTL
+    /// starts too early.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
     fn a_write_from_an_ended_term_and_an_early_lock_expiry_are_caught() {

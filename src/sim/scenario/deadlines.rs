@@ -13,8 +13,8 @@ use crate::sim::plan::{Act, ClientRequest};
 /// The longest TTL.
 pub(in crate::sim) const SCENARIO_TTL_MAX: Duration = Duration::from_secs(20);
 
-/// Sets and removes TTLs on hashes and rewrites them, under faults of every kind. The run is long enough for expired
-/// keys to be purged.
+/// Sets and removes TTLs on hashes and rewrites them, under faults of links and nodes, and resyncs. The run is long
+/// enough for expired keys to be purged.
 pub(super) fn deadlines(builder: &mut PlanBuilder) {
     builder.draw_node_count(2..6);
     builder.plan.settings.interval = MS * [100, 200, 500, 1_000][builder.rng.usize(..4)];

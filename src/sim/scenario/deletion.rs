@@ -1,6 +1,6 @@
 //! Scenarios that try to resurrect deleted data: by absence, retirement, old copies of disks and resyncs.
 //!
-//! Each function draws one scenario of `SCENARIOS`, and has its name. `settings.interval` is the time between a node's
+//! Each free function draws the scenario of that name in `SCENARIOS`. `settings.interval` is the time between a node's
 //! anti-entropy rounds, and `detection` how long a cut link takes to time out.
 
 use super::{Load, MS, PlanBuilder};
@@ -25,8 +25,8 @@ pub(super) fn deletes(builder: &mut PlanBuilder) {
     builder.add_pauses(pauses);
 }
 
-/// A node is cut off for long and keeps writing. It is retired by command or timeout, and returns. The keys that the
-/// others deleted meanwhile must stay deleted.
+/// A node is cut off for long and keeps writing. It may be retired, by command or timeout, before it returns. The keys
+/// that the others deleted meanwhile must stay deleted.
 pub(super) fn absence(builder: &mut PlanBuilder) {
     builder.draw_node_count(2..7);
     builder.plan.settings.interval = MS * [20, 50, 100][builder.rng.usize(..3)];
@@ -42,8 +42,8 @@ pub(super) fn absence(builder: &mut PlanBuilder) {
     }
 }
 
-/// Each side of a partition retires the other and collects its own tombstones. When they reconnect, one side has to
-/// resync.
+/// Each side of a partition may retire the other, and collect its own tombstones. One side may then have to resync when
+/// they reconnect.
 pub(super) fn retire_in_partition(builder: &mut PlanBuilder) {
     builder.draw_node_count(2..8);
     builder.plan.settings.interval = MS * [20, 50, 100][builder.rng.usize(..3)];
@@ -118,8 +118,8 @@ pub(super) fn restored(builder: &mut PlanBuilder) {
     }
 }
 
-/// All the faults above, in clusters so small and with so few writes that a million seeds take half an hour. That
-/// suffices for bugs that need only two or three events in an unforeseen order.
+/// Absences, old copies of disks, restarts, partitions and resyncs, in clusters so small and with so few writes that a
+/// million seeds take half an hour. That suffices for bugs that need only two or three events in an unforeseen order.
 pub(super) fn returns(builder: &mut PlanBuilder) {
     builder.draw_node_count(2..5);
     builder.plan.settings.interval = MS * [500, 1_000][builder.rng.usize(..2)];

@@ -1,8 +1,8 @@
 //! Fault scenarios for clusters in strong mode, and for clusters that switch modes.
 //!
 //! In the scenarios that stay in strong mode, clients at all nodes send requests on a few keys, of the kinds that the
-//! linearizability checker supports; see `sim::strong_check`. In scenarios that switch, each key is written once or
-//! through one node only, and a write that was acknowledged in either mode must survive.
+//! linearizability checker supports; see `sim::strong_check`. In scenarios that switch, each key without a TTL is
+//! written once or through one node only, and a write that was acknowledged in either mode must survive.
 //!
 //! Some acts have short names: `Ask` sends a client's requests, `Rebuild` starts a resync, `BringBack` replaces a disk
 //! by an earlier `Copy`, and `Go` stops a node after its `Leave`.
@@ -206,15 +206,15 @@ impl PlanBuilder {
     }
 }
 
-/// Nodes are cut off or frozen for so long that their pending writes are given up.
+/// Nodes are cut off or frozen for longer than a request's timeout, so that their pending writes are given up.
 fn log_away(builder: &mut PlanBuilder) {
     builder.set_up_cluster(Mode::Strong);
     builder.plan.add_long_absences(&mut builder.rng);
     builder.add_linearizable_load(60);
 }
 
-/// Two or three nodes with a single voter. The voter's disk stays intact, so every acknowledged write must survive its
-/// resync.
+/// Two or three nodes have a single voter, and random nodes resync, crash or are retired. The voter's disk stays
+/// intact, so every acknowledged write must survive.
 fn log_alone(builder: &mut PlanBuilder) {
     builder.set_up_cluster(Mode::Strong);
     let two_or_three = builder.rng.usize(2..4);
@@ -255,7 +255,7 @@ fn log_alone(builder: &mut PlanBuilder) {
     builder.plan.faults_end = builder.plan.faults_end.max(at);
 }
 
-/// A random mix of all the faults that the log must survive.
+/// A random mix of slow disks, restarts, pauses, partitions and flapping links, and sometimes a crash of all nodes.
 fn log(builder: &mut PlanBuilder) {
     builder.set_up_cluster(Mode::Strong);
     builder.add_slow_disks();
@@ -293,7 +293,7 @@ fn log_long(builder: &mut PlanBuilder) {
 }
 
 /// Bursts of writes at one node. Slots then commit back to back, so the primary asks only a majority of the voters.
-/// Each burst has a crash, followed by reads at random nodes.
+/// In each burst one or two nodes crash, and reads at random nodes follow.
 fn log_busy(builder: &mut PlanBuilder) {
     const WRITES: u32 = 300;
     const PAUSE: Duration = Duration::from_micros(500);
@@ -410,7 +410,7 @@ fn log_voters(builder: &mut PlanBuilder) {
     builder.plan.faults_end = builder.plan.faults_end.max(at);
 }
 
-/// Switches both ways, and nothing else goes wrong.
+/// Switches both ways. The only fault is that some runs have slow disks.
 fn toggle(builder: &mut PlanBuilder) {
     builder.set_up_in_either_mode();
     builder.add_slow_disks();
@@ -511,8 +511,8 @@ fn voters_brief(builder: &mut PlanBuilder) {
     builder.set_up_brief_run();
     let (at, loss) = (builder.random_time(), LOSSES[builder.rng.usize(..3)]);
     builder.add_voter_loss(at, loss);
-    // Only reachable peers can detect an old disk, so that case gets no other fault. No other node resyncs either,
-    // because the remaining voters would not be a majority.
+    // A node learns that its disk is old only from peers that it reaches, so that case gets no other fault. The other
+    // cases get no resync: with a second voter out of service, the remaining ones would not be a majority.
     let faults = if loss == VoterLoss::OldDisk { 0 } else { builder.rng.usize(..4) };
     for _ in 0..faults {
         match builder.rng.usize(..5) {
@@ -535,7 +535,7 @@ fn voters_brief(builder: &mut PlanBuilder) {
     builder.end_after_last_act();
 }
 
-/// A few writes, a few switches, and a few faults of any kind.
+/// A few writes, a few switches, and a few faults. No disk is lost.
 fn toggle_brief(builder: &mut PlanBuilder) {
     builder.set_up_in_either_mode();
     builder.plan.settings.durability = Durability::Always;

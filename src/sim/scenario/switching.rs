@@ -245,7 +245,8 @@ fn counter(builder: &mut PlanBuilder) {
     let (at, node, counter) =
         (builder.random_time(), builder.any_node(), 1 << builder.rng.u32(10..43));
     builder.act(at, Act::Tell { node, counter, value: b"late".to_vec() });
-    // A node that has drained writes nothing before the next epoch begins, so these writes belong to that epoch.
+    // The writes below go to a voter that has reported the end of its drain. It is fenced until the next epoch begins,
+    // so they belong to that epoch.
     let mut acts = Vec::new();
     for number in 0..builder.rng.usize(1..5) {
         let set = ClientRequest::Set(b"late".to_vec(), format!("later{number}").into_bytes());

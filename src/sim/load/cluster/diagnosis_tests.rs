@@ -35,6 +35,8 @@ fn serves(cluster: &mut Cluster, node: usize) -> bool {
     cluster.answered(since).len() == WRITES
 }
 
+/// Crashes random nodes. A survivor's diagnosis must say correctly whether it serves. If it advises starting some
+/// nodes, that must restore service.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn starting_the_nodes_that_a_diagnosis_names_restores_service() {

@@ -5,8 +5,9 @@ use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// On a quiet link every acknowledgement is 5 ms late, which hides all or part of a small drop in latency. The
-/// preferred primary must still notice that its extra delay has ended.
+/// The preferred primary loses its role while its links have 2 or 3 ms of extra delay, and must regain it afterwards.
+/// That is hard to notice: on a quiet link every acknowledgement is 5 ms late, which hides all or part of such a drop
+/// in the round-trip time.
 #[test]
 fn the_preferred_primary_returns_after_a_small_delay_has_ended() {
     for delay in [2 * MS, 3 * MS] {
@@ -16,7 +17,7 @@ fn the_preferred_primary_returns_after_a_small_delay_has_ended() {
         cluster.form(Mode::Strong).unwrap();
         cluster.pass(2_000 * MS).unwrap();
         let preferred = cluster.primary().unwrap();
-        // Restart the node, because new links begin with the exact round-trip time.
+        // Restart the node, so that the delay is noticed at once: new links begin with the exact round-trip time.
         cluster.crash(preferred);
         cluster.set_delay(preferred, delay);
         cluster.pass(5_000 * MS).unwrap();

@@ -14,7 +14,7 @@ use crate::sim::records::Record;
 use crate::sim::world::{World, number_of};
 
 /// Checks that `replica` may be deleted: it has no orphans, enough other replicas serve according to `table`, and each
-/// of them has a durable copy of its writes.
+/// of them has a durable copy of its writes. Replicas that are resyncing, or whose node is gone, are not examined.
 ///
 /// `required` is the replica's vector when it left the roster. Only those writes count, because any later ones came
 /// from replicas that stay.
@@ -56,7 +56,8 @@ pub(in crate::sim::partitioned) fn check_deletion(
     Ok(())
 }
 
-/// Marks the writes of eventual mode whose last copy was among `lost`, the replicas of a node that has just crashed.
+/// Marks the writes of eventual mode whose last copy a crash has lost. `crashed_vectors` has the version vectors that
+/// the node's replicas had just before it.
 pub(in crate::sim::partitioned) fn mark_lost_writes(
     world: &World,
     layout: Layout,
@@ -97,8 +98,9 @@ pub(in crate::sim::partitioned) fn check_dropped_nodes(
     }
 }
 
-/// Whether `copy` has `write` or a write that supersedes it. A journal need not name the dot of a superseded write. An
-/// origin's count includes all its earlier increments of that key.
+/// Whether `copy` has `write`, or a write that supersedes it. The second case is needed because `copy` was recovered
+/// from a journal, which need not name the dot of a superseded write. An increment is superseded by a later one of the
+/// same origin and key, because that origin's count includes both.
 fn has_or_overwrites(copy: &Shard, write: &Record, records: &[Record]) -> bool {
     let Some((stamp, dot)) = write.written else { return false };
     let holds = |dot| copy.vector().contains(dot) || copy.state().fold_holds(dot);

@@ -67,7 +67,8 @@ fn check_register(
     {
         return Err(("resurrection", format!("{read}, after {delete}")));
     }
-    // The value must be that of the greatest certain write, of a greater one, or of one whose stamp does not settle it.
+    // `winner` is the greatest write that must survive. The value may also be that of a greater write, of a write with
+    // an unknown outcome, or of an orphan.
     let winner =
         certain().filter(|record| record.written.is_some()).max_by_key(|record| stamp(record));
     let may_win = |record: &Record| {
