@@ -10,7 +10,7 @@
 //! - An acknowledged item is present if no command could have removed it, and the key has no orphan.
 
 use super::command::{Action, Contents, NOT_INTEGER, Type, WRONG_TYPE, format_item};
-use super::history::{History, Write};
+use super::history::{KeyHistory, Write};
 use crate::protocol::time::WallTime;
 
 /// One command of a write. A transaction has several.
@@ -27,7 +27,7 @@ struct WriteCommand<'a> {
 
 /// Checks that `shown`, the contents that a replica returns at the time `wall`, includes every write that certainly
 /// survived, and only writes that possibly did.
-pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Result<(), String> {
+pub(super) fn check(history: &KeyHistory, shown: &Contents, wall: WallTime) -> Result<(), String> {
     let commands = effective_commands(history);
     let (certain, possible) = survivors(history, &commands, wall);
     let is_within = is_within_bounds(shown, &certain, &possible);
@@ -44,7 +44,7 @@ pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Resu
 
 /// Returns the commands whose additions certainly survived, and those whose additions possibly did.
 fn survivors<'a>(
-    history: &History,
+    history: &KeyHistory,
     commands: &'a [WriteCommand<'a>],
     wall: WallTime,
 ) -> (Vec<&'a WriteCommand<'a>>, Vec<&'a WriteCommand<'a>>) {
@@ -127,7 +127,7 @@ fn is_within_bounds(
 }
 
 /// Returns the history's commands, except those that failed, and deletes and removals that replied 0.
-fn effective_commands(history: &History) -> Vec<WriteCommand<'_>> {
+fn effective_commands(history: &KeyHistory) -> Vec<WriteCommand<'_>> {
     let mut commands = Vec::new();
     for (write_index, write) in history.writes.iter().enumerate() {
         for (command_index, action) in write.call.actions.iter().enumerate() {

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, SERVERS};
+use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, SECOND, SERVERS};
 use crate::protocol::cell::{Content, Field};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::model::conflict::Record;
@@ -37,7 +37,7 @@ struct TrackedCell {
 
 /// What has happened to the cells of one key at all nodes.
 #[derive(Default)]
-struct KeyHistory {
+struct CellHistory {
     cells: BTreeMap<TrackedCellId, TrackedCell>,
     /// The cells of each node.
     held: BTreeMap<usize, HeldCells>,
@@ -62,7 +62,7 @@ struct HeldCells {
 #[derive(Default)]
 pub(super) struct ConflictObserver {
     /// The keys to check. A test adds each key before it writes the key.
-    keys: BTreeMap<String, KeyHistory>,
+    keys: BTreeMap<String, CellHistory>,
     layout: Option<Layout>,
     /// The conflict records of all nodes.
     pub(super) records: Vec<Record>,
@@ -73,7 +73,7 @@ fn overwrites((_, field): &TrackedCellId, (_, other): &TrackedCellId) -> bool {
     field.is_whole_key() || field == other
 }
 
-impl KeyHistory {
+impl CellHistory {
     /// Returns the node's current cells of `key`, and starts to track the new ones. A cell appears first at the node
     /// that writes it, so that node's state tells what the writer had seen.
     fn observe(&mut self, node: usize, shard: &Shard, key: &str) -> BTreeSet<TrackedCellId> {
@@ -198,7 +198,7 @@ fn run(seed: u64) -> (usize, usize) {
                 lan.restart(node);
             }
             36 | 37 => lan.advance(SECOND * rng.u32(..4)),
-            38 => lan.advance(DAYS / 4),
+            38 => lan.advance(LONG_WAIT / 4),
             _ => {
                 _ = lan.switch(if lan.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong })
             }
@@ -247,7 +247,7 @@ fn a_late_value_overwritten_through_the_log_is_no_conflict() {
     lan.run_unmodelled(laptops[0], &["SET k late"]);
     assert!(lan.switch(Mode::Strong));
     lan.move_to(&laptops[..1], OFFICE);
-    lan.advance(DAYS / 2);
+    lan.advance(LONG_WAIT / 2);
     lan.run_unmodelled(0, &["SET k strong"]);
     lan.rejoin_and_check();
     let history = &lan.conflict_observer.keys["k"];

@@ -3,7 +3,7 @@
 //!
 //! Expiry times are in milliseconds since the start of the run. 900000 is beyond the end of every test.
 
-use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND};
+use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, SECOND};
 use super::scripted_tests::{LAPTOP, OTHER_LAPTOP, all_conditions};
 use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
@@ -34,7 +34,7 @@ fn lan_with_keys_expired_offline(conditions: Conditions) -> Lan {
         .iter()
         .for_each(|(key, _)| lan.run_all(LAPTOP, &[&format!("PEXPIREAT {key} {deadline}")]));
     lan.switch_to(Mode::Strong);
-    lan.advance(DAYS);
+    lan.advance(LONG_WAIT);
     lan.run_all(0, &STRONG_WRITES);
     lan
 }

@@ -23,14 +23,14 @@ const LAST_STAMP: Stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(0), o
 
 /// The writes to one key. A write is identified by its index in `writes`.
 #[derive(Default)]
-pub(super) struct History {
+pub(super) struct KeyHistory {
     pub(super) writes: Vec<Write>,
     /// The order of the key's list elements, as the cluster chose it.
     pub(super) ranks: Ranks,
     /// The writes that every later request in strong mode must see.
     committed: BTreeSet<usize>,
     /// Whether a replica forgot a delete, an expiry or a count before it received a write that had to merge with it.
-    pub(super) has_forgotten: bool,
+    pub(super) has_forgotten_state: bool,
     /// The stamps of the orphans seen at any replica, all of which `justifies_orphan` allowed.
     pub(super) orphans: BTreeSet<Stamp>,
 }
@@ -40,14 +40,14 @@ pub(super) struct History {
 pub(super) struct View {
     pub(super) node: usize,
     pub(super) is_strong: bool,
-    /// The writes that the replica held, as indexes into `History::writes`.
+    /// The writes that the replica held, as indexes into `KeyHistory::writes`.
     pub(super) seen: BTreeSet<usize>,
 }
 
 /// The part of a client's request that names one key.
 #[derive(Clone)]
 pub(super) struct Call {
-    pub(super) client: usize,
+    pub(super) client_node: usize,
     pub(super) actions: Vec<Action>,
     /// The time at which the model runs the actions.
     pub(super) wall: WallTime,
@@ -75,10 +75,10 @@ pub(super) struct Write {
     effects: Vec<Effect>,
 }
 
-impl History {
+impl KeyHistory {
     /// Whether the key must match the model exactly, rather than only the weaker `bounds`.
     pub(super) fn is_exact(&self) -> bool {
-        !self.has_forgotten && self.orphans.is_empty()
+        !self.has_forgotten_state && self.orphans.is_empty()
     }
 
     /// Returns the writes of which a replica `holds` at least one dot. One is enough, because a write's other cells may
@@ -145,7 +145,7 @@ impl History {
             return Err(format!("the end has the stamp {stamp}, after writes up to {last:?}"));
         }
         self.add(
-            Call { client: view.node, actions: vec![Action::DeleteExpired], wall },
+            Call { client_node: view.node, actions: vec![Action::DeleteExpired], wall },
             view,
             stamp,
             dots,
@@ -244,7 +244,7 @@ impl History {
     /// cannot tell which part of a count is new.
     pub(super) fn justifies_orphan(&self) -> bool {
         self.writes.iter().any(Write::increments)
-            && (self.has_forgotten || self.writes.iter().any(|it| it.is_past_backlog))
+            && (self.has_forgotten_state || self.writes.iter().any(|it| it.is_past_backlog))
     }
 
     /// Returns the writes that a call must reflect. In strong mode these include the committed writes and those of the
@@ -255,8 +255,8 @@ impl History {
             required.extend(&self.committed);
             required.extend(self.writes_where(|write| {
                 write.replies.is_some()
-                    && write.call.client == call.client
-                    && write.view.node == call.client
+                    && write.call.client_node == call.client_node
+                    && write.view.node == call.client_node
             }));
         }
         required
@@ -271,12 +271,12 @@ impl History {
         // The replica may hold write B but lack write A, which B had seen. Suppose that A recreated the key after all
         // members had confirmed its expiry. That expiry is final, so the old contents are gone even without A. So apply
         // A's `expiry_delete`.
-        let overtaken = seen
+        let missing_predecessors = seen
             .iter()
             .flat_map(|index| self.writes[*index].view.seen.difference(seen))
             .map(|index| &self.writes[*index]);
         let confirmed_expiries =
-            overtaken.filter(|it| !it.replaces_expired).flat_map(|it| &it.expiry_delete);
+            missing_predecessors.filter(|it| !it.replaces_expired).flat_map(|it| &it.expiry_delete);
         let seen = seen
             .iter()
             .flat_map(|index| &self.writes[*index].effects)

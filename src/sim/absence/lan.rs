@@ -46,10 +46,10 @@ pub(super) const SECOND: Duration = Duration::from_secs(1);
 
 /// With `has_short_timers`, this is long enough for the office to retire a laptop, collect tombstones and fold. It also
 /// serves as a generous timeout for requests.
-pub(super) const DAYS: Duration = Duration::from_secs(25);
+pub(super) const LONG_WAIT: Duration = Duration::from_secs(25);
 
 /// Longer than the minute for which replicas keep an expired key before they may purge it.
-pub(super) const WEEKS: Duration = Duration::from_secs(100);
+pub(super) const PURGE_WAIT: Duration = Duration::from_secs(100);
 
 /// Nodes 0 to 2 are servers, which stay in the office. The others are laptops.
 pub(super) const SERVERS: usize = 3;
@@ -284,7 +284,7 @@ impl Lan {
             oracle.observe_writes(world, node, frames_before);
             losses.observe_origins(world, node);
         }
-        oracle.observe_views(world, node, |client| places[client] == places[node]);
+        oracle.observe_views(world, node, |client_node| places[client_node] == places[node]);
         self.observe_events(node);
         self.observe_replies();
         let shard = self.world.shard(node).filter(|_| node < self.sentinel_holders);
@@ -300,7 +300,7 @@ impl Lan {
             match event {
                 Event::Conflict(conflict) => {
                     result.conflicts += 1;
-                    losses.conflicts.insert(records::text(&conflict.key));
+                    losses.conflicted_keys.insert(records::text(&conflict.key));
                 }
                 // A resync has started.
                 Event::Rebuilding { why } => {
@@ -314,7 +314,7 @@ impl Lan {
                 // The node has joined a peer's full copy with its own data.
                 Event::Rebuilt { .. } => oracle.observe_keys(world),
                 Event::Collected { .. } | Event::Expired { .. } if oracle.may_forget => {
-                    losses.has_forgotten = true;
+                    losses.may_have_forgotten = true;
                     oracle.observe_keys(world)
                 }
                 _ => {}
@@ -525,7 +525,9 @@ impl Lan {
             }
         }
         for (other, place) in self.places.iter().enumerate() {
-            self.oracle.observe_views(&self.world, other, |client| self.places[client] == *place);
+            self.oracle.observe_views(&self.world, other, |client_node| {
+                self.places[client_node] == *place
+            });
         }
         let commands = lines.iter().map(|it| Command::new(it.split(' ')).in_database(database));
         self.submit(node, Vec::from_iter(commands.reduce(Command::followed_by)), timeout)
@@ -534,7 +536,7 @@ impl Lan {
     /// Runs a pipeline that the oracle does not see. It may delete [`SENTINEL_KEY`], but no key that the oracle tracks.
     pub(super) fn run_unmodelled(&mut self, node: usize, lines: &[&str]) {
         self.sentinel_holders = 0;
-        self.submit(node, lines.iter().map(|it| Command::new(it.split(' '))).collect(), DAYS);
+        self.submit(node, lines.iter().map(|it| Command::new(it.split(' '))).collect(), LONG_WAIT);
     }
 
     /// Submits a pipeline, and returns its last reply if that comes in time.
@@ -569,7 +571,7 @@ impl Lan {
     /// Finishes a history in which the cluster has split in two. A node must have warned of the split, every node's
     /// diagnosis must name the other side, and the split must end when one side restarts empty. The oracle models only
     /// one cluster, so it sees none of this.
-    pub(super) fn reunite(&mut self) {
+    pub(super) fn check_and_end_split(&mut self) {
         if !self.is_split || self.oracle.fault.is_some() {
             return;
         }
@@ -578,7 +580,7 @@ impl Lan {
             return self.fail("the cluster has split without a warning");
         }
         self.move_to(&Vec::from_iter(0..self.places.len()), OFFICE);
-        self.advance_unobserved(DAYS);
+        self.advance_unobserved(LONG_WAIT);
         let cluster_id = |shard: &Shard| shard.hard_state().initial_config.as_ref().map(|it| it.id);
         let diagnose =
             |world: &World, shard: &Shard| Diagnoser::new(shard, None, world.now()).conclude(None);
@@ -605,7 +607,7 @@ impl Lan {
         for act in [Act::End, Act::Wipe, Act::Restart] {
             given_up.iter().for_each(|node| self.world.perform(Happening::Act(act(*node))));
         }
-        self.advance_unobserved(DAYS);
+        self.advance_unobserved(LONG_WAIT);
         let mut diagnoses = self.world.shards().map(|(_, it)| diagnose(&self.world, it));
         let trouble = diagnoses.find(|it| it.service != Service::Normal).map(|it| it.to_string());
         drop(diagnoses);

@@ -34,9 +34,9 @@ pub(super) struct Losses {
     /// The node of each origin.
     writers: BTreeMap<Origin, usize>,
     /// The keys on which a node has reported a conflict.
-    pub(super) conflicts: BTreeSet<String>,
+    pub(super) conflicted_keys: BTreeSet<String>,
     /// Whether a replica has collected tombstones or purged keys in a history in which members can be past the backlog.
-    pub(super) has_forgotten: bool,
+    pub(super) may_have_forgotten: bool,
     /// Each key's expiry times. For a relative TTL the time is known only as a range.
     expiries: BTreeMap<String, Vec<RangeInclusive<u64>>>,
     /// How many keys had to match at the last check: those without a conflict, an orphan or a pending request.
@@ -127,19 +127,19 @@ impl Losses {
     pub(super) fn check(&mut self, world: &World) -> Result<(), (String, String)> {
         let orphans = world.replicas().flat_map(|(.., shard)| shard.orphans());
         let mut exempt: BTreeSet<_> = orphans.map(|it| records::text(&it.cell.key)).collect();
-        exempt.extend(self.conflicts.iter().cloned());
+        exempt.extend(self.conflicted_keys.iter().cloned());
         let mut redis = Redis::default();
         for Request { commands, reply } in self.requests.values() {
             let Some(reply) = reply else { continue };
             for (command, answer) in commands.iter().zip(&reply.answers) {
-                let may_be_forgotten = self.has_forgotten && command.deletes();
+                let may_be_forgotten = self.may_have_forgotten && command.deletes();
                 let is_certain = !reply.may_be_lost && !may_be_forgotten;
                 redis.run(command, answer, is_certain);
                 // Exempt the target of a `RENAME` in two cases. A conflict on the source explains what the target
                 // lacks. And once deletes are forgotten, a write that the `RENAME` had not seen stays under the old
                 // name.
                 if let ([from, to], Answer::Ok) = (&command.keys[..], answer)
-                    && (exempt.contains(from) || self.has_forgotten)
+                    && (exempt.contains(from) || self.may_have_forgotten)
                 {
                     exempt.insert(to.clone());
                 }
@@ -184,7 +184,9 @@ impl Losses {
                 let what =
                     match (value.missing_item(shown, *wall), value.expired_item(shown, *wall)) {
                         (Some(item), _) => format!("lacks {item}"),
-                        (_, Some(item)) if !self.has_forgotten => format!("has the expired {item}"),
+                        (_, Some(item)) if !self.may_have_forgotten => {
+                            format!("has the expired {item}")
+                        }
                         _ => return None,
                     };
                 Some(format!("at {} the cluster {what}: it shows {shown:?}", wall.0))

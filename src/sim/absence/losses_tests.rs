@@ -2,13 +2,13 @@
 //! checker detects it. In most tests a *laptop* leaves the other members (the *office*), both sides write the same key,
 //! and the laptop returns.
 
-use super::lan::{Conditions, DAYS, HOME, Lan, SECOND, WEEKS};
+use super::lan::{Conditions, HOME, LONG_WAIT, Lan, PURGE_WAIT, SECOND};
 use super::scripted_tests::LAPTOP;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
 
 /// A key, and what the laptop and the office send while they are apart. `EXPIRE` stands for a TTL of 10 s.
-type Row = (&'static str, &'static [&'static str], &'static [&'static str]);
+type Case = (&'static str, &'static [&'static str], &'static [&'static str]);
 
 fn lan(layout: Option<Layout>) -> Lan {
     Lan::new(Conditions { layout, ..Conditions::default() })
@@ -35,24 +35,29 @@ impl Lan {
 
 /// Separates a laptop from the office, runs `cases` and brings the laptop back. The laptop writes first, and the office
 /// writes once the laptop's TTLs have run out.
-fn write_while_apart(mut lan: Lan, rows: &[Row], mode: Mode, ahead: usize) -> Lan {
+fn write_while_apart(
+    mut lan: Lan,
+    cases: &[Case],
+    mode: Mode,
+    node_with_higher_stamps: usize,
+) -> Lan {
     // Both sides share this counter before one increments it and the other resets it.
     lan.send_each(LAPTOP, "reset", &["INCRBY 1"]);
     lan.leave(&[LAPTOP]);
     if mode == Mode::Strong {
         assert!(lan.switch(mode));
     }
-    lan.raise_stamps(ahead);
-    rows.iter().for_each(|(key, offline, _)| lan.send_each(LAPTOP, key, offline));
+    lan.raise_stamps(node_with_higher_stamps);
+    cases.iter().for_each(|(key, offline, _)| lan.send_each(LAPTOP, key, offline));
     lan.advance(12 * SECOND);
-    rows.iter().for_each(|(key, _, office)| lan.send_each(0, key, office));
+    cases.iter().for_each(|(key, _, office)| lan.send_each(0, key, office));
     [0, LAPTOP].into_iter().for_each(|node| lan.restart(node));
     lan.rejoin_and_check();
     lan
 }
 
 /// Writes that must be reported as a conflict.
-const CONFLICTS: [Row; 8] = [
+const CONFLICTS: [Case; 8] = [
     // The laptop's TTL would also remove the office's elements.
     ("queue", &["RPUSH l", "EXPIRE"], &["RPUSH o", "RPUSH p"]),
     // Only one TTL can win. The office's would revive the laptop's expired field, and the laptop's would remove the
@@ -72,7 +77,7 @@ const CONFLICTS: [Row; 8] = [
 ];
 
 /// Writes that merge without a conflict.
-const MERGES: [Row; 4] = [
+const MERGES: [Case; 4] = [
     ("count", &["INCRBY 5"], &["INCRBY 1"]),
     ("list", &["RPUSH l"], &["RPUSH o"]),
     ("hash", &["HSET l 1"], &["HSET o 1"]),
@@ -80,36 +85,46 @@ const MERGES: [Row; 4] = [
     ("alone", &["RPUSH l", "EXPIRE"], &[]),
 ];
 
-fn assert_counts_conflicts(layout: Option<Layout>) {
-    for (mode, ahead) in [(Mode::Eventual, 0), (Mode::Eventual, LAPTOP), (Mode::Strong, 0)] {
-        let lan = write_while_apart(lan(layout), &[&CONFLICTS[..], &MERGES].concat(), mode, ahead);
+fn assert_reports_conflicts(layout: Option<Layout>) {
+    for (mode, node_with_higher_stamps) in
+        [(Mode::Eventual, 0), (Mode::Eventual, LAPTOP), (Mode::Strong, 0)]
+    {
+        let lan = write_while_apart(
+            lan(layout),
+            &[&CONFLICTS[..], &MERGES].concat(),
+            mode,
+            node_with_higher_stamps,
+        );
         assert_eq!(lan.oracle.fault.map(|it| it.what), None);
         let expected = CONFLICTS.iter().map(|(key, ..)| key.to_string()).collect();
-        assert_eq!(lan.losses.conflicts, expected, "{mode}, node {ahead} is ahead");
+        assert_eq!(
+            lan.losses.conflicted_keys, expected,
+            "{mode}, node {node_with_higher_stamps} is ahead"
+        );
     }
 }
 
 /// A `SET`, a TTL and a change of type each affect the whole key, unlike a write to one field or element.
 #[test]
 fn a_write_to_a_whole_key_conflicts_with_any_concurrent_write() {
-    assert_counts_conflicts(None);
+    assert_reports_conflicts(None);
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn the_same_conflicts_count_in_a_partitioned_cluster() {
-    assert_counts_conflicts(Layout::new(2, 5).ok());
+fn a_partitioned_cluster_reports_the_same_conflicts() {
+    assert_reports_conflicts(Layout::new(2, 5).ok());
 }
 
 /// Hides one reported conflict at a time from the checker, which must then find that key's lost or expired content.
 #[test]
-fn the_check_rejects_lost_and_expired_content_without_a_conflict() {
+fn the_checker_fails_if_a_loss_has_no_reported_conflict() {
     let mut lan = write_while_apart(lan(None), &CONFLICTS, Mode::Eventual, 0);
-    let counted = lan.losses.conflicts.clone();
+    let reported = lan.losses.conflicted_keys.clone();
     for (key, what) in
         [("queue", "lacks o"), ("session", "has the expired admin=1"), ("types", "lacks f=v")]
     {
-        lan.losses.conflicts = counted.iter().filter(|it| *it != key).cloned().collect();
+        lan.losses.conflicted_keys = reported.iter().filter(|it| *it != key).cloned().collect();
         let (found, fault) = lan.losses.check(&lan.world).unwrap_err();
         assert!(found == key && fault.contains(what), "{found}: {fault}");
     }
@@ -125,14 +140,14 @@ fn a_write_concurrent_with_a_purged_expiry_is_a_conflict() {
     lan.run_all(0, &["HSET s user one", &format!("PEXPIREAT s {}", lan.wall().0 + 20_000)]);
     lan.leave(&[LAPTOP]);
     lan.run_all(LAPTOP, &["PEXPIREAT s 900000"]);
-    lan.advance(WEEKS + DAYS);
+    lan.advance(PURGE_WAIT + LONG_WAIT);
     lan.rejoin_and_check();
     lan.assert_values(&[("s", "nil")]);
-    assert!(lan.losses.conflicts.contains("s"));
+    assert!(lan.losses.conflicted_keys.contains("s"));
 }
 
 #[test]
-fn nodes_that_recreate_the_same_expired_key_count_no_conflict() {
+fn nodes_that_recreate_the_same_expired_key_report_no_conflict() {
     let mut lan = lan(None);
     lan.send_each(0, "key", &["HSET f 1", "EXPIRE"]);
     lan.leave(&[LAPTOP]);
@@ -146,7 +161,7 @@ fn nodes_that_recreate_the_same_expired_key_count_no_conflict() {
 /// The returning laptop receives the cells grouped by origin, and so not in the order in which they were written. That
 /// must not look like a conflict.
 #[test]
-fn causally_ordered_writes_count_no_conflict() {
+fn causally_ordered_writes_are_no_conflict() {
     let mut lan = lan(None);
     let commands = [
         "SET 1", "INCRBY 1", "EXPIRE", "INCRBY 1", "DEL", "HSET a 1", "HDEL a", "RPUSH a", "EXPIRE",
@@ -167,7 +182,7 @@ fn causally_ordered_writes_count_no_conflict() {
         }
         lan.restart(1);
         lan.rejoin_and_check();
-        lan.advance(DAYS / 2);
+        lan.advance(LONG_WAIT / 2);
     }
     assert_eq!((lan.result().conflicts, lan.result().fault.map(|it| it.what)), (0, None));
 }

@@ -15,7 +15,7 @@ use std::ops::AddAssign;
 use serde::Serialize;
 
 use super::command::{Action, Contents, reply_text};
-use super::history::{Call, History, View, Write};
+use super::history::{Call, KeyHistory, View, Write};
 use super::lan::SERVERS;
 use crate::protocol::model::cell::{CellWrite, Seen};
 use crate::protocol::model::database::Database;
@@ -56,7 +56,7 @@ pub(crate) struct Coverage {
 /// The checker for the merge rules. It also keeps the trace and the first failure of the other checkers.
 #[derive(Default)]
 pub(super) struct Oracle {
-    keys: BTreeMap<String, History>,
+    keys: BTreeMap<String, KeyHistory>,
     /// The call on each key that may still run.
     pending: BTreeMap<String, PendingKeyCall>,
     /// Whether a member can be past the backlog. If not, forgetting state that a member needs fails the check.
@@ -176,7 +176,7 @@ impl Oracle {
         &mut self,
         world: &World,
         token: Token,
-        client: usize,
+        client_node: usize,
         lines: &[&str],
     ) {
         let mut actions_by_key = BTreeMap::<_, Vec<_>>::new();
@@ -184,9 +184,13 @@ impl Oracle {
             actions_by_key.entry(key).or_default().push((position, action));
         }
         for (key, key_actions) in actions_by_key {
-            self.add_to_trace(world, Some(key), format!("node {client}: {}", lines.join("; ")));
+            self.add_to_trace(
+                world,
+                Some(key),
+                format!("node {client_node}: {}", lines.join("; ")),
+            );
             let (positions, actions) = key_actions.into_iter().unzip();
-            let call = Call { client, actions, wall: wall_at(world.now()) };
+            let call = Call { client_node, actions, wall: wall_at(world.now()) };
             let positions = (lines.len() > 1).then_some(positions);
             self.keys.entry(key.to_owned()).or_default();
             self.pending.insert(
@@ -204,16 +208,18 @@ impl Oracle {
         node: usize,
         reaches: impl Fn(usize) -> bool,
     ) {
-        for (key, pending) in
-            self.pending.iter_mut().filter(|(_, it)| !it.has_written && reaches(it.call.client))
+        for (key, pending) in self
+            .pending
+            .iter_mut()
+            .filter(|(_, it)| !it.has_written && reaches(it.call.client_node))
         {
             let Some(shard) = replica(world, node, key) else { continue };
             let view = view_of(node, shard, &self.keys[key]);
-            let client_forwards = replica(world, pending.call.client, key)
+            let client_forwards = replica(world, pending.call.client_node, key)
                 .is_some_and(|it| it.state().epoch().is_strong());
             let may_serve = view.is_strong
                 || client_forwards
-                || node == pending.call.client
+                || node == pending.call.client_node
                 || world.setup.layout.is_some();
             if may_serve && !pending.views.contains(&view) {
                 pending.views.push(view);
@@ -229,8 +235,8 @@ impl Oracle {
     pub(super) fn observe_writes(&mut self, world: &World, node: usize, from: usize) {
         let mut new_writes = BTreeMap::<_, JournaledWrite>::new();
         let (mut merged_dots, mut purged) = (VersionVector::default(), BTreeSet::new());
-        for piece in world.nodes[node].disk.records(from) {
-            for record in record::read(piece, &mut None) {
+        for frame in world.nodes[node].disk.records(from) {
+            for record in record::read(frame, &mut None) {
                 if let Ok(Record::Purged(keys)) = &record {
                     purged.extend(keys.iter().map(|(key, _)| key.clone()));
                 }
@@ -368,13 +374,14 @@ impl Oracle {
         // A node that was restored from an old copy of its data directory is a member, but no backlog is kept for that
         // copy. So the writer is past the backlog if another replica has collected dots that the writer lacks, or has a
         // later fold.
-        let has_forgotten = |(_, other): (_, &Shard)| {
+        let has_left_writer_behind = |(_, other): (_, &Shard)| {
             !shard.state().context().covers(other.horizon())
                 || other.vector().fold_order() > shard.vector().fold_order()
         };
         if let Some(write) = history.writes.last_mut() {
             write.replaces_expired = replaces_expired;
-            write.is_past_backlog = self.may_forget && replicas(world, key).any(has_forgotten);
+            write.is_past_backlog =
+                self.may_forget && replicas(world, key).any(has_left_writer_behind);
         }
         self.add_to_trace(world, Some(key), line);
         self.observe_key(world, key);
@@ -478,7 +485,7 @@ impl Oracle {
         self.pending.clear();
         self.observe_keys(world);
         let wall = wall_at(world.now());
-        let check = |key: &str, history: &History| {
+        let check = |key: &str, history: &KeyHistory| {
             // The first replica is compared with the model, and the others with the first.
             let mut first = None;
             for (node, shard) in serving_replicas(world, key) {
@@ -582,7 +589,7 @@ pub(super) fn read_contents(shard: &Shard, key: &str, wall: WallTime) -> Content
 
 /// Sets `has_forgotten_state` if the replica still lacks a write, but has forgotten a delete, an expiry or a count that
 /// this write has to merge with. Also marks the missing writes whose writers are past the backlog.
-fn observe_forgetting(history: &mut History, key: &str, shard: &Shard, wall: WallTime) {
+fn observe_forgetting(history: &mut KeyHistory, key: &str, shard: &Shard, wall: WallTime) {
     let seen = history.writes_held(|dot| holds(shard, dot));
     for missing_index in (0..history.writes.len()).filter(|index| !seen.contains(index)) {
         let writer = id_of(history.writes[missing_index].view.node);
@@ -590,7 +597,7 @@ fn observe_forgetting(history: &mut History, key: &str, shard: &Shard, wall: Wal
         history.writes[missing_index].is_past_backlog |= !shard.horizon().is_empty()
             && shard.roster().awaited().all(|(member, _)| member != writer);
         let missing = &history.writes[missing_index];
-        history.has_forgotten |= seen.iter().any(|index| {
+        history.has_forgotten_state |= seen.iter().any(|index| {
             let write = &history.writes[*index];
             let is_concurrent = !missing.view.seen.contains(index);
             let is_folded = write.dots.iter().any(|dot| shard.state().fold_holds(*dot));
@@ -625,7 +632,7 @@ fn holds(shard: &Shard, dot: Dot) -> bool {
     shard.state().context().contains(dot)
 }
 
-fn view_of(node: usize, shard: &Shard, history: &History) -> View {
+fn view_of(node: usize, shard: &Shard, history: &KeyHistory) -> View {
     View {
         node,
         is_strong: shard.state().epoch().is_strong(),

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use super::command::{Action, Type};
-use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, SERVERS, WEEKS};
+use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, PURGE_WAIT, SECOND, SERVERS};
 use super::oracle::Coverage;
 use super::redis::SentCommand;
 use crate::protocol::clock::Clock;
@@ -111,7 +111,7 @@ pub(crate) fn run(
         rng,
     };
     driver.run();
-    driver.lan.reunite();
+    driver.lan.check_and_end_split();
     if let Some(story) = story {
         driver.lan.oracle.trace.iter().for_each(|(at, _, line)| story.line(*at, line));
     }
@@ -157,7 +157,7 @@ impl Driver {
         self.come_back(&Vec::from_iter(SERVERS..self.nodes));
         self.lan.rejoin_and_check();
         // The merged data must survive tombstone collection and a restart.
-        self.lan.advance(DAYS / 2);
+        self.lan.advance(LONG_WAIT / 2);
         (0..self.nodes).for_each(|node| self.lan.restart(node));
         self.lan.rejoin_and_check();
     }
@@ -185,7 +185,7 @@ impl Driver {
             }
             25 | 26 => self.lan.restart(node),
             27..31 => self.lan.advance(SECOND * self.rng.u32(..4)),
-            31..34 => self.lan.advance(if self.rng.u8(..8) == 0 { WEEKS } else { DAYS }),
+            31..34 => self.lan.advance(if self.rng.u8(..8) == 0 { PURGE_WAIT } else { LONG_WAIT }),
             34..37 if self.switches_mode => self.toggle_mode(),
             37 if self.may_split && place != OFFICE => {
                 self.lan.advance(2 * SECOND);
@@ -311,10 +311,10 @@ impl Driver {
             let usual = self.draw_command(family, &key, may_pop);
             let set = format!("SET {key} {}000", self.value_counter);
             lines.push(match self.rng.u8(..16) {
-                0 if family.is_replaced => format!("{set} NX"),
+                0 if family.is_replaceable => format!("{set} NX"),
                 1 if family.expires => format!("{set} EX {}", self.rng.u8(8..40)),
                 2 if family.expires => format!("{set} NX EX {}", self.rng.u8(8..40)),
-                3 if family.is_replaced && key != other => format!("RENAME {key} {other}"),
+                3 if family.is_replaceable && key != other => format!("RENAME {key} {other}"),
                 _ => usual,
             });
         }
@@ -338,7 +338,7 @@ impl Driver {
             let pairs = (0..=AT_ONCE_MAX).map(|it| format!(" many{it}{{0}} 1"));
             self.lan.run_unmodelled(0, &[&format!("MSET{}", String::from_iter(pairs))]);
         }
-        self.lan.request_in_database(database, node, &format!("{name} {sync_option}"), DAYS);
+        self.lan.request_in_database(database, node, &format!("{name} {sync_option}"), LONG_WAIT);
     }
 
     /// Draws the number of commands in a request. More than one make a transaction.
@@ -360,9 +360,9 @@ impl Driver {
                 format!("PEXPIREAT {key} {}", lan.wall().0 + rng.u64(8_000..40_000))
             }
             (8, _) if family.expires => format!("PERSIST {key}"),
-            (9, _) if family.is_replaced => format!("DEL {key}"),
-            (10..13, Type::String) if family.is_replaced => format!("SET {key} {value}000"),
-            (13, Type::String) if family.is_replaced => format!("SET {key} v{value}"),
+            (9, _) if family.is_replaceable => format!("DEL {key}"),
+            (10..13, Type::String) if family.is_replaceable => format!("SET {key} {value}000"),
+            (13, Type::String) if family.is_replaceable => format!("SET {key} v{value}"),
             (10..15, Type::Hash) => format!("HDEL {key} f{name}"),
             (10..15, Type::Set) => format!("SREM {key} m{name}"),
             (10..15, Type::Sorted) => format!("ZREM {key} m{name}"),
@@ -382,21 +382,21 @@ struct KeyFamily {
     /// The types whose commands the keys get.
     types: &'static [Type],
     /// Whether the keys get `DEL`, `RENAME` and `SET` without a TTL.
-    is_replaced: bool,
+    is_replaceable: bool,
     /// Whether the keys get TTLs.
     expires: bool,
 }
 
 const FAMILIES: [KeyFamily; 11] = [
-    KeyFamily { name: "string", types: &[Type::String], is_replaced: true, expires: false },
-    KeyFamily { name: "counter", types: &[Type::String], is_replaced: false, expires: false },
-    KeyFamily { name: "hash", types: &[Type::Hash], is_replaced: true, expires: false },
-    KeyFamily { name: "set", types: &[Type::Set], is_replaced: true, expires: false },
-    KeyFamily { name: "list", types: &[Type::List], is_replaced: true, expires: false },
-    KeyFamily { name: "sorted", types: &[Type::Sorted], is_replaced: true, expires: false },
-    KeyFamily { name: "mixed", types: &Type::ALL, is_replaced: true, expires: false },
-    KeyFamily { name: "limit", types: &[Type::String], is_replaced: true, expires: true },
-    KeyFamily { name: "session", types: &[Type::Hash], is_replaced: true, expires: true },
-    KeyFamily { name: "queue", types: &[Type::List], is_replaced: false, expires: true },
-    KeyFamily { name: "any", types: &Type::ALL, is_replaced: true, expires: true },
+    KeyFamily { name: "string", types: &[Type::String], is_replaceable: true, expires: false },
+    KeyFamily { name: "counter", types: &[Type::String], is_replaceable: false, expires: false },
+    KeyFamily { name: "hash", types: &[Type::Hash], is_replaceable: true, expires: false },
+    KeyFamily { name: "set", types: &[Type::Set], is_replaceable: true, expires: false },
+    KeyFamily { name: "list", types: &[Type::List], is_replaceable: true, expires: false },
+    KeyFamily { name: "sorted", types: &[Type::Sorted], is_replaceable: true, expires: false },
+    KeyFamily { name: "mixed", types: &Type::ALL, is_replaceable: true, expires: false },
+    KeyFamily { name: "limit", types: &[Type::String], is_replaceable: true, expires: true },
+    KeyFamily { name: "session", types: &[Type::Hash], is_replaceable: true, expires: true },
+    KeyFamily { name: "queue", types: &[Type::List], is_replaceable: false, expires: true },
+    KeyFamily { name: "any", types: &Type::ALL, is_replaceable: true, expires: true },
 ];

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::command::{Contents, Type};
-use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, SERVERS};
+use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, SECOND, SERVERS};
 use super::oracle::{read_contents, serving_replicas};
 use super::scripted_tests::LAPTOP;
 use crate::protocol::change::Told;
@@ -59,7 +59,7 @@ impl Lan {
     }
 
     /// Returns each key's conflict records, as the commands' names: "winner > loser".
-    fn listed_conflicts(&self) -> BTreeMap<String, Vec<String>> {
+    fn conflict_records_by_key(&self) -> BTreeMap<String, Vec<String>> {
         // `Told` is a decoded cell, and its `change` names the command that writes such a cell.
         let name = |side: &Side| Told::of(&side.field, &side.content).change;
         let distinct = self
@@ -67,12 +67,12 @@ impl Lan {
             .records
             .iter()
             .map(|record| ((record.key.clone(), record.loser.dot()), record));
-        let mut listed = BTreeMap::<_, Vec<_>>::new();
+        let mut recorded = BTreeMap::<_, Vec<_>>::new();
         for ((key, _), record) in BTreeMap::from_iter(distinct) {
             let pair = format!("{} > {}", name(&record.winner), name(&record.loser));
-            listed.entry(text(&key)).or_default().push(pair);
+            recorded.entry(text(&key)).or_default().push(pair);
         }
-        listed
+        recorded
     }
 }
 
@@ -105,7 +105,7 @@ fn shows(read: &Contents, command: &str) -> bool {
 
 /// Runs every pair of writes concurrently on every type of key, after restarts and a fold. Asserts that exactly those
 /// writes have a conflict record that a read no longer shows.
-fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
+fn assert_records_match_lost_writes(layout: Option<Layout>, node_with_higher_stamps: usize) {
     let mut lan = lan(layout, 1);
     let pairs = WRITES.into_iter().flat_map(|one| WRITES.map(|other| [one, other]));
     let cases =
@@ -115,10 +115,11 @@ fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
         lan.write(number % NODES, &key(number), &[before]);
     }
     [0, LAPTOP].into_iter().for_each(|node| lan.restart(node));
-    lan.advance(DAYS);
+    lan.advance(LONG_WAIT);
     lan.leave(&[LAPTOP]);
     // Writes to `busy` only raise the node's Lamport counter.
-    (0..5_000).for_each(|it| lan.write(ahead, &format!("busy{}", it % 16), &["SET 1"]));
+    (0..5_000)
+        .for_each(|it| lan.write(node_with_higher_stamps, &format!("busy{}", it % 16), &["SET 1"]));
     // For each case, the commands of the laptop and of the office. A command that changed nothing is `None`.
     let mut written = Vec::new();
     for (number, (_, pair)) in cases.iter().enumerate() {
@@ -131,7 +132,7 @@ fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
     }
     lan.restart(0);
     lan.rejoin_and_check();
-    let (listed, mut mismatches, mut lost) = (lan.listed_conflicts(), Vec::new(), 0);
+    let (recorded, mut mismatches, mut lost) = (lan.conflict_records_by_key(), Vec::new(), 0);
     for (number, ((before, _), sides)) in cases.iter().zip(&written).enumerate() {
         let read = lan.read(1, &key(number));
         let name = |it: &str| it.split(' ').next().unwrap().to_lowercase();
@@ -144,7 +145,7 @@ fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
             _ => Vec::new(),
         };
         lost += expected.len();
-        let found = listed.get(&key(number)).cloned().unwrap_or_default();
+        let found = recorded.get(&key(number)).cloned().unwrap_or_default();
         if found != expected {
             mismatches.push(format!("{before}: {sides:?} reads {read:?}, and lists {found:?}"));
         }
@@ -153,23 +154,23 @@ fn assert_lists_what_readers_lost(layout: Option<Layout>, ahead: usize) {
 }
 
 #[test]
-fn a_write_is_listed_exactly_if_a_reader_misses_it() {
-    assert_lists_what_readers_lost(None, 0);
+fn a_write_has_a_conflict_record_exactly_if_a_read_misses_it() {
+    assert_records_match_lost_writes(None, 0);
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn lost_writes_are_listed_for_either_stamp_order_and_with_shards() {
+fn lost_writes_have_records_for_either_stamp_order_and_with_shards() {
     let [plain, sharded] = layouts();
-    for (layout, ahead) in [(plain, LAPTOP), (sharded, 0), (sharded, LAPTOP)] {
-        assert_lists_what_readers_lost(layout, ahead);
+    for (layout, node_with_higher_stamps) in [(plain, LAPTOP), (sharded, 0), (sharded, LAPTOP)] {
+        assert_records_match_lost_writes(layout, node_with_higher_stamps);
     }
 }
 
 /// Both sides run the same commands, as if one program had run on each. Only the keys `edited` and `hidden` get
 /// different contents, so only they may have a record.
 #[test]
-fn a_script_that_ran_on_both_sides_lists_only_its_difference() {
+fn equal_writes_on_both_sides_have_no_conflict_record() {
     let fields = String::from_iter((0..12).map(|it| format!(" f{it} v")));
     let [hash, other] = ["v", "edited"].map(|last| format!("HSET{fields} last {last}"));
     let rows: [(&str, &[&str], &[&str]); 6] = [
@@ -193,7 +194,7 @@ fn a_script_that_ran_on_both_sides_lists_only_its_difference() {
     lan.rejoin_and_check();
     let expected = [("edited", "hset > hset"), ("hidden", "hset > set")];
     let expected = expected.map(|(key, pair)| (key.to_owned(), vec![pair.to_owned()]));
-    assert_eq!(lan.listed_conflicts(), BTreeMap::from(expected));
+    assert_eq!(lan.conflict_records_by_key(), BTreeMap::from(expected));
 }
 
 /// Runs a history without concurrent writes, and returns its conflict count and records. Each write reaches all nodes
@@ -220,20 +221,20 @@ fn one_writer_at_a_time(seed: u64) -> (u64, BTreeMap<String, Vec<String>>) {
                 lan.restart(node);
                 lan.advance(3 * SECOND);
             }
-            _ => lan.advance(DAYS / 2),
+            _ => lan.advance(LONG_WAIT / 2),
         }
     }
     lan.rejoin_and_check();
     assert_eq!(lan.result().fault.map(|it| it.what), None);
-    (lan.result().conflicts, lan.listed_conflicts())
+    (lan.result().conflicts, lan.conflict_records_by_key())
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn one_writer_at_a_time_leaves_no_record() {
     for seed in 0..12 {
-        let (_, listed) = one_writer_at_a_time(seed);
-        assert_eq!(listed, BTreeMap::new(), "seed {seed}");
+        let (_, recorded) = one_writer_at_a_time(seed);
+        assert_eq!(recorded, BTreeMap::new(), "seed {seed}");
     }
 }
 
@@ -255,7 +256,7 @@ fn restarts_and_folds_cause_no_false_conflict() {
         lan.restart(LAPTOP);
         lan.rejoin_and_check();
     }
-    lan.advance(DAYS);
+    lan.advance(LONG_WAIT);
     assert!(lan.world.shard(0).unwrap().state().fold().is_some());
     lan.move_to(&[LAPTOP], HOME);
     lan.advance(2 * SECOND);
@@ -264,5 +265,5 @@ fn restarts_and_folds_cause_no_false_conflict() {
     (0..SERVERS + 2).filter(|it| *it != LAPTOP).for_each(|node| lan.restart(node));
     lan.advance(3 * SECOND);
     lan.rejoin_and_check();
-    assert_eq!((lan.result().conflicts, lan.listed_conflicts()), (0, BTreeMap::new()));
+    assert_eq!((lan.result().conflicts, lan.conflict_records_by_key()), (0, BTreeMap::new()));
 }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, WEEKS};
+use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, PURGE_WAIT, SECOND};
 use super::oracle::{read_contents, serving_replicas};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
@@ -53,7 +53,7 @@ impl Lan {
     /// Runs a request that must succeed.
     #[track_caller]
     pub(super) fn run(&mut self, node: usize, line: &str) -> String {
-        let reply = self.request(node, line, DAYS).unwrap_or_else(|| "unknown".to_owned());
+        let reply = self.request(node, line, LONG_WAIT).unwrap_or_else(|| "unknown".to_owned());
         let has_failed = ["refused", "unknown", "WRONGTYPE"].iter().any(|it| reply.starts_with(it));
         self.ensure(!has_failed, line.split(' ').nth(1), &reply);
         reply
@@ -91,9 +91,9 @@ impl Lan {
 
     /// Waits, restarts a server so that there is a finished origin to fold, and waits again.
     pub(super) fn advance_until_fold(&mut self) {
-        self.advance(DAYS);
+        self.advance(LONG_WAIT);
         self.restart(1);
-        self.advance(DAYS);
+        self.advance(LONG_WAIT);
     }
 
     /// Asserts each key's `value_and_expiry`, and that no check has failed and no replica has an orphan.
@@ -148,7 +148,7 @@ fn a_second_laptop_does_not_resurrect_deleted_offline_writes() {
         (0..12).for_each(|key| lan.run_all(LAPTOP + key % 2, &[&format!("SET k{key} 1")]));
         lan.advance(3 * SECOND);
         lan.move_to(&[LAPTOP], OFFICE);
-        lan.advance(DAYS);
+        lan.advance(LONG_WAIT);
         (0..12).for_each(|key| assert_eq!(lan.run(0, &format!("DEL k{key}")), "1"));
         lan.advance_until_fold();
         lan.rejoin_and_check();
@@ -166,7 +166,7 @@ fn an_offline_write_keeps_its_stamp() {
         lan.run_all(0, &["SET deleted 0", "SET edited 0"]);
         lan.leave(&[LAPTOP]);
         lan.run_all(LAPTOP, &["SET deleted day1", "SET edited day1"]);
-        lan.advance(DAYS);
+        lan.advance(LONG_WAIT);
         (0..20).for_each(|_| lan.run_all(0, &["SET edited day2"]));
         lan.run_all(0, &["DEL deleted"]);
         lan.advance_until_fold();
@@ -194,7 +194,7 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
         lan.run_all(LAPTOP, &["DEL n", "INCRBY n 5", "HSET hash b 2", "PERSIST kept"]);
         lan.restart(2);
         lan.advance_until_fold();
-        lan.advance(WEEKS);
+        lan.advance(PURGE_WAIT);
         lan.rejoin_and_check();
         // With a backlog of 0 the servers purge the expired keys, and a purged expiry counts as a delete.
         let (hash, kept) = if conditions.backlog.is_none() { ("nil", "1") } else { ("b=2", "nil") };
@@ -260,7 +260,7 @@ fn offline_increments_of_twelve_laptops_add_up() {
         lan.move_to(&[laptop], laptop as u8);
         lan.act(Act::Retire { node: 0, member: laptop });
         lan.run_all(laptop, &["INCRBY n 100"]);
-        lan.advance(DAYS / 4);
+        lan.advance(LONG_WAIT / 4);
     }
     lan.advance_until_fold();
     lan.rejoin_and_check();
@@ -387,7 +387,7 @@ fn a_fold_does_not_uncover_a_hidden_counter() {
     (0..50).for_each(|_| lan.run_all(LAPTOP, &["HSET k a 1"]));
     lan.rejoin_and_check();
     (0..5).for_each(|node| lan.restart(node));
-    lan.advance(DAYS);
+    lan.advance(LONG_WAIT);
     lan.rejoin_and_check();
     assert_eq!(lan.sum_over_replicas(|it| it.store().has_merged_count(b"k").into()), 5);
     lan.assert_values(&[("k", "a=1")]);
@@ -397,12 +397,12 @@ fn a_fold_does_not_uncover_a_hidden_counter() {
 /// give the office's latest write.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_member_that_returns_often_does_not_wait() {
+fn a_member_that_returns_often_catches_up_each_time() {
     let mut lan = Lan::new(Conditions { backlog: Some(0), ..short_timers() });
     for day in 0..12 {
         lan.move_to(&[LAPTOP], HOME);
         lan.run_all(0, &["SET gone 1", "DEL gone", &format!("SET day {day}")]);
-        lan.advance(DAYS / 2);
+        lan.advance(LONG_WAIT / 2);
         lan.move_to(&[LAPTOP], OFFICE);
         lan.advance(2 * SECOND);
         assert_eq!(lan.run(LAPTOP, "GET day"), day.to_string());

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, WEEKS};
+use super::lan::{Conditions, HOME, LONG_WAIT, Lan, OFFICE, PURGE_WAIT, SECOND};
 use super::scripted_tests::{LAPTOP, OTHER_LAPTOP};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
@@ -36,23 +36,23 @@ macro_rules! in_both_layouts {
 }
 
 in_both_layouts!(
-    shared_offline_pushes_are_delivered_once,
+    offline_pushes_held_by_both_laptops_are_delivered_once,
     an_interrupted_return_delivers_each_push_once,
-    a_client_that_works_through_the_return_sees_one_redis,
-    both_sides_add_to_a_new_or_drained_key,
+    a_client_reads_its_own_writes_while_its_node_rejoins,
+    both_sides_add_to_a_new_or_emptied_key,
     a_key_that_expired_offline_starts_empty,
     an_extended_ttl_keeps_the_other_sides_field,
     a_repeated_strong_add_beats_an_offline_removal,
-    offline_and_strong_increments_add_up_under_the_ttl,
-    a_shared_offline_write_stays_replaced,
-    a_switch_there_and_back_changes_no_data,
-    a_strong_set_or_delete_defeats_unmerged_writes,
+    offline_and_strong_increments_add_up_and_keep_the_offline_ttl,
+    an_overwritten_late_write_is_not_revived_by_the_other_laptop,
+    late_writes_merge_after_a_switch_back_to_eventual_mode,
+    a_strong_set_or_delete_replaces_late_writes,
     a_recreated_key_is_the_same_before_and_after_purging,
     a_key_that_is_recreated_during_a_flush_starts_empty,
-    a_drained_list_uncovers_no_late_value_of_another_type,
-    a_pop_spares_an_element_that_was_pushed_after_an_offline_delete,
+    emptying_a_list_does_not_reveal_a_late_value_of_another_type,
+    a_pop_does_not_remove_an_element_pushed_after_an_offline_delete,
     a_merged_write_is_not_merged_again_after_restarts,
-    a_transaction_that_drains_a_key_removes_its_ttl,
+    a_transaction_that_empties_a_key_removes_its_ttl,
 );
 
 /// Without shards, the laptop begins a second strong cluster. With them, the control shard's majority prevents that.
@@ -72,9 +72,9 @@ fn a_laptop_retires_the_servers_and_both_sides_switch() {
         lan.advance(5 * SECOND);
         // `--consistency strong` alone would wait for three nodes, so request the switch explicitly.
         lan.world.request_switch(LAPTOP, &SwitchOrder::to(Mode::Strong));
-        lan.advance(DAYS);
+        lan.advance(LONG_WAIT);
         lan.rejoin_and_check();
-        lan.reunite();
+        lan.check_and_end_split();
         lan.assert_values(&[]);
         assert_eq!(lan.is_split, layout.is_none());
     }
@@ -87,8 +87,8 @@ fn cluster(layout: Option<Layout>) -> Lan {
 impl Lan {
     /// Runs `before_leaving` at a laptop, `offline` there after both laptops have left, and `strong` at a server in
     /// strong mode.
-    pub(super) fn diverge(&mut self, shared: &[&str], offline: &[&str], strong: &[&str]) {
-        self.run_all(LAPTOP, shared);
+    pub(super) fn diverge(&mut self, before_leaving: &[&str], offline: &[&str], strong: &[&str]) {
+        self.run_all(LAPTOP, before_leaving);
         self.leave(&[LAPTOP, OTHER_LAPTOP]);
         self.run_all(LAPTOP, offline);
         self.switch_to(Mode::Strong);
@@ -113,7 +113,7 @@ impl Lan {
 }
 
 /// A server pops jobs while first one laptop and then the other returns with the same pushes.
-fn shared_offline_pushes_are_delivered_once(cluster: &dyn Fn() -> Lan) {
+fn offline_pushes_held_by_both_laptops_are_delivered_once(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     let jobs = lan.return_with_jobs();
     let mut delivered = lan.pop_jobs(JOBS / 2);
@@ -141,7 +141,7 @@ fn an_interrupted_return_delivers_each_push_once(cluster: &dyn Fn() -> Lan) {
     }
 }
 
-fn a_client_that_works_through_the_return_sees_one_redis(cluster: &dyn Fn() -> Lan) {
+fn a_client_reads_its_own_writes_while_its_node_rejoins(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&["SET old 1"], &["INCRBY n 54", "DEL old", "SET k0 1", "RPUSH list 0"], &[]);
     lan.move_to(&[LAPTOP], OFFICE);
@@ -159,12 +159,16 @@ fn a_client_that_works_through_the_return_sees_one_redis(cluster: &dyn Fn() -> L
 
 /// The laptop adds to a list, a hash and a set. The servers either never had these keys or empty them, and then add
 /// items of their own. Both sides' items must survive.
-fn both_sides_add_to_a_new_or_drained_key(cluster: &dyn Fn() -> Lan) {
+fn both_sides_add_to_a_new_or_emptied_key(cluster: &dyn Fn() -> Lan) {
     let fill = ["RPUSH {t}list old", "HSET {t}hash old 0", "SADD {t}set old"];
-    for shared in [&[][..], &fill] {
+    for before_leaving in [&[][..], &fill] {
         let mut lan = cluster();
         let offline = "RPUSH {t}list a; HSET {t}hash a 1; SADD {t}set a; SET {t}done 1";
-        lan.diverge(shared, &[offline], &["LPOP {t}list", "HDEL {t}hash old", "SREM {t}set old"]);
+        lan.diverge(
+            before_leaving,
+            &[offline],
+            &["LPOP {t}list", "HDEL {t}hash old", "SREM {t}set old"],
+        );
         lan.run_all(0, &["RPUSH {t}list b", "HSET {t}hash b 2", "SADD {t}set b"]);
         lan.rejoin_and_check();
         lan.assert_values(&[("{t}hash", "a=1 b=2"), ("{t}set", "a b"), ("{t}done", "1")]);
@@ -175,14 +179,15 @@ fn both_sides_add_to_a_new_or_drained_key(cluster: &dyn Fn() -> Lan) {
 /// Two keys expire while the laptop is away, and it then writes them again. Their old contents must not come back,
 /// whether or not the servers knew of the TTLs.
 fn a_key_that_expired_offline_starts_empty(cluster: &dyn Fn() -> Lan) {
-    for is_ttl_shared in [false, true] {
+    for is_ttl_set_before_leaving in [false, true] {
         let mut lan = cluster();
         lan.run_all(0, &["HSET hash old 1", "INCRBY n 100"]);
         lan.rejoin_and_check();
         let ttls = ["PEXPIREAT hash 35000", "PEXPIREAT n 35000"];
-        let (shared, offline) = ttls.split_at(if is_ttl_shared { 2 } else { 0 });
-        lan.diverge(shared, offline, &[]);
-        lan.advance(DAYS);
+        let (before_leaving, offline) =
+            ttls.split_at(if is_ttl_set_before_leaving { 2 } else { 0 });
+        lan.diverge(before_leaving, offline, &[]);
+        lan.advance(LONG_WAIT);
         lan.run_all(LAPTOP, &["HSET hash new 2", "INCRBY n 1"]);
         lan.rejoin_and_check();
         lan.assert_values(&[("hash", "new=2"), ("n", "1")]);
@@ -198,7 +203,7 @@ fn an_extended_ttl_keeps_the_other_sides_field(cluster: &dyn Fn() -> Lan) {
     lan.run_all(LAPTOP, &["PEXPIREAT hash 900000"]);
     lan.run_all(0, &["HSET hash b 2"]);
     lan.switch_to(Mode::Strong);
-    lan.advance(WEEKS);
+    lan.advance(PURGE_WAIT);
     assert_eq!(lan.run(0, "TYPE hash"), "none");
     lan.rejoin_and_check();
     lan.assert_values(&[("hash", "a=1 b=2 until 900000")]);
@@ -213,7 +218,7 @@ fn a_repeated_strong_add_beats_an_offline_removal(cluster: &dyn Fn() -> Lan) {
     lan.assert_values(&[("set", "x"), ("sorted", "x=1"), ("hash", "x=1")]);
 }
 
-fn offline_and_strong_increments_add_up_under_the_ttl(cluster: &dyn Fn() -> Lan) {
+fn offline_and_strong_increments_add_up_and_keep_the_offline_ttl(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     let offline = ["INCRBY new 5", "PEXPIREAT new 900000", "INCRBY old 5", "PEXPIREAT old 900000"];
     lan.diverge(&["SET old 100"], &offline, &["INCRBY new 1", "INCRBY old 1"]);
@@ -223,7 +228,7 @@ fn offline_and_strong_increments_add_up_under_the_ttl(cluster: &dyn Fn() -> Lan)
 
 /// Both laptops hold three late writes. They separate, and one of them overwrites or deletes all three. The result must
 /// not depend on which laptop returns first.
-fn a_shared_offline_write_stays_replaced(cluster: &dyn Fn() -> Lan) {
+fn an_overwritten_late_write_is_not_revived_by_the_other_laptop(cluster: &dyn Fn() -> Lan) {
     for first in [LAPTOP, OTHER_LAPTOP] {
         let mut lan = cluster();
         lan.diverge(&[], &["SET edited old", "SET deleted old", "HSET hash a old"], &[]);
@@ -231,13 +236,13 @@ fn a_shared_offline_write_stays_replaced(cluster: &dyn Fn() -> Lan) {
         lan.advance(3 * SECOND);
         lan.run_all(OTHER_LAPTOP, &["SET edited new", "DEL deleted", "HSET hash a new"]);
         lan.move_to(&[first], OFFICE);
-        lan.advance(DAYS);
+        lan.advance(LONG_WAIT);
         lan.rejoin_and_check();
         lan.assert_values(&[("edited", "new"), ("deleted", "nil"), ("hash", "a=new")]);
     }
 }
 
-fn a_switch_there_and_back_changes_no_data(cluster: &dyn Fn() -> Lan) {
+fn late_writes_merge_after_a_switch_back_to_eventual_mode(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     let offline = ["INCRBY n 5", "DEL old", "SADD set a", "RPUSH list b"];
     lan.diverge(&["SET old 1", "RPUSH list a"], &offline, &["INCRBY n 1", "SADD set b"]);
@@ -246,10 +251,10 @@ fn a_switch_there_and_back_changes_no_data(cluster: &dyn Fn() -> Lan) {
     lan.assert_values(&[("n", "6"), ("old", "nil"), ("set", "a b"), ("list", "a b")]);
 }
 
-fn a_strong_set_or_delete_defeats_unmerged_writes(cluster: &dyn Fn() -> Lan) {
+fn a_strong_set_or_delete_replaces_late_writes(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&["HSET hash a 1"], &["HSET hash b 2", "INCRBY n 5"], &["DEL hash", "SET n 100"]);
-    lan.advance(DAYS);
+    lan.advance(LONG_WAIT);
     lan.rejoin_and_check();
     lan.assert_values(&[("hash", "nil"), ("n", "100")]);
 }
@@ -292,7 +297,7 @@ fn a_key_that_is_recreated_during_a_flush_starts_empty(cluster: &dyn Fn() -> Lan
 }
 
 /// The servers' lists hide the laptop's late hash and string. Popping the only element must delete the whole key.
-fn a_drained_list_uncovers_no_late_value_of_another_type(cluster: &dyn Fn() -> Lan) {
+fn emptying_a_list_does_not_reveal_a_late_value_of_another_type(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&[], &["HSET one a 1", "SET two text"], &["RPUSH one x", "RPUSH two y"]);
     lan.rejoin_and_check();
@@ -302,7 +307,7 @@ fn a_drained_list_uncovers_no_late_value_of_another_type(cluster: &dyn Fn() -> L
 }
 
 /// The laptop deletes a list and pushes to it again, while a server pops the old element.
-fn a_pop_spares_an_element_that_was_pushed_after_an_offline_delete(cluster: &dyn Fn() -> Lan) {
+fn a_pop_does_not_remove_an_element_pushed_after_an_offline_delete(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(&["RPUSH list old"], &["DEL list", "RPUSH list new"], &[]);
     assert_eq!(lan.run(0, "LPOP list"), "old");
@@ -316,16 +321,16 @@ fn a_merged_write_is_not_merged_again_after_restarts(cluster: &dyn Fn() -> Lan) 
     let mut lan = cluster();
     lan.diverge(&[], &["INCRBY n 5", "RPUSH list a", "SET gone 1"], &["INCRBY n 1"]);
     lan.move_to(&[LAPTOP], OFFICE);
-    lan.advance(DAYS);
+    lan.advance(LONG_WAIT);
     assert_eq!([lan.run(0, "LPOP list"), lan.run(0, "DEL gone")], ["a", "1"]);
     (0..=OTHER_LAPTOP).for_each(|node| lan.restart(node));
-    lan.advance(DAYS);
+    lan.advance(LONG_WAIT);
     lan.rejoin_and_check();
     lan.assert_values(&[("n", "6"), ("list", "nil"), ("gone", "nil")]);
 }
 
 /// A strong transaction removes the only field that the servers know. The laptop's field survives, without the TTL.
-fn a_transaction_that_drains_a_key_removes_its_ttl(cluster: &dyn Fn() -> Lan) {
+fn a_transaction_that_empties_a_key_removes_its_ttl(cluster: &dyn Fn() -> Lan) {
     let mut lan = cluster();
     lan.diverge(
         &["HSET hash a 1", "PEXPIREAT hash 900000"],

@@ -156,7 +156,7 @@ fn run(seed: u64) -> (usize, Vec<String>) {
     for ((key, writes), before) in keys.iter().zip(reads_before_healing) {
         let after = lan.read(0, key);
         let records = lan.conflict_observer.records.iter().filter(|it| *it.key == *key.as_bytes());
-        let listed = BTreeSet::from_iter(records.map(|it| it.loser.stamp));
+        let recorded_stamps = BTreeSet::from_iter(records.map(|it| it.loser.stamp));
         for write in writes {
             let Some(before) = before.get(write.side) else { continue };
             let is_superseded = writes.iter().any(|it| it.supersedes(write));
@@ -166,7 +166,7 @@ fn run(seed: u64) -> (usize, Vec<String>) {
             let forbids_extra_record =
                 !has_three_sides && !has_small_chunks && write.action != Action::Delete;
             lost_count += usize::from(is_lost);
-            let what = match listed.contains(&write.stamp) {
+            let what = match recorded_stamps.contains(&write.stamp) {
                 false if is_lost => "is lost without a record",
                 true if forbids_extra_record && write.shows_in(&after) => {
                     "has a record, but is not lost"
@@ -185,7 +185,7 @@ fn run(seed: u64) -> (usize, Vec<String>) {
     (lost_count, mismatches)
 }
 
-fn assert_lists_every_loss(seeds: impl Iterator<Item = u64>) {
+fn assert_every_loss_has_a_record(seeds: impl Iterator<Item = u64>) {
     let (counts, mismatches): (Vec<_>, Vec<_>) = seeds.map(run).unzip();
     let mismatches = mismatches.concat();
     assert!(
@@ -198,22 +198,22 @@ fn assert_lists_every_loss(seeds: impl Iterator<Item = u64>) {
 }
 
 #[test]
-fn every_lost_value_is_listed_when_keys_change_their_type() {
-    assert_lists_every_loss(0..1);
+fn every_lost_value_has_a_record_when_keys_change_their_type() {
+    assert_every_loss_has_a_record(0..1);
 }
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn every_lost_value_is_listed_with_shards_three_sides_and_small_chunks() {
-    assert_lists_every_loss(1..8);
+fn every_lost_value_has_a_record_with_shards_three_sides_and_small_chunks() {
+    assert_every_loss_has_a_record(1..8);
 }
 
 /// A hash field is *hidden* if a newer value of another type masks it. In the key `large`, a set of 100 members hides
 /// three fields at the merge, and later writes to the set must not record them again. In `small`, two fields become
 /// hidden only when a third is removed.
 #[test]
-fn hidden_fields_are_listed_once_in_a_large_key_and_after_a_removal() {
-    let take_listed_fields = |lan: &mut Lan| {
+fn a_hash_field_is_recorded_once_when_a_set_hides_it() {
+    let take_recorded_fields = |lan: &mut Lan| {
         let records = std::mem::take(&mut lan.conflict_observer.records);
         let fields = records.iter().filter(|it| Role::of(&it.loser.field) == Role::Hash);
         BTreeSet::from_iter(fields.map(|it| text(role::name(&it.loser.field))))
@@ -232,11 +232,11 @@ fn hidden_fields_are_listed_once_in_a_large_key_and_after_a_removal() {
     lan.write(SERVERS, "small", &["HSET top 6"]);
     lan.rejoin_and_check();
     assert_eq!(lan.read(0, "small").key_type, Some(Type::Hash));
-    assert_eq!(Vec::from_iter(take_listed_fields(&mut lan)), ["a", "b", "c"]);
+    assert_eq!(Vec::from_iter(take_recorded_fields(&mut lan)), ["a", "b", "c"]);
 
     (0..SERVERS).for_each(|node| lan.write(node, "large", &["SADD more", "SREM m1"]));
     lan.write(1, "small", &["HDEL top"]);
     lan.rejoin_and_check();
     assert_eq!(lan.read(0, "small").value, "m");
-    assert_eq!(Vec::from_iter(take_listed_fields(&mut lan)), ["d", "e"]);
+    assert_eq!(Vec::from_iter(take_recorded_fields(&mut lan)), ["d", "e"]);
 }

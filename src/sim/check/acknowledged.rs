@@ -20,16 +20,16 @@ use crate::sim::world::World;
 #[derive(Debug, Default)]
 pub(super) struct DurabilityChecker {
     /// The lowest stamp that each key may have at the end.
-    floors: BTreeMap<usize, Stamp>,
+    stamps_min: BTreeMap<usize, Stamp>,
     cells_lost: usize,
 }
 
 impl DurabilityChecker {
     /// Raises the minimum stamps for a write that was acknowledged to its client.
-    pub(super) fn add(&mut self, record: &OracleWrite) {
-        for cell in &record.cells {
-            let floor = self.floors.entry(cell.key).or_insert(record.stamp);
-            *floor = record.stamp.max(*floor);
+    pub(super) fn add(&mut self, write: &OracleWrite) {
+        for cell in &write.cells {
+            let stamp_min = self.stamps_min.entry(cell.key).or_insert(write.stamp);
+            *stamp_min = write.stamp.max(*stamp_min);
         }
     }
 
@@ -39,19 +39,19 @@ impl DurabilityChecker {
         // A stopped node still holds data only if it has a disk.
         let holders: Vec<_> =
             nodes.filter(|node| world.has_disks() || world.shard(*node).is_some()).collect();
-        let before = std::mem::take(&mut self.floors);
-        for (key, floor) in &before {
+        let stamps_min_before = std::mem::take(&mut self.stamps_min);
+        for (key, stamp_min) in &stamps_min_before {
             let shown = holders.iter().filter_map(|node| oracle.shown(*node, *key));
-            if let Some(surviving) = shown.map(|(record, _)| record.stamp).max() {
-                self.floors.insert(*key, surviving);
+            if let Some(surviving) = shown.map(|(write, _)| write.stamp).max() {
+                self.stamps_min.insert(*key, surviving);
             }
-            let surviving = self.floors.get(key);
-            let is_lost = |record: &&OracleWrite| {
-                record.stamp <= *floor
-                    && surviving.is_none_or(|surviving| record.stamp > *surviving)
+            let surviving = self.stamps_min.get(key);
+            let is_lost = |write: &&OracleWrite| {
+                write.stamp <= *stamp_min
+                    && surviving.is_none_or(|surviving| write.stamp > *surviving)
             };
-            let records = oracle.records().iter().filter(|record| record.cell(*key).is_some());
-            self.cells_lost += records.filter(is_lost).count();
+            let writes = oracle.writes().iter().filter(|write| write.cell(*key).is_some());
+            self.cells_lost += writes.filter(is_lost).count();
         }
     }
 
@@ -64,13 +64,13 @@ impl DurabilityChecker {
     pub(super) fn check(&self, world: &World, oracle: &Oracle) -> Result<(), Fault> {
         for (node, shard) in world.shards() {
             let reader = shard.reader();
-            for (key, floor) in &self.floors {
+            for (key, stamp_min) in &self.stamps_min {
                 let shown = reader.stamp(oracle.key(*key)).map(|(stamp, _)| stamp);
-                if shown.is_none_or(|shown| shown < *floor)
-                    && !oracle.is_explained_by_delete(*key, *floor, shown)
+                if shown.is_none_or(|shown| shown < *stamp_min)
+                    && !oracle.is_explained_by_delete(*key, *stamp_min, shown)
                 {
                     let key = oracle.key(*key);
-                    let text = format!("{floor} of {key} was acknowledged; it shows {shown:?}");
+                    let text = format!("{stamp_min} of {key} was acknowledged; it shows {shown:?}");
                     return Err(Fault::at(node, "acknowledged", text));
                 }
             }

@@ -63,7 +63,7 @@ impl ConfirmationChecker {
             let Some(dot) = dot.filter(|_| *is_confirmed && peer_kept_data) else { continue };
             for dot in (1..=dot.seq).map(|seq| Dot { seq, ..dot }) {
                 let Some((stamp, cell)) = oracle.cell_with_dot(dot) else { continue };
-                let shown = oracle.shown(peer, cell.key).map(|(record, _)| record.stamp);
+                let shown = oracle.shown(peer, cell.key).map(|(write, _)| write.stamp);
                 if shown.is_none_or(|shown| shown < stamp)
                     && !oracle.is_collected(shard, cell.key, stamp)
                 {

@@ -22,25 +22,25 @@ pub(super) fn check(
 ) -> Result<(), Fault> {
     let Some(shard) = world.shard(node) else { return Ok(()) };
     let reader = shard.reader();
-    for record in writes.iter().map(|number| oracle.record(*number)) {
-        if record.cells.len() < 2 {
+    for write in writes.iter().map(|number| oracle.write(*number)) {
+        if write.cells.len() < 2 {
             continue;
         }
         let stamp_at_node = |key| reader.stamp(oracle.key(key)).map(|(stamp, _)| stamp);
-        let mut keys = record.cells.iter().map(|cell| cell.key);
-        let Some(visible_key) = keys.find(|key| stamp_at_node(*key) == Some(record.stamp)) else {
+        let mut keys = write.cells.iter().map(|cell| cell.key);
+        let Some(visible_key) = keys.find(|key| stamp_at_node(*key) == Some(write.stamp)) else {
             continue;
         };
-        for cell in &record.cells {
+        for cell in &write.cells {
             let shown = stamp_at_node(cell.key);
-            if shown.is_none_or(|shown| shown < record.stamp)
-                && !oracle.is_superseded(cell.key, record.stamp)
-                && !oracle.is_collected(shard, cell.key, record.stamp)
+            if shown.is_none_or(|shown| shown < write.stamp)
+                && !oracle.is_superseded(cell.key, write.stamp)
+                && !oracle.is_collected(shard, cell.key, write.stamp)
             {
                 let (visible_key, missing_key) = (oracle.key(visible_key), oracle.key(cell.key));
                 let text = format!(
                     "{} shows for {visible_key}, but {missing_key} has {shown:?}",
-                    record.stamp
+                    write.stamp
                 );
                 return Err(Fault::at(node, "batch", text));
             }

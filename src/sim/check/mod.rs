@@ -190,7 +190,7 @@ impl Checks {
 
     /// How many client writes the oracle has recorded, including those whose replies have not reached their clients.
     pub fn writes(&self) -> usize {
-        self.oracle.records().len()
+        self.oracle.writes().len()
     }
 
     /// Inspects a step before it is performed.
@@ -213,8 +213,8 @@ impl Checks {
         let result = self.check_step(world);
         // A write counts as acknowledged only once its reply has gone out to the client.
         for token in world.released() {
-            if let Some(record) = self.unacknowledged.remove(token) {
-                self.durability.add(&self.oracle.records()[record]);
+            if let Some(write_number) = self.unacknowledged.remove(token) {
+                self.durability.add(&self.oracle.writes()[write_number]);
             }
         }
         result
@@ -460,9 +460,9 @@ impl Checks {
         };
         self.expected.touched_keys.extend(cells.iter().map(|(key, _)| *key));
         self.oracle.record_write(node, stamp, dot, cells)?;
-        let record = self.oracle.records().len() - 1;
-        self.expected.writes.push(record);
-        self.unacknowledged.insert(token, record);
+        let write_number = self.oracle.writes().len() - 1;
+        self.expected.writes.push(write_number);
+        self.unacknowledged.insert(token, write_number);
         Ok(())
     }
 

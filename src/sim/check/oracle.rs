@@ -26,12 +26,12 @@ pub(super) struct WriteBitSet(Vec<u64>);
 #[derive(Debug)]
 pub(super) struct OracleWrite {
     pub(super) stamp: Stamp,
-    pub(super) cells: Vec<CellRecord>,
+    pub(super) cells: Vec<OracleCell>,
 }
 
 /// A write's cell for one key.
 #[derive(Debug)]
-pub(super) struct CellRecord {
+pub(super) struct OracleCell {
     pub(super) dot: Dot,
     /// The key's number.
     pub(super) key: usize,
@@ -48,7 +48,7 @@ struct NodeModel {
     /// For each key's number, the number of the greatest write that reached the node.
     visible: BTreeMap<usize, usize>,
     /// For each key, the writes that the node has merged, with their causal pasts.
-    known: BTreeMap<usize, WriteBitSet>,
+    seen_writes: BTreeMap<usize, WriteBitSet>,
     /// Whether the node has joined a full copy. It then holds its peer's dots without having received each write.
     has_joined: bool,
 }
@@ -61,7 +61,7 @@ pub(super) struct Oracle {
     /// The number of writes to each key.
     write_counts: Vec<usize>,
     /// All client writes, in the order in which they were made.
-    records: Vec<OracleWrite>,
+    writes: Vec<OracleWrite>,
     /// The number of the write with each stamp.
     by_stamp: BTreeMap<Stamp, usize>,
     /// For each dot, the number of its write and the index of its cell in that write.
@@ -133,25 +133,25 @@ impl Oracle {
         number
     }
 
-    pub(super) fn record(&self, number: usize) -> &OracleWrite {
-        &self.records[number]
+    pub(super) fn write(&self, number: usize) -> &OracleWrite {
+        &self.writes[number]
     }
 
-    pub(super) fn records(&self) -> &[OracleWrite] {
-        &self.records
+    pub(super) fn writes(&self) -> &[OracleWrite] {
+        &self.writes
     }
 
     /// Returns the stamp and the cell that have this dot.
-    pub(super) fn cell_with_dot(&self, dot: Dot) -> Option<(Stamp, &CellRecord)> {
-        let (record, cell) = self.by_dot.get(&dot)?;
-        let record = &self.records[*record];
-        record.cells.get(*cell).map(|cell| (record.stamp, cell))
+    pub(super) fn cell_with_dot(&self, dot: Dot) -> Option<(Stamp, &OracleCell)> {
+        let (write, cell) = self.by_dot.get(&dot)?;
+        let write = &self.writes[*write];
+        write.cells.get(*cell).map(|cell| (write.stamp, cell))
     }
 
     /// The write that a node should show for a key, and its cell.
-    pub(super) fn shown(&self, node: usize, key: usize) -> Option<(&OracleWrite, &CellRecord)> {
-        let record = &self.records[*self.models[node].visible.get(&key)?];
-        record.cell(key).map(|cell| (record, cell))
+    pub(super) fn shown(&self, node: usize, key: usize) -> Option<(&OracleWrite, &OracleCell)> {
+        let write = &self.writes[*self.models[node].visible.get(&key)?];
+        write.cell(key).map(|cell| (write, cell))
     }
 
     /// Excludes a dot from the checks, because its cell is internal.
@@ -162,9 +162,9 @@ impl Oracle {
     /// Excludes from the checks the write whose last dot is `last`. Its first dot is not known, so this goes back from
     /// `last` until it meets a dot that is already recorded or excluded.
     pub(super) fn exclude_write(&mut self, last: Dot) {
-        let known = |dot: &Dot| self.by_dot.contains_key(dot) || self.excluded.contains(dot);
+        let is_known = |dot: &Dot| self.by_dot.contains_key(dot) || self.excluded.contains(dot);
         let new = (1..=last.seq).rev().map(|seq| Dot { seq, ..last });
-        let new: Vec<_> = new.take_while(|dot| !known(dot)).collect();
+        let new: Vec<_> = new.take_while(|dot| !is_known(dot)).collect();
         self.excluded.extend(new);
     }
 
@@ -189,17 +189,17 @@ impl Oracle {
     pub(super) fn is_explained_by_delete(
         &self,
         key: usize,
-        floor: Stamp,
+        acknowledged: Stamp,
         shown: Option<Stamp>,
     ) -> bool {
-        let shown = shown.and_then(|shown| self.records[self.by_stamp(shown)?].cell(key));
+        let shown = shown.and_then(|shown| self.writes[self.by_stamp(shown)?].cell(key));
         // An earlier tombstone counts as an absent key.
         let shown = shown.filter(|shown| shown.content != Content::Tombstone);
-        self.deletions(key).filter(|(deleted_at, _)| *deleted_at >= floor).any(
+        self.deletions(key).filter(|(deleted_at, _)| *deleted_at >= acknowledged).any(
             |(deleted_at, deletion)| {
                 let was_collected = self.collected.contains(&deletion.dot);
                 match shown {
-                    None => deleted_at == floor || was_collected,
+                    None => deleted_at == acknowledged || was_collected,
                     Some(shown) => was_collected && !deletion.had_seen(shown),
                 }
             },
@@ -209,7 +209,7 @@ impl Oracle {
     /// Records the deletes that a node has collected.
     pub(super) fn on_collection(&mut self, shard: &Shard) {
         for (key, deletions) in &self.deletions {
-            let cells = deletions.iter().filter_map(|number| self.records[*number].cell(*key));
+            let cells = deletions.iter().filter_map(|number| self.writes[*number].cell(*key));
             let dots = cells.map(|cell| cell.dot).filter(|dot| shard.horizon().contains(*dot));
             self.collected.extend(dots);
         }
@@ -222,10 +222,10 @@ impl Oracle {
     }
 
     /// The deletions of a key.
-    pub(super) fn deletions(&self, key: usize) -> impl Iterator<Item = (Stamp, &CellRecord)> {
+    pub(super) fn deletions(&self, key: usize) -> impl Iterator<Item = (Stamp, &OracleCell)> {
         let deletions = self.deletions.get(&key).into_iter().flatten();
-        let records = deletions.map(|number| &self.records[*number]);
-        records.filter_map(move |record| Some((record.stamp, record.cell(key)?)))
+        let writes = deletions.map(|number| &self.writes[*number]);
+        writes.filter_map(move |write| Some((write.stamp, write.cell(key)?)))
     }
 
     /// Whether a node may have got the dot of a conflict's loser from a join, without merging the write itself.
@@ -258,10 +258,10 @@ impl Oracle {
     pub(super) fn on_join(&mut self, node: usize, shard: &Shard) {
         (self.has_joined, self.models[node].has_joined) = (true, true);
         (0..self.keys.len()).for_each(|key| self.adopt_actual_version(node, shard, key));
-        for record in &self.records {
-            for cell in record.cells.iter().filter(|it| shard.vector().contains(it.dot)) {
-                if self.shown(node, cell.key).is_none_or(|(shown, _)| shown.stamp != record.stamp) {
-                    self.lost_in_join.insert((cell.key, record.stamp));
+        for write in &self.writes {
+            for cell in write.cells.iter().filter(|it| shard.vector().contains(it.dot)) {
+                if self.shown(node, cell.key).is_none_or(|(shown, _)| shown.stamp != write.stamp) {
+                    self.lost_in_join.insert((cell.key, write.stamp));
                 }
             }
         }
@@ -318,9 +318,9 @@ impl Oracle {
         last: Dot,
         cells: Vec<(usize, Content)>,
     ) -> Result<(), Fault> {
-        let number = self.records.len();
+        let number = self.writes.len();
         let first_seq = (last.seq + 1).saturating_sub(cells.len() as u64);
-        let mut record = OracleWrite { stamp, cells: Vec::new() };
+        let mut write = OracleWrite { stamp, cells: Vec::new() };
         for (index, (key, content)) in cells.into_iter().enumerate() {
             let dot = Dot { origin: last.origin, seq: first_seq + index as u64 };
             if dot.seq == 0 || self.by_dot.insert(dot, (number, index)).is_some() {
@@ -328,17 +328,17 @@ impl Oracle {
             }
             let position = self.write_counts[key];
             self.write_counts[key] += 1;
-            let past = self.models[node].known.get(&key).cloned().unwrap_or_default();
+            let past = self.models[node].seen_writes.get(&key).cloned().unwrap_or_default();
             if content == Content::Tombstone {
                 self.deletions.entry(key).or_default().push(number);
             }
-            record.cells.push(CellRecord { dot, key, position, content, past });
+            write.cells.push(OracleCell { dot, key, position, content, past });
         }
         if self.by_stamp.insert(stamp, number).is_some() {
             return Err(Fault::at(node, "dots", format!("{stamp} was given to two writes")));
         }
-        let keys: Vec<_> = record.cells.iter().map(|cell| cell.key).collect();
-        self.records.push(record);
+        let keys: Vec<_> = write.cells.iter().map(|cell| cell.key).collect();
+        self.writes.push(write);
         for key in keys {
             if let Some((shown, _)) = self.shown(node, key)
                 && shown.stamp >= stamp
@@ -367,7 +367,7 @@ impl Oracle {
         };
         for (seq, cell) in (write.seq..).zip(&write.cells) {
             let key = self.key_numbers.get(&cell.key);
-            let written = key.and_then(|key| self.records[number].cell(*key));
+            let written = key.and_then(|key| self.writes[number].cell(*key));
             let Some(written) = written.filter(|_| cell.field.is_whole_key()) else {
                 return Err(invented(format!("{stamp} came with {:?}, not written", cell.key)));
             };
@@ -388,8 +388,8 @@ impl Oracle {
     /// Whether anything greater than `stamp` was ever written to a key.
     pub(super) fn is_superseded(&self, key: usize, stamp: Stamp) -> bool {
         let above = (Bound::Excluded(stamp), Bound::Unbounded);
-        let mut later = self.by_stamp.range(above).map(|(_, number)| &self.records[*number]);
-        later.any(|record| record.cell(key).is_some())
+        let mut later = self.by_stamp.range(above).map(|(_, number)| &self.writes[*number]);
+        later.any(|write| write.cell(key).is_some())
     }
 
     /// Records that a cell of a write has reached a node, and returns the conflict that the node should report. `is_merged`
@@ -402,24 +402,24 @@ impl Oracle {
         is_merged: bool,
     ) -> Option<Conflict> {
         let conflict = if is_merged { self.predict_conflict(node, number, key) } else { None };
-        let new = &self.records[number];
+        let new = &self.writes[number];
         let cell = new.cell(key)?;
         let model = &mut self.models[node];
         let visible = model.visible.entry(key).or_insert(number);
-        if self.records[*visible].stamp < new.stamp {
+        if self.writes[*visible].stamp < new.stamp {
             *visible = number;
         }
         if is_merged {
-            let known = model.known.entry(key).or_default();
-            known.merge(&cell.past);
-            known.insert(cell.position);
+            let seen_writes = model.seen_writes.entry(key).or_default();
+            seen_writes.merge(&cell.past);
+            seen_writes.insert(cell.position);
         }
         conflict
     }
 
     /// Returns the conflict between write `number` and the node's current version of `key`, if the two are concurrent.
     fn predict_conflict(&self, node: usize, number: usize, key: usize) -> Option<Conflict> {
-        let new = &self.records[number];
+        let new = &self.writes[number];
         let (old, old_cell) = self.shown(node, key)?;
         let new_cell = new.cell(key)?;
         let had_seen =
@@ -432,7 +432,7 @@ impl Oracle {
     }
 }
 
-impl CellRecord {
+impl OracleCell {
     /// Whether this cell's writer had seen `other`.
     pub(super) fn had_seen(&self, other: &Self) -> bool {
         self.past.contains(other.position)
@@ -441,7 +441,7 @@ impl CellRecord {
 
 impl OracleWrite {
     /// Returns the write's cell for `key`.
-    pub(super) fn cell(&self, key: usize) -> Option<&CellRecord> {
+    pub(super) fn cell(&self, key: usize) -> Option<&OracleCell> {
         self.cells.iter().find(|cell| cell.key == key)
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn check(
         // The flag is `true` for a value, and `false` for a tombstone.
         let Some((stamp, true)) = reader.stamp(oracle.key(key)) else { continue };
         let Some(number) = oracle.by_stamp(stamp) else { continue };
-        let Some(shown) = oracle.record(number).cell(key) else { continue };
+        let Some(shown) = oracle.write(number).cell(key) else { continue };
         for (deleted_at, deletion) in oracle.deletions(key) {
             if deleted_at > stamp
                 && deletion.had_seen(shown)

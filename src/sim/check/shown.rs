@@ -19,17 +19,17 @@ use crate::sim::world::World;
 #[derive(Debug)]
 pub(super) struct VisibilityChecker {
     /// For each node and key, the last stamp shown, and whether it was a value rather than a tombstone.
-    last: Vec<BTreeMap<usize, (Stamp, bool)>>,
+    last_shown: Vec<BTreeMap<usize, (Stamp, bool)>>,
 }
 
 impl VisibilityChecker {
     pub(super) fn new(nodes: usize) -> Self {
-        Self { last: vec![BTreeMap::new(); nodes] }
+        Self { last_shown: vec![BTreeMap::new(); nodes] }
     }
 
     /// Clears a node's previous versions, after a crash or a join.
     pub(super) fn forget(&mut self, node: usize) {
-        self.last[node].clear();
+        self.last_shown[node].clear();
     }
 
     /// Checks `keys` at one node.
@@ -46,8 +46,8 @@ impl VisibilityChecker {
             let name = oracle.key(key);
             let current = reader.stamp(name);
             let before = match current {
-                Some(current) => self.last[node].insert(key, current),
-                None => self.last[node].get(&key).copied(),
+                Some(current) => self.last_shown[node].insert(key, current),
+                None => self.last_shown[node].get(&key).copied(),
             };
             // A collected tombstone leaves the key absent, which is allowed. `last_shown` then keeps the tombstone, so
             // that no older version may take its place.
@@ -58,12 +58,12 @@ impl VisibilityChecker {
             let lower_bound = before.filter(|_| !is_collected && !oracle.may_have_survivor(name));
             check_monotonic(lower_bound, current)
                 .map_err(|what| Fault::at(node, "order", format!("{name}: {what}")))?;
-            let Some((record, cell)) = oracle.shown(node, key) else { continue };
+            let Some((write, cell)) = oracle.shown(node, key) else { continue };
             match current {
-                Some((stamp, _)) if stamp == record.stamp => {}
-                None if oracle.is_collected(shard, key, record.stamp) => continue,
+                Some((stamp, _)) if stamp == write.stamp => {}
+                None if oracle.is_collected(shard, key, write.stamp) => continue,
                 _ => {
-                    let (current, expected) = (current.map(|(stamp, _)| stamp), record.stamp);
+                    let (current, expected) = (current.map(|(stamp, _)| stamp), write.stamp);
                     let text = format!("{name} shows {current:?}, where {expected} has reached it");
                     return Err(Fault::at(node, "shown", text));
                 }

@@ -15,17 +15,17 @@ use crate::sim::world::World;
 #[derive(Debug)]
 pub(super) struct VectorChecker {
     /// Each node's vector as of its last check.
-    last: Vec<VersionVector>,
+    last_checked: Vec<VersionVector>,
 }
 
 impl VectorChecker {
     pub(super) fn new(nodes: usize) -> Self {
-        Self { last: vec![VersionVector::default(); nodes] }
+        Self { last_checked: vec![VersionVector::default(); nodes] }
     }
 
     /// Clears a node's previous vector, after a crash or a join.
     pub(super) fn forget(&mut self, node: usize) {
-        self.last[node] = VersionVector::default();
+        self.last_checked[node] = VersionVector::default();
     }
 
     /// Checks a node's vector after a step.
@@ -36,7 +36,7 @@ impl VectorChecker {
         oracle: &Oracle,
     ) -> Result<(), Fault> {
         let Some(shard) = world.shard(node) else { return Ok(()) };
-        let (current, before) = (shard.vector(), &self.last[node]);
+        let (current, before) = (shard.vector(), &self.last_checked[node]);
         if current == before {
             return Ok(());
         }
@@ -66,7 +66,7 @@ impl VectorChecker {
                 }
             }
         }
-        self.last[node] = current.clone();
+        self.last_checked[node] = current.clone();
         Ok(())
     }
 }

@@ -16,7 +16,7 @@ struct HistoryParameters {
     clients: usize,
     operations: usize,
     /// Whether the history has only reads, and writes of unique values, so that `zones` applies.
-    is_plain: bool,
+    suits_zones: bool,
     /// One in this many operations has an unknown outcome.
     unknown_one_in: u64,
     /// The longest delay from invocation to effect, and from effect to answer.
@@ -26,15 +26,15 @@ struct HistoryParameters {
 const SMALL: HistoryParameters = HistoryParameters {
     clients: 3,
     operations: 7,
-    is_plain: false,
+    suits_zones: false,
     unknown_one_in: 4,
     delay_nanos: 6,
 };
 
-fn draw_action(random: &mut fastrand::Rng, is_plain: bool, number: usize) -> Action {
-    match random.u8(..if is_plain { 2 } else { 7 }) {
+fn draw_action(random: &mut fastrand::Rng, suits_zones: bool, number: usize) -> Action {
+    match random.u8(..if suits_zones { 2 } else { 7 }) {
         0 => Action::Read,
-        1 if is_plain => Action::Write(format!("v{number}")),
+        1 if suits_zones => Action::Write(format!("v{number}")),
         1 => Action::Write(random.u8(..3).to_string()),
         2 => Action::Delete,
         3 => {
@@ -63,7 +63,7 @@ fn single_copy_history(random: &mut fastrand::Rng, parameters: HistoryParameters
             Some(effect_at)
         };
         free_at[client] = answered + 1;
-        let action = draw_action(random, parameters.is_plain, number);
+        let action = draw_action(random, parameters.suits_zones, number);
         planned.push((effect_at, client, action, sent, (!is_unknown).then_some(answered)));
     }
     planned.sort_by_key(|(effect_at, ..)| *effect_at);
@@ -180,9 +180,9 @@ proptest! {
     /// All algorithms accept a single copy's history. After one answer is changed, `zones` and `search` must agree with
     /// brute force, and `witness` must reject at least what brute force rejects.
     #[test]
-    fn small_histories_agree_with_brute_force(seed: u64, is_plain: bool) {
+    fn small_histories_agree_with_brute_force(seed: u64, suits_zones: bool) {
         let random = &mut fastrand::Rng::with_seed(seed);
-        let history = single_copy_history(random, HistoryParameters { is_plain, ..SMALL });
+        let history = single_copy_history(random, HistoryParameters { suits_zones, ..SMALL });
         assert_agrees_with_brute_force(&history, Witnesses::Correct);
         if let Some(corrupted) = corrupt(&history, random) {
             assert_agrees_with_brute_force(&corrupted, Witnesses::MayBeWrong);
@@ -217,10 +217,10 @@ proptest! {
     /// Each algorithm on its own accepts long histories of a single copy, and the search stays within its budget.
     #[test]
     #[ignore = "needs the optimised build of tests/run"]
-    fn long_valid_histories_are_accepted(seed: u64, is_plain: bool) {
+    fn long_valid_histories_are_accepted(seed: u64, suits_zones: bool) {
         let random = &mut fastrand::Rng::with_seed(seed);
         let parameters = HistoryParameters {
-            clients: 8, operations: 1_000, is_plain, unknown_one_in: 100, delay_nanos: 50,
+            clients: 8, operations: 1_000, suits_zones, unknown_one_in: 100, delay_nanos: 50,
         };
         let history = single_copy_history(random, parameters);
         let operations: Vec<&Operation> = history.operations().iter().collect();
@@ -243,8 +243,8 @@ fn the_generator_yields_valid_and_invalid_histories() {
     let mut seen = BTreeSet::new();
     for seed in 0..500 {
         let random = &mut fastrand::Rng::with_seed(seed);
-        let is_plain = random.bool();
-        let history = single_copy_history(random, HistoryParameters { is_plain, ..SMALL });
+        let suits_zones = random.bool();
+        let history = single_copy_history(random, HistoryParameters { suits_zones, ..SMALL });
         let Some(corrupted) = corrupt(&history, random) else { continue };
         let operations: Vec<&Operation> = corrupted.operations().iter().collect();
         let by_zones = zones::check(&operations).is_some();

@@ -35,7 +35,7 @@ pub(super) fn check(operations: &[&Operation]) -> Option<Verdict> {
         }
     }
     // Each entry is (witness, whether the operation changed nothing, operation).
-    answered.sort_by_key(|(witness, is_read, it)| (*witness, *is_read, it.asked));
+    answered.sort_by_key(|(witness, changes_nothing, it)| (*witness, *changes_nothing, it.asked));
     for pair in answered.windows(2) {
         // Only two changes must not share a witness.
         let [(one, false, first), (other, false, second)] = pair else { continue };

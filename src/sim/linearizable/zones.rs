@@ -56,8 +56,9 @@ pub(super) fn sources<'a>(
         match (&operation.action, operation.answer()) {
             (Action::Read, None | Some(Answer::Value(_))) => {}
             (Action::Write(value), None | Some(Answer::Done)) => {
-                let known = sources.insert(Some(value.as_str()), ValueSource::Write(operation));
-                if known.is_some() {
+                let earlier_source =
+                    sources.insert(Some(value.as_str()), ValueSource::Write(operation));
+                if earlier_source.is_some() {
                     return None;
                 }
             }

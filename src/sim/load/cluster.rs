@@ -275,9 +275,9 @@ impl Cluster {
     /// Relaxes the checks for a node that is about to fail in eventual mode. Other nodes may route writes to it until
     /// they detect the failure. Such a write has no ticket in this mode, so it is not sent again (invariant 12 of
     /// ARCHITECTURE.md), and may end in `UNKNOWN`.
-    pub(super) fn allow_unknown_writes_via(&mut self, lost: usize) {
+    pub(super) fn allow_unknown_writes_via(&mut self, failing_node: usize) {
         let replicas = Vec::from_iter(self.world.placed_replicas().map(|(node, id, _)| (node, id)));
-        let shards = replicas.iter().filter(|(node, _)| *node == lost).map(|(_, id)| *id);
+        let shards = replicas.iter().filter(|(node, _)| *node == failing_node).map(|(_, id)| *id);
         let routes = shards.flat_map(|id| (0..self.owed.len()).map(move |node| (node, id)));
         let until = self.now() + DETECTION;
         // Only a node without its own replica of a shard routes that shard's writes.
@@ -295,7 +295,7 @@ impl Cluster {
     pub fn wipe(&mut self, node: usize) {
         self.crash(node);
         // The node must fetch all values again, so allow for that traffic.
-        self.meter.offer(self.requests.written().map(|it| it.bytes).sum());
+        self.meter.count_request(self.requests.written().map(|it| it.bytes).sum());
         self.world.perform(Happening::Act(Act::Wipe(node)));
     }
 
@@ -341,7 +341,7 @@ impl Cluster {
         let layout = self.world.setup.layout;
         if layout.is_some() && !order.without.is_empty() {
             // The replicas of a member that is left out move away, and back at its return. Allow for that traffic.
-            self.meter.offer(self.requests.written().map(|it| it.bytes).sum());
+            self.meter.count_request(self.requests.written().map(|it| it.bytes).sum());
         }
         self.requests.strong_since = None;
         let mut next_request_at = Some(self.now());
@@ -395,7 +395,7 @@ impl Cluster {
         self.clients.clear();
         (0..self.owed.len()).for_each(|node| self.world.network.set_delay(node, Duration::ZERO));
         self.await_rest()?;
-        self.trace_step(format!("at rest after {} bytes", self.meter.sent));
+        self.trace_step(format!("at rest after {} bytes", self.meter.bytes_sent));
         self.pass(RECOVERY_TIME)?;
         let received = self.meter.received.clone();
         self.requests.check_contents(&self.world).map_err(|what| self.fault(&what))?;
@@ -515,7 +515,7 @@ impl Cluster {
         let request =
             Request { node, key, is_read, sent_at: self.now(), owed: self.owed[node], client };
         self.trace_detail(key.bytes, || request.to_string());
-        self.meter.offer(key.bytes);
+        self.meter.count_request(key.bytes);
         let command = self.requests.register(request);
         self.step(node, |world| world.with_host(node, |host| host.submit(vec![command])))
     }

@@ -38,7 +38,7 @@ pub(super) struct Meter {
     channels: usize,
     requests: usize,
     offered_bytes: usize,
-    pub(super) sent: usize,
+    pub(super) bytes_sent: usize,
     /// The bytes sent to each node.
     pub(super) received: Vec<usize>,
     /// When each link, port or medium will have drained its queue.
@@ -68,19 +68,19 @@ impl Meter {
             channels: nodes * (nodes - 1) * shards,
             requests: 0,
             offered_bytes: 0,
-            sent: 0,
+            bytes_sent: 0,
             received: vec![0; nodes],
             free_at: BTreeMap::new(),
         }
     }
 
     pub(super) fn reset(&mut self, now: Time) {
-        (self.since, self.requests, self.offered_bytes, self.sent) = (now, 0, 0, 0);
+        (self.since, self.requests, self.offered_bytes, self.bytes_sent) = (now, 0, 0, 0);
         self.received.fill(0);
     }
 
     /// Counts a request with a value of this size.
-    pub(super) fn offer(&mut self, bytes: usize) {
+    pub(super) fn count_request(&mut self, bytes: usize) {
         self.requests += 1;
         self.offered_bytes += bytes + REQUEST_BYTES;
     }
@@ -101,7 +101,7 @@ impl Meter {
             let on_air = bytes * world.network.crossings(from, to);
             self.enqueue(world.now(), Bottleneck::Medium, send_time(self.medium, on_air));
             self.received[to] += bytes;
-            self.sent += bytes;
+            self.bytes_sent += bytes;
         }
     }
 
@@ -133,12 +133,12 @@ impl Meter {
         let (time, needed) = (now.since(self.since), self.offered_bytes * self.peers());
         let idle = ((time.as_secs() as usize + 1) * IDLE_BYTES_MAX + control_bytes) * self.channels;
         let contention = self.requests * CONTENTION_BYTES_MAX * self.received.len() * self.peers();
-        if self.sent <= COPIES_MAX * needed + contention + idle {
+        if self.bytes_sent <= COPIES_MAX * needed + contention + idle {
             return Ok(());
         }
         Err(format!(
             "the nodes have sent {} bytes in {time:.1?} for a load that needs {needed}; by receiver {:?}",
-            self.sent, self.received
+            self.bytes_sent, self.received
         ))
     }
 

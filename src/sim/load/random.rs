@@ -175,18 +175,18 @@ impl Script {
         self.picture_bytes = self.picture_bytes.clamp(STREAM_BYTES / 5, STREAM_BYTES);
         self.begin_episode("a forwarder's fault");
         let writer = self.rng.usize(..self.nodes);
-        let lost = (writer + self.rng.usize(1..self.nodes)) % self.nodes;
+        let failing_node = (writer + self.rng.usize(1..self.nodes)) % self.nodes;
         let key = self.cluster.set(writer, self.picture_bytes)?;
         let one_copy_time =
             self.cluster.transfer_time(self.picture_bytes) / (self.nodes as u32 - 1);
         self.cluster.pass(one_copy_time.mul_f64(self.rng.f64()))?;
         if self.mode == Mode::Eventual {
-            self.cluster.allow_unknown_writes_via(lost);
+            self.cluster.allow_unknown_writes_via(failing_node);
         }
         let fail = [Cluster::crash, Cluster::freeze, Cluster::cut_off][self.rng.usize(..3)];
-        fail(&mut self.cluster, lost);
+        fail(&mut self.cluster, failing_node);
         self.cluster.await_copies(key)?;
-        self.cluster.bring_back(lost)
+        self.cluster.bring_back(failing_node)
     }
 
     /// The primary loses its network for a few seconds. Its clients' requests must end while the stream goes on.
@@ -195,14 +195,14 @@ impl Script {
         self.cluster.settle()?;
         self.picture_bytes = STREAM_BYTES;
         self.begin_episode("an outage in a stream");
-        let lost = self.cluster.primary().unwrap_or(0);
+        let failing_node = self.cluster.primary().unwrap_or(0);
         let pause = self.cluster.transfer_time(self.picture_bytes).max(1_000 * MS);
-        let writer = (lost + self.rng.usize(1..self.nodes)) % self.nodes;
+        let writer = (failing_node + self.rng.usize(1..self.nodes)) % self.nodes;
         self.cluster.start_writer(writer, self.picture_bytes, pause);
         self.cluster.pass(MS * self.rng.u32(STREAM_LEAD_MS))?;
-        self.cluster.cut_off_while_writing(lost)?;
+        self.cluster.cut_off_while_writing(failing_node)?;
         self.cluster.pass(MS * self.rng.u32(1_000..4_000))?;
-        self.cluster.bring_back(lost)?;
+        self.cluster.bring_back(failing_node)?;
         self.cluster.await_replies()
     }
 
@@ -230,18 +230,18 @@ impl Script {
         }
         self.begin_episode("a failover");
         let any = self.rng.usize(..self.nodes);
-        let lost = self.cluster.primary().filter(|_| self.rng.u8(..4) > 0).unwrap_or(any);
+        let failing_node = self.cluster.primary().filter(|_| self.rng.u8(..4) > 0).unwrap_or(any);
         let key = self.post()?;
         if self.rng.bool() {
-            self.cluster.crash(lost)
+            self.cluster.crash(failing_node)
         } else {
-            self.cluster.cut_off(lost)
+            self.cluster.cut_off(failing_node)
         }
         self.cluster.pass(MS * self.rng.u32(..3_000))?;
         self.cluster.await_replies()?;
-        self.cluster.get((lost + self.rng.usize(1..self.nodes)) % self.nodes, key)?;
+        self.cluster.get((failing_node + self.rng.usize(1..self.nodes)) % self.nodes, key)?;
         self.cluster.await_replies()?;
-        self.cluster.bring_back(lost)?;
+        self.cluster.bring_back(failing_node)?;
         self.cluster.pass(1_000 * MS)
     }
 

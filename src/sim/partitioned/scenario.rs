@@ -103,7 +103,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "shards-orphans",
         about: "partitioned: a retired node takes writes and misses a switch to strong mode",
         replicas_min: 2,
-        draw: ScriptBuilder::missed_switch,
+        draw: ScriptBuilder::add_missed_switch,
     },
     Scenario {
         name: "shards-replace",
@@ -115,7 +115,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "shards-outvoted",
         about: "partitioned: after strong mode two nodes are lost, a third leaves, and strong mode returns",
         replicas_min: 3,
-        draw: ScriptBuilder::lost_voters,
+        draw: ScriptBuilder::add_lost_voters,
     },
     Scenario {
         name: "shards-blocked",
@@ -323,7 +323,7 @@ impl ScriptBuilder {
     }
 
     /// An initial member is isolated and retired, and the others then switch to strong mode.
-    fn missed_switch(&mut self) {
+    fn add_missed_switch(&mut self) {
         self.add_joins(2..=2);
         let (at, node) =
             (self.random_time() / 3, self.rng.usize(..self.script.setup.initial_members));
@@ -350,7 +350,7 @@ impl ScriptBuilder {
     /// The cluster starts in strong mode and switches to eventual mode. Then two nodes are lost at once, a third
     /// leaves, and strong mode is requested again. There are at least 6 nodes, so that the control shard has five
     /// voters and survives the loss.
-    fn lost_voters(&mut self) {
+    fn add_lost_voters(&mut self) {
         let initial_members = self.script.setup.initial_members;
         self.start_in_strong_mode()
             .script

@@ -547,11 +547,11 @@ fn toggle_brief(builder: &mut PlanBuilder) {
     let times = builder.rng.usize(1..4);
     builder.add_switches(times);
     // Pauses and departures are not mixed: a paused node would miss `Act::Go`, and never finish leaving.
-    let some_leave = builder.rng.bool();
+    let allows_departures = builder.rng.bool();
     for _ in 0..builder.rng.usize(1..4) {
         match builder.rng.usize(..6) {
             4 => builder.add_absence(),
-            5 if !some_leave => builder.add_pauses(1),
+            5 if !allows_departures => builder.add_pauses(1),
             5 => builder.add_departure(),
             kind => builder.add_common_fault(kind),
         }

@@ -61,10 +61,10 @@ pub(in crate::sim::partitioned) fn check_deletion(
 pub(in crate::sim::partitioned) fn mark_lost_writes(
     world: &World,
     layout: Layout,
-    lost: Vec<(ShardId, VersionVector)>,
+    crashed_vectors: Vec<(ShardId, VersionVector)>,
     records: &mut [Record],
 ) {
-    for (id, vector) in lost {
+    for (id, vector) in crashed_vectors {
         let seen_dots = |shard: &Shard| (shard.vector().clone(), shard.state().fold().cloned());
         let others: Vec<_> = (0..world.plan().nodes)
             .filter_map(|node| match world.host(node) {

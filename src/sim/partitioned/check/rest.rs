@@ -70,12 +70,12 @@ fn unready_reason(world: &World, node: usize) -> Option<String> {
     let reason = |result| if let Readiness::Unready(why) = result { Some(why) } else { None };
     let role = |id| overview.table().placement(id)?.role(overview.me);
     let mut serving = host.data_shards().filter(|(id, _)| role(*id) == Some(Role::Serving));
-    let of_replica = |(_, shard)| {
+    let replica_reason = |(_, shard)| {
         readiness::replica_starting(&overview, shard, now)
             .or_else(|| reason(readiness::replica(shard)))
     };
     reason(readiness::node(&overview, host.home()?, now))
-        .or_else(|| serving.find_map(of_replica))
+        .or_else(|| serving.find_map(replica_reason))
         .or_else(|| readiness::cluster_starting(&overview, host.home()?))
         .or_else(|| readiness::voters_starting(&overview, &reports))
 }

@@ -70,8 +70,9 @@ impl StatusChecker {
             waiting.filter(|(id, placement)| !placement.is_at_rest() && !is_explained(*id));
         let stall_of = |(id, placement): (ShardId, &Placement)| {
             let table_version = placement.changed_in;
-            let known = self.unexplained.get(&id).filter(|it| it.table_version == table_version);
-            (id, known.copied().unwrap_or(Stall { table_version, since: world.now() }))
+            let ongoing_stall =
+                self.unexplained.get(&id).filter(|it| it.table_version == table_version);
+            (id, ongoing_stall.copied().unwrap_or(Stall { table_version, since: world.now() }))
         };
         self.unexplained = waiting.map(stall_of).collect();
         match self.unexplained.iter().find(|(_, stall)| world.now().since(stall.since) > STALL_TIME)
