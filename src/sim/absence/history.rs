@@ -142,7 +142,9 @@ impl KeyHistory {
         let is_just_above =
             |last: Stamp| (stamp.epoch, stamp.lamport.0) == (last.epoch, last.lamport.0 + 1);
         if !last.is_some_and(is_just_above) {
-            return Err(format!("the end has the stamp {stamp}, after writes up to {last:?}"));
+            return Err(format!(
+                "the expiry's delete has the stamp {stamp}, after writes up to {last:?}"
+            ));
         }
         self.add(
             Call { client_node: view.node, actions: vec![Action::DeleteExpired], wall },

@@ -99,7 +99,7 @@ fn assert_reports_conflicts(layout: Option<Layout>) {
         let expected = CONFLICTS.iter().map(|(key, ..)| key.to_string()).collect();
         assert_eq!(
             lan.losses.conflicted_keys, expected,
-            "{mode}, node {node_with_higher_stamps} is ahead"
+            "{mode}, node {node_with_higher_stamps} has the higher stamps"
         );
     }
 }
