@@ -392,8 +392,8 @@ impl Oracle {
         later.any(|write| write.cell(key).is_some())
     }
 
-    /// Records that a cell of a write has reached a node, and returns the conflict that the node should report. `is_merged`
-    /// says that the node merges the cell, rather than skipping it as already known.
+    /// Records that a cell of a write has reached a node, and returns the conflict that the node should report.
+    /// `is_merged` says that the node merges the cell, rather than skipping it as already known.
     pub(super) fn deliver(
         &mut self,
         node: usize,

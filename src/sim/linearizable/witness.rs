@@ -180,8 +180,8 @@ impl<'a> Replay<'a> {
         Explanation::None
     }
 
-    /// Returns the unknown operations, sent no later than `deadline`, that may follow `used`. It takes the earliest for each
-    /// action, and no blind write that would overwrite the previous operation.
+    /// Returns the unknown operations, sent no later than `deadline`, that may follow `used`. It takes the earliest for
+    /// each action, and no blind write that would overwrite the previous operation.
     fn candidates(&self, used: &[usize], deadline: Time) -> Vec<usize> {
         let mut candidates: Vec<usize> = Vec::new();
         for (index, operation) in self.unknown.iter().enumerate() {
