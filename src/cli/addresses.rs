@@ -10,8 +10,8 @@ pub(super) fn reachable(listen: SocketAddr) -> String {
     all_reachable(listen).swap_remove(0)
 }
 
-/// Returns all LAN addresses as a value of `--peer`. The default route's address is not enough, because it may belong
-/// to a NAT or VPN that no peer can reach.
+/// Returns every address of `all_reachable` as one value of `--peer`. The default route's address is not enough,
+/// because it may belong to a NAT or VPN that no peer can reach.
 pub(super) fn as_peers(listen: SocketAddr) -> String {
     all_reachable(listen).join(",")
 }

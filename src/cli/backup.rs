@@ -101,7 +101,8 @@ pub(super) fn print_warning(warning: Option<String>) {
 
 /// Runs `quorumor backup`.
 pub async fn run(mut args: BackupArgs) -> Exit {
-    // With `quorumor backup ADDR`, the address becomes the file's name, and the default node is backed up.
+    // A user who types `quorumor backup ADDR` has forgotten FILE. The address would then silently become the file's
+    // name, and the default node would be backed up.
     if args.address.is_none() && args.file.to_string_lossy().parse::<std::net::SocketAddr>().is_ok()
     {
         eprintln!(

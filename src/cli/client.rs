@@ -47,7 +47,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a command tries to reach a node that is starting.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The largest response body. The status of 1,000 peers takes a tenth of this.
+/// The largest response body, unless the caller sets its own limit. The status of 1,000 peers takes a tenth of this.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// How many leading bytes of a password file are used. Clients of 0.1.0 send only this prefix.
@@ -334,7 +334,8 @@ impl Connection {
                 io::ErrorKind::ConnectionRefused => FetchError::NoNode(to.no_node_advice("--http")),
                 _ => error.into(),
             })?;
-        // The `Host` header must be the IP address, because the node rejects host names.
+        // Send the IP address as the `Host` header. Without the password, the node rejects every host name but
+        // `localhost`.
         let address = stream.peer_addr()?;
         let (sender, driver) =
             hyper::client::conn::http1::handshake(FuturesIo::new(stream)).await?;
@@ -350,9 +351,8 @@ impl Connection {
         body: Option<Body>,
     ) -> Result<Response<Incoming>, FetchError> {
         if body.is_some() {
-            // A node that denies an upload closes the connection, and the write error would hide the reason. So probe
-            // with a GET first. The node checks access before the method, so the GET reveals a denial and has no side
-            // effects.
+            // A node that denies an upload closes the connection, and the write error would hide the reason. So send a
+            // GET first. The node checks access before the method, so the GET reveals a denial and has no side effects.
             let probe = self.request(Method::GET, path, None).await?;
             if matches!(probe.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
                 return Ok(probe);
@@ -369,8 +369,8 @@ impl Connection {
         path: &str,
         body: Option<Body>,
     ) -> Result<Response<Incoming>, FetchError> {
-        // If a request that changes something is cut off, the error must say that it may have been applied. Dry runs
-        // and `/inspect` are POSTs that change nothing.
+        // If a request that changes something is cut off, the error must say that it may have been applied. Every POST
+        // counts as a change, except `/inspect` and those whose query ends in `dry-run`.
         let is_change = method == Method::POST && !path.ends_with("dry-run") && path != "/inspect";
         let request = Request::builder().method(method).uri(path);
         let mut request = request.header(HOST, self.address.to_string()).header(HEADER, "1");

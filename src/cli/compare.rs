@@ -1,11 +1,11 @@
 //! `quorumor compare`: its arguments, their validation, and the writing of reports.
 //!
 //! A *run* applies one load of writes to one cluster, and measures it. Every *axis* (a varied parameter, such as
-//! `--nodes`) takes a list, and all combinations are run. A *question* is a named, predefined comparison, as in
-//! `quorumor compare failover`. `--quick` changes only the defaults, so it combines with every other flag.
+//! `--nodes`) takes a list, and the combinations of their values are run. A *question* is a named, predefined
+//! comparison, as in `quorumor compare failover`. `--quick` changes only the defaults, so other flags override it.
 //!
-//! Tables go to standard output; if JSON or CSV goes there (`-`), the table goes to standard error. Progress is shown
-//! on standard error and only on a terminal.
+//! Tables go to standard output; if JSON, CSV or HTML goes there (`-`), the table goes to standard error. The progress
+//! bar is drawn on standard error, and only on a terminal.
 
 pub(super) mod attach;
 mod challenge;
@@ -286,10 +286,10 @@ struct LoadDefaults {
     rate: f64,
 }
 
-/// With these defaults, 8 configurations of 3 runs of 2.5 s take about 90 s, including set-up.
+/// The default comparison has 12 configurations. With 3 runs of 2.5 s each, their loads take 90 s.
 const LOAD_DEFAULT: LoadDefaults = LoadDefaults { writes: 500, rate: 200.0 };
 
-/// With `--quick`, 4 configurations of 3 runs of 1 s take about 20 s, including set-up.
+/// `--quick` has 6 configurations. With 3 runs of 1 s each, their loads take 18 s.
 const LOAD_QUICK: LoadDefaults = LoadDefaults { writes: 300, rate: 300.0 };
 
 /// Checks that each number is within its bounds.
@@ -321,7 +321,7 @@ fn check_numbers(config: &CompareConfig) -> Result<(), CompareArgsError> {
 /// The lowest rate: one write in 1,000 seconds. Anything slower is not a meaningful load.
 const RATE_MIN: f64 = 0.001;
 
-/// The shortest gossip interval. Timers overshoot even this one by about a tenth.
+/// The shortest gossip interval. At this length, timers already fire about a tenth too late.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// The longest interval or deadline: an hour, which is enough for an interactive command.

@@ -220,7 +220,7 @@ pub async fn run(args: DevArgs) -> Exit {
             Wake::Toggled => {}
         }
     }
-    // Close the peers concurrently, because each waits up to a second for peers behind a cut or slow link.
+    // Close the peers concurrently, because each can wait a second or more for peers behind a cut or slow link.
     let closing: Vec<_> = peers.into_iter().map(|peer| task::spawn(peer.close())).collect();
     for peer in closing {
         peer.await;

@@ -1,8 +1,8 @@
 //! `quorumor invite`: hands the secret of a running member to machines that know a code.
 //!
 //! An *invitation* is a TCP listener, at the port number of the member's UDP port, that sends the secret to each
-//! machine with the right code. `node --create` serves one inside the node, and `quorumor invite` serves one in its own
-//! process.
+//! machine with the right code. The `--create` of `node` or `facetwit` serves one inside the node, and `quorumor
+//! invite` serves one in its own process.
 //!
 //! The member's HTTP API says where its secret file is, and never what is in it. So only an account that can read the
 //! file can invite.
@@ -199,7 +199,8 @@ async fn serve_invitation(
     if printed != Exit::Ok {
         return Err(printed);
     }
-    // Switch to non-blocking output, because selecting the code in a Windows console pauses the output.
+    // Switch to non-blocking output. Selecting the code in a Windows console pauses the output, and a blocked print
+    // would stall the invitation.
     super::terminal::detach();
     let (mut admitted, of_total) = (0, machines.map(|it| format!(" of {it}")).unwrap_or_default());
     // Each attempt is reported with the machine's name, or `None` if its code was wrong.

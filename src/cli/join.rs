@@ -30,8 +30,8 @@ pub(super) const BY_FACETWIT: &str = "# `quorumor facetwit` starts as this membe
 pub(super) enum JoiningProgram {
     #[default]
     Node,
-    /// FaceTwit's guided steps write keys and switch the mode, so without a flag it resumes only a cluster that
-    /// FaceTwit itself joined.
+    /// FaceTwit's guided steps write keys and switch the mode, which could harm a cluster that has another purpose.
+    /// Without a flag, it therefore resumes only a cluster that FaceTwit itself has joined or created.
     FaceTwit,
 }
 
@@ -94,7 +94,8 @@ async fn join(settings: &Settings, code: Code, program: JoiningProgram) -> Resul
     Ok(target)
 }
 
-/// Refuses a directory that holds another cluster's data, which the members would reject later anyway.
+/// Refuses a directory that has data or knows members, unless `--merge` is given. The new cluster's members would
+/// reject such a node anyway, after the code has been used up.
 fn check_unused(data: &Path, settings: &Settings) -> Result<(), Exit> {
     if settings.merge || !stored::is_used(data) {
         return Ok(());
@@ -106,7 +107,8 @@ fn check_unused(data: &Path, settings: &Settings) -> Result<(), Exit> {
     )))
 }
 
-/// Redeems the code at the `--peer` addresses or, without any, at this machine and every node on the LAN.
+/// Redeems the code at the `--peer` addresses. Without any, tries this machine's nodes and then, unless discovery is
+/// off, those on the LAN.
 async fn redeem_code(settings: &Settings, code: Code) -> Result<Admission, Exit> {
     let name = settings.name();
     let peers: Vec<_> = settings.peer.iter().flatten().collect();

@@ -22,8 +22,8 @@ pub(super) struct KeyCount {
 }
 
 impl KeyCount {
-    /// Adds the keys of one block of records; no key spans two blocks. Returns `None` if this release cannot decode the
-    /// block.
+    /// Adds the keys in `records`, which is one piece of a backup; no key spans two pieces. Returns `None` if this
+    /// release cannot decode the piece.
     pub(super) fn with_records(mut self, records: &[u8]) -> Option<Self> {
         let (mut cells, now) = (restore::cells(records).ok()?, moment().wall);
         cells.retain(|BackedUp(kept)| !kept.cell.key.is_internal());
@@ -46,8 +46,8 @@ impl KeyCount {
     }
 }
 
-/// A reader that counts the keys of the backup passing through it. It stops counting at the first corruption, and
-/// leaves the error to its consumer.
+/// A reader that counts the keys of the backup passing through it. It stops counting at the first data that it cannot
+/// decode, and leaves the error to its consumer.
 pub(super) struct KeyCountingReader<R> {
     source: R,
     /// The parser of the backup; `None` once counting has stopped.

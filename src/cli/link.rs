@@ -120,7 +120,7 @@ async fn send(node: &Endpoint, post: Option<(&str, Value)>) -> Result<Value, Fet
     )?)
 }
 
-/// Parses a percentage into a fraction. The `%` sign is required, because a bare 0.5 could mean either.
+/// Parses a percentage into a fraction. Only 0 may lack the `%` sign, because a bare 0.5 could also mean a fraction.
 fn parse_loss(text: &str) -> Result<f64, String> {
     let percent = text.trim().strip_suffix('%').or((text.trim() == "0").then_some("0"));
     match percent.and_then(|number| number.trim().parse::<f64>().ok()) {

@@ -160,8 +160,9 @@ pub async fn retire(mut args: RetireArgs) -> Exit {
         retired.map(|answer| format!("{answer:#}\n")).collect()
     } else {
         print_warning(&last_success);
-        // Search all responses, because the node stops reporting itself as a minority once enough others are
-        // retired.
+        // `caution` warns that this node was in a minority, which can now become a separate cluster. Search all
+        // responses for it, because the later ones lack it once the retirements have turned the minority into a
+        // majority.
         if let Some(caution) = answers.iter().find_map(|it| it["caution"].as_str()) {
             eprintln!("quorumor: {caution}");
         }

@@ -1,4 +1,4 @@
-//! The command line: one file per command.
+//! The command line. Each command, or group of related commands, has its own module.
 //!
 //! Data goes to standard output, everything else to standard error. A setting is taken from its
 //! flag, else from its `QUORUMOR_*` variable, else from the file that `--config` names, else it has
@@ -159,8 +159,8 @@ fn program() -> clap::Command {
     help::arrange(Cli::command())
 }
 
-/// Parses the command line, or exits. A command that names two nodes is refused, since it might act on the wrong one,
-/// and for example stop it.
+/// Parses the command line, or exits. It refuses a command that names its node twice, as with both ADDR and `--http`.
+/// Otherwise a command such as `leave` might act on the wrong node.
 fn parse_command() -> Command {
     let arguments = usage::arguments();
     let wants_short_help = arguments.iter().any(|argument| argument == "-h");
@@ -228,7 +228,7 @@ pub fn main() -> ExitCode {
             "warn,quinn=error,rustls=error,quorumor::server::admin::diagnosis=error,\
              quorumor::server::admin::conflicts=error"
         }
-        // These commands may start and stop dozens of nodes, and print their own reports.
+        // The other commands print their own reports, and some start and stop dozens of nodes.
         _ => "error",
     };
     let _flush_guard = terminal::FlushOnDrop;

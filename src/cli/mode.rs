@@ -16,7 +16,7 @@ use crate::protocol::operation::Mode;
 use crate::system::advice::quoted;
 use crate::text::counted;
 
-/// The timeout of a switch request. The node itself waits about 85 s on the slowest links.
+/// The timeout of a switch request. It exceeds the 70 s for which a node of a partitioned cluster waits for the shards.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// How often the switch's progress is polled.
@@ -67,7 +67,8 @@ pub(super) enum ModeOrAddress {
     Address(HttpAddress),
 }
 
-/// Parses a mode or an address. A bare name is always read as a mode, so that a typo is reported instead of dialled.
+/// Parses a mode or an address. A bare name other than `localhost` is read as a mode, so that a typo is reported
+/// instead of dialled.
 pub(super) fn mode_or_address(text: &str) -> Result<ModeOrAddress, String> {
     if text.contains(['.', ':']) || text == "localhost" || parse::port_only(text)?.is_some() {
         return text.parse().map(ModeOrAddress::Address);

@@ -194,8 +194,9 @@ async fn resolve_settings(args: NodeArgs) -> Result<(Settings, StartContext), Ex
     let settings = join::resolve_settings(settings, args.join, JoiningProgram::Node).await?;
     let settings = siblings::add_peers_and_shared_settings(settings);
     siblings::check_related(&settings)?;
-    // A member that is started without its secret would run alone, so refuse that unless `--listen` names a host
-    // explicitly. An in-memory node with any `--listen` is a throwaway node, which only gets a warning in its banner.
+    // A member that is started without its secret would run alone, so refuse that. The user can insist by giving
+    // `--listen` a host, other than this machine's name if that resolves to loopback. For an in-memory node any
+    // `--listen` is enough, because it is then taken for a throwaway node. In both cases the banner has a warning.
     let requires_secret = settings.data_directory().is_some() || settings.listen.is_none();
     match (stored::missing_secret(&settings).filter(|_| requires_secret), settings.listen) {
         (Some(reason), None | Some(parse::Listen::Port(_) | parse::Listen::OwnName(_))) => {

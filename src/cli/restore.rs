@@ -4,7 +4,8 @@
 //! (`import::backup`), and `--data` builds a data directory without any node.
 //!
 //! A file is validated in full before any of it is sent, so a damaged or truncated backup changes nothing. A pipe
-//! cannot be read twice, so after an error the command reports what it had already restored.
+//! cannot be read twice. `--as-new` therefore copies it to a temporary file first. The default way posts it unchecked,
+//! and after an error reports what the node had already restored.
 
 use std::ffi::OsString;
 use std::fs::File;

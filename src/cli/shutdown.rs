@@ -31,7 +31,7 @@ impl Shutdown {
         Ok((Self(Signals::new([Signal::Int, Signal::Term])?), Signals::new([Signal::Hup])?))
     }
 
-    /// Waits for a shutdown signal. A second signal then exits the process immediately.
+    /// Waits for a shutdown signal. A second signal, other than SIGHUP, then exits the process immediately.
     pub async fn requested(self) {
         let Self(mut signals) = self;
         if let Some(Ok(signal)) = signals.next().await {

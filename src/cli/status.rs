@@ -260,7 +260,7 @@ fn unlinked_text(status: &Value) -> Vec<String> {
     count.into_iter().chain(lines).collect()
 }
 
-/// Formats the progress of a full sync from a peer (`fill` in the JSON), if one is running.
+/// Formats the progress of a full sync or a long catch-up (`fill` in the JSON), if one is running.
 fn sync_text(status: &Value) -> Option<String> {
     let progress = status.get("fill")?.as_object()?;
     let number = |name: &str| progress.get(name).and_then(Value::as_f64).unwrap_or_default();
@@ -365,6 +365,7 @@ fn agreement_text(agreement: &Value, members: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    /// The example in `docs/operations.md` is exactly what `backlog_text` prints.
     #[test]
     fn the_manual_quotes_the_backlog() {
         let status = serde_json::json!({ "backlog": {

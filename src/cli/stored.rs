@@ -43,8 +43,9 @@ impl JoinFiles {
             mut peer,
             ..
         } = Settings::read(&self.settings_file(data))?;
-        // The stored peer is the inviter, which is needed only until the first link. Before that the node knows no
-        // other member, and without the inviter it would start a cluster of its own.
+        // The stored peer is the inviter. Until its first link the node knows no other member, and without the
+        // inviter's address it would start a cluster of its own. Once it has recorded members, it no longer needs that
+        // address.
         if self == Self::JOINED && knows_members(data) {
             peer.clear();
         }
@@ -99,9 +100,9 @@ pub(super) fn open(data: &Path) -> Result<Directory, Exit> {
     }
 }
 
-/// Implements `--create`: stores a new secret, or the one in `--secret-file`, unless one is stored already. The stored
-/// settings begin with `heading`. Returns whether to open an invitation, which is the case if the directory records no
-/// other member.
+/// Stores a new secret, or the one in `settings.secret_file`, unless one is stored already. This implements `--create`,
+/// and also copies the secret of another `--instance`. The stored settings begin with `heading`. Returns whether to
+/// open an invitation, which is the case if the directory records no other member.
 pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
     // Validate before storing, because an invalid name would make later starts fail.
     if let Some(invalid) = name_problem("--cluster", settings.cluster.as_deref()) {
@@ -154,7 +155,8 @@ fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), Exit> {
     differing.map_or(Ok(()), |(flag, _)| refuse(flag, &settings_path))
 }
 
-/// Returns a warning if the data directory was used with a secret, and `settings` have none.
+/// Returns a warning if `settings` have no secret, but the data directory was used with one. For an in-memory node, see
+/// `ignored_member_warning`.
 pub(super) fn missing_secret(settings: &Settings) -> Option<String> {
     if settings.secret_file.is_some() {
         return None;

@@ -1,7 +1,7 @@
 //! Writes to stdout and stderr on dedicated threads, so that a paused terminal or a full pipe cannot block a node.
 //!
-//! Log output always goes through these queues. A long-running command calls [`detach`], after which all of its output
-//! does. A full queue drops its oldest lines, so a process's final messages are never lost.
+//! Log output always goes through these queues. A long-running command calls `detach`, after which `exit::print` and
+//! `eprintln!` do too. A full queue drops its oldest lines, so that it keeps a process's final messages.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;
@@ -186,6 +186,7 @@ impl Drop for FlushOnDrop {
 mod tests {
     use super::*;
 
+    /// Holding the lock of `WRITTEN` blocks the output thread, while 3,000 lines of 1 KiB overflow the queue of 1 MiB.
     #[test]
     fn a_blocked_output_keeps_the_newest_lines_and_counts_the_others() {
         static WRITTEN: Mutex<Vec<u8>> = Mutex::new(Vec::new());

@@ -1,5 +1,5 @@
-//! The comparison that the dashboard offers: the equivalent of `compare --attach --quick` in both modes. It runs inside
-//! the node, so its requests to the members need no HTTP.
+//! The comparison that the dashboard offers: the equivalent of `compare --attach --quick --runs 1` in both modes. It
+//! runs inside the node, so its requests to the members need no HTTP.
 
 use clap::{Args, FromArgMatches};
 use futures_lite::future::{self, Boxed};

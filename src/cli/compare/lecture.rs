@@ -79,7 +79,8 @@ pub(super) async fn run(options: &Options) -> Exit {
                 lecture.add(json);
                 has_converged &= question_converged;
             });
-        // A signal that arrived during the question ends the lecture. An unanswered question counts as missing.
+        // A signal that arrived during the question ends the lecture. If that question has no answer, it is reported as
+        // missing together with the later ones.
         let remaining = &questions[index + usize::from(answered.is_ok())..];
         if future::poll_once(signals.next()).await.is_some() && !remaining.is_empty() {
             errors.push(format!("The lecture was interrupted. Missing: {}.", names(remaining)));

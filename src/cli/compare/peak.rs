@@ -45,7 +45,7 @@ const FLAGS: [&str; 16] = [
     "csv",
 ];
 
-/// The most nodes. Each is a process, to which the load generator opens 48 connections.
+/// The most nodes. Each is a process, to which the load generator opens at least 48 connections.
 const NODES_MAX: usize = 32;
 
 /// The maximum total size of all replicas' values, which must fit a laptop's memory along with the nodes' buffers.
@@ -93,7 +93,8 @@ pub(super) async fn run(options: &Options) -> Exit {
     }
 }
 
-/// Runs the measurement. It fails only for invalid flags; other errors are recorded in the report.
+/// Runs the measurement. It fails only for invalid flags or unusable output files. Other errors are recorded in the
+/// report.
 pub(super) async fn measure(options: &Options) -> Result<Report, String> {
     let mut plan = Plan::of(options).map_err(|it| options.with_defaults_note(&it))?;
     check_outputs(options)?;
@@ -200,7 +201,8 @@ impl Plan {
     }
 }
 
-/// Returns the caveats for the report. Its *projection* extrapolates the measured rate to cores that are not shared.
+/// Returns the caveats for the report. All nodes and clients share this machine's cores, so the report also has a
+/// *projection*: the rate that is estimated for a machine per node and a core per thread.
 fn report_notes(setups: &[Setup]) -> Vec<String> {
     let takes_shard_lock = |setup: &Setup| {
         setup.workload.read_share() < 1.0 || setup.consistency == Consistency::Strong

@@ -4,8 +4,9 @@
 //! is a named, predefined comparison. A *store* is an external Redis-protocol system (`--against`), and a *program* is
 //! a user's own node for Maelstrom's broadcast protocol (`--program`).
 //!
-//! In `Axes`, `levels` holds `--consistency`, `methods` holds `--strategies` and `mixes` holds `--workload`. An empty
-//! list means that the flag was not given.
+//! In `Axes`, `levels` holds `--consistency`, `methods` holds `--strategies` and `mixes` holds `--workload`. Such a
+//! list is empty if its flag was not given. The axes *vary gossip* if they compare something that only eventual mode
+//! has: topologies, rumors, classic rounds, or several intervals or fan-outs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -106,7 +107,8 @@ impl Plan {
                 .topology
                 .check(point.configuration.nodes, &point.configuration.profile)?;
         }
-        // Only the points whose strategy uses the fan-out get a value from its list. Reject a list that none uses.
+        // Only a point whose strategy uses the fan-out takes its value from `--fanout`. If no point does, a list of
+        // fan-outs would compare nothing, so reject it.
         if axes.fanouts.len() > 1
             && !is_attached
             && points.iter().all(|it| it.config.fanout == config.fanout)
@@ -237,17 +239,18 @@ fn drop_missing_backups(points: &mut Vec<Point>) -> Result<(), String> {
     Ok(())
 }
 
-/// Drops the points in which `--down N` would stop every node of one of the smaller clusters. A point whose N would
-/// stop even the largest cluster stays, so that `check_point` reports the mistake.
+/// Drops the points in which `--down N` would stop every node, such as the one with 3 nodes in `--nodes 3,5 --down 3`.
+/// If N would stop even the largest cluster, its points stay, so that `check_point` reports the mistake.
 fn drop_total_failures(points: &mut Vec<Point>) {
     let largest = points.iter().map(|it| it.configuration.nodes).max().unwrap_or(0);
     points.retain(|point| !(point.configuration.nodes..largest).contains(&point.conditions.down));
 }
 
-/// Under the reduced defaults for large clusters, drops the points of strong mode that do not fit into memory. Returns
-/// a note if strong mode is missing at any size.
+/// Under the reduced defaults for large clusters (`has_large_defaults`), drops the points of strong mode that do not
+/// fit into memory. Returns a note if those defaults leave strong mode out at any size.
 fn limit_strong_mode(args: &CompareArgs, axes: &Axes, points: &mut Vec<Point>) -> Option<String> {
-    // Those defaults have strong points only with `--fail-if`; otherwise `build_config` has left the mode out.
+    // Without `--fail-if`, `build_config` has already left strong mode out, and only the note is missing. `--voters`
+    // and axes that vary gossip choose the mode themselves, so the reduced defaults do not limit it there.
     let is_large =
         has_large_defaults(args, axes) && axes.voters.is_empty() && !axes.varies_gossip();
     let count_before = points.len();
@@ -314,7 +317,7 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
     if args.strategies.is_none() {
         config.strategies.truncate(1);
     }
-    // Strong mode neither gossips nor runs programs, so only the first mode, eventual, remains.
+    // Gossip's parameters and programs do not apply to strong mode, so keep only the first mode, which is eventual.
     if axes.varies_gossip() || !axes.programs.is_empty() {
         config.consistency.truncate(1);
     }
@@ -347,8 +350,9 @@ fn build_config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, Compar
     Ok(config)
 }
 
-/// Fills in the default axes. With `--voters` alone, the rows stop 0, 1, 2, … nodes until the majority is gone.
-/// Programs get a grid, as in Maelstrom, because flooding a mesh takes n² messages.
+/// Fills in the default axes. With `--voters` and no `--down`, `--read-at`, `--workload` or profile with faults, the
+/// rows stop 0, 1, 2, … nodes until the majority is gone. Programs get a grid, as in Maelstrom, because flooding a mesh
+/// takes n² messages.
 fn add_default_lists(axes: &mut Axes, config: &CompareConfig) {
     let profiles = || config.links.iter().map(|links| &links.profile);
     if let Some(voters_max) = axes.voters.iter().max()
@@ -429,7 +433,7 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
 
 /// Rejects the lists that cannot be used together.
 fn check_contradictions(axes: &Axes, is_attached: bool) -> Result<(), CompareArgsError> {
-    // Without `--consistency`, `--voters` selects strong mode alone, and an axis of gossip selects eventual mode alone.
+    // Without `--consistency`, `--voters` selects strong mode alone, and varying gossip selects eventual mode alone.
     let is_only_strong = axes.levels.len() + axes.voters.len() > 0
         && axes.levels.iter().all(|it| it.mode == Consistency::Strong);
     let has_strong = (axes.levels.is_empty() && !axes.varies_gossip())

@@ -20,7 +20,7 @@ use crate::system::{Signal, Signals};
 use crate::task;
 use crate::text::counted;
 
-/// A comparison that is expected to take at least this long prints its estimate first.
+/// A comparison that is expected to take at least this long prints its estimate first, unless it is a named question.
 const ESTIMATE_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// The report's note on why the figures of a `--program` differ from those that Maelstrom prints.
@@ -43,8 +43,10 @@ pub(super) fn export_failed(error: io::Error) -> String {
 }
 
 /// Executes the first run of every point before any second run, so that a machine that slows down affects all points
-/// equally. After an error, `results` has the finished runs. A `--program` that fails loses only its own runs, but the
-/// comparison ends once every point with a program has failed.
+/// equally. After an error, `results` has the finished runs.
+///
+/// If a `--program` fails, only the later runs of that point are skipped. The comparison ends once every point with a
+/// program has failed.
 pub(super) async fn measure(
     plan: &Plan,
     baseline: Option<&Baseline>,

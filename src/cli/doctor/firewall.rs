@@ -292,7 +292,8 @@ fn nft_rule(text: &str, tokens: &[&str], protocol: &str) -> Rule {
         || matches!(first, "accept" | "drop" | "jump" | "goto")
         || tokens.starts_with(&["meta", "l4proto", protocol])
         || tokens.starts_with(&["ip", "protocol", protocol]));
-    // A port that is not numeric, such as a named set, still counts as a condition.
+    // If the ports cannot be parsed, as in `udp dport @named_set`, `ports` is `None` and the match counts as an unknown
+    // condition.
     Rule { text: text.to_owned(), ports, has_condition, verdict }
 }
 
@@ -361,6 +362,8 @@ fn iptables_rule(text: &str, tokens: &[&str], protocol: &str) -> Rule {
 mod tests {
     use super::*;
 
+    /// Builds an `nft` ruleset whose input chain has these `rules` and this default `policy`. A second chain, `more`,
+    /// drops port 7500 and accepts port 7501.
     fn nft(rules: &str, policy: &str) -> String {
         format!(
             "table inet guard {{\n\tchain entry {{\n\t\ttype filter hook input priority filter; \
@@ -369,6 +372,7 @@ mod tests {
         )
     }
 
+    /// Whether a ruleset of either tool admits UDP packets to `port`.
     fn is_open(text: &str, port: u16) -> bool {
         let chains = if text.starts_with('-') {
             iptables_chains(text, "udp")

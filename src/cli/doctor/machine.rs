@@ -1,6 +1,6 @@
 //! `doctor`'s checks of the clock, the limit on open files and the kernel's UDP buffers.
 //!
-//! The clock matters because each node expires keys by its own time. The order of writes does not depend on it.
+//! The clock matters because keys expire by it. The order of writes depends on it only with `--clock hybrid`.
 
 use std::time::{Duration, SystemTime};
 

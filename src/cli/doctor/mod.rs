@@ -181,8 +181,9 @@ fn check_all(settings: &Settings, running: Option<&RunningNode>) -> Vec<Finding>
     }
     findings.extend(files::check_previous_directory(settings));
     findings.extend(check_ports(settings, running));
-    // Check the LAN permission even before a join, while the node would still listen on loopback. So use the address
-    // that it would have with a secret.
+    // Before a join the node listens on loopback, which needs no permission. Check the address that it will have with a
+    // secret, so that a denial shows before the user tries to join. The denial is a failure only if the node is to
+    // listen on the LAN already, and is not running with all of its links.
     let needs_links =
         !listen.ip().is_loopback() && !running.is_some_and(RunningNode::has_all_links);
     findings.extend(network::check_lan_permission(settings.listen_with_secret(), needs_links));

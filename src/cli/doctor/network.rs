@@ -13,7 +13,8 @@ use crate::system::{self, advice};
 
 /// The port of multicast DNS.
 pub(super) const MDNS_PORT: u16 = 5353;
-/// The smallest MTU for QUIC: packets of 1,200 bytes with the headers of IPv6 and UDP.
+/// The smallest MTU that passes. It is IPv6's minimum, and has room for QUIC's packets of 1,200 bytes with their IP and
+/// UDP headers.
 const MTU_MIN: u32 = 1280;
 
 /// `None` if no node is running; otherwise its process id, if that is visible.
@@ -155,8 +156,8 @@ pub(super) fn check_interfaces(listen: SocketAddr) -> Vec<Finding> {
         )];
     }
     let probes = Vec::from_iter(found.iter().map(check_multicast));
-    // Every Mac has interfaces that refuse multicast. So if it works on one LAN interface, the warnings about the other
-    // interfaces are downgraded.
+    // Every Mac has interfaces that refuse multicast. Discovery needs only one LAN interface on which it works. If
+    // there is one, the warnings about the other interfaces become `ok` findings.
     let lans = lan_indexes(&found);
     let on_lan = found.iter().zip(&probes).filter(|(interface, _)| lans.contains(&interface.index));
     let multicast_works =

@@ -32,7 +32,7 @@ pub(super) fn check_peers(
 ) -> Vec<Finding> {
     // Other checks report the settings that cannot be used.
     let Some(trial) = build_trial(settings, data).map(Arc::new) else { return Vec::new() };
-    // `addresses` are those to probe. `foreign_nodes` are the nodes of other clusters that mDNS finds.
+    // `addresses` will get a trial handshake. `foreign_nodes` are the nodes of other clusters that mDNS finds.
     let (mut findings, mut addresses, mut foreign_nodes) =
         (Vec::new(), BTreeSet::new(), Vec::new());
     for peer in settings.peer.iter().flatten() {
@@ -41,7 +41,7 @@ pub(super) fn check_peers(
             Err(link_failure) => findings.push(failure_finding(peer, link_failure)),
         }
     }
-    // The list of peers may include this node. Do not probe its own advertised address.
+    // The list of peers may include this node, so leave out its own advertised address.
     if let Some(advertised) = &settings.advertise {
         let own_addresses = trial.resolve(&advertised.host, advertised.port).unwrap_or_default();
         addresses.retain(|address| !own_addresses.contains(address));
@@ -54,8 +54,8 @@ pub(super) fn check_peers(
                 None => drop(addresses.insert(address)),
                 Some(link_failure) if !addresses.contains(&address) => {
                     foreign_nodes.push((address, link_failure));
-                    // A foreign node that `--peer` names is probed anyway, and reported then.
                 }
+                // `--peer` names this foreign node, so its trial handshake will report it.
                 Some(_) => {}
             }
         }
@@ -69,7 +69,7 @@ pub(super) fn check_peers(
         let trial = Arc::clone(&trial);
         (address, task::spawn(async move { trial.handshake(address).await }))
     };
-    // Collect the tasks first, so that all probes run concurrently.
+    // Collect the tasks first, so that all handshakes run concurrently.
     for (address, probe) in Vec::from_iter(addresses.into_iter().map(spawn)) {
         let probe = future::block_on(probe);
         findings.push(evaluate_probe(address, named.contains(&address), probe, settings, node));
@@ -112,8 +112,8 @@ pub(super) fn check_unjoined_lan_nodes(settings: &Settings) -> Option<Finding> {
     ))
 }
 
-/// Evaluates the trial handshake (`probe`) with an address at which the node has no link. A successful `probe` holds
-/// the peer's name. `is_named` says whether `--peer` gave the address, as opposed to mDNS.
+/// Evaluates a trial handshake with an address at which the node has no link. On success, `trial_result` has the peer's
+/// name. `is_named` says whether `--peer` gave the address, as opposed to mDNS.
 fn evaluate_probe(
     address: SocketAddr,
     is_named: bool,

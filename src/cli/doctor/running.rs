@@ -47,7 +47,7 @@ impl RunningNode {
     }
 
     /// Fills the settings that are not `given` from the running node, and from what `--create` or `--join` has stored
-    /// in the data directory. The node takes precedence, unless the user has named a directory.
+    /// in the data directory. The node takes precedence, unless the user has passed `--data` or `--durability none`.
     pub(super) fn resolve_settings(&self, mut given: Settings) -> Result<Settings, Exit> {
         if given.data.is_some() || given.data_directory().is_none() {
             return JoinFiles::JOINED
@@ -126,7 +126,7 @@ impl RunningNode {
         peer["cause"].as_str().zip(peer["remedy"].as_str())
     }
 
-    /// Whether the node has peers, and no member is unreachable.
+    /// Whether the node has a link and reports normal service, which implies that no member is unreachable.
     pub(super) fn has_all_links(&self) -> bool {
         self.status["verdict"]["service"] == "normal" && !self.links().is_empty()
     }

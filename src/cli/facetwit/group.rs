@@ -1,8 +1,9 @@
 //! Gives each *group* (a FaceTwit cluster of students' laptops) that this laptop joins its own data directory:
 //! `quorumor-data`, `quorumor-data-2`, …
 //!
-//! A directory stores its group's members, and in strong mode cannot serve without them. A new secret therefore gets
-//! the next directory, and a secret that was used before gets its old one. Nothing is moved or deleted.
+//! A directory records its group's members. If it were reused for another group, its node would in strong mode wait for
+//! the former members, and serve nothing. A new secret therefore gets the next directory, and a secret that was used
+//! before gets its old one. Nothing is moved or deleted.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +17,8 @@ use crate::net::invitation::Code;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::config::CLUSTER_DEFAULT;
 
-/// The highest directory number. Directories may have been deleted, so a gap does not end the search.
+/// The highest directory number. A search tries all numbers up to it, because directories in between may have been
+/// deleted.
 const DIRECTORIES_MAX: usize = 999;
 
 /// The first line of the settings that `--create` stores. It marks the directories that a later `--create` may resume.

@@ -135,8 +135,9 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
 async fn resolve_settings(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit> {
     let settings = settings_from_flags(args);
     let listen = [("--listen", settings.listen_with_secret())];
-    // Fail only if the port is taken, which the first report checks. A directory in use is not an error by itself,
-    // because another group gets the next directory. The second report adds the directory to the message.
+    // Fail only if the port is taken, so the first call leaves the directory out. A directory in use is no error by
+    // itself, because another group gets the next directory. The second call builds the message, which does mention the
+    // directory.
     if (args.create || args.join.is_some() || args.secret_file.is_some())
         && occupied::in_use_message(None, &listen, None).is_some()
         && let Some(report) = occupied::in_use_message(settings.data_directory(), &listen, None)

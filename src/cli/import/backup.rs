@@ -1,8 +1,9 @@
 //! `quorumor restore --as-new`: an import whose source is a backup.
 //!
-//! A backup consists of *pieces*, each holding the cells of some whole keys. Each piece is merged into a temporary
-//! store. That store takes the place of the source server, and answers the read commands of `copy::Copier` as a node
-//! would. Only one piece is therefore in memory at a time, and only the store needs to know how cells make up a value.
+//! A backup consists of *pieces*, each with the cells of some whole keys. (They are unrelated to the pieces in which
+//! nodes transfer large values.) Each piece is merged into a temporary store. That store takes the place of the source
+//! server, and answers the read commands of `copy::Copier` as a node would. This keeps only one piece in memory at a
+//! time, and leaves it to the store to assemble values from cells.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -148,7 +149,7 @@ fn key_names(cells: &[BackedUp], prefix: &[u8]) -> BTreeMap<Database, Vec<Vec<u8
     let mut names = BTreeMap::<_, Vec<Vec<u8>>>::new();
     for cell in cells.iter().filter(|it| !it.is_deletion()).map(|BackedUp(kept)| &kept.cell) {
         let (database, name) = Database::split(&cell.key);
-        // A deadline is a key's TTL, which is not a value.
+        // A `Deadline` cell holds only the key's TTL, so it does not show that the key has a value.
         let is_value = !cell.key.is_internal() && Role::of(&cell.field) != Role::Deadline;
         if is_value && name.starts_with(prefix) {
             let names = names.entry(database).or_default();

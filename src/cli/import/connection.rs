@@ -140,7 +140,7 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Parses a URL, whose own password takes precedence. Errors never quote the URL.
+    /// Parses a URL. A password in the URL takes precedence over `password`. Errors never quote the URL.
     pub(super) fn new(
         side: Side,
         url: &str,
@@ -226,7 +226,8 @@ impl Endpoint {
 
 /// Anything that executes Redis commands, such as a server connection or a piece of a backup.
 pub(super) trait CommandExecutor {
-    /// Sends all commands, then reads their replies. Fails only if the connection does.
+    /// Executes the commands in order, and returns their replies. An error reply is one of the `Replies`. `Err` means
+    /// that the executor itself has failed, as when its connection breaks.
     fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error>;
 }
 
@@ -286,7 +287,7 @@ impl Connection {
     pub(super) fn identify_as_import(&mut self) -> Result<bool, Error> {
         let set_library_name = command("CLIENT", ("SETINFO", "LIB-NAME", COPY_LIBRARY));
         let mut replies =
-            // Probe with `WATCH`: the key does not matter, only whether the command is refused.
+            // Try a `WATCH`: the key does not matter, only whether the command is refused.
             self.pipeline(&[set_library_name, command("WATCH", UNFINISHED), cmd("UNWATCH")])?;
         let refusal = replies.check(2).err();
         Ok(

@@ -3,13 +3,15 @@
 //! - *Whole*: a string or a small collection is written atomically with its TTL.
 //! - *In pages*: a stream or a large collection takes many writes. Meanwhile it is *marked* as unfinished, so that a
 //!   later run can resume it; see `partial`.
-//! - *In one transaction*: a backup cannot change, so its collections are first collected in a `Transaction`. Only a
-//!   key that exceeds the transaction's limit is written in pages.
+//! - *In one transaction*: for a backup's collections. The commands for all pages are first gathered in a
+//!   `Transaction`, and then sent together. Only a key that exceeds the transaction's limit is written in pages.
 //! - *As a draft*: in strong mode, such a large key of a backup is built under a temporary name and then renamed. The
-//!   rename is a single write, so the key must not exceed `WRITE_BYTES_MAX`.
+//!   rename is a single write, so a key above `WRITE_BYTES_MAX` is written in pages under its own name.
 //!
-//! With `--existing skip`, each write is conditional on the key's absence, and none begins with a `DEL`. In eventual
-//! mode a `DEL` would also delete clients' writes that have not yet reached the target node.
+//! With `--existing skip`, a key is written only if the target lacks it. If the target accepts conditional writes, `NX`
+//! or `WATCH` also protects a key that a client creates in the meantime. The copy does not begin with a `DEL`, because
+//! in eventual mode that would also delete clients' writes that have not yet reached the target node. Streams are the
+//! exception, since they need strong mode.
 //!
 //! A problem with one key is recorded in the `Summary`, and the copy goes on. An `Err` that leaves `Copier` aborts the
 //! import.
@@ -42,7 +44,8 @@ const KEY_BYTES_MAX: usize = 64 << 10;
 pub(super) enum FieldTtls {
     /// The source has no such fields.
     Absent,
-    /// The hash counts as failed and is not copied. If it were copied, the next run would skip it and report success.
+    /// The hash counts as failed and is not copied. If it were copied and only reported, the next run would skip it as
+    /// an existing key, and report success although the TTLs are lost.
     Refuse,
     /// The fields are copied without their TTLs.
     Drop,
@@ -168,7 +171,7 @@ impl Copier<'_> {
         if self.existing == Existing::Replace {
             return Ok(names);
         }
-        // `PTTL` shows whether the key exists, and also until when the final verification may expect it.
+        // Use `PTTL` and not `EXISTS`, because the final verification must know when a skipped key expires.
         let checks: Vec<_> = names.iter().map(|name| command("PTTL", name)).collect();
         let requested_at = Instant::now();
         let mut replies = self.target.pipeline(&checks)?;
@@ -280,8 +283,9 @@ impl Copier<'_> {
             (Ok(Some(mut replies)), _) => {
                 for write in group {
                     let written = replies.check(write.commands.len());
-                    // A transaction continues after an error. Roll the partial key back, or the next run would skip it.
-                    // `WRONGTYPE` means that the key is not ours, so it stays.
+                    // A transaction continues after a failed command, and so leaves a partial key. Roll it back, or the
+                    // next run would skip it. `WRONGTYPE` means that a client has created the key with another type, so
+                    // it stays.
                     if written.as_ref().is_err_and(|error| !error.is_wrong_type()) {
                         self.roll_back(write.key)?;
                     }
@@ -539,8 +543,9 @@ impl Copier<'_> {
             }
             target_length = self.target.query(&kind.length_command(name))?;
             if !partial::is_subset(key, target_length, self.source, self.target)? {
-                // The key has elements that the source lacks. If it is long enough, another run may have completed it
-                // without seeing its unfinished mark, so keep it. Otherwise the user must decide.
+                // The key has elements that the source lacks. If it is at least as long as the source's key, it may be
+                // complete: another run may have finished it without seeing the mark, and so left the mark in place.
+                // Keep such a key, unless it is a stream. Otherwise the user must decide.
                 let may_be_whole = target_length >= key.length && kind != Kind::Stream;
                 return if may_be_whole { Ok(None) } else { Err(Error::Diverged) };
             }

@@ -5,7 +5,7 @@ use redis::Cmd;
 use super::connection::{Error, command};
 use crate::protocol::model::slot::slot_of;
 
-/// The most elements in one read or write. It is below the 1,000 that eventual mode replicates atomically.
+/// The most elements in one read or write.
 pub(super) const PAGE_ELEMENTS_MAX: usize = 500;
 
 /// The target size of one read, and the size at which a write is split.

@@ -1,7 +1,8 @@
 //! `quorumor import`: copies a Redis server's keys into a running cluster.
 //!
-//! Both sides are ordinary Redis connections, so the import works in every mode and with any number of shards. Values
-//! are read with the commands of their type, because `DUMP` payloads are RDB.
+//! Both sides are ordinary Redis connections, so the import works in both modes and with any number of shards. Only
+//! streams need strong mode. Values are read with the commands of their type, and not with `DUMP`, whose payloads are
+//! in Redis' RDB format.
 //!
 //! `source` finds the servers, `copy` copies their databases, and `expected_keys` checks that the target kept the keys.
 //! `summary` records everything that was not copied, and decides the exit code. That includes *gaps*: missing data that
@@ -175,8 +176,8 @@ fn password_from_file(path: &Path) -> Result<Vec<u8>, Exit> {
     read_password(path).map(|file| file.decoded).map_err(|error| error.exit().because(error))
 }
 
-/// Copies each database of each source server. Then verifies the keys at the target, and checks that the source has not
-/// changed meanwhile.
+/// Copies each database of each source server. Then verifies the keys at the target, and reports a gap if a source
+/// server has gained keys or its slots have moved meanwhile.
 fn import(
     Source { mut servers, gaps }: Source,
     target: &Endpoint,

@@ -1,4 +1,4 @@
-//! Finds the servers that hold the source's keys, and checks afterwards that the scan missed none.
+//! Finds the servers that hold the source's keys, and afterwards looks for signs that the scan missed some.
 //!
 //! For a Sentinel the server is its master, and for a Redis Cluster node the servers are all masters. A Quorumor node
 //! serves its whole cluster's keys, so it is the only server even if it reports cluster mode.

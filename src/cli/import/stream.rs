@@ -68,8 +68,9 @@ pub(super) fn copy(
     remove_placeholders(key, entries, set_counters, target)
 }
 
-/// Whether the target's stream is only a partial copy, which no client has appended to or read in a group. That holds
-/// if its last entry and its groups also exist at the source.
+/// Whether the target's stream is only a partial copy, which no client has appended to or read in a group. That is
+/// assumed if each of its groups has the same last delivered id at the source, and its last entry, if any, is a
+/// placeholder or also exists at the source.
 pub(super) fn is_subset(
     name: &[u8],
     source: &mut dyn CommandExecutor,

@@ -23,7 +23,8 @@ pub(super) enum Outcome {
     Copied,
     /// The target already had it.
     Skipped,
-    /// It expired or was deleted at the source during the import.
+    /// It expired or was deleted at the source during the import. After `allow_deletes`, this also counts a key that a
+    /// client has deleted at the target.
     Vanished,
 }
 
@@ -146,7 +147,8 @@ impl Summary {
         self.would_replace = self.would_replace.map(|count| count + u64::from(exists));
     }
 
-    /// Counts missing keys as deleted by clients. Call it if the target is in use and does not evict.
+    /// Makes the final verification count a missing key as deleted by a client, and not as evicted. Call it only if the
+    /// target never evicts.
     pub(super) fn allow_deletes(&mut self) {
         self.allows_deletes = true;
     }

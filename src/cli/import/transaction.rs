@@ -16,15 +16,14 @@ use crate::protocol::operation::BATCH_MAX;
 /// The size limit of a key's transaction in strong mode, with a margin below the target's limit of 16 MiB.
 const STRONG_BYTES_MAX: usize = 15 << 20;
 
-/// The size limit of a key that must fit into one write. The target's limit is 65 MiB; the margin covers the error of
-/// the estimate in `estimated_size`.
+/// The size limit of a key that must fit into one write: a transaction in eventual mode, or the rename of a key that
+/// was built under a temporary name. The target's limit is 65 MiB; the margin covers the error of `estimated_size`.
 pub(super) const WRITE_BYTES_MAX: usize = 48 << 20;
 
 /// The approximate overhead of an argument at the target, beyond its own bytes and its key's name.
 const ARGUMENT_BYTES_EXTRA: usize = 32;
 
-/// The size limit of a transaction with several keys. It keeps the transaction below 1,000 values, which is as many as
-/// eventual mode replicates atomically.
+/// The size limit of a transaction with several keys. A larger key gets a transaction of its own.
 const COMBINED_BYTES_MAX: usize = 32 << 10;
 
 /// The commands that write one key with its TTL.
@@ -32,7 +31,7 @@ pub(super) struct Write<'a> {
     pub(super) key: &'a Key,
     pub(super) commands: Vec<Cmd>,
     pub(super) ttl: Ttl,
-    /// How many of its hash fields lose a TTL.
+    /// The number of hash fields whose TTL is not imported.
     pub(super) expiring_fields: u64,
 }
 
@@ -85,7 +84,7 @@ impl Transaction {
         self.bytes
     }
 
-    /// Whether the target would refuse the transaction. Once it is, further commands are counted but not stored.
+    /// Whether the transaction is too large for the target. From then on, further commands are counted but not stored.
     pub(super) fn is_too_large(&self) -> bool {
         self.bytes > self.bytes_max || self.commands.len() >= BATCH_MAX
     }

@@ -29,11 +29,12 @@ struct Comparison {
 #[derive(Deserialize)]
 struct Replica {
     name: String,
-    /// How this copy compares with the others:
+    /// How this copy compares with the newest one:
     ///
     /// - `same` or `differs`;
-    /// - `trailing`: in strong mode, it has caught up with the first poll, but the key keeps changing;
-    /// - `unsure`: the previews are equal but truncated, and the wire level has no fingerprints;
+    /// - `trailing`: in strong mode, it differs only because the key keeps changing. The node polled again, and this
+    ///   copy had by then caught up with the newest one of the first poll;
+    /// - `unsure`: the previews are equal but incomplete, and a copy has no fingerprint, which wire level 26 adds;
     /// - `silent`: the replica did not answer.
     state: String,
     error: Option<String>,

@@ -1,7 +1,7 @@
 //! Finds a node's Redis listener, connects to it, and reports failures with their exit codes.
 //!
-//! Users name a node by its HTTP address, as in every other command. HTTP has no TLS, so it is only asked for the
-//! Redis address, without the password.
+//! Users name a node by its HTTP address, as in every other command. `Target::connect` asks there only for the Redis
+//! address. It sends no password with that request, because the HTTP API has no TLS.
 
 use std::collections::HashMap;
 use std::fmt::Display;

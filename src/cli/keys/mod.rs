@@ -2,7 +2,7 @@
 //!
 //! `connection` finds the listener and turns failures into exit codes, and `output` formats bytes and replies.
 //! `wait` follows a write to its replicas, `list` prints keys, and `watch` prints the events of a `subscription`.
-//! `all` is `get --all`, which alone asks the HTTP API.
+//! `all` is `get --all`, which reads the key through the HTTP API instead.
 
 mod all;
 mod connection;

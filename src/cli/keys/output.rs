@@ -1,4 +1,5 @@
-//! Prints keys, values and replies: unchanged to a pipe, escaped to a terminal, or as JSON.
+//! Prints keys, values and replies as text or JSON. `get` and `call` write bytes unchanged to a pipe or file, and
+//! escape them for a terminal. `keys` and `watch` always escape them.
 //!
 //! The error of a printing function is the code to exit with. It is [`Exit::Ok`] if the reader has closed the pipe, as
 //! `head` does.
@@ -113,7 +114,7 @@ fn json_reply(reply: &Value) -> Json {
         Value::Array(all) => all.iter().map(json_reply).collect(),
         Value::Map(all) => all.iter().flat_map(|(key, it)| [key, it]).map(json_reply).collect(),
         Value::ServerError(error) => json!({ "error": error.to_string() }),
-        // The other types exist only after a `HELLO 3`.
+        // Nil, or a type that exists only after a `HELLO 3`.
         _ => Json::Null,
     }
 }

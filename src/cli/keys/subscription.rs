@@ -1,7 +1,8 @@
 //! Receives the events of a watch from a node's Redis listener (`api::resp::watch`).
 //!
-//! The watch travels over pub/sub. The client subscribes to a channel whose name encodes its query, and repeats that
-//! `SSUBSCRIBE` to request each *chunk* of a list of events. A slow client therefore slows down only its own watch.
+//! The watch travels over pub/sub. The client subscribes to a channel whose name encodes its query. The node encodes
+//! each list of events, cuts it into *pieces*, and sends one piece each time that the client repeats its `SSUBSCRIBE`.
+//! A slow client therefore slows down only its own watch.
 //!
 //! Release 0.5.0 has only a channel per prefix, on which the node pushes numbered updates. Later nodes serve it too.
 
@@ -31,7 +32,7 @@ pub(super) struct Subscription {
 }
 
 enum Protocol {
-    /// The current protocol. Holds the command that requests the next chunk.
+    /// The current protocol. Holds the command that requests the next piece.
     Chunks(Cmd),
     /// The protocol of 0.5.0. Holds the expected number of the next update.
     Updates(Option<u64>),
@@ -89,7 +90,7 @@ impl Subscription {
     fn receive(&mut self) -> Result<Vec<Event>, Failure> {
         let (connection, mut inbox) = (&mut self.connection, Inbox::default());
         match &mut self.protocol {
-            // `inbox` joins the chunks, and returns the events after the last one.
+            // `inbox` joins the pieces, and returns the events after the last one.
             Protocol::Chunks(request) => loop {
                 connection.query::<()>(request)?;
                 if let Some(events) =

@@ -1,4 +1,5 @@
-//! `quorumor set --wait`: polls the replicas with `QUORUMOR.TRACE` until each has the write or is known to be down.
+//! `quorumor set --wait`: polls the replicas with `QUORUMOR.TRACE` until each has the write or is known to be down, or
+//! until the time limit.
 //!
 //! `QUORUMOR.TRACE` lists the replicas of the connection's last write, each with a state: it `holds` the write, `lacks`
 //! it, or is `silent`. A silent replica that is also not up is *away*.
@@ -49,7 +50,8 @@ pub(super) fn report(
     replicas.sort_by(|one, other| arrival_ms(one).total_cmp(&arrival_ms(other)));
     let (total, confirmed) = (replicas.len(), replicas.iter().filter_map(|it| it.after_ms).count());
     let is_everywhere = confirmed == total && total > 0;
-    // Check the arrival times, because one poll can outlast the limit. A limit of 0 means a single poll.
+    // A poll that began within the limit can end after it, and confirm a write that arrived too late. So check the
+    // arrival times too. A limit of 0 means a single poll, and accepts any time.
     let is_in_time = |it: &Replica| limit.is_zero() || arrival_ms(it) <= limit.as_secs_f64() * 1e3;
     let converged = is_everywhere && replicas.iter().all(is_in_time);
     let printed = if is_json {
@@ -135,8 +137,9 @@ fn arrival_and_confirmation(
     let time = |name| member.field(name).parse().ok().map(Duration::from_micros);
     let confirmed = requested_at + time("answered-after-us").unwrap_or_default();
     let arrived = time("arrived-us-ago").map(|ago| answered_at.saturating_sub(ago));
-    // A replica that has not recorded the arrival, as below wire level 25, reports the time of a later query. The write
-    // cannot have arrived after its confirmation, so cap the time there.
+    // Replicas report arrival times from wire level 25 on. For a replica that has not recorded the arrival, the
+    // reported time is that of a later query. The write cannot have arrived after its confirmation, so cap the time
+    // there.
     let arrived = arrived.unwrap_or(confirmed).min(confirmed);
     (arrived, confirmed)
 }

@@ -54,7 +54,7 @@ struct Printer {
     is_partial: Arc<AtomicBool>,
 }
 
-/// Runs until the connection fails, the output is closed or the timeout passes.
+/// Runs until the watch fails, the output is closed, or `--once` has its event or times out.
 pub(super) fn run(args: WatchArgs) -> Exit {
     args.selection.warn_of_pattern();
     let (limit, initial) = (args.timeout.unwrap_or(Duration::MAX), args.initial);
@@ -97,8 +97,8 @@ impl Printer {
                     events.into_iter().try_for_each(|event| self.print(event))?;
                     Ok(subscription)
                 }
-                // A mirror reconnects. That includes `Failed`, which a node causes by stopping in the middle of an HTTP
-                // reply.
+                // A mirror reconnects if the node is unreachable. It also does so after `Failed`, which is the error if
+                // the node stops in the middle of the HTTP reply that names its Redis address.
                 Err(Failure { exit: Exit::Unreachable | Exit::Failed, reason })
                     if query.is_mirror() =>
                 {
@@ -128,7 +128,7 @@ impl Printer {
                     }
                 }
             }
-            // Report only the start of a gap. The guard also records it.
+            // Report only the start of a gap. The match guard also records that the gap has begun.
             Event::Gap(reason) if !self.replace_in_gap(true) => {
                 let text = format!("changes may be missing: {}", printable(&reason));
                 if self.args.once {

@@ -235,7 +235,7 @@ fn next_peer_advice(node: &Node, settings: &Settings) -> String {
     }
 }
 
-/// Formats the flags that must be the same on every peer of the cluster.
+/// Formats the flags that another peer should repeat: the secret, the TLS files, the mode and the shared settings.
 fn shared_flags(settings: &Settings) -> String {
     let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let flags = [

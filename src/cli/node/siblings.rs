@@ -2,11 +2,12 @@
 //! network.
 //!
 //! Each node writes `instance.blob` into its data directory once it listens, and then dials the instances that are
-//! running. Of two that start together, the later one therefore finds the other. An instance also takes the secret and
-//! the shared settings from the lowest-numbered other one.
+//! running. If two start at the same time, the one that writes its file last therefore finds the other's. An instance
+//! without a secret also takes the secret and the shared settings from the lowest-numbered other one.
 //!
-//! All this applies only to *related* instances: two that have a member in common, or of which one is *unused*, meaning
-//! that it has no data and knows no members. Linking unrelated instances would let each overwrite the other's keys.
+//! Dialling and inheriting apply only to *related* instances: two that have a member in common, or of which one is
+//! *unused*, meaning that it has no data and knows no members. Linking unrelated instances would let each overwrite the
+//! other's keys. With `--merge`, all instances count as related.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -76,7 +77,8 @@ fn recorded_members(data: &Path) -> Option<BTreeSet<NodeId>> {
     stored::is_used(data).then(|| others.chain(examine_id(data)).collect())
 }
 
-/// Takes the members of two instances. `None` stands for an unused one, which is related to any other.
+/// Whether two instances are related, given their recorded members. `None` stands for an unused instance, which is
+/// related to any other.
 fn are_related(one: Option<&BTreeSet<NodeId>>, other: Option<&BTreeSet<NodeId>>) -> bool {
     one.zip(other).is_none_or(|(one, other)| !one.is_disjoint(other))
 }

@@ -47,8 +47,9 @@ impl FromStr for Listen {
     }
 }
 
-/// Whether `host` is this machine's name (`machine`), rather than a name meant for loopback. If only their first labels
-/// match, `is_same_address` must also confirm that `machine` resolves to the same address as `host`.
+/// Whether `host` is this machine's name (`machine`) or that name's first label, rather than a name meant for loopback.
+/// If `host` has the same first label and another domain, as `ada.example.org` does for `ada`, then `is_same_address`
+/// must confirm that `machine` resolves to the same address as `host`.
 fn names_machine(host: &str, machine: &str, is_same_address: impl Fn(&str) -> bool) -> bool {
     let [host, machine] = [host, machine].map(|it| it.trim_end_matches('.').to_lowercase());
     let first_label = machine.split('.').next().unwrap_or_default();
