@@ -353,11 +353,11 @@ impl Connection {
         if body.is_some() {
             // A node that denies an upload closes the connection, and the write error would hide the reason. So send a
             // GET first. The node checks access before the method, so the GET reveals a denial and has no side effects.
-            let probe = self.request(Method::GET, path, None).await?;
-            if matches!(probe.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-                return Ok(probe);
+            let access_check = self.request(Method::GET, path, None).await?;
+            if matches!(access_check.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+                return Ok(access_check);
             }
-            read_body(probe).await?;
+            read_body(access_check).await?;
             self.sender.ready().await?;
         }
         self.request(method, path, body).await

@@ -234,8 +234,8 @@ fn peer_text(status: &Value, peer: &Value) -> String {
 /// Lists the peers that are not up, and the members that have left or were retired.
 fn absent_text(status: &Value) -> Vec<String> {
     let mut lines = Vec::new();
-    let known = status.get("liveness").and_then(Value::as_array).cloned().unwrap_or_default();
-    for peer in known {
+    let liveness = status.get("liveness").and_then(Value::as_array).cloned().unwrap_or_default();
+    for peer in liveness {
         let text = |name: &str| peer.get(name).and_then(Value::as_str).unwrap_or("?").to_owned();
         let seconds = peer.get("state_seconds").and_then(Value::as_f64).unwrap_or_default();
         if text("state") != "up" {

@@ -102,9 +102,9 @@ pub(super) async fn run(options: &Options) -> Exit {
 fn check(options: &Options) -> Result<(), String> {
     let attached_flags =
         if options.endpoint().is_some() { &ATTACHED_FLAGS[..] } else { &ATTACHED_FLAGS[..1] };
-    let known = [&FLAGS[..], attached_flags].concat();
-    if let Some(flag) = options.flags().find(|it| !known.contains(it)) {
-        let flags = known.join(", --");
+    let accepted_flags = [&FLAGS[..], attached_flags].concat();
+    if let Some(flag) = options.flags().find(|it| !accepted_flags.contains(it)) {
+        let flags = accepted_flags.join(", --");
         return Err(format!("lecture takes only --{flags}. Use --{flag} with a single question"));
     }
     super::Plan::of(options, None)?;

@@ -132,8 +132,8 @@ pub(super) fn check_interfaces(listen: SocketAddr) -> Vec<Finding> {
         let description = format!("only this machine can reach {listen}");
         return vec![Finding::skipped("network", description)];
     }
-    let found = match interfaces() {
-        Ok(found) => found,
+    let local_interfaces = match interfaces() {
+        Ok(local_interfaces) => local_interfaces,
         Err(error) => {
             return vec![Finding::warn(
                 "network",
@@ -142,26 +142,30 @@ pub(super) fn check_interfaces(listen: SocketAddr) -> Vec<Finding> {
             )];
         }
     };
-    let found: Vec<_> = found
+    let local_interfaces: Vec<_> = local_interfaces
         .into_iter()
         .filter(|interface| {
             listen.ip().is_unspecified() || interface.addresses.contains(&listen.ip())
         })
         .collect();
-    if found.is_empty() {
+    if local_interfaces.is_empty() {
         return vec![Finding::fail(
             "network",
             "no external network interface is up",
             advice::NO_NETWORK_REMEDY,
         )];
     }
-    let probes = Vec::from_iter(found.iter().map(check_multicast));
+    let multicast_findings = Vec::from_iter(local_interfaces.iter().map(check_multicast));
     // Every Mac has interfaces that refuse multicast. Discovery needs only one LAN interface on which it works. If
     // there is one, the warnings about the other interfaces become `ok` findings.
-    let lans = lan_indexes(&found);
-    let on_lan = found.iter().zip(&probes).filter(|(interface, _)| lans.contains(&interface.index));
-    let multicast_works =
-        on_lan.flat_map(|(_, probes)| probes).any(|finding| finding.health == Health::Ok);
+    let lans = lan_indexes(&local_interfaces);
+    let on_lan = local_interfaces
+        .iter()
+        .zip(&multicast_findings)
+        .filter(|(interface, _)| lans.contains(&interface.index));
+    let multicast_works = on_lan
+        .flat_map(|(_, multicast_findings)| multicast_findings)
+        .any(|finding| finding.health == Health::Ok);
     let downgrade = |finding: Finding| {
         if multicast_works && finding.health != Health::Ok {
             Finding::ok(
@@ -172,14 +176,16 @@ pub(super) fn check_interfaces(listen: SocketAddr) -> Vec<Finding> {
             finding
         }
     };
-    let findings = found.iter().zip(probes).flat_map(|(interface, probes)| {
-        [
-            vec![check_mtu(interface)],
-            probes.into_iter().map(downgrade).collect(),
-            check_self_delivery(interface),
-        ]
-        .concat()
-    });
+    let findings = local_interfaces.iter().zip(multicast_findings).flat_map(
+        |(interface, multicast_findings)| {
+            [
+                vec![check_mtu(interface)],
+                multicast_findings.into_iter().map(downgrade).collect(),
+                check_self_delivery(interface),
+            ]
+            .concat()
+        },
+    );
     findings.collect()
 }
 

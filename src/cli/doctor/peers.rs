@@ -46,7 +46,7 @@ pub(super) fn check_peers(
         let own_addresses = trial.resolve(&advertised.host, advertised.port).unwrap_or_default();
         addresses.retain(|address| !own_addresses.contains(address));
     }
-    let named = addresses.clone();
+    let named_addresses = addresses.clone();
     let discovers = settings.discovers();
     if discovers {
         for (address, link_failure) in future::block_on(trial.browse()) {
@@ -70,9 +70,15 @@ pub(super) fn check_peers(
         (address, task::spawn(async move { trial.handshake(address).await }))
     };
     // Collect the tasks first, so that all handshakes run concurrently.
-    for (address, probe) in Vec::from_iter(addresses.into_iter().map(spawn)) {
-        let probe = future::block_on(probe);
-        findings.push(evaluate_probe(address, named.contains(&address), probe, settings, node));
+    for (address, trial_result) in Vec::from_iter(addresses.into_iter().map(spawn)) {
+        let trial_result = future::block_on(trial_result);
+        findings.push(evaluate_trial(
+            address,
+            named_addresses.contains(&address),
+            trial_result,
+            settings,
+            node,
+        ));
     }
     // Other clusters may share the LAN, so their nodes indicate a mistake only if this node has no peer.
     if findings.iter().all(|finding| finding.health != Health::Ok) {
@@ -114,15 +120,15 @@ pub(super) fn check_unjoined_lan_nodes(settings: &Settings) -> Option<Finding> {
 
 /// Evaluates a trial handshake with an address at which the node has no link. On success, `trial_result` has the peer's
 /// name. `is_named` says whether `--peer` gave the address, as opposed to mDNS.
-fn evaluate_probe(
+fn evaluate_trial(
     address: SocketAddr,
     is_named: bool,
-    probe: Result<String, LinkFailure>,
+    trial_result: Result<String, LinkFailure>,
     settings: &Settings,
     node: Option<&RunningNode>,
 ) -> Finding {
     let with_address = |description: &str| format!("{address}: {description}");
-    match (probe, node, node.and_then(|it| it.link_failure_at(address))) {
+    match (trial_result, node, node.and_then(|it| it.link_failure_at(address))) {
         (Ok(name), None, _) => {
             Finding::ok(CHECK, with_address(&format!("'{name}' would link with this node")))
         }

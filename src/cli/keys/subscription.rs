@@ -33,7 +33,7 @@ pub(super) struct Subscription {
 
 enum Protocol {
     /// The current protocol. Holds the command that requests the next piece.
-    Chunks(Cmd),
+    Pieces(Cmd),
     /// The protocol of 0.5.0. Holds the expected number of the next update.
     Updates(Option<u64>),
 }
@@ -67,7 +67,7 @@ impl Subscription {
                     getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)),
                     query,
                 ));
-                Protocol::Chunks(command("SSUBSCRIBE", [CHANNEL, &channel_suffix].concat()))
+                Protocol::Pieces(command("SSUBSCRIBE", [CHANNEL, &channel_suffix].concat()))
             }
         };
         Ok(Self { connection, protocol, fallback })
@@ -91,7 +91,7 @@ impl Subscription {
         let (connection, mut inbox) = (&mut self.connection, Inbox::default());
         match &mut self.protocol {
             // `inbox` joins the pieces, and returns the events after the last one.
-            Protocol::Chunks(request) => loop {
+            Protocol::Pieces(request) => loop {
                 connection.query::<()>(request)?;
                 if let Some(events) =
                     inbox.add(receive_message(connection)?).map_err(|_| connection.malformed())?

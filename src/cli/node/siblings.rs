@@ -32,7 +32,7 @@ const BLOB: &str = "instance";
 
 /// The contents of `instance.blob`, as MessagePack with field names.
 #[derive(PartialEq, Serialize, Deserialize)]
-struct Record {
+struct InstanceRecord {
     /// The instance number, which distinguishes `--instance 2` from a separate node with `--data quorumor-data-2`.
     instance: String,
     listen: SocketAddr,
@@ -45,7 +45,7 @@ struct Record {
     settings: String,
 }
 
-impl Record {
+impl InstanceRecord {
     fn read(directory: &Path) -> Option<Self> {
         crate::msgpack::decode_named(&storage::read_blob(directory, BLOB).ok()??).ok()
     }
@@ -65,7 +65,7 @@ impl Record {
 /// Another instance that has run.
 struct Sibling {
     instance: Instance,
-    record: Record,
+    record: InstanceRecord,
     is_running: bool,
     is_used: bool,
     is_related: bool,
@@ -87,7 +87,8 @@ fn are_related(one: Option<&BTreeSet<NodeId>>, other: Option<&BTreeSet<NodeId>>)
 fn siblings(settings: &Settings) -> Vec<Sibling> {
     let sibling = |instance: Instance| {
         let directory = instance.directory(settings.first_directory());
-        let record = Record::read(&directory).filter(|it| it.instance == instance.to_string())?;
+        let record =
+            InstanceRecord::read(&directory).filter(|it| it.instance == instance.to_string())?;
         let (own_members, their_members) =
             (settings.data_directory().and_then(recorded_members), recorded_members(&directory));
         let is_related =
@@ -222,14 +223,14 @@ pub(super) fn announce(node: &Node, settings: &Settings) {
         let data = std::path::absolute(directory.path()).ok()?;
         Some(file.strip_prefix(data.parent()?).ok()?.to_owned())
     };
-    let record = Record {
+    let record = InstanceRecord {
         instance: settings.instance().to_string(),
         listen,
         secret_in_folder: secret_file.as_deref().and_then(in_folder),
         secret_file,
         settings: settings.shared_toml(node.layout()),
     };
-    if Record::read(directory.path()).as_ref() != Some(&record) {
+    if InstanceRecord::read(directory.path()).as_ref() != Some(&record) {
         let bytes = rmp_serde::to_vec_named(&record).map_err(|error| error.to_string());
         if let Err(error) =
             bytes.and_then(|it| directory.write_blob(BLOB, &it).map_err(|it| it.to_string()))

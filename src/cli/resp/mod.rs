@@ -63,9 +63,9 @@ impl Transport {
         let socket = socket?;
         socket.set_nodelay(true)?;
         // A blocking command has no timeout, so only TCP keep-alive detects a server that has lost power.
-        let probes =
+        let keepalive =
             socket2::TcpKeepalive::new().with_time(CONNECT_TIMEOUT).with_interval(CONNECT_TIMEOUT);
-        let _ = socket2::SockRef::from(&socket).set_tcp_keepalive(&probes);
+        let _ = socket2::SockRef::from(&socket).set_tcp_keepalive(&keepalive);
         socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
         let stream = match tls {
