@@ -70,8 +70,8 @@ pub(super) fn check_peers(
         (address, task::spawn(async move { trial.handshake(address).await }))
     };
     // Collect the tasks first, so that all handshakes run concurrently.
-    for (address, trial_result) in Vec::from_iter(addresses.into_iter().map(spawn)) {
-        let trial_result = future::block_on(trial_result);
+    for (address, trial_task) in Vec::from_iter(addresses.into_iter().map(spawn)) {
+        let trial_result = future::block_on(trial_task);
         findings.push(evaluate_trial(
             address,
             named_addresses.contains(&address),
