@@ -44,6 +44,8 @@ fn appended_cells(detail: &Detail, version: u32, nodes_max: usize) -> Vec<(Strin
     cells.extend(detail.layout.iter().flat_map(|layout| layout.csv(nodes_max)));
     let objects = [serde_json::json!(detail.conditions), serde_json::json!(detail.measures)];
     let fields = objects.iter().filter_map(Value::as_object).flatten();
+    // This JSON key is absent unless it is true, but every line must have the same columns.
+    let fields = fields.filter(|(name, _)| *name != "writer_port_unlimited");
     cells.extend(fields.map(|(name, value)| (name.clone(), json_cell(value))));
     // Move the columns of formats 4 and 5 to the end. All others have the key `None`, which sorts first, and keep their
     // order because the sort is stable.

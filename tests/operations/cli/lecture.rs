@@ -232,6 +232,18 @@ fn one_limited_port_is_reported_and_is_no_limit_for_other_writers() {
 }
 
 #[test]
+fn a_limited_port_changes_no_csv_column() {
+    let folder = tempfile::tempdir().unwrap();
+    let profile = super::file(&folder, "a.toml", "description = 'a'\nports.4 = '20 Mbit/s'", 0o600);
+    let header = |profiles: &str| {
+        let flags = "compare --simulate --nodes 5 --writes 9 --runs 1 --csv - --profiles";
+        let csv = succeed(quorumor().args(flags.split(' ')).arg(profiles));
+        csv.lines().next().unwrap().to_owned()
+    };
+    assert_eq!(header(&format!("{profile},lan")), header("lan"));
+}
+
+#[test]
 fn the_rounds_that_failover_adds_need_no_baseline_and_cross_no_fixed_bound() {
     let folder = tempfile::tempdir().unwrap();
     let flags = "failover --simulate --consistency eventual --rate 50 --writes 120";
