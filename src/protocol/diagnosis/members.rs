@@ -13,22 +13,22 @@ use crate::text::{counted, printable, short_id, with_id};
 /// The most members that a sentence names.
 const NAMED_MAX: usize = 5;
 
-/// A peer is not in sync if it lacked at least this many writes within the last `LAG_TIME`. Under load, a few are
-/// always in flight.
+/// A peer is not in sync if its last digest is younger than `LAG_TIME` and lacked at least this many writes. Under
+/// load, a few are always in flight.
 const LAG_WRITES: u64 = 1_000;
 const LAG_TIME: Duration = Duration::from_secs(3);
 
 /// One node's view of the members at the time of a diagnosis.
 pub(super) struct Members {
     names: BTreeMap<NodeId, String>,
-    /// This node and its linked peers.
+    /// This node and the linked peers of its own cluster.
     pub(super) up: BTreeSet<NodeId>,
     /// The active members without a link.
     pub(super) absent: Vec<NodeId>,
     /// The linked peers that are not in sync: their handshake is incomplete, they lag far behind, or they are sending
     /// this node a long delta.
     pub(super) syncing: Vec<NodeId>,
-    /// Whether eager pushes are off, so that only rounds carry writes, and a linked peer may still lack some of them.
+    /// Whether a linked peer may lack writes until the next round, because eager pushes are off in eventual mode.
     pub(super) awaits_round: bool,
     /// The linked peers that belong to a separate cluster.
     separate: Vec<NodeId>,

@@ -30,7 +30,7 @@ pub(crate) enum Service {
     Degraded,
     /// The node holds requests for a reason that resolves without an operator.
     Waiting,
-    /// The node refuses requests until an operator acts.
+    /// The node refuses some or all requests until an operator acts.
     Blocked,
 }
 
@@ -143,7 +143,7 @@ impl Diagnoser {
                 let (_, summary, _) = self.members.summary(&mode);
                 summary
             }
-            // Drop the digits: the reason contains a figure that changes with every write of a peer.
+            // Drop the digits, because `disk_restriction` may contain a size that changes with every write of a peer.
             Some(_) => situation.replace(|it: char| it.is_ascii_digit(), ""),
             None => situation.clone(),
         };
@@ -160,8 +160,8 @@ impl Diagnoser {
         }
     }
 
-    /// Returns the first of the most serious findings, after a phrase for the shards that have one, such as " 2 of 8
-    /// shards". The phrase is empty if the whole node is affected.
+    /// Returns a phrase for the shards that have a finding of the worst service level, such as " 2 of 8 shards", and
+    /// the first such finding. The phrase is empty if the whole node is affected.
     fn worst_finding(&self) -> Option<(String, Finding)> {
         let service = self.findings.iter().map(|(_, it)| it.service).max()?;
         let worst = Vec::from_iter(self.findings.iter().filter(|(_, it)| it.service == service));
@@ -172,7 +172,8 @@ impl Diagnoser {
             (Some(shard), 1) => format!(" shard {shard}"),
             (Some(_), count) => format!(" {count} of {} shards", self.shards),
         };
-        // Starting just enough members for one shard may not help the others, so advise starting all absent ones.
+        // The findings give different advice. Starting just enough members for one shard may not help the others, so
+        // advise starting every member that any of them names.
         if worst.iter().any(|(_, other)| other.step != finding.step) {
             let absent = worst.iter().flat_map(|(_, other)| match &other.step {
                 Some(Step::Start(_, nodes)) => nodes.as_slice(),

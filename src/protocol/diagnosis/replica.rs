@@ -37,7 +37,7 @@ pub(super) fn check_stopped(shard: &Shard) -> Option<Finding> {
     shard.halted().map(|why| Finding::blocked(why, None)).or_else(superseded)
 }
 
-/// Returns a finding if too few voters are reachable and still have their votes.
+/// Returns a finding if the voters that are reachable and still have their votes are no majority.
 pub(super) fn check_quorum(shard: &Shard, members: &Members) -> Option<Finding> {
     if shard.has_working_majority() || shard.ledger().voter_set.is_empty() || shard.is_recovering()
     {
@@ -49,7 +49,8 @@ pub(super) fn check_quorum(shard: &Shard, members: &Members) -> Option<Finding> 
             .then(|| Finding::too_few_reachable("voter", all, majority_of(all), absent))
     });
     unreachable_majority.or_else(|| {
-        // Enough voters are linked, so one has lost its vote or has not completed its handshake with this replica.
+        // Enough voters are linked, but they are no working majority. Either one has lost its vote, which is reported
+        // here, or one has not completed its handshake with this replica yet.
         let voters = || shard.ledger().voter_set.values().copied();
         let (absent, has_lost_votes) = (members.absent_among(voters()), shard.knows_lost_votes());
         let description = "too few of the reachable voters still have their votes";
@@ -59,8 +60,8 @@ pub(super) fn check_quorum(shard: &Shard, members: &Members) -> Option<Finding> 
     })
 }
 
-/// Explains why the replica holds requests. If it waits for unreachable members, the finding names them and is
-/// `Blocked`. Otherwise it is `Waiting`.
+/// Explains why the replica holds requests. The finding is `Blocked` if an operator has to start, add or restart nodes,
+/// and otherwise `Waiting`.
 fn explain_wait(shard: &Shard, members: &Members, wait: Wait) -> Finding {
     let status = shard.strong_status();
     let absent = members.absent_among(status.waiting_for);

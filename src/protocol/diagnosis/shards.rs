@@ -27,8 +27,8 @@ pub(super) fn diagnose(
     findings.chain(check_switch(overview, members).map(|finding| (None, finding))).collect()
 }
 
-/// Explains why the table has no shards yet: there are fewer nodes than replicas per shard, or the control shard has no
-/// quorum.
+/// Explains why the table has no shards yet: there are fewer nodes than replicas per shard, the control shard has no
+/// quorum, or the cluster just needs more time.
 fn explain_forming(overview: &Overview, control: &Shard, members: &Members) -> Finding {
     let absent = || members.absent.clone();
     match overview.layout.replicas().saturating_sub(members.up.len()) {
@@ -42,7 +42,7 @@ fn explain_forming(overview: &Overview, control: &Shard, members: &Members) -> F
     }
 }
 
-/// Returns a finding if a shard is lost, or too few of its replicas are reachable.
+/// Returns a finding if a shard is lost, has not opened yet, or has too few reachable replicas.
 fn check_shard(overview: &Overview, members: &Members, placement: &Placement) -> Option<Finding> {
     if placement.is_lost(&overview.gone) {
         let step = Step::Other("See `quorumor shards`");
@@ -59,8 +59,8 @@ fn check_shard(overview: &Overview, members: &Members, placement: &Placement) ->
             Finding::too_few_reachable("replica", all, all, absent)
         });
     }
-    // A shard has an odd number of voters, so an even number of replicas includes one that does not vote. The table
-    // does not say which.
+    // A shard has an odd number of voters, so of 4 replicas only 3 vote. The table does not say which, so any reachable
+    // replica is counted as a voter.
     let voters = all.saturating_sub(1) | 1;
     let needed = if placement.epoch.is_strong() { majority_of(voters) } else { 1 };
     (all - absent.len() < needed)
