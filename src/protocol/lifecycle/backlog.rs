@@ -2,7 +2,8 @@
 //!
 //! While a retired member's roster entry has the backlog flag, tombstone collection, expiry and folding wait for it as
 //! for an active member. A node whose backlog exceeds `--backlog-size` rewrites the entry without the flag, for the
-//! longest-absent member first. That member must then join a full copy (`join`) when it returns.
+//! longest-absent member first. The cluster then collects tombstones that this member has never received, so the member
+//! must join a full copy (`join`) when it returns.
 //!
 //! Redis' `repl-backlog-size` and PostgreSQL's `max_slot_wal_keep_size` are the same idea.
 //!
@@ -25,11 +26,12 @@ const SIZE_DEFAULT: usize = 64 << 20;
 /// members' reports (`stability`) and expiry claims (`expiry`).
 const ORIGIN_BYTES: usize = 4 << 10;
 
-/// The maximum number of origins that wait for a fold, regardless of the backlog's size. Peers refuse a vector that
-/// exceeds [`ORIGINS_MAX`].
+/// The backlog also counts as full, whatever its size, once the vector has more origins than this. They cannot be
+/// folded meanwhile, and peers refuse a vector that exceeds [`ORIGINS_MAX`].
 const WAITING_ORIGINS_MAX: usize = ORIGINS_MAX / 4;
 
-/// The most roster entries that wait for a fold, so that new members always find room.
+/// The backlog also counts as full once the roster has more entries than this. A fold can then remove past members, and
+/// make room for new ones.
 const WAITING_MEMBERS_MAX: usize = MEMBERS_MAX / 4;
 
 /// After a member has lost its backlog, collection gets this long to free memory before the next member loses its own.
@@ -113,8 +115,9 @@ impl Backlog {
             + ORIGIN_BYTES * foldable_origins
     }
 
-    /// Continues measuring the backlog, and returns the members that lose theirs now. That is the longest-absent member
-    /// if the backlog is full, and all members if the node `must_free_memory`.
+    /// Continues measuring the backlog, and returns the members that lose theirs now. If the backlog is full, that is
+    /// the longest-absent member, at most once per `DROP_PAUSE`. With `must_drop_all` or a size of 0, it is all
+    /// members.
     pub(crate) fn step(
         &mut self,
         state: &Replicated,

@@ -5,8 +5,8 @@
 //! evicted.
 //!
 //! A deleted key leaves a tombstone until every member has confirmed it. Eviction therefore aims at a *target* below
-//! the `--max-memory` *limit* (`TARGET_PERCENT` of it), and writes are refused only at twice the limit
-//! (`Replicated::is_full`).
+//! the `--max-memory` *limit* (`TARGET_PERCENT` of it). As long as eviction can free memory, writes are refused only at
+//! twice the limit (`Replicated::is_full`).
 //!
 //! A *pass* chooses and deletes one batch of keys, its *victims*.
 
@@ -141,8 +141,9 @@ impl Budget {
         self.counted_bytes().saturating_sub(self.target())
     }
 
-    /// Returns the usage that is compared with the target. Pinned keys count for at most half of the target; otherwise
-    /// a large shard that moves in would empty the other shards.
+    /// Returns the usage that is compared with the target. `pinned_bytes` count for at most half of the target.
+    /// Otherwise, while a large shard moves in and cannot evict yet, the other shards would lose all their keys to make
+    /// room for it.
     fn counted_bytes(&self) -> usize {
         self.usage.live_bytes + self.usage.pinned_bytes.min(self.target() / 2)
     }

@@ -1,7 +1,7 @@
 //! One replica's part in eviction: its candidate keys, and the deletes in flight.
 //!
 //! The node's `budget` chooses the keys to evict, the *victims*, among the candidates of all its replicas. An eviction
-//! is an ordinary replicated delete, so replicas never differ in which keys they have.
+//! is an ordinary replicated delete, so all replicas of a shard lose the same keys.
 //!
 //! A *slot* here is a key's position in the store's index. A slot may be empty.
 
@@ -68,7 +68,7 @@ pub(crate) struct Eviction {
 struct Victim {
     /// The memory that deleting the key frees.
     bytes: usize,
-    /// The key's version when it was chosen.
+    /// Identifies the key's contents at the time when it was chosen.
     version: Version,
     /// When its delete was last proposed.
     proposed_at: Time,
@@ -167,9 +167,10 @@ impl Eviction {
         self.next_retry.get_or_insert(now + RETRY_PAUSE);
     }
 
-    /// Forgets the victims that were deleted or written again. `next_retry` is set whenever there are victims.
+    /// Forgets the victims that were deleted or written again.
     #[inline]
     pub(crate) fn forget_changed(&mut self, state: &Replicated) {
+        // `next_retry` is set whenever there are victims.
         if self.next_retry.is_some() {
             let (reader, wall) = (state.store().reader(), state.wall());
             self.pending.retain(|key, victim| reader.version(key, wall) == victim.version);
@@ -225,7 +226,7 @@ impl Eviction {
             let tried = (0..count * TRIES_MAX).map(|_| rng.usize(..slots));
             found.extend(tried.filter_map(|slot| self.candidate(state, slot)).take(count));
         }
-        // Random probing falls short if few slots hold a candidate, so scan for the rest.
+        // Random picks fall short if few slots hold a candidate, so scan for the rest.
         let missing = count.map_or(usize::MAX, |count| count - found.len());
         found.extend(self.candidates_in_order(state).take(missing));
         let rank = |candidate: Candidate| {

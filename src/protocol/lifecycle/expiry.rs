@@ -3,24 +3,26 @@
 //! A key past its expiry time is invisible, by the clock of the node that serves the request. Its cells remain, because
 //! a write in flight may remove or extend the TTL. To *purge* the key is to drop those cells.
 //!
-//! The first write to an expired key begins with an *end marker*, a cell that records the expiry. The marker supersedes
-//! the expired cells at other nodes, but not concurrent writes that also recreate the key (`store::ends`).
+//! The first write to an expired key begins with an *end marker*, a cell that records the expiry. The end marker
+//! supersedes the expired cells at other nodes, but not concurrent writes that also recreate the key (`store::ends`).
 //!
-//! So the cells may be purged only when no write can arrive whose writer still saw the key as live. And a node may omit
-//! the marker only when every member can distinguish that node's write from a write to the expired key.
+//! Purging therefore has two conditions:
+//! - No write can arrive any more from a node that saw the key as live, such as a delayed `PERSIST`.
+//! - Every member drops the expired cells by itself when the key is written again. A node that has purged the key does
+//!   not know that it existed, so its next write comes without an end marker.
 //!
 //! # Claims
 //! Each member publishes an expiry *claim*, a set of watermarks, in one cell under a reserved key. It renews the claim
 //! periodically while expired keys exist, never once per key.
 //!
-//! A claim has three parts:
+//! A claim has three parts, each of which builds on the one before:
 //!
 //! 1. `clock_floor` and `held`: the member evaluates client requests at `clock_floor` or later, and admits no node that
 //!    lacks the dots in `held`. Those are the dots that all members hold, the *stable* dots (`stability`). They become
 //!    part of the member's horizon.
-//! 2. `purgeable`: keys that expire by this time, and whose cells have these dots, will only be written by nodes that
-//!    know of the expiry.
-//! 3. `agreed`: all members have declared these keys purgeable.
+//! 2. `purgeable`: a time and a set of dots. A key is *purgeable* if it expires by that time and all its cells have
+//!    such dots. Only nodes that know of its expiry will still write to it.
+//! 3. `agreed`: the keys that all members have declared purgeable, in the same form.
 //!
 //! A member advances part 2 once it has part 1 from every member's current incarnation and epoch, and all writes that
 //! they held when they published it. It takes the minimum of their times and the intersection of their vectors. Any
@@ -28,15 +30,17 @@
 //! needs to be correct for this. [`GRACE`] bounds how far a clock may go *back*, or how far the clock of a newly
 //! admitted node without a claim may lag.
 //!
-//! A write to a purgeable key first drops the key's remaining cells (`Expiry::clear`), so it does not matter whether
-//! the writer had purged them. A member that has declared a key agreed therefore writes a blank marker, which
-//! supersedes nothing. Once all members have declared the key agreed, its cells are purged (`Shard::expire`) in
-//! *slices*, a bounded number per wake-up. The journal records the purged keys, so that older records do not bring them
-//! back. Peers are not notified.
+//! Before a member merges a write to a purgeable key, it drops the key's remaining cells (`Expiry::clear`). So once a
+//! key is agreed, no member needs an end marker for it. A member that has declared the key agreed writes a *blank* end
+//! marker, which supersedes nothing.
 //!
-//! Part 3 is needed because a node that has purged a key no longer knows its expiry time, and cannot attach it to new
-//! writes. Another node's marker would supersede those writes. So no node purges a key while any member may still write
-//! a marker for it.
+//! Once all members have declared the key agreed, its cells are purged (`Shard::expire`) in *slices*, a bounded number
+//! per wake-up. The journal records the purged keys, so that older records do not bring them back. Peers are not
+//! notified.
+//!
+//! Part 3 prevents this loss: node A purges a key and writes it again. A no longer knows the expiry time, so its write
+//! cannot say that it came after the expiry. Node B still has the key, and recreates it with an end marker, which
+//! supersedes A's write. So no node purges a key while any member may still write an end marker that is not blank.
 //!
 //! # The fingerprint
 //! One node may have purged a key that another still has. The fingerprint therefore excludes all keys that expire by
@@ -44,20 +48,20 @@
 //! (`store`).
 //!
 //! # After a join
-//! A node adopts the claim of the peer whose full copy it has joined, unless its own claim is further ahead. The peer
-//! does not advance its claim while it sends the copy.
+//! A node adopts the claim of the peer whose full copy it has joined. Outside a resync, it keeps its own claim if that
+//! is at least as far ahead. The peer does not advance its claim while it sends the copy.
 //!
 //! # Strong mode
-//! All writes come from the log, which evaluates TTLs by its own clock. A strong epoch starts that clock above all
-//! claims. A voter declares nothing purgeable beyond the log time that it knows, and non-voters follow the voters. An
-//! operation depends only on visible data, not on unpurged cells: the first write to an absent or expired key uses the
-//! same dots at every voter (`Execution::prepare_new_key`).
+//! All writes come from the log, which evaluates TTLs by its own clock. A strong epoch starts that clock at the latest
+//! purgeable time of the active members. A voter declares nothing purgeable beyond the log time that it knows, and a
+//! non-voter nothing beyond the voters' claims. An operation depends only on visible data, not on unpurged cells: the
+//! first write to an absent or expired key uses the same dots at every voter (`Execution::prepare_new_key`).
 //!
 //! # Limitations
 //! - Values are not dropped while a member is away, until it is back or past the `backlog`. The member may have removed
 //!   a TTL, and the values are then needed.
-//! - A node that has just joined a full copy may write a marker for a key that others have just purged. That marker
-//!   supersedes their later writes with lower stamps.
+//! - A node that has just joined a full copy may write an end marker for a key that others have just purged. That end
+//!   marker supersedes their later writes with lower stamps.
 //!
 //! Sources: the same as for `stability`, and Redis for the semantics of TTLs.
 
@@ -94,7 +98,8 @@ const GRACE_MIN: Duration = Duration::from_secs(1);
 /// From this percentage of the memory limit on, purging is *urgent*, and uses `GRACE_MIN`.
 const URGENT_PERCENT: usize = 50;
 
-/// The minimum time between a member's claims. Keys that expire meanwhile share the next one.
+/// The minimum time between a member's claims, unless purging is urgent or the claim must be retracted. Keys that
+/// expire meanwhile share the next claim.
 const CLAIM_PAUSE: Duration = Duration::from_secs(4);
 
 /// The maximum size of an encoded claim: three vectors of some ten thousand origins. A member whose claim is larger
@@ -156,9 +161,9 @@ struct PurgeCursor {
 impl Expiry {
     /// Restores the expiry state from the store when a shard starts.
     ///
-    /// A directory that was restored from a backup has only other members' claims. The node then adopts the furthest of
-    /// those claims, as after a join. That is needed because those members already write keys without the end marker
-    /// that would remove the expired cells here.
+    /// A directory that was restored from a backup has only other members' claims. Those members may already recreate
+    /// expired keys without an effective end marker, so this node must drop the expired cells by itself. It therefore
+    /// adopts the furthest of their claims, as after a join.
     pub(crate) fn recover(state: &Replicated) -> Self {
         let claims = state.store().claims();
         if let Some((_, stamp, _, claim)) =
@@ -306,9 +311,11 @@ impl Expiry {
         self.next_check = self.next_check.into_iter().chain(wait.map(|wait| now + wait)).min();
     }
 
-    /// Returns every member's latest claim among the `stable` dots, which all members hold. This node then also has the
-    /// writes that the member held when it published the claim. Returns `None` unless each member has such a claim from
-    /// its current incarnation.
+    /// Returns every member's latest claim whose cell is among the `stable` dots. Returns `None` unless each member has
+    /// such a claim from its current incarnation.
+    ///
+    /// A dot is stable only if this node holds all that the members have reported. So this node also has every write
+    /// that a member held when it published such a claim.
     ///
     /// Until a member's newest claim is stable, its previous claim is used. Otherwise each new claim would hold up all
     /// others until every member had it.
@@ -444,8 +451,8 @@ impl Expiry {
         })
     }
 
-    /// Adopts the claim that `donor` had when it began the copy that this node has just joined. Returns the claim to
-    /// publish, if any. `is_relied_on` says whether other members may rely on this node's current claim.
+    /// Adopts the claim that the peer `source` had when it began the copy that this node has just joined. Returns the
+    /// claim to publish, if any. `is_relied_on` says whether other members may rely on this node's current claim.
     pub(crate) fn adopt_claim(
         &mut self,
         state: &Replicated,
@@ -453,7 +460,7 @@ impl Expiry {
         is_relied_on: bool,
     ) -> Option<ExpiryClaim> {
         let claims = state.store().claims().into_iter();
-        // A claim from an earlier incarnation of the donor may list dots that were lost with that incarnation.
+        // A claim from an earlier incarnation of the source may list dots that were lost with that incarnation.
         let mut of_donor = claims.filter(|(node, .., claim)| {
             Some(*node) == donor && state.vector().covers_across_folds(&claim.held)
         });
@@ -490,8 +497,8 @@ impl Expiry {
             let Some(key) = state.store().key_at(slot) else { continue };
             let Some(stamp) = state.store().purgeable(&key, &agreed) else { continue };
             let dots = state.store().dots_at(&key);
-            // A peer that is being sent part of the key must get all of it. So skip the key until that delta is sent;
-            // the peer purges it by itself.
+            // An outgoing delta has yet to send some of the key's cells, and its receiver must get all of them. So
+            // leave the key for a later purge. The receiver purges it by itself.
             if gossip.has_unsent(&dots) {
                 continue;
             }
@@ -587,7 +594,7 @@ impl Expiry {
         self.has_expired_keys(state) || self.claim_is_stale(state) || self.claim_is_ahead(state)
     }
 
-    /// Purges the keys that all members have agreed on, and returns the next claim to publish.
+    /// Starts purging the keys that all members have agreed on, and returns the next claim to publish, if any.
     pub(crate) fn advance(
         &mut self,
         state: &mut Replicated,

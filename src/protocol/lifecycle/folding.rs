@@ -1,9 +1,10 @@
 //! Folding: drops finished origins and past members, so that state stays proportional to live data and live members.
 //!
 //! Every start of a node adds an origin to all version vectors. An origin is *finished* once no member writes under it.
-//! A fold replaces the finished origins in the vectors by one *marker* dot, and their *counts* (each origin's share of
-//! a counter) by one sum. The fold's *floor* is a Lamport counter that all later writes exceed. A write is *stable*
-//! once every member holds it (`stability`).
+//! A fold replaces the finished origins in the vectors by one dot, its *marker*. In eventual mode it also merges their
+//! cells: their shares of a counter, the *counts*, become one sum, and their adds of one set member become one add. The
+//! fold's *floor* is a Lamport counter that all later writes exceed. A write is *stable* once every member holds it
+//! (`stability`).
 //!
 //! # The invariant
 //! Replicas exchange writes only while they have the same marker. All replicas with one marker had the same cells of
@@ -50,13 +51,14 @@ const POLLS: u32 = 40;
 /// How many times per interval the leader checks whether it can resume a paused fold.
 const PAUSED_POLLS: u32 = 10;
 
-/// A node without other members does its first fold after this many starts.
+/// A node without other members does its first fold at this many finished origins. Each start adds one.
 const ALONE_ORIGINS_MIN: usize = 8;
 
-/// The smaller side of a split folds after this many starts. By then the other side is assumed to be gone.
+/// The smaller side of a split folds only at this many finished origins. By then the other side is assumed to be gone.
 const MINORITY_ORIGINS_MIN: usize = 500;
 
-/// A fold record that lists more dropped origins than this triggers another fold, whose record is short.
+/// A fold that drops more origins than this triggers another fold. The next record is shorter, because it lists the
+/// origins of earlier folds only by short hashes.
 const RECORD_ORIGINS_MAX: usize = 64;
 
 /// How many keys are pruned in one wake-up, and the pause before the next.
@@ -145,7 +147,8 @@ impl Folding {
         }
     }
 
-    /// Begins a fold if there is something to drop. Returns whether a fold is in progress.
+    /// Begins a fold if enough origins are finished, a member was retired, or the last fold must be repeated. Returns
+    /// whether a fold is in progress.
     pub(crate) fn ensure_attempt(
         &mut self,
         state: &Replicated,
@@ -170,8 +173,9 @@ impl Folding {
                 last.parameters.dropped.len() > RECORD_ORIGINS_MAX
                     || !last.merges_cells() && !state.epoch().is_strong()
             });
-            // Fold after each retirement. Otherwise members that are retired one by one would add up to look like the
-            // larger side of a split.
+            // Also fold after a retirement. `may_be_minority` counts the members that were retired since the last fold.
+            // Without a fold in between, members that are retired one by one would finally outnumber the active ones,
+            // and look like the larger side of a split.
             let is_due = must_repeat || !roster.recently_retired(state.vector().floor()).is_empty();
             let (awaited, stage) = (dropped.clone(), Stage::Picked);
             self.attempt = (dropped.len() >= origins_min || is_due && !is_minority)
@@ -209,8 +213,8 @@ impl Folding {
                 let retained = roster.retained(&log_dependencies.voters);
                 let parameters = fold_parameters(state, marker, dropped, &retained);
                 attempt.stage = Stage::Recorded(marker);
-                // The field depends on the leader and alternates, so that an attempt overwrites neither the current
-                // record nor a record that another leader may have applied.
+                // The field is the leader's id and a byte that alternates with the fold's number. So this record
+                // overwrites neither that of the current fold nor one that another leader may have applied.
                 let field =
                     [&state.config().node.to_bytes()[..], &[parameters.number as u8 % 2]].concat();
                 Step::Write(fold_cell(state, &field, Fold::encode(&parameters, state.fold())))

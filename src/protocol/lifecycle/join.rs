@@ -9,7 +9,8 @@
 //!   orphans.
 //!
 //! The replica also adopts the peer's fold. `FullCopy` gathers the peer's cells, and `plan` computes a [`Plan`]. The
-//! shard applies that in one step, so an interrupted join changes nothing, and a repeated join is idempotent.
+//! shard applies that in one step, so an interrupted join changes nothing, and a repeated join is idempotent. The
+//! exception is a replica that began without data, which merges new cells as they arrive (`Streamed`).
 //!
 //! A *count* is the cell with one origin's share of a counter. A cell is *shared* if both sides hold the same version
 //! of it. A *reserved* key holds the cluster's own data, such as the roster.
@@ -52,8 +53,9 @@ pub(crate) struct FullCopy {
     streamed: Streamed,
     /// The dots of the received cells that this replica holds too.
     shared: VersionVector,
-    /// The live counts among the shared cells. An increment here before the join replaces the shared version. That
-    /// version is then needed to show that the peer still has the count, and has not deleted it.
+    /// The live counts among the shared cells. If a client increments such a counter here before the join, the store no
+    /// longer has the shared version. The plan then needs this one to see that the peer still has the count, and has
+    /// not deleted it.
     shared_counts: Vec<Stamped>,
     /// The received cells that this replica does not hold.
     cells: BTreeMap<Key, Vec<Stamped>>,
@@ -69,8 +71,9 @@ pub(crate) struct Trust<'a> {
     /// Whether the replica has only ever run alone, so that no other node had the cells that it has deleted and
     /// collected.
     pub(crate) never_had_peer: bool,
-    /// The ledger, if a mode switch has left this replica out. Its causal context then deletes nothing, because voters
-    /// cannot join a copy.
+    /// The ledger, if a mode switch has left this replica out. Its causal context then deletes nothing: other members
+    /// would have to join its copy to learn of such a delete, and voters cannot join a copy. `disposition` turns these
+    /// deletes into new tombstones or orphans instead.
     pub(crate) left_out: Option<&'a Ledger>,
 }
 
@@ -375,7 +378,8 @@ impl Join<'_> {
                 || !self.state.context().contains(*dot)
                 || sides.may_be_folded(cell)
             {
-                // No delete here applies to the cell: it is still held, was never seen, or may only have been folded.
+                // No delete here applies to the cell: deletes do not apply to this key, or the cell is still stored,
+                // was never seen, or may only have been folded.
                 plan.to_merge.push((*stamp, *dot, cell.clone()));
             }
         }
@@ -392,9 +396,13 @@ impl Join<'_> {
         let Self { state, trust, theirs, unshared_fold, .. } = self;
         let mut ours = self.own_dots(their_origins, plan);
         let mut new_horizon = state.horizon().clone();
-        // A member that lacks this replica's horizon must join its data, and so applies its collected deletes. A
-        // left-out replica relies on that in eventual mode, because its new tombstones cover only this peer's cells.
-        // The horizon is dropped if those deletes are unreliable, concern no other node, or cannot spread by joins.
+        // Keeping the horizon spreads the deletes whose tombstones were collected here, because a member that lacks the
+        // horizon must join this replica's data. A left-out replica relies on that in eventual mode, as its new
+        // tombstones cover only this peer's cells.
+        //
+        // The horizon is dropped in three cases: a damaged replica's deletes are unreliable, those of a replica that
+        // never had a peer concern no other node, and a left-out replica's cannot spread if the members cannot join its
+        // data.
         let members_cannot_join = |ledger: &Ledger| {
             ledger.mode() == Mode::Strong
                 || !ledger.merges_late_writes()
@@ -480,7 +488,7 @@ impl Join<'_> {
         }
         // The count is new if it began at a higher Lamport counter than the dot `seen_seq` had. That counter may be
         // unknown here. But each dot advances the counter by at least one, so any later dot of the owner gives an upper
-        // bound.
+        // bound. For example, if dot 8 has the counter 20, then dot 5 had at most 17.
         let store = self.state.store();
         let lamport_bound_at_seen = |(seq, lamport): (u64, Lamport)| {
             Some(lamport.0.saturating_sub(seq.checked_sub(seen_seq)?))

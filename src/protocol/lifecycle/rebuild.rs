@@ -3,9 +3,10 @@
 //! A replica that lacks a peer's horizon or fold requests a copy from that peer, its *source*. It keeps serving and
 //! gossiping with other peers, and abandons the attempt if the link closes.
 //!
-//! A replica *resyncs* if its data must not be passed on: it is damaged, it missed a mode switch and cannot merge, or
-//! it has no data yet. It then sends no data until it has joined the copy of any peer. If no peer can supply a copy, it
-//! continues with its own data after [`LONELY_MAX`].
+//! A replica *resyncs* if its data must not be passed on: for example it is damaged, it missed a mode switch and cannot
+//! merge, or it has no data yet. An operator can also request a resync. The replica then sends no data until it has
+//! joined the copy of any peer. If its peers are all resyncing too, or no other member is left, it continues with its
+//! own data after [`LONELY_MAX`].
 //!
 //! `Distrust` is the reason for a resync, and `PATIENCE` is the timeout for a silent source.
 
@@ -53,7 +54,8 @@ pub(crate) struct Resync {
     join_requested_at: Option<Time>,
     renewed_at: Option<Time>,
     /// The sync token that reports when the last join's orphans are durable. Until then no peer may learn that this
-    /// node has seen their dots: after a crash, the next join would treat the orphans as deleted.
+    /// node has seen their dots. A crash would undo the join, and make the orphans ordinary cells again. The next join
+    /// would find that the peer has seen their dots and lacks the cells, and would remove them as deleted.
     awaited_sync_token: Option<u64>,
 }
 
@@ -206,7 +208,8 @@ impl Resync {
         self.copy.take_if(|(other, _)| !gossip.is_receiving(*other));
         self.source_last_seen = state.now();
         if self.copy.is_none() {
-            // A replica without data merges cells as they arrive, and refuses requests until the copy is complete.
+            // A replica without data merges cells as they arrive, and reports that it is catching up until the copy is
+            // complete.
             let streamed = match self.running {
                 Some(_) if !state.store().has_data() => Streamed::All,
                 Some(running) if running.is_partial => Streamed::NewKeys,
@@ -228,9 +231,9 @@ impl Resync {
         self.copy.take().map(|(_, copy)| copy)
     }
 
-    /// Plans a join with the copy of `peer`, or returns `None` and postpones the join if the copy is unusable. Without
-    /// a `peer`, plans to end the resync with the local data. `left_out` is the ledger, if a mode switch has left this
-    /// replica out.
+    /// Plans a join with the copy of `peer`. If the copy is unusable, returns `None`, and postpones the join or gives
+    /// up this source. Without a `peer`, plans to end the resync with the local data. `left_out` is the ledger, if a
+    /// mode switch has left this replica out.
     pub(crate) fn plan(
         &mut self,
         state: &mut Replicated,
@@ -253,7 +256,8 @@ impl Resync {
         };
         state.raise_level(peer.copy.level());
         // A left-out member needs a peer that holds the switch's base, because only the base shows which of its writes
-        // the cluster had. Any other member needs a peer whose fold is not earlier than its own.
+        // the cluster had. Any other member needs a peer whose fold is not earlier than its own, unless the member is
+        // damaged or has never had a peer.
         let is_peer_behind = match left_out {
             Some(ledger) => ledger
                 .opened
@@ -348,6 +352,8 @@ mod tests {
     use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
     use crate::protocol::shard::Shard;
 
+    /// A copy brings one key that the store has already, and one new key. If the store holds only part of an earlier
+    /// copy, the new key is merged at once. Otherwise both keys are buffered for the join.
     #[test]
     fn after_an_interrupted_copy_only_known_keys_wait_for_the_join() {
         let mut shard =

@@ -1,13 +1,16 @@
-//! Restores a backup into a running shard, without reviving deleted data or overwriting newer data.
+//! Restores a backup into a running shard, without reviving deleted data or overwriting newer data. These are the rules
+//! of eventual mode; `strong::restoring` has those of strong mode.
 //!
-//! A backup is the output of `Shard::export_head` and `Shard::export_cells`, from this cluster or another. Each of its
-//! cells has a stamp and a dot. A cell is skipped in these cases:
+//! A backup is the output of `Shard::export_head` and `Shard::export_cells`, from this cluster or another. It is read
+//! in *pieces*, each a list of records. Each of its cells has a stamp and a dot. A cell is skipped in these cases:
 //!
 //! - Its dot is held here, or was folded. The cell is then present, or was overwritten or deleted since.
 //! - A different key of the same name exists here (`is_same_key`).
 //! - It would overwrite or supersede a local cell with a greater stamp. Stamps of an unknown writer, as in another
 //!   cluster's backup, say nothing about order, so any local cell wins against them.
+//! - It holds increments of a counter that may be counted here already.
 //! - It is a tombstone. A restore brings back lost data and never deletes.
+//! - Its key holds no client's data.
 //!
 //! Any other cell is new to this cluster, and is written again as an ordinary write of this node.
 //!
@@ -15,9 +18,9 @@
 //! everything. The Lamport counter is raised above a cell's stamp before the cell is written again. The new cell
 //! therefore wins against the backup's, and restoring the same backup twice changes nothing.
 //!
-//! The backup's vector is not merged. Tombstones are skipped, so it would imply deletes that did not happen here. As a
-//! result, if a key was restored into *another* cluster and deleted there, the same backup restores it again once the
-//! tombstone is collected.
+//! The backup's vector is not merged. It includes the dots of the skipped tombstones, so this node would claim to hold
+//! deletes that it never applied. As a result, another cluster does not remember the backup's dots. If a key was
+//! restored there and then deleted, the same backup restores it again once the tombstone is collected.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,7 +34,7 @@ use crate::protocol::store::Store;
 use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Record, RecordError};
 
-/// The size of one write that restores cells of a key, give or take one cell.
+/// The most bytes of a key's cells that one write restores, unless a single cell is larger.
 const WRITE_BYTES: usize = 256 * 1024;
 
 /// The maximum number of cells of a key that one write restores.
@@ -48,7 +51,7 @@ pub struct Restored {
     pub restored: u64,
     /// Cells that are present, or were overwritten or deleted here since.
     pub known: u64,
-    /// Cells that lost to newer data, or to another key of the same name.
+    /// Cells that lost to newer data or to another key of the same name, and increments that may be counted already.
     pub older: u64,
     /// Deletions, which are not applied.
     pub deleted: u64,
@@ -90,8 +93,8 @@ pub enum RestoreRefused {
         /// The key.
         key: Key,
     },
-    /// The cluster is in strong mode or switching to it, so the restore would bypass the log. Only `Shard::restore`
-    /// returns this; a node restores through the log.
+    /// The replica does not execute writes by itself now, usually because the cluster is in strong mode or switching to
+    /// it. The restore would then bypass the log. Only `Shard::restore` returns this; a node restores through the log.
     #[error(
         "the cluster is in strong mode: switch it with `quorumor mode eventual`, restore, and switch back"
     )]
@@ -204,7 +207,7 @@ pub(crate) fn missing(
         && !is_same_key(state, wall, &live);
     let mut missing = Vec::new();
     for BackedUp(kept) in cells {
-        // A restore brings back neither the member list nor probes.
+        // A restore brings back neither the cluster's own data, such as the roster, nor the keys of `compare --attach`.
         if kept.cell.key.is_internal() {
             continue;
         }
@@ -240,8 +243,9 @@ pub(crate) fn missing(
     (reset, missing)
 }
 
-/// Returns the cells that reset a key that has expired here: a delete, and its expiry time unless the backup sets one.
-/// They are needed because only some members may have purged the key's remaining cells.
+/// Returns the cells that reset a key that has expired here: a delete, and its past expiry time unless the backup sets
+/// another. Some members may have purged the key while others still have its cells, and the reset makes them equal
+/// before the restored cells merge.
 fn reset_cells(
     state: &Replicated,
     wall: WallTime,

@@ -1,4 +1,4 @@
-//! The roster: the cluster's members, which are the only nodes whose writes are accepted.
+//! The roster: the cluster's members, which are the only nodes from which gossip accepts writes.
 //!
 //! # Entries are cells
 //! The roster has one cell per member, its *entry*, under a reserved key. So it spreads, merges and converges like any
@@ -7,10 +7,11 @@
 //!
 //! A node *enrolls*, that is, writes its own entry, when it first connects to a peer and after it begins a new
 //! incarnation. Other members may overwrite the entry to retire the node. An entry also carries the member's
-//! *declaration*: its settings and flags.
+//! *declaration*, its settings and flags, so the node enrolls again when those change.
 //!
-//! Tombstone collection (`stability`) is safe because entries are ordinary writes: a node that holds everything that a
-//! member had written or seen also knows which nodes that member had admitted by then.
+//! Tombstone collection (`stability`) relies on entries being ordinary writes. Suppose that member A has admitted a new
+//! node C. Then C's entry is in A's vector, so a node that holds everything that A has reported also knows C, and waits
+//! for C's report too.
 //!
 //! Admission is decided when a link comes up; see `gate`.
 
@@ -90,8 +91,8 @@ pub(crate) struct Roster {
     /// The highest level that any entry has declared in use.
     level_in_use: u8,
     incarnations: BTreeMap<NodeId, Incarnation>,
-    /// The members whose changed entries `next_action` has not processed yet. It also gets the first node that did not
-    /// fit into the roster.
+    /// The members whose changed entries `next_action` has not processed yet, and the first node that did not fit into
+    /// the roster.
     changed: BTreeSet<NodeId>,
     /// Whether there was no room for an entry.
     is_full: bool,

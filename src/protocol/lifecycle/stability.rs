@@ -4,15 +4,18 @@
 //! such a version. Elapsed time cannot decide that, but the members' reports can.
 //!
 //! # The rule
-//! Every member reports its version vector, which is stored as that member's *row*. A retired member counts while it
-//! has a `backlog`. A dot that is in all rows, including this node's own, is *stable*. A tombstone may be collected
-//! when its dot is stable **and** this node holds every dot in any row.
+//! Every member *reports* its version vector to the others. A retired member counts while it has a `backlog`. A dot
+//! that is in all reported vectors, and in this node's own, is *stable*. A tombstone may be collected when its dot is
+//! stable **and** this node holds every dot that any member has reported.
 //!
-//! Every member then has the tombstone or a greater version, so none has an older version. Anything that a member sent
-//! before it had the tombstone is in its row and thus known here, so a delayed copy is ignored. Roster entries are
-//! writes too, so any node that a member admitted before its report is known here, and must report as well.
+//! No older version of the cell can then come back:
+//! - Every member has the tombstone or a greater version, so none stores an older one.
+//! - An older version may still be in flight. But its sender had it before the tombstone, so its dot is in the sender's
+//!   report. This node therefore holds that dot, and ignores the delayed copy.
+//! - A member may have admitted a new node before its report. That node's roster entry is a write too, so this node
+//!   holds it, and waits for the new node's report as well.
 //!
-//! A row is valid only for the origin that reported it, because a later incarnation may have lost writes.
+//! A report is valid only for the origin that sent it, because a later incarnation may have lost writes.
 //!
 //! # The horizon
 //! The dots that were stable when tombstones were collected are added to the *horizon*. A node that lacks part of the
@@ -24,11 +27,11 @@
 //! collects tombstones, it reports to all linked peers that it holds them. A peer then counts no conflict if the writer
 //! sent that report before its write, or if the tombstone was stable at the peer (`had_collected`).
 //!
-//! The report can arrive after the write, if pushes are dropped or the write takes another route. The only effect is a
-//! conflict count that is one too high.
+//! The report can arrive after the write, if pushes are dropped or the write takes another route. The only effect is
+//! that one false conflict is reported.
 //!
-//! Not implemented: relaying other members' rows. Every member queries every other, which takes n² reports per burst of
-//! deletes.
+//! Not implemented: relaying other members' reports. Every member queries every other, which takes n² reports per burst
+//! of deletes.
 //!
 //! Sources: Baquero, Almeida and Shoker 2017, "Pure Operation-Based Replicated Data Types", for causal stability; Wuu
 //! and Bernstein 1984, "Efficient Solutions to the Replicated Log and Dictionary Problems", for tables of the other
@@ -93,18 +96,19 @@ pub struct CollectionStatus {
 pub(crate) struct Collection {
     /// The time of the next collection step.
     next_step: Option<Time>,
-    /// The sweep in progress.
+    /// The scan of the tombstones that is in progress.
     cursor: Option<SweepCursor>,
-    /// Members that were retired for lack of memory and have not linked since. Each is retired only once.
+    /// Members that were retired for lack of memory and have not linked since. They are not retired for that reason
+    /// again.
     retired_for_memory: BTreeSet<NodeId>,
     /// Each member's latest report.
     rows: BTreeMap<NodeId, Row>,
 }
 
-/// The cursor of a sweep over the tombstones, which advances one slice per wake-up.
+/// The cursor of a scan of the tombstones, which advances one slice per wake-up.
 #[derive(Debug)]
 struct SweepCursor {
-    /// The dots that were stable when the sweep began.
+    /// The dots that were stable when the scan began.
     stable: VersionVector,
     /// The first dot that has not been examined.
     from: Dot,
@@ -122,7 +126,7 @@ pub(crate) struct Report {
 }
 
 impl Collection {
-    /// Whether a sweep over the tombstones is in progress.
+    /// Whether a scan of the tombstones is in progress.
     pub(crate) fn is_sweeping(&self) -> bool {
         self.cursor.is_some()
     }
@@ -323,7 +327,7 @@ impl Collection {
         };
         let collectable: Vec<Dot> =
             state.store().tombstones_among(stable_ranges, from).take(SLICE_MAX).collect();
-        // Only a full slice has a successor.
+        // More collectable tombstones can follow only if the slice is full.
         let last_of_full_slice = collectable.get(SLICE_MAX - 1).copied();
         if !collectable.is_empty() {
             if !std::mem::replace(&mut has_reported, true) {
@@ -356,7 +360,7 @@ impl Collection {
     /// The write itself cannot say so if its writer had collected the tombstone.
     pub(crate) fn had_collected(&self, state: &Replicated, write: Dot, deletion: Dot) -> bool {
         // If the fold or the horizon has the tombstone, every member had it before any write that arrives now. Unlike
-        // rows, those two survive folds and restarts.
+        // the reports, those two survive folds and restarts.
         if state.fold_holds(deletion) || state.horizon().contains(deletion) {
             return true;
         }

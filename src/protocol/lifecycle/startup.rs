@@ -1,9 +1,12 @@
 //! Tracks a node from its start to full membership: it connects, catches up, retires the member that it replaces, and
 //! becomes a voter.
 //!
-//! Start-up goes through the `Stage`s. It ends once the cluster can lose another node. It never begins again, so a
-//! healthy node does not turn unready because a peer is down. "Joined" here means that the node has caught up with the
-//! cluster, whether or not that took a full copy.
+//! Start-up goes through the `Stage`s. It ends when the node has the cluster's data and any vote that it should have,
+//! so that an operator can safely stop the next node. It never begins again, so a healthy node does not turn unready
+//! because a peer is down. A node that finds no peer reports no reason to wait after a timeout, but stays in the first
+//! stage until a peer appears.
+//!
+//! "Joined" here means that the node has caught up with the cluster, whether or not that took a full copy.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -168,8 +171,8 @@ impl Startup {
     /// Returns the reason why start-up has not finished, if any.
     ///
     /// In strong mode, a node that has met all conditions still reports `NotVoting` until [`Self::advance`] ends its
-    /// start-up. Before that step it may again fall behind as a voter, for example when the primary changes, and
-    /// readiness must never be revoked.
+    /// start-up. Before that step it may again fall behind as a voter, for example when the primary changes. It would
+    /// then turn unready after it had reported that it is ready.
     pub(crate) fn unready(&self, now: Time, view: &StartupView) -> Option<Unready> {
         let awaits_last_step =
             matches!(self.stage, Stage::Joined { .. }) && view.is_strong && !view.awaits_strong;

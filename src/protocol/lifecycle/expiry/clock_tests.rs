@@ -42,6 +42,7 @@ fn ttls_keep_running_after_clocks_return() {
         set_with_ttl(&mut cluster, 0, "expired", 2);
         // This key expires only because the clocks are ahead. In strong mode it must not come back.
         set_with_ttl(&mut cluster, 0, "overtaken", 600);
+        // This TTL is longer than the jump of an hour, so the key must survive.
         set_with_ttl(&mut cluster, 0, "long", 4_000);
         run_ahead(&mut cluster, rng.u32(2..30));
         cluster.ahead_millis.fill(0);
@@ -49,6 +50,7 @@ fn ttls_keep_running_after_clocks_return() {
             (0..nodes).for_each(|node| cluster.start(node));
         }
         cluster.advance(Duration::from_millis(rng.u64(..1_500)));
+        // TTLs that are set now must run by the corrected clocks: "lease" lasts for 60 s, and "lock" for 2 s each time.
         set_with_ttl(&mut cluster, 0, "lease", 60);
         for _ in 0..12 {
             let node = rng.usize(..nodes);

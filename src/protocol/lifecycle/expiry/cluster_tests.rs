@@ -30,7 +30,7 @@ pub(super) struct Cluster {
     pub(super) now: Time,
     /// `None` while a node is stopped.
     pub(super) shards: Vec<Option<Shard>>,
-    /// Each node's journal, as pieces that become durable as a whole.
+    /// Each node's journal, as a list of appends. An append is durable entirely or not at all.
     pub(super) disks: Vec<Vec<Vec<u8>>>,
     /// How far each clock is ahead, in milliseconds.
     pub(super) ahead_millis: Vec<u64>,
@@ -57,7 +57,7 @@ pub(super) struct Cluster {
 /// What one node's disk has synced.
 #[derive(Default)]
 struct SyncState {
-    /// The number of pieces that survive a crash.
+    /// The number of appends that survive a crash.
     durable_pieces: usize,
     /// The sync tokens to report to the node at the next sync.
     waiting_tokens: Vec<u64>,
@@ -344,7 +344,7 @@ impl Cluster {
         store.all().filter(|(_, _, cell)| !cell.key.is_reserved()).count()
     }
 
-    /// Whether all nodes hold the same data, and none has ever reported damage.
+    /// Whether all running nodes hold the same data, and no node has ever reported damage.
     pub(super) fn is_consistent(&self) -> bool {
         let mut summaries = self.shards.iter().flatten().map(Shard::summary);
         let first = summaries.next();

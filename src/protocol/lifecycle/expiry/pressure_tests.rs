@@ -75,6 +75,8 @@ fn a_majority_frees_memory_and_the_absent_member_resyncs() {
     }
 }
 
+/// The only running member of three keeps its tombstones under memory pressure. It may not retire the other two, so it
+/// advises the operator to do that.
 #[test]
 fn a_minority_retires_nobody_and_advises_the_retire_command() {
     let mut cluster = cluster_with_memory_limit(Mode::Eventual);
@@ -88,6 +90,8 @@ fn a_minority_retires_nobody_and_advises_the_retire_command() {
     assert!(advice.contains("`quorumor retire ") && advice.contains("1 more"), "{advice}");
 }
 
+/// A member is down while live keys take 90% of the limit. Retiring it would free only one tombstone, so it stays a
+/// member.
 #[test]
 fn live_data_below_the_limit_retires_nobody() {
     let mut cluster = cluster_with_memory_limit(Mode::Eventual);
@@ -102,6 +106,8 @@ fn live_data_below_the_limit_retires_nobody() {
     assert!(cluster.shard(0).roster().active(id(2)).is_some());
 }
 
+/// Only node 0 has a memory limit. Its urgent claim makes the others advance theirs too, so it purges its expired keys
+/// long before the grace period of 60 s ends.
 #[test]
 fn all_members_purge_early_when_one_is_full() {
     let mut cluster = Cluster::new(3);

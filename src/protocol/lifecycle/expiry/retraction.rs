@@ -62,8 +62,8 @@ impl Expiry {
             own_claim.agreed.merge(&purgeable);
             return own_claim;
         }
-        // Step 3: purge the agreed keys whose expiry time is in the future again, one slice per call. Then lower the
-        // rest.
+        // Step 3: purge the agreed keys that would look live again by the corrected clock, one slice per call. Then
+        // lower `purgeable` and `agreed`.
         let from = (bucket_floor(wall).0.saturating_add(1), Slot(0));
         let is_agreed = |(_, slot)| {
             state.store().key_at(slot).is_some_and(|key| state.store().is_agreed_purgeable(&key))

@@ -212,8 +212,8 @@ fn replay_does_not_restore_purged_cells() {
     assert_eq!(cluster.cells(0), 2);
 }
 
-/// A new node adopts the claim of the peer that it syncs from. So it does not mix a purgeable key's remaining cells
-/// with writes from nodes that have purged the key.
+/// A new node receives a purgeable key's cells in a full copy, and adopts the sender's claim with them. Without the
+/// claim it would merge those cells with later writes from nodes that have purged the key.
 #[test]
 fn full_sync_adopts_the_source_claim() {
     let mut cluster = Cluster::new(2);
@@ -285,6 +285,7 @@ fn retired_members_write_to_an_expired_key_converges() {
     [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, true));
     cluster.execute(2, Operation::Sets(Sets::Add("key".into(), vec!["new".into()])));
     cluster.handle(0, Input::Request(Token(0), Request::Retire { node: id(2) }));
+    // Wait until the key's TTL of 10 s and the grace period of 60 s have both passed.
     cluster.advance(72 * SECOND);
     [0, 1].into_iter().for_each(|node| cluster.set_cut(node, 2, false));
     cluster.advance(PURGE_TIME);
@@ -344,7 +345,8 @@ fn returning_members_end_marker_spares_newer_writes() {
     assert!(cluster.is_consistent());
 }
 
-/// A transaction recreates an expired key as single commands do, also when the key is agreed and needs no end marker.
+/// A transaction recreates an expired key as single commands do, also when the key is agreed and so gets only a blank
+/// end marker.
 #[test]
 fn batch_recreates_a_key_that_awaits_purging() {
     let mut cluster = Cluster::new(2);
@@ -472,6 +474,7 @@ fn expiry_emits_one_timely_event() {
     (0..2).for_each(|node| cluster.shards[node].as_mut().unwrap().tell_changes(true));
     cluster.ahead_millis[1] = 5_000;
     let begin = cluster.now;
+    // Neither "far" nor "kept", whose TTL is removed, expires during the test.
     cluster.set(0, "far", 10_000);
     cluster.advance(2 * SECOND);
     for key in 0..3 {
@@ -490,6 +493,7 @@ fn expiry_emits_one_timely_event() {
         assert_eq!(names, ["key0", "key1", "key2"], "n{node}");
         let soon = seconds * SECOND..=seconds * SECOND + EVENT_DELAY;
         assert!(events.iter().all(|(_, time)| soon.contains(time)), "{events:?}");
+        // "early" is purged too, although it got no event.
         assert_eq!(cluster.shard(node).counters().keys_expired, 4);
     }
 }

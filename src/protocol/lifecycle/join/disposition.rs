@@ -1,15 +1,20 @@
-//! Decides what a join does with the cells of one key that only this replica holds.
+//! Decides what a join does with the cells of one key that only this replica holds, and with its deletes of the peer's
+//! cells.
 //!
 //! A *count* is the cell with one origin's share of a counter. A fold merges the counts of finished origins into a
-//! *sum* (`role::is_merged`). A *write to the whole key* is a `SET`, a delete or an *end marker*, which records that
-//! the key has expired. Such a write supersedes the key's older cells (`role::covers_older_cells`). "Ours" means this
-//! replica's, and "theirs" the peer's.
+//! *sum* (`role::is_merged`), and those counts are the sum's *parts*. A *write to the whole key* is a `SET`, a delete
+//! or an *end marker*, which records that the key has expired. Such a write supersedes the key's older cells
+//! (`role::covers_older_cells`). A *collected delete* is one whose tombstone this replica has collected. "Ours" means
+//! this replica's, and "theirs" the peer's.
 //!
 //! The following cells cannot merge by their stamps, and are set aside as orphans:
-//! - An increment of a count that the other side has merged into a sum, or deleted. The count does not say which part
-//!   of it is new.
-//! - A write to a whole key that would leave only a part of such a sum or of a stream.
+//! - An increment of a count that the other side has merged into a sum, or deleted. A count stores only its total. If
+//!   ours is 7 and the peer's sum includes an earlier version of it, nothing says how much of the 7 is new.
+//! - A sum of ours of which the peer may have seen only some parts.
+//! - A write to a whole key that would remove only some of a sum or of a stream.
 //! - A late write that [`Ledger::can_merge`] refuses.
+//! - A left-out replica's collected delete, if the key is a stream or late writes cannot merge.
+//! - The other new cells of a key whose write to the whole key is an orphan.
 
 use std::collections::BTreeSet;
 
@@ -146,8 +151,8 @@ impl<'a> Sides<'a> {
         if self.key.is_reserved() {
             return all;
         }
-        // A collected delete gets a new tombstone if late writes can merge. A delete of a stream is set aside instead,
-        // because it could leave only a part of the stream.
+        // A collected delete gets a new tombstone if late writes can merge, and is otherwise set aside. A delete of a
+        // stream is always set aside, because it could leave the stream incomplete.
         let merges_late_writes = self.join.trust.left_out.is_some_and(Ledger::merges_late_writes);
         let for_collected_delete = if merges_late_writes && self.latest_stream_stamp.is_none() {
             CellDisposition::NeedsTombstone
@@ -166,8 +171,8 @@ impl<'a> Sides<'a> {
                 all.iter_mut().filter(|(_, disposition)| *disposition == CellDisposition::Keep);
             staying.for_each(|(_, disposition)| *disposition = CellDisposition::Orphan);
         } else if has_whole_key_write(CellDisposition::Keep) && !self.has_unseen_cells {
-            // Our write to the whole key has replaced the parts of a sum, but the fold gave the sum a later stamp. So
-            // the sum needs a tombstone.
+            // Our write to the whole key has replaced the parts of the peer's sum. But the peer's fold gave the sum a
+            // later stamp than that write has, so the sum would survive without a tombstone.
             let store = self.join.state.store();
             let sums = self.only_theirs.iter().filter(|(stamp, dot, cell)| {
                 role::is_merged(cell) && !store.would_lose(*stamp, dot.seq, cell)
@@ -180,15 +185,15 @@ impl<'a> Sides<'a> {
     /// Decides on a cell that only this replica holds.
     fn disposition(&self, version: &Stamped) -> CellDisposition {
         let (Join { theirs, unshared_fold, trust, .. }, (stamp, dot, cell)) = (self.join, version);
-        // First the sums that a fold made here and not at the peer.
+        // First the sums of a fold that only this replica has applied.
         if unshared_fold.is_some() && role::is_merged(cell) && self.has_parts_of(cell) {
             return CellDisposition::Redundant;
         }
         if let Some(fold) = unshared_fold
             .filter(|fold| role::is_merged(cell) && fold.is_known_to(theirs.vector, theirs.fold))
         {
-            // The peer has seen parts of this sum. If it has seen all of them, its cells replace the sum. Otherwise the
-            // new part of the sum is unknown.
+            // The peer knows origins that this fold has dropped, so it may have seen parts of this sum. If it has seen
+            // all of them, its cells replace the sum. Otherwise it is unknown how much of the sum is new.
             let has_previous = fold.parameters.previous.is_none_or(|it| theirs.has_applied(it));
             return if has_previous && theirs.covers(&fold.parameters.dropped) {
                 CellDisposition::Redundant
@@ -300,8 +305,7 @@ impl<'a> Sides<'a> {
         })
     }
 
-    /// Whether a new count of the peer certainly includes increments that this replica has deleted, and whose tombstone
-    /// it has collected.
+    /// Whether a count of the peer that is new here certainly includes increments that a collected delete has removed.
     pub(super) fn has_deleted_part(&self, stamp: Stamp, dot: Dot, cell: &CellWrite) -> bool {
         let (state, count_start) =
             (self.join.state, role::floor(Role::Count, stamp, &cell.content));

@@ -10,7 +10,7 @@
 //! that link, and joins the copy with its own data (`join`). If neither node holds the other's horizon, each joins the
 //! other's data, and the node with the lower `Roster::rank` begins.
 //!
-//! A message is accepted only under the sender's current origin. Messages of earlier incarnations are ignored.
+//! A gossip message is accepted only under the sender's current origin. Those of earlier incarnations are ignored.
 
 use super::Roster;
 use crate::protocol::gossip::Gossip;
@@ -109,8 +109,9 @@ impl Roster {
             .is_some_and(|stamp| (stamp.epoch, stamp.lamport) == (state.epoch(), peer_lamport));
         let retries_tie = is_tie && gossip.count_tie(peer);
         // A leaving node is `Unknown` to every peer that has learned of its leaving, and must not rewrite its entry for
-        // them. That would leave gaps in its dots, because peers accept nothing else from it. No peer could then
-        // confirm that it holds all of this node's writes.
+        // them. Such a peer accepts nothing from it but the entry in its handshake. Each rewrite uses a new dot, so a
+        // peer that missed one would be left with a gap, and could never confirm that it holds all of this node's
+        // writes.
         let has_announced_leave = self.leaving && own_stamp.is_some();
         !has_announced_leave && (own_stamp.is_none_or(is_outdated) || retries_tie)
     }

@@ -1,9 +1,11 @@
 //! Decides which side of a network partition may act for the cluster, for example to retire a member.
 //!
-//! A member that shuts down cleanly *rests*: it no longer counts towards majorities, so that visiting nodes cannot
-//! outnumber the members that stay. It keeps resting after a restart, until it is linked with a majority of the members
-//! that count. Two sides therefore never both have a majority: a member that one side leaves out of the total does not
-//! add to the other side's count either.
+//! A member that shuts down cleanly, while it is linked with a majority of the others, *rests*: it no longer counts
+//! towards majorities. Otherwise nodes that took part briefly and were stopped could outnumber the members that stay.
+//!
+//! The member keeps resting after a restart, until it is linked with a majority of the members that count. So resting
+//! does not give two sides a majority: a member that one side leaves out of the total does not add to the other side's
+//! count either.
 //!
 //! Source: Jajodia and Mutchler 1990, "Dynamic Voting Algorithms for Maintaining the Consistency of a
 //! Replicated Database".
@@ -32,7 +34,8 @@ impl Roster {
         self.declaration(node).is_some_and(|it| it.is_resting)
     }
 
-    /// Whether `is_in` holds for a majority of the members that are not resting, ignoring those in `without`.
+    /// Whether `is_in` holds for a majority of the active members that are not resting, or of all active members if
+    /// they all rest. Ignores the members in `without`.
     pub(crate) fn is_majority(&self, without: &[NodeId], is_in: impl Fn(NodeId) -> bool) -> bool {
         let members = self.actives().map(|(node, _)| node).filter(|it| !without.contains(it));
         Tally::of(members, |node| self.rests(node), is_in).is_majority()

@@ -60,8 +60,8 @@ impl Roster {
     }
 
     /// Whether the recently retired members would be the larger side of a split. Between equal sides, the one with the
-    /// lowest id counts as larger. Only the larger side may fold: if both did, their counter sums could not be added up
-    /// when they reconnect.
+    /// lowest id counts as larger. The smaller side puts off folding for a long time: if both sides folded, their
+    /// counter sums could not be added up when they reconnect.
     pub(crate) fn may_be_minority(&self, floor: u64) -> bool {
         let (recently_retired, actives): (_, Vec<_>) =
             (self.recently_retired(floor), self.actives().map(|(node, _)| node).collect());

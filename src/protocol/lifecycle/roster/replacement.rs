@@ -50,7 +50,7 @@ impl Roster {
     }
 
     /// Whether `node`, which the node at `site` replaces, may still have its data. It has none if it kept nothing on
-    /// disk, or if its directory was at this very site.
+    /// disk, or if it ran at this same site, whose directory now belongs to the new node.
     pub(crate) fn may_return(&self, node: NodeId, site: Site) -> bool {
         let theirs = self.declaration(node).and_then(|it| it.site);
         theirs.is_none_or(|it| it.directory.is_some() && it != site)

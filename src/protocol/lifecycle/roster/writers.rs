@@ -107,6 +107,8 @@ mod tests {
     use crate::protocol::shard::Shard;
     use crate::protocol::wire::boundary::Output;
 
+    /// An origin with a cell in the store keeps its member's name through 200 incarnations that write nothing, of which
+    /// only the recent ones keep theirs. After 199 more that each write a key, only the last `PAST_ORIGINS_MAX` do.
     #[test]
     fn past_origins_are_bounded_and_those_without_data_go_first() {
         let mut shard = Shard::new(Config::new(NodeId(1), Origin::of(NodeId(1), 1), 1));

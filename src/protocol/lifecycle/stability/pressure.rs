@@ -19,10 +19,10 @@ use crate::protocol::wire::notice::Notice;
 /// the purge is done.
 const RETIRE_PERCENT: usize = 75;
 
-/// How long a member may be unlinked under pressure: long enough to dial it again.
+/// How long a member may be unlinked under pressure, if a purge would free much: long enough to dial it again.
 const ABSENCE_MAX: Duration = Duration::from_secs(2);
 
-/// How long a member may be unlinked when a purge would free little: long enough for a restart.
+/// How long a member may be unlinked when memory is full but a purge would free little: long enough for a restart.
 const RESTART_TIME: Duration = Duration::from_secs(60);
 
 /// Below the limit, a retirement is worth its cost only if at least one in this many cells can be purged.
@@ -34,7 +34,8 @@ const URGENT_PERCENT: usize = 95;
 const URGENT_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Collection {
-    /// Whether the tombstones of evicted keys are filling the room below the limit.
+    /// Whether the node evicts keys and is close to its memory limit, so that their tombstones must be collected
+    /// quickly.
     pub(crate) fn is_urgent(state: &Replicated) -> bool {
         state.can_evict() && state.uses_memory(URGENT_PERCENT)
     }
@@ -78,8 +79,7 @@ impl Collection {
         }
         // `keys_live` includes expired keys that are not purged yet, and `keys_shown` does not.
         let expired = state.store().keys_live() - state.store().keys_shown(state.wall());
-        // An expired key has at least two cells: its value and its expiry time.
-        // Count the cells that a purge would free.
+        // Count the cells that a purge would free. An expired key has at least two: its value and its expiry time.
         let garbage = state.store().tombstones() + 2 * expired;
         if garbage * GARBAGE_RATIO >= state.store().cells() {
             Some(ABSENCE_MAX)
