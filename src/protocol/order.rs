@@ -1,8 +1,8 @@
 //! Decides which path a task takes, and whether it may start while its connection has other tasks in flight.
 //!
 //! The rule: a shard executes one connection's commands in the order sent. The Redis listener, `Db`, a replica's agent
-//! and the simulator all call [`path`], and those with connections also call [`InFlightTasks::admit`]. The only decision
-//! made elsewhere is a voter's choice between the log and a quorum query (`strong::requests::reads`).
+//! and the simulator all use [`path`], and those with connections also call [`InFlightTasks::admit`]. On `Path::Queue`,
+//! a voter then chooses between the log and a quorum query (`strong::requests::reads`).
 //!
 //! The tasks that a connection submits during one acquisition of a shard's lock are a *run*. The log keeps the order of
 //! a run's writes and of the reads behind them. A run of only reads is answered from one state, or in one log entry.
@@ -36,7 +36,7 @@ pub(crate) enum Access {
 /// Where the task's shard is, as seen from the caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Place {
-    /// A replica on this node that answers by itself, as in eventual mode.
+    /// A replica on this node that executes tasks on its own copy, as in eventual mode.
     Local,
     /// A replica on this node that is in strong mode, or that holds requests.
     Logged,
@@ -80,13 +80,14 @@ pub(crate) struct InFlightTasks {
     first: Option<(Access, u64)>,
     /// Whether one of the tasks is a `WATCH`.
     has_watch: bool,
-    /// Whether a transaction has selected a database. The selection is undone if the transaction aborts.
+    /// Whether a transaction in flight contains a `SELECT` of another database. That is undone if the transaction
+    /// aborts.
     pub(crate) has_select: bool,
 }
 
 impl Access {
-    /// Classifies a command by its row in the command table, before its task is built. The task may turn out to be a
-    /// [`Self::Lookup`] or [`Self::Set`], which start under the same conditions.
+    /// Classifies a command by its row in the command table, before its task is built. A `Read` may turn out to be a
+    /// [`Self::Lookup`], and a `Write` a [`Self::Set`], which does not change when the task may start.
     #[inline]
     pub(crate) fn of_command(command: &Command) -> Self {
         match command.verb {
@@ -150,8 +151,9 @@ impl InFlightTasks {
             Path::Queue if [first, access].contains(&Access::Transaction) => false,
             // The log keeps the order only within one run, and a run that began with a read takes no writes.
             Path::Queue => first_lock_id == lock_id && (first.is_write() || !access.is_write()),
-            // Each shard gets its tasks as one run, so they keep their order. But a task must know which database a
-            // transaction has selected, and `EXEC` needs the versions that `WATCH` reads.
+            // Each shard gets its tasks as one run, so they keep their order. There are two exceptions. After a
+            // transaction with a `SELECT`, only its outcome says which database the next task uses. And `EXEC` needs
+            // the versions that `WATCH` reads.
             Path::Route => !(self.has_select || self.has_watch && access == Access::Transaction),
         });
         let has_watch = self.has_watch || access == Access::Watch;
