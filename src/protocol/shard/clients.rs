@@ -1,7 +1,8 @@
 //! The shard's entry points for clients' tasks, and for eviction, backup and restore.
 //!
 //! [`Shard::submit`] follows the path that `protocol::order` names. In eventual mode it executes the task at once
-//! (`protocol::write`). Otherwise it hands the task to `strong`, which sends a write through the primary.
+//! (`protocol::write`). Otherwise it hands the task to `strong`, which sends a write through the primary. A read that
+//! may be stale is answered at once in both modes, and a blocked client is parked.
 //!
 //! A `Moment` is the wall time and the random seed (`dice`) with which a task executes.
 
@@ -30,7 +31,7 @@ use crate::protocol::wire::outcome::{Answered, Failure, Outcome, Refusal};
 use crate::protocol::write::WritePath;
 
 impl Shard {
-    /// Whether requests are answered at once, as of the last input.
+    /// Whether this replica executes requests on its own copy, as in eventual mode. The answer is as of the last input.
     #[inline]
     pub(crate) fn is_local(&self) -> bool {
         self.replica_state().service == ServiceState::Local
@@ -51,8 +52,8 @@ impl Shard {
             return Some(Outcome::failed(Refusal::NoQuorum));
         }
         self.check_time(now, moment.wall, output);
-        // A task with a ticket always goes through the log, because only the log knows whether another copy was
-        // applied.
+        // A task with a ticket may have been sent to another replica before. Only the log knows whether that attempt
+        // was applied, so the task is never executed locally.
         let place = ticket.map_or(self.replica_state().service.into(), |_| Place::Logged);
         match (order::path(Access::of(task), accepts_stale, place), &task.step) {
             (Path::Read, _) => {
@@ -78,8 +79,8 @@ impl Shard {
         }
     }
 
-    /// Executes a plain `SET` on [`Path::Set`] without building a task. On `None` the mode has changed: call
-    /// [`Self::submit`].
+    /// Executes a plain `SET` on [`Path::Set`] without building a task. Returns `None` if the replica no longer
+    /// executes requests on its own copy: call [`Self::submit`] then.
     #[inline]
     pub(crate) fn set(
         &mut self,
@@ -122,9 +123,9 @@ impl Shard {
             && task.step.is_write()
             && let Some(conflict) = self.roster.script_conflict(self.wire_level())
         {
-            // Refuse the script, because members might compute different results. A task with a ticket may be a retry
-            // that another replica has run, which only the router knows. So the router is told only that this copy did
-            // not run.
+            // Refuse the script, because members might compute different results. But a task with a ticket may be a
+            // retry of one that another replica has run, so its client must not be told that it was refused. The sender
+            // learns only that this attempt did not run, as it alone knows whether there was an earlier one.
             let failure =
                 ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketUnused);
             self.answered().push((token, Outcome::failed(failure)));
@@ -229,7 +230,7 @@ impl Shard {
         }
     }
 
-    /// Submits an internal step, for which no client waits.
+    /// Submits an internal step, for which no client waits. It goes to `strong` in both modes.
     fn submit_internal(&mut self, now: Time, step: Step<'_>, output: &mut Output) {
         // The step only frees memory, so it must run even if the node is full.
         let is_full = false;
@@ -265,8 +266,9 @@ impl Shard {
     /// adds the results to `counts`. The queue must be in the order of [`cells`](crate::protocol::restore::cells).
     ///
     /// # Errors
-    /// If a missing cell cannot be written. Earlier keys are restored and counted. The failing key is removed from the
-    /// queue, and may be partly restored if it has many cells.
+    /// If the replica does not execute writes by itself now, as in strong mode, or if a missing cell cannot be written.
+    /// In the latter case, earlier keys are restored and counted. The failing key is removed from the queue, and may be
+    /// partly restored if it has many cells.
     pub fn restore(
         &mut self,
         now: Time,
@@ -313,7 +315,7 @@ impl Shard {
         self.state.take_touched()
     }
 
-    /// The time up to which keys are reported as expired.
+    /// Returns the shard's wall time. Keys that expire by then may have been reported as expired.
     pub(crate) fn expired_until(&self) -> WallTime {
         self.state.wall()
     }

@@ -23,7 +23,7 @@ const FIRST_TOKEN: u64 = 1 << 62;
 /// Converts a task's outcome to the kind of reply that its request expects.
 type ToReply = fn(Outcome) -> Reply;
 
-/// The requests that wait for the log, by their task's token, each with its caller's token.
+/// The requests whose tasks have no outcome yet, by their task's token, each with its caller's token.
 pub(super) type PendingRequests = BTreeMap<Token, (Token, ToReply)>;
 
 impl Shard {
@@ -41,8 +41,8 @@ impl Shard {
             | Request::OperateInOrder { operation, moment } => {
                 (operation.clone(), Some(moment), Reply::from)
             }
-            // `Push` adds to a list only if the list exists at this replica (`present`), so it works only in eventual
-            // mode.
+            // `Push` adds only to a list that exists (`present`), and checks that on this replica's own copy. So it is
+            // refused unless the replica executes requests on that copy, as in eventual mode.
             Request::Push { .. } if !self.is_local() => {
                 return Some(Reply::Refused(Refusal::Later));
             }
@@ -66,17 +66,19 @@ impl Shard {
             }
             _ => return None,
         };
-        // Only plain writes come without a `Moment`. They refuse a reserved key even where they would not change it.
+        // Only `Set`, `SetAll` and `Delete` come without a `Moment`. They fail on any reserved key, even a `Delete` of
+        // one that does not exist.
         if moment.is_none() && operation.keys().iter().any(|key| key.starts_with(RESERVED_PREFIX)) {
             return Some(Reply::Reserved);
         }
-        // `dice` is the random seed, which plain writes do not use.
+        // Those three requests use no random numbers, so any seed will do.
         let moment = moment.unwrap_or(Moment { wall: self.state.wall(), dice: 0 });
         let in_order = matches!(request, Request::OperateInOrder { .. });
         let task_token =
             Token(self.pending.last_key_value().map_or(FIRST_TOKEN, |(last, _)| last.0 + 1));
         let mut task = Task::from(operation);
-        // Eventual mode refuses conditional writes such as `Push`, unless they may go by this replica's own view.
+        // Let this replica check the condition of a `Push` by itself. Otherwise eventual mode would refuse the task as
+        // a conditional write.
         task.context.decides_locally = matches!(request, Request::Push { .. });
         let outcome = self.submit(
             now,

@@ -17,7 +17,7 @@ use crate::protocol::strong::event::StrongInput;
 use crate::protocol::wire::boundary::{Output, Reply};
 use crate::protocol::wire::outcome::Token;
 
-/// The initial delay before a query is repeated. It doubles each time.
+/// The delay before a query is first repeated, in addition to the link's round trip. The total doubles each time.
 pub(crate) const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 const _: () = assert!(RETRY_DELAY_MAX.as_millis() < QUERY_LIFETIME.as_millis());

@@ -1,6 +1,7 @@
 //! Passes inputs to strong mode, and carries out the effects that it returns.
 //!
-//! `Strong` never sees the shard, so effects are its only way to send handshakes, begin resyncs and change the roster.
+//! `Strong` never sees the shard, so effects are its only way to send handshakes, begin resyncs and write roster
+//! entries.
 
 use super::Shard;
 use crate::protocol::model::time::Time;

@@ -6,14 +6,15 @@
 //! | the peer has another history (`strong::history`) | exchanges no data with it |
 //! | strong mode began without some of its writes | receives but sends no data, until they have merged (`strong::late`) |
 //! | some of those writes cannot merge | resyncs: it sends no data until it has joined a peer's copy |
-//! | it is damaged, lacks writes of its own, or has only ever run alone | resyncs likewise |
+//! | it is damaged, lacks writes of its own, or has collected tombstones while alone | resyncs likewise |
 //! | the peer's Lamport counter is implausibly high | quarantines the peer |
 //! | it missed a fold | applies the fold if it can, and otherwise joins the peer's copy |
 //! | it was retired, or its directory is an old copy | takes a new origin, keeps its data, and repeats the handshake |
 //! | it lacks tombstones that the peer has collected, past the backlog | joins the peer's copy, and serves meanwhile |
 //! | none of these holds | opens the link, and ordinary rounds merge both sides' writes |
 //!
-//! [`Shard::join`] carries out a join in one step; `lifecycle::join` decides which cells it keeps.
+//! [`Shard::join`] carries out a join in one step; `lifecycle::join` decides which cells it keeps. A replica without
+//! data resyncs wherever the table says that it joins.
 //!
 //! A peer's `Clearance` says whether a node accepts that peer's data. The *source* is the peer whose full copy this
 //! replica fetches. Some released names need translating:
@@ -69,7 +70,8 @@ impl Shard {
         else {
             return;
         };
-        // Add what the peer must know about the consistency mode.
+        // Add what the peer must know about the consistency mode: this node's view of the voters, whether it executes
+        // writes on its own copy, and the mode in which a new cluster should start.
         let (view, is_local) = (self.view(), self.service() == ServiceState::Local);
         let (group_info, start) =
             (voters::group_info(view, peer), self.strong.switch().start(view));
@@ -124,7 +126,7 @@ impl Shard {
         }
         self.run_strong(now, StrongInput::PeerLedger(from, &handshake), output);
         if handshake.filling {
-            // The peer is resyncing, so an earlier comparison of its cells is obsolete.
+            // The peer is about to join a full copy, so an earlier comparison of its cells is obsolete.
             self.gossip.forget_difference(peer);
         }
 
@@ -150,7 +152,7 @@ impl Shard {
             return self.resync.mark_never_had_peer();
         }
         if handshake.filling && self.gossip.source() == Some(peer) {
-            // The source of this node's resync is itself resyncing, so it cannot send a full copy.
+            // This node's source is itself waiting for a full copy, so it cannot send one.
             self.gossip.close(&mut self.state, peer, output);
         }
         if self.reconcile_folds(now, peer, epoch, &mut handshake, output) {
@@ -167,8 +169,8 @@ impl Shard {
         output: &mut Output,
     ) {
         self.gossip.close(&mut self.state, peer, output);
-        // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers. So mark
-        // its link as stale, which the reply tells it.
+        // The peer may have been started from a backup that predates this cluster's last fold, which it cannot tell by
+        // itself. In that case mark its link as stale, so that the reply carries `Rank::SUCCESSOR`.
         let is_stale = self.state.fold().is_some_and(|it| it.is_successor_of(&handshake.digest.0));
         let has_changed = self.gossip.suspend(&mut self.state, peer, is_stale, output);
         if has_changed || handshake.asks {
@@ -205,11 +207,12 @@ impl Shard {
         let Remote { peer, origin, epoch } = from;
         let Digest(held) = &handshake.digest;
         if self.state.validate_peer_vector(held).is_err() {
+            // The peer has dots of this node's origin that this node does not remember writing.
             self.begin_resync(now, Distrust::Amnesia, None, output);
             return;
         }
-        // Accept a peer that holds this node's horizon and what it has reported, or any peer while this node awaits its
-        // copy.
+        // The peer must hold this node's horizon, and all that it has reported before. Otherwise it has to join a full
+        // copy first. That is not checked while this node itself waits for a full copy.
         let is_covered = self.gossip.awaits_full_copy(&self.state, peer)
             || self.collection.is_covered_by(&self.state, peer, origin, held);
         if !self.roster.has_ended(peer, handshake.incarnation)
@@ -411,12 +414,14 @@ impl Shard {
         self.state.integrity().is_resyncing()
     }
 
-    /// Whether a live peer is resyncing: it has reported that it needs a full copy.
+    /// Whether a live peer has reported that it waits for a full copy: it is resyncing, or fetches this node's copy for
+    /// a join.
     pub fn fills_itself(&self, peer: NodeId) -> bool {
         self.view().is_peer_resyncing(peer)
     }
 
-    /// Begins a resync under a new origin, unless this node is about to leave. Returns whether it did.
+    /// Begins a resync under a new origin. Returns false if this node is leaving, or a resync is running or began very
+    /// recently.
     pub(crate) fn begin_resync(
         &mut self,
         now: Time,
@@ -497,8 +502,8 @@ impl Shard {
         self.state.end_join(vector, horizon, rewrites_journal, output);
         drop(multi_key_guard);
         if !orphans.is_empty() && self.state.keeps_records() {
-            // Send no handshake until the orphans are durable. After a crash, the next join would treat them as
-            // deleted.
+            // Send no handshake until the orphans are durable. If a peer learned their dots and this node then crashed,
+            // the next join would remove their cells as deleted.
             self.resync.await_sync(self.state.request_sync_token(output));
             output.append.urgent = true;
         }

@@ -33,12 +33,12 @@ impl Shard {
         &self.gossip
     }
 
-    /// The memory that is kept for retired members.
+    /// The estimated memory that this replica keeps for retired members.
     pub(crate) fn backlog_bytes(&self) -> usize {
         self.backlog.bytes(&self.state, &self.roster)
     }
 
-    /// The limit of `backlog_bytes`.
+    /// The limit of `backlog_bytes`, summed over the node's replicas.
     pub(crate) fn backlog_size(&self) -> usize {
         self.backlog.size(&self.state)
     }
@@ -58,8 +58,8 @@ impl Shard {
         self.gossip.always_push_internal_writes();
     }
 
-    /// Starts a push round with one peer at once, if eager pushes are off. It is for a node that cannot wait for the
-    /// next round.
+    /// Starts a push round with one peer at once, if eager pushes are off and no delta is being sent. A node that is
+    /// about to stop or leave calls this instead of waiting for the next round.
     pub(crate) fn push_round_now(&mut self, now: Time, output: &mut Output) {
         let peer = self.peers().find(|peer| self.is_open_to(*peer));
         let (deltas_being_sent, _) = self.exchanges();
@@ -69,7 +69,7 @@ impl Shard {
         }
     }
 
-    /// Returns an upper bound on how many of this replica's writes a peer lacks, based on past rounds.
+    /// Returns an upper bound on how many of the writes held here a peer lacks, based on past rounds.
     pub(crate) fn lag_max(&self, peer: NodeId) -> u64 {
         self.gossip.lag_max(&self.state, peer)
     }
@@ -179,7 +179,7 @@ impl Shard {
         self.state.raise_level(level);
     }
 
-    /// Takes the dots of the late writes that strong mode has just allowed gossip to spread.
+    /// Takes the dots of the late writes that this member has just begun to gossip again (`strong::late`).
     pub(crate) fn take_released(&mut self) -> Vec<Dot> {
         self.strong.take_released()
     }

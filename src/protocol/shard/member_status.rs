@@ -1,8 +1,8 @@
 //! Queries on a shard about the members, start-up and the completeness of this replica's data.
 //!
 //! `has_joined` means that start-up has linked this node with its cluster and caught up. `fills_itself` says whether a
-//! peer is resyncing, and `Handshake::filling` whether its sender is. `HardState::is_unsynced` records durably that a
-//! long catch-up is incomplete.
+//! peer waits for a full copy, and `Handshake::filling` whether its sender does. `HardState::is_unsynced` records
+//! durably that a long catch-up is incomplete.
 
 use super::Shard;
 use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready};
@@ -81,17 +81,17 @@ impl Shard {
         self.state.level().get()
     }
 
-    /// The highest wire level of each other active member, whether it is up or down.
+    /// The highest wire level that each other active member supports, whether it is up or down.
     pub(crate) fn member_levels(&self) -> impl Iterator<Item = (NodeId, u8)> {
         let others =
             self.roster.actives().filter(move |(node, _)| *node != self.state.config().node);
         others.map(move |(node, _)| (node, self.roster.levels(node).max))
     }
 
-    /// Whether the roster is complete: this node has caught up with its cluster, is in a mode switch, or expects no
-    /// cluster.
+    /// Whether the roster is complete enough to raise the wire level: this node has caught up with its cluster, is in a
+    /// mode switch, or expects no cluster. It is false while the node resyncs or leaves.
     pub(crate) fn knows_all_members(&self, now: Time) -> bool {
-        // With `alone_after`, a node that finds no peer starts a cluster by itself.
+        // With `alone_after`, a node that starts in strong mode and finds no peer begins a cluster by itself.
         let may_be_alone = self.launched().is_some() && self.state.config().alone_after.is_some();
         // A switch names all members, so the roster is complete once it lists them. The wire level must be able to rise
         // then, because the new epoch keeps the level at which it begins.
@@ -119,8 +119,9 @@ impl Shard {
         }))
     }
 
-    /// Whether this node has collected tombstones, has never had a peer, and shares no history with the cluster of the
-    /// handshake's sender. Such a node must resync instead of imposing its horizon on that cluster.
+    /// Whether this node has collected tombstones and has never had a peer, while the handshake's sender belongs to a
+    /// cluster of several members that shares no history with it. Such a node must resync, which drops its horizon.
+    /// Otherwise every member of that cluster would lack the horizon, and would have to join this node's copy.
     pub(crate) fn has_unrelated_history(&self, handshake: &Handshake) -> bool {
         let is_unknown = |origin| self.state.context().last(origin, u64::MAX) == 0;
         !self.state.horizon().is_empty()
@@ -212,8 +213,9 @@ impl Shard {
         self.replica_state().is_current() && self.service().is_serving() && self.reaches_voters()
     }
 
-    /// Whether this node may lead a fold now: it has the lowest id of the awaited members and open links to all of
-    /// them, and no switch, recovery, resync or departure is in progress.
+    /// Whether this node may lead a fold now: the wire level has folds (22), and this node has the lowest id of the
+    /// members that folding waits for, and open links to all of them. No switch, recovery, resync or departure may be
+    /// in progress.
     pub(crate) fn leads_folds(&self) -> bool {
         let (own, ledger) = (self.state.config().node, self.ledger());
         // A member that has left is still handing over its writes.
@@ -242,7 +244,7 @@ impl Shard {
     }
 
     /// Returns the members that this starting node replaces: first the latest of them, whose `--consistency` flag it
-    /// inherits, and then all that it must retire.
+    /// inherits, and then the whole list, of which it must retire the active ones.
     pub(crate) fn predecessors(&self, startup: &Startup) -> (Option<NodeId>, Vec<NodeId>) {
         let mut nodes = self.roster.predecessors(
             &self.state,

@@ -110,7 +110,7 @@ impl Shard {
         self.enroll(now, self.state.config().node, member, has_backlog, output)
     }
 
-    /// Retires another member. If it `may_return`, the cluster keeps a backlog for it.
+    /// Retires another member. If it `may_return`, the cluster keeps a backlog for it, unless the backlog's size is 0.
     pub(crate) fn retire(
         &mut self,
         now: Time,

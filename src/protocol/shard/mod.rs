@@ -8,8 +8,9 @@
 //! `compat` the public API's requests on keys. `replication` handles deltas and full copies, `handshake` new links, and
 //! `members` the roster. `upkeep` runs collection, expiry and folding, and `effects` serves strong mode.
 //!
-//! After an input the shard *settles*: each component reacts to what the input has changed. Without `Config::roster`, a
-//! shard has no member list and no handshakes, and gossips with any peer.
+//! After an input the shard *settles*: each component reacts to what the input has changed. After tasks and requests on
+//! keys, that waits until `finish`. Without `Config::roster`, a shard has no member list and no handshakes, and gossips
+//! with any peer.
 //!
 //! Sources: Demers et al. 1987 for rounds; van Renesse et al. 2008, "Efficient Reconciliation and Flow Control for
 //! Anti-Entropy Protocols", for budgets; Lamport 1978 for stamps.
@@ -190,7 +191,7 @@ impl Shard {
         self.state.lamport()
     }
 
-    /// The peers that are up.
+    /// The peers that are up, except those of another generation or a separate cluster.
     pub fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.gossip.peers().ids().filter(|peer| !self.is_foreign(*peer))
     }
@@ -512,7 +513,7 @@ impl Shard {
                 self.run_strong(now, StrongInput::SendDecisions, output);
                 self.gossip.dot_queries.receive(&self.state, peer, round, dot, output);
             }
-            // The server handles these.
+            // The server handles these itself, so a shard refuses them.
             Message::Members { .. } | Message::Publish { .. } => {
                 self.state.counters_mut().messages_refused += 1;
             }
@@ -593,8 +594,8 @@ impl Shard {
         self.state.holds(dot)
     }
 
-    /// Whether cells and orphans have reached the memory limit. Peers' writes are still accepted, or this node would
-    /// never converge with them.
+    /// Whether the node's cells and orphans have reached the memory limit, or twice the limit while eviction can free
+    /// memory. Peers' writes are still accepted, or this node would never converge with them.
     pub fn is_full(&self) -> bool {
         self.state.is_full()
     }
@@ -639,12 +640,12 @@ impl Shard {
         self.gossip.pushes_due_at()
     }
 
-    /// Returns the progress of the incoming delta that brings most of this node's missing data, if there is one.
+    /// Returns the progress of the largest incoming delta that has several chunks, if there is one.
     pub fn progress(&self) -> Option<Progress> {
         self.gossip.progress()
     }
 
-    /// Returns how many of this node's writes a live peer lacked according to its last digest, and when that digest
+    /// Returns how many of the writes held here a live peer lacked according to its last digest, and when that digest
     /// arrived. Returns `None` before the first digest.
     pub fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
         self.gossip.lag(peer)

@@ -154,7 +154,7 @@ impl Shard {
         self.strong.log().voter_sets(self.hard_state())
     }
 
-    /// Whether a voter has said that it has lost its consensus state.
+    /// Whether this node or a peer is known to have lost the consensus state of a present voter.
     pub(crate) fn knows_lost_votes(&self) -> bool {
         self.strong.generations().knows_lost_votes(self.view())
     }
@@ -169,7 +169,8 @@ impl Shard {
         self.strong.switch().flag_waits_for(self.view())
     }
 
-    /// Whether this node holds requests for a switch that restarting more members would not bring about.
+    /// Whether this node holds requests because its flag asks for strong mode, and restarting the reachable members
+    /// with that flag would not start the switch.
     pub(crate) fn is_flag_blocked(&self) -> bool {
         self.strong.switch().is_flag_blocked(self.view())
     }
@@ -183,7 +184,7 @@ impl Shard {
         mode::is_switching(self.view(), self.strong.voters())
     }
 
-    /// Whether strong mode tolerates fewer failures than its members allow.
+    /// Whether strong mode has fewer voters than it could have with the members that are up.
     pub(crate) fn is_short_of_voters(&self) -> bool {
         voters::is_short_of_voters(self.view())
     }
@@ -213,7 +214,8 @@ impl Shard {
         self.strong.generations().generation_warning(self.view())
     }
 
-    /// Whether most voters are reachable and able to vote; without voters, most members.
+    /// Whether a majority of the voters is reachable and able to vote. If the cluster has no voters yet, it counts the
+    /// members instead.
     pub(crate) fn has_working_majority(&self) -> bool {
         self.strong.generations().has_working_majority(self.view())
     }

@@ -5,8 +5,8 @@
 //! 1. for every marked dot, the node has that cell or a greater version in its place;
 //! 2. the dot of every stored cell is marked.
 //!
-//! When the faults stop, all nodes converge on the result of merging the marked writes in any order. To show that each
-//! rule of `gossip::delta` is needed, the tests break one at a time and expect the first invariant to fail.
+//! When the faults stop, all nodes converge on the result of merging the marked writes in any order. To show that the
+//! rules of `gossip::delta` are needed, the tests break one at a time and expect a check to fail.
 
 use crate::protocol::wire::chunk::ExchangeId;
 use crate::protocol::wire::outcome::Written;
@@ -54,7 +54,7 @@ enum BrokenRule {
     MergesEarly,
     /// A write that replaced a cell during the exchange is not sent.
     SkipsReplaced,
-    /// A part of a write marks all of its dots, as if it had only one.
+    /// Receiving one cell of a write marks the dots of all its cells, as if a write had only one dot.
     MarksWholeWrites,
     /// A delta that was not requested is accepted.
     AcceptsUnrequestedDeltas,

@@ -1,7 +1,7 @@
 //! Rebuilds a shard from its snapshot and journal, as a pure function of the durable records.
 //!
-//! Records arrive in *pieces*, each of which became durable as a whole. A *unit* is a group of records that is applied
-//! atomically, and may span pieces.
+//! Records arrive in *pieces*: lists of records, each of which became durable as a whole. They are unrelated to the
+//! pieces of a large value. A *unit* is a group of records that is applied atomically, and may span pieces.
 //!
 //! Invariants:
 //! - Every acknowledged, durable write is restored. For every dot in its vector, the shard again holds that cell or a
@@ -62,8 +62,8 @@ pub struct Recovery {
     horizon: VersionVector,
     /// The greatest stamp of a tombstone.
     last_delete: Option<Stamp>,
-    /// The state from before an `Emptied` record, which a resync writes. It is needed if the resync was interrupted, so
-    /// it is kept until the matching `Resynced` record is read.
+    /// The state from before an `Emptied` record, which a resync or a join writes before it journals the whole state
+    /// again. It is needed if that was interrupted, so it is kept until the matching `Resynced` record is read.
     stashed: Option<Box<StashedState>>,
     hash_seed: u64,
     /// Whether part of the records was lost.
@@ -271,8 +271,9 @@ impl Recovery {
         self.store.clear_displaced();
     }
 
-    /// Prepares the replay of a cell that won its merge. A tombstone that would beat it now must have been collected by
-    /// then, and collection writes no record. So this removes such tombstones, if the horizon or the fold covers them.
+    /// Prepares the replay of a cell that won its merge. Collection writes no record, so the replayed store may still
+    /// have a tombstone that was gone when the cell arrived, and that would beat it now. This removes such tombstones,
+    /// if the horizon or the fold covers them.
     fn collect_tombstones_over(&mut self, RecordedCell { stamp, seq, cell, .. }: &RecordedCell) {
         let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
         // No tombstone can beat the cell unless one has a greater stamp.
@@ -315,8 +316,8 @@ impl Recovery {
                 store.clear_displaced();
             }
         }
-        // A fold marker means that a resync of 0.3.0 had received the whole copy. That vector is not merged, and the
-        // next join brings the marker again.
+        // The replayed vector is not merged if it has a fold marker, as when a resync of 0.3.0 had received the whole
+        // copy. The next join brings the marker again.
         if self.vector.marker().is_none() {
             vector.merge(&self.vector);
         }

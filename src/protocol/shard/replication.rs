@@ -106,8 +106,8 @@ impl Shard {
             }
         }
         if has_collected {
-            // The horizon has risen without the members' reports, so check by a new handshake that each other peer
-            // holds it.
+            // The horizon has risen without the members' reports, so another peer may lack it. A new handshake with
+            // each checks that.
             let others: Vec<_> = self.gossip.peers().ids().filter(|it| *it != peer).collect();
             for other in others {
                 self.gossip.close(&mut self.state, other, output);
@@ -158,7 +158,7 @@ impl Shard {
         }
     }
 
-    /// Continues a slow full sync at a faster peer, if there is one.
+    /// If this replica is fetching all data from one peer and another would be much faster, starts over with that one.
     pub(super) fn switch_slow_source(&mut self, now: Time, output: &mut Output) {
         let Some(peer) = self.gossip.leave_slow_source(&mut self.state, now, output) else {
             return;

@@ -237,6 +237,8 @@ fn an_overwritten_version_is_no_conflict_even_where_steps_are_missed() {
     assert_eq!(cluster.shards.iter().map(|shard| shard.state.counters().conflicts).sum::<u64>(), 0);
 }
 
+/// A peer pushes a write with the greatest possible Lamport counter. The receiver keeps its own counter, and accepts
+/// nothing more from that peer.
 #[test]
 fn a_runaway_stamp_is_refused_and_its_sender_quarantined() {
     let mut cluster = Cluster::new(2, |_| ());
@@ -258,6 +260,8 @@ fn a_runaway_stamp_is_refused_and_its_sender_quarantined() {
     assert_eq!(cluster.value(0, "other"), None, "no further write of the peer is accepted");
 }
 
+/// `SetAll` writes a repeated key only once, and `Delete` skips repeated and absent keys. The two requests therefore
+/// use three dots in total.
 #[test]
 fn a_batch_and_a_deletion_are_one_write_each() {
     let mut cluster = Cluster::new(2, |_| ());
@@ -394,6 +398,7 @@ fn last_chunk(round: RoundId, vector: VersionVector) -> Message {
     Message::Delta { round, chunk, digest: None }
 }
 
+/// Node 1 has made one write, but the peer's vector lists a second, in a digest or at the end of a delta.
 #[test]
 fn a_vector_with_writes_of_ours_that_we_never_made_is_refused() {
     let impostor =

@@ -42,7 +42,7 @@ impl Shard {
 
     /// Uses a request's timestamp to detect that the clock was set or the machine has slept, which the next wake-up
     /// would show too late. A timestamp up to `GRACE` in the past is ignored, because the request may have been queued.
-    /// A timestamp in the future is adopted unless this replica answers requests by itself.
+    /// A timestamp in the future is adopted, except while this replica executes requests on its own copy.
     pub(crate) fn check_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let millis_behind = self.state.last_wall_reading().0.saturating_sub(wall.0);
         let is_ahead = || !self.is_local() && (WallTime(1)..wall).contains(&self.state.wall());
@@ -57,8 +57,8 @@ impl Shard {
         self.read_clocks(self.state.now());
     }
 
-    /// Updates a hybrid clock from this node's wall clock and those in the members' last handshakes. A Lamport clock
-    /// needs no update.
+    /// Updates a hybrid clock from this node's wall clock and those that the members have last reported. A Lamport
+    /// clock needs no update.
     pub(crate) fn read_clocks(&mut self, now: Time) {
         if self.state.clock() == Clock::Lamport || self.state.wall() == WallTime(0) {
             return;
@@ -129,7 +129,8 @@ impl Shard {
         }
     }
 
-    /// Retires members that have been absent too long, and drops the backlog of retired ones once it is full.
+    /// Retires members that have been absent too long or that hold up freeing memory, and drops the backlog of retired
+    /// ones once it is full.
     ///
     /// Both need links to a majority (`lifecycle::roster::majority`), so that at most one side of a partition acts
     /// automatically.
@@ -160,8 +161,8 @@ impl Shard {
                 self.retire(now, node, may_return, output);
             }
         }
-        // Drop all backlogs if memory is full, or if the clocks were set back. Lowering an expiry claim then needs
-        // every member that has a backlog.
+        // Drop all backlogs if memory is full, or if the clocks were set back. In the latter case this node must lower
+        // its expiry claim, which would have to wait for every retired member that has a backlog.
         let must_drop_all = self.state.is_full() || self.expiry.claim_is_ahead(&self.state);
         for node in self.backlog.step(&self.state, &self.roster, must_drop_all) {
             if let Some(member) = self.roster.member(node).filter(|_| has_majority).cloned() {
@@ -188,8 +189,9 @@ impl Shard {
             // Without tombstones, `collect_tombstones` would not retire the absent members that hold up purging.
             self.retire_absent_members(now, output);
         }
-        // The log's clock advances only with its entries. Propose an empty one until that clock has passed the first
-        // expiry time, or an idle node that is out of memory would never purge a key.
+        // The log's clock advances only with its entries, and no key is purgeable beyond that clock. So propose an
+        // empty entry until it has passed the first expiry time. Otherwise an idle node that is out of memory would
+        // never purge a key.
         let first_deadline = self.state.store().first_deadline();
         let log_time = self.strong.log().wall(self.strong.hard_state());
         if log_time

@@ -17,13 +17,13 @@ use crate::protocol::wire::ledger::Entry;
 const COMMANDS_MAX: usize = 4;
 const ARGUMENTS_MAX: usize = 5;
 
-/// A longer argument keeps this many bytes at each end.
+/// An argument of more than twice this many bytes is shortened to this many at each end.
 const EDGE_BYTES: usize = 48;
 
 /// Renders the first few cells of these writes as commands.
 pub(super) fn of_writes(writes: &[Write]) -> Vec<String> {
     let cells = writes.iter().flat_map(|write| &write.cells);
-    // A filler only uses up a dot.
+    // A filler is a cell without content that only uses up a dot.
     let shown = cells.filter(|cell| !role::is_filler(cell) && !is_probe(&cell.key));
     first_few(shown.map(of_cell))
 }

@@ -26,7 +26,7 @@ pub(crate) struct Position {
     mode: Mode,
     /// Present only at a voter in strong mode.
     pub(crate) log: Option<LogPosition>,
-    /// The version vector. It is empty in strong mode.
+    /// The version vector's entries for the members' current origins and for the log. It is empty in strong mode.
     vector: Vec<OriginRanges>,
 }
 
