@@ -36,7 +36,7 @@ pub(super) struct Members {
 
 impl Members {
     /// Builds the view from the node's `home` replica, whose roster lists the members.
-    pub(super) fn of(home: &Shard, now: Time) -> Self {
+    pub(super) fn from_home(home: &Shard, now: Time) -> Self {
         let peers = || home.peers().filter(|peer| !home.is_foreign(*peer));
         let up = BTreeSet::from_iter(peers().chain([home.config().node]));
         let active = home.members().filter(|(_, member)| member.state == State::Active);

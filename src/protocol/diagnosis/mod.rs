@@ -88,7 +88,7 @@ pub(crate) struct Diagnoser {
 impl Diagnoser {
     /// Starts a diagnosis from the home replica and, in a partitioned cluster, the `overview` of the placement table.
     pub(crate) fn new(home: &Shard, overview: Option<&Overview>, now: Time) -> Self {
-        let members = Members::of(home, now);
+        let members = Members::from_home(home, now);
         let (mode, shards, mut findings) = match overview {
             Some(overview) => (
                 overview.mode(),
