@@ -122,7 +122,7 @@ impl Backlog {
         &mut self,
         state: &Replicated,
         roster: &Roster,
-        must_free_memory: bool,
+        must_drop_all: bool,
     ) -> Vec<NodeId> {
         let (mut members, now) = (roster.backlogged(), state.now());
         let previous_count = std::mem::replace(&mut self.members, members.len());
@@ -131,7 +131,7 @@ impl Backlog {
             (self.expired, self.foldable, self.last_dropped_at) =
                 (IncrementalSum::default(), IncrementalSum::default(), Some(now));
         }
-        if members.is_empty() || must_free_memory || self.size(state) == 0 {
+        if members.is_empty() || must_drop_all || self.size(state) == 0 {
             return members;
         }
         self.measure(state, roster.awaited().count());

@@ -456,15 +456,15 @@ impl Expiry {
     pub(crate) fn adopt_claim(
         &mut self,
         state: &Replicated,
-        donor: Option<NodeId>,
+        source: Option<NodeId>,
         is_relied_on: bool,
     ) -> Option<ExpiryClaim> {
         let claims = state.store().claims().into_iter();
         // A claim from an earlier incarnation of the source may list dots that were lost with that incarnation.
-        let mut of_donor = claims.filter(|(node, .., claim)| {
-            Some(*node) == donor && state.vector().covers_across_folds(&claim.held)
+        let mut source_claims = claims.filter(|(node, .., claim)| {
+            Some(*node) == source && state.vector().covers_across_folds(&claim.held)
         });
-        let adopted = of_donor.next().map(|(.., claim)| claim).unwrap_or_default();
+        let adopted = source_claims.next().map(|(.., claim)| claim).unwrap_or_default();
         // A claim that other members rely on must not go back.
         if is_relied_on && adopted.purgeable.until <= self.own_claim.purgeable.until {
             return None;

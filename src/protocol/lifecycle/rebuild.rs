@@ -78,14 +78,14 @@ pub(crate) struct ResyncState {
 
 impl ResyncState {
     /// Creates the state of a resync that is due at a start. The arguments are the fields of the same names.
-    pub(crate) fn resumed(is_resumed: bool, is_partial: bool) -> Self {
+    pub(crate) fn at_start(is_resumed: bool, is_partial: bool) -> Self {
         Self { is_resumed, is_partial, ..Self::default() }
     }
 }
 
 impl Resync {
     /// Creates the state after a start, with the resync to resume, if any.
-    pub(crate) fn resumed(running: Option<ResyncState>) -> Self {
+    pub(crate) fn at_start(running: Option<ResyncState>) -> Self {
         Self { running, ..Self::default() }
     }
 
@@ -111,11 +111,11 @@ impl Resync {
     }
 
     /// Whether a new incarnation may begin now. If so, starts the pause before the next one.
-    pub(crate) fn may_renew(&mut self, now: Time) -> bool {
-        let may_renew = pass_rate_limit(&mut self.renewed_at, now);
+    pub(crate) fn may_renew_origin(&mut self, now: Time) -> bool {
+        let may_renew_origin = pass_rate_limit(&mut self.renewed_at, now);
         // A new incarnation interrupts a join, which may start again at once.
-        self.join_requested_at.take_if(|_| may_renew);
-        may_renew
+        self.join_requested_at.take_if(|_| may_renew_origin);
+        may_renew_origin
     }
 
     /// Whether a join may begin now, outside a resync. If so, starts the pause before the next one.
@@ -370,7 +370,7 @@ mod tests {
             )
         });
         for (is_partial, streamed) in [(true, &writes[1..]), (false, &writes[..0])] {
-            let mut resync = Resync::resumed(Some(ResyncState::resumed(false, is_partial)));
+            let mut resync = Resync::at_start(Some(ResyncState::at_start(false, is_partial)));
             let copy =
                 resync.copy_for_round(shard.state(), shard.gossip(), RoundId(1), output).unwrap();
             assert_eq!(copy.add(shard.state(), writes.to_vec()), streamed);

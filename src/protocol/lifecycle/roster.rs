@@ -93,7 +93,7 @@ pub(crate) struct Roster {
     incarnations: BTreeMap<NodeId, Incarnation>,
     /// The members whose changed entries `next_action` has not processed yet, and the first node that did not fit into
     /// the roster.
-    changed: BTreeSet<NodeId>,
+    changed_entries: BTreeSet<NodeId>,
     /// Whether there was no room for an entry.
     is_full: bool,
     /// The dot of this node's own entry.
@@ -111,11 +111,11 @@ pub(crate) struct Roster {
     /// This node's origins from before those in `Member::former` (see `writers`).
     past_origins: Vec<Origin>,
     /// The numbers of this node's earlier incarnations, the oldest first.
-    ended: Vec<u64>,
+    ended_incarnations: Vec<u64>,
     /// The active members that give up their votes, as the placement table says.
     pub(crate) abstaining: BTreeSet<NodeId>,
     /// When each absent member's absence began.
-    away: BTreeMap<NodeId, Time>,
+    absent_since: BTreeMap<NodeId, Time>,
 }
 
 impl Roster {
@@ -132,7 +132,7 @@ impl Roster {
         }
         if !has_room {
             if !std::mem::replace(&mut self.is_full, true) {
-                self.changed.insert(node);
+                self.changed_entries.insert(node);
             }
             return;
         }
@@ -140,8 +140,8 @@ impl Roster {
             State::Active => member.incarnation.saturating_sub(1),
             State::Retired | State::Left => member.incarnation,
         };
-        let known = self.incarnations.entry(node).or_default();
-        known.ended_up_to = known.ended_up_to.max(ended_up_to);
+        let latest = self.incarnations.entry(node).or_default();
+        latest.ended_up_to = latest.ended_up_to.max(ended_up_to);
         self.members.insert(node, (stamp, member));
         self.levels.insert(node, levels);
         self.level_in_use = self.level_in_use.max(levels.in_use);
@@ -149,7 +149,7 @@ impl Roster {
             Some(declaration) => self.declarations.insert(node, declaration),
             None => self.declarations.remove(&node),
         };
-        self.changed.insert(node);
+        self.changed_entries.insert(node);
     }
 
     /// Returns a member's origin, if the member is active.
@@ -187,7 +187,7 @@ impl Roster {
 
     /// Whether `origin` is the present incarnation of a peer, according to the peer's last handshake.
     pub(crate) fn is_incarnation(&self, peer: NodeId, origin: Origin) -> bool {
-        self.incarnations.get(&peer).is_some_and(|known| known.origin == Some(origin))
+        self.incarnations.get(&peer).is_some_and(|latest| latest.origin == Some(origin))
     }
 
     /// Records a peer's handshake. Returns whether it begins a new incarnation, or `None` if it is outdated or there is
@@ -201,29 +201,29 @@ impl Roster {
         if self.incarnations.len() >= MEMBERS_MAX && !self.incarnations.contains_key(&peer) {
             return None;
         }
-        let known = self.incarnations.entry(peer).or_default();
-        let last_handshake = (known.incarnation, known.handshake_number);
-        if (handshake.incarnation, handshake.number) <= last_handshake && known.origin.is_some() {
+        let latest = self.incarnations.entry(peer).or_default();
+        let last_handshake = (latest.incarnation, latest.handshake_number);
+        if (handshake.incarnation, handshake.number) <= last_handshake && latest.origin.is_some() {
             return None;
         }
-        let is_new_origin = known.origin != Some(origin);
+        let is_new_origin = latest.origin != Some(origin);
         // One incarnation number has only one origin, so ignore a handshake that claims another.
-        if is_new_origin && known.origin.is_some() && handshake.incarnation == known.incarnation {
+        if is_new_origin && latest.origin.is_some() && handshake.incarnation == latest.incarnation {
             return None;
         }
-        (known.incarnation, known.handshake_number) = (handshake.incarnation, handshake.number);
-        known.origin = Some(origin);
+        (latest.incarnation, latest.handshake_number) = (handshake.incarnation, handshake.number);
+        latest.origin = Some(origin);
         Some(is_new_origin)
     }
 
     /// Whether `incarnation` is older than the peer's latest known incarnation.
     pub(crate) fn is_older(&self, peer: NodeId, incarnation: u64) -> bool {
-        self.incarnations.get(&peer).is_some_and(|known| incarnation < known.incarnation)
+        self.incarnations.get(&peer).is_some_and(|latest| incarnation < latest.incarnation)
     }
 
     /// Whether the roster shows that this incarnation of a peer was retired, has left or was replaced by a later one.
     pub(crate) fn has_ended(&self, peer: NodeId, incarnation: u64) -> bool {
-        self.incarnations.get(&peer).is_some_and(|known| incarnation <= known.ended_up_to)
+        self.incarnations.get(&peer).is_some_and(|latest| incarnation <= latest.ended_up_to)
     }
 
     /// Loads the roster from the store, as a shard does when it starts.
@@ -351,21 +351,21 @@ impl Roster {
 
     /// Queues an entry to be processed again, as if it had changed.
     pub(crate) fn mark_changed(&mut self, node: NodeId) {
-        self.changed.insert(node);
+        self.changed_entries.insert(node);
     }
 
     pub(crate) fn on_link_up(&mut self, peer: NodeId) {
-        self.away.remove(&peer);
+        self.absent_since.remove(&peer);
     }
 
     /// Starts timing a member's absence, unless it is already absent. Returns when the absence began, or `None` if the
     /// peer is no member.
     pub(crate) fn on_link_down(&mut self, peer: NodeId, now: Time) -> Option<Time> {
-        self.members.contains_key(&peer).then(|| *self.away.entry(peer).or_insert(now))
+        self.members.contains_key(&peer).then(|| *self.absent_since.entry(peer).or_insert(now))
     }
 
     pub(crate) fn away_since(&self, node: NodeId) -> Option<Time> {
-        self.away.get(&node).copied()
+        self.absent_since.get(&node).copied()
     }
 
     /// Returns the rank of this node's side of a split. If two sides must join each other's data, the lower rank
@@ -418,7 +418,7 @@ impl Roster {
         gossip: &Gossip,
         now: Time,
     ) -> Option<RosterAction> {
-        while let Some(node) = self.changed.pop_first() {
+        while let Some(node) = self.changed_entries.pop_first() {
             let Some((_, member)) = self.members.get(&node) else {
                 return Some(RosterAction::Unlisted(node));
             };
@@ -428,7 +428,7 @@ impl Roster {
                 // Only the member itself writes an active entry. So the member is alive although it is unreachable from
                 // here, and the timing of its absence starts over.
                 if member_state == State::Active
-                    && let Some(since) = self.away.get_mut(&node)
+                    && let Some(since) = self.absent_since.get_mut(&node)
                 {
                     *since = now;
                 }
@@ -579,7 +579,7 @@ mod tests {
         let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));
         let (node, later) = (NodeId(1), Time::START + Duration::from_secs(9));
         let mut receive_entry = |state, now| {
-            shard.roster_mut().away.entry(node).or_insert(Time::START);
+            shard.roster_mut().absent_since.entry(node).or_insert(Time::START);
             shard.enroll(now, node, member(state, 1), false, &mut Output::default());
             shard.settle_roster(now, &mut Output::default());
             shard.away_since(node)

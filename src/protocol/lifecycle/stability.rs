@@ -65,7 +65,7 @@ const SLICE_PERIOD: Duration = Duration::from_millis(4);
 
 /// The version vector that a member has reported, and the origin that reported it.
 #[derive(Debug)]
-pub(crate) struct Row {
+pub(crate) struct ReportedVector {
     pub(crate) origin: Origin,
     pub(crate) vector: VersionVector,
 }
@@ -97,17 +97,17 @@ pub(crate) struct Collection {
     /// The time of the next collection step.
     next_step: Option<Time>,
     /// The scan of the tombstones that is in progress.
-    cursor: Option<SweepCursor>,
+    cursor: Option<ScanCursor>,
     /// Members that were retired for lack of memory and have not linked since. They are not retired for that reason
     /// again.
     retired_for_memory: BTreeSet<NodeId>,
     /// Each member's latest report.
-    rows: BTreeMap<NodeId, Row>,
+    reported_vectors: BTreeMap<NodeId, ReportedVector>,
 }
 
 /// The cursor of a scan of the tombstones, which advances one slice per wake-up.
 #[derive(Debug)]
-struct SweepCursor {
+struct ScanCursor {
     /// The dots that were stable when the scan began.
     stable: VersionVector,
     /// The first dot that has not been examined.
@@ -127,13 +127,13 @@ pub(crate) struct Report {
 
 impl Collection {
     /// Whether a scan of the tombstones is in progress.
-    pub(crate) fn is_sweeping(&self) -> bool {
+    pub(crate) fn is_scanning(&self) -> bool {
         self.cursor.is_some()
     }
 
     /// Forgets the reports from before a fold or a join.
     pub(crate) fn forget_reports(&mut self, roster: &Roster) {
-        (self.rows, self.cursor) = (BTreeMap::new(), None);
+        (self.reported_vectors, self.cursor) = (BTreeMap::new(), None);
         self.retired_for_memory.retain(|node| roster.member(*node).is_some());
     }
 
@@ -154,8 +154,10 @@ impl Collection {
         if state.has_injected_bug(InjectedBug::AdmitsAllPeers) {
             return true;
         }
-        let row = self.rows.get(&peer).filter(|row| row.origin == origin);
-        held.covers(state.horizon()) && row.is_none_or(|row| held.covers(&row.vector))
+        let reported =
+            self.reported_vectors.get(&peer).filter(|reported| reported.origin == origin);
+        held.covers(state.horizon())
+            && reported.is_none_or(|reported| held.covers(&reported.vector))
     }
 
     /// Returns the progress of tombstone collection. `has_expired_keys` says whether expired keys are waiting as well.
@@ -173,7 +175,9 @@ impl Collection {
             return status;
         }
         for (node, origin) in roster.actives().filter(|(node, _)| *node != state.config().node) {
-            let has_all = self.row(state, node, origin).is_some_and(|row| row == state.vector());
+            let has_all = self
+                .reported(state, node, origin)
+                .is_some_and(|reported| reported == state.vector());
             let is_down = gossip.peers().live(node).is_none();
             // Expired keys wait for every member's expiry claim. A live member publishes that within seconds, so only a
             // member that is down blocks them.
@@ -188,12 +192,12 @@ impl Collection {
 
     /// Returns the vector that a member has reported, if it did so under `origin`.
     #[cfg_attr(not(test), expect(unused_variables, reason = "only tests break the rule"))]
-    fn row(&self, state: &Replicated, node: NodeId, origin: Origin) -> Option<&VersionVector> {
-        let row = self.rows.get(&node)?;
-        let is_current = row.origin == origin;
+    fn reported(&self, state: &Replicated, node: NodeId, origin: Origin) -> Option<&VersionVector> {
+        let reported = self.reported_vectors.get(&node)?;
+        let is_current = reported.origin == origin;
         #[cfg(test)]
         let is_current = is_current || state.has_injected_bug(InjectedBug::KeepsOldReports);
-        is_current.then_some(&row.vector)
+        is_current.then_some(&reported.vector)
     }
 
     /// Sends this node's report to a peer and requests the peer's, each only if it may have changed. Does nothing
@@ -214,7 +218,7 @@ impl Collection {
         // Only durable dots may be reported, so ask for a sync of the others.
         state.make_reportable(output);
         let Some(origin) = roster.active(peer) else { return };
-        let peer_hash = self.row(state, peer, origin).map(DigestHash::of).unwrap_or_default();
+        let peer_hash = self.reported(state, peer, origin).map(DigestHash::of).unwrap_or_default();
         let wants = (peer_hash != DigestHash::of(state.vector())).then_some(peer_hash);
         self.send_report(state, gossip, peer, None, wants, output);
     }
@@ -259,9 +263,9 @@ impl Collection {
     ) {
         let has_same_fold = |Digest(theirs): &Digest| theirs.marker() == state.vector().marker();
         if let Some(Digest(vector)) = vector.filter(has_same_fold) {
-            match self.rows.get_mut(&peer) {
-                Some(row) if row.origin == origin => row.vector.merge(&vector),
-                _ => drop(self.rows.insert(peer, Row { origin, vector })),
+            match self.reported_vectors.get_mut(&peer) {
+                Some(reported) if reported.origin == origin => reported.vector.merge(&vector),
+                _ => drop(self.reported_vectors.insert(peer, ReportedVector { origin, vector })),
             }
         }
         if let Some(known_hash) = wants {
@@ -295,7 +299,7 @@ impl Collection {
     }
 
     /// Collects the next slice of stable tombstones.
-    pub(crate) fn sweep(
+    pub(crate) fn collect_slice(
         &mut self,
         state: &mut Replicated,
         gossip: &mut Gossip,
@@ -312,9 +316,9 @@ impl Collection {
             state.make_reportable(output);
             let Some(stable) = self.stable_dots(state, roster) else { return };
             let from = Dot { origin: Origin(0), seq: 0 };
-            self.cursor = Some(SweepCursor { stable, from, has_reported: false });
+            self.cursor = Some(ScanCursor { stable, from, has_reported: false });
         }
-        let Some(SweepCursor { stable, from, mut has_reported }) = self.cursor.take() else {
+        let Some(ScanCursor { stable, from, mut has_reported }) = self.cursor.take() else {
             return;
         };
         // All dots of an origin that a fold has dropped are stable.
@@ -351,7 +355,7 @@ impl Collection {
         }
         if let Some(last) = last_of_full_slice {
             let next = Dot { seq: last.seq.saturating_add(1), ..last };
-            self.cursor = Some(SweepCursor { stable, from: next, has_reported });
+            self.cursor = Some(ScanCursor { stable, from: next, has_reported });
             self.next_step = Some(now + SLICE_PERIOD);
         }
     }
@@ -364,10 +368,12 @@ impl Collection {
         if state.fold_holds(deletion) || state.horizon().contains(deletion) {
             return true;
         }
-        let mut rows = self.rows.values().filter(|row| row.origin == write.origin);
-        rows.any(|row| {
-            let reported_before = row.vector.contains(deletion) && !row.vector.contains(write);
-            reported_before && state.vector().covers(&row.vector)
+        let mut reported_vectors =
+            self.reported_vectors.values().filter(|reported| reported.origin == write.origin);
+        reported_vectors.any(|reported| {
+            let reported_before =
+                reported.vector.contains(deletion) && !reported.vector.contains(write);
+            reported_before && state.vector().covers(&reported.vector)
         })
     }
 
@@ -383,14 +389,14 @@ impl Collection {
             if node == state.config().node {
                 continue;
             }
-            let row = self.row(state, node, origin)?;
-            let covers = state.vector().covers(row);
+            let reported = self.reported(state, node, origin)?;
+            let covers = state.vector().covers(reported);
             #[cfg(test)]
             let covers = covers || state.has_injected_bug(InjectedBug::IgnoresReports);
             if !covers {
                 return None;
             }
-            stable = stable.intersection(row);
+            stable = stable.intersection(reported);
         }
         Some(stable)
     }

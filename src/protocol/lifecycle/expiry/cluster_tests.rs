@@ -48,8 +48,8 @@ pub(super) struct Cluster {
     /// The undelivered messages, as (sender, receiver, frame).
     in_flight: VecDeque<(usize, usize, Vec<u8>)>,
     replies: Vec<(Token, Reply)>,
-    starts: u64,
-    requests: u64,
+    start_count: u64,
+    request_count: u64,
     injected_bug: InjectedBug,
     configure: fn(&mut Config),
 }
@@ -58,7 +58,7 @@ pub(super) struct Cluster {
 #[derive(Default)]
 struct SyncState {
     /// The number of appends that survive a crash.
-    durable_pieces: usize,
+    durable_appends: usize,
     /// The sync tokens to report to the node at the next sync.
     waiting_tokens: Vec<u64>,
 }
@@ -97,8 +97,8 @@ impl Cluster {
             expiry_events: Vec::new(),
             in_flight: VecDeque::new(),
             replies: Vec::new(),
-            starts: 0,
-            requests: 0,
+            start_count: 0,
+            request_count: 0,
             injected_bug,
             configure,
         };
@@ -123,22 +123,22 @@ impl Cluster {
     /// Starts a node from its disk. A running node crashes first.
     pub(super) fn start(&mut self, node: usize) {
         self.stop(node);
-        self.starts += 1;
+        self.start_count += 1;
         if self.fault_rng.is_some() {
             let sync_state = &mut self.sync_states[node];
-            self.disks[node].truncate(sync_state.durable_pieces);
+            self.disks[node].truncate(sync_state.durable_appends);
             sync_state.waiting_tokens.clear();
         }
-        let mut config = Config::new(id(node), Origin(0), self.starts);
+        let mut config = Config::new(id(node), Origin(0), self.start_count);
         config.durability = match self.fault_rng {
             Some(_) => Durability::Interval,
             None => Durability::Always,
         };
         (self.configure)(&mut config);
         let recovery = Recovery::of(config.hash_seed, &self.disks[node]);
-        let (shard, append) = recovery.into_shard(config, self.starts as u32);
+        let (shard, append) = recovery.into_shard(config, self.start_count as u32);
         self.disks[node].push(append.records);
-        self.sync_states[node].durable_pieces = self.disks[node].len();
+        self.sync_states[node].durable_appends = self.disks[node].len();
         self.shards[node] = Some(shard.with_injected_bug(self.injected_bug));
         for other in (0..self.shards.len()).filter(|other| *other != node) {
             if self.shards[other].is_some() && !self.is_cut(node, other) {
@@ -226,7 +226,7 @@ impl Cluster {
 
     /// Makes a node's records durable, and tells the node.
     pub(super) fn sync(&mut self, node: usize) {
-        self.sync_states[node].durable_pieces = self.disks[node].len();
+        self.sync_states[node].durable_appends = self.disks[node].len();
         for token in std::mem::take(&mut self.sync_states[node].waiting_tokens) {
             self.handle(node, Input::Durable(token));
         }
@@ -314,7 +314,7 @@ impl Cluster {
     ) -> Answer {
         let operation = operation.into();
         // `dice` is the seed for the operation's random choices.
-        let moment = Moment { wall: self.wall(node), dice: self.requests };
+        let moment = Moment { wall: self.wall(node), dice: self.request_count };
         let request = Request::Operate { operation: &operation, moment };
         match self.request(node, request) {
             Reply::Operated { answer, .. } => answer,
@@ -324,8 +324,8 @@ impl Cluster {
 
     /// Sends a request to a node, and advances time until the reply comes, for at most 20 s.
     pub(super) fn request(&mut self, node: usize, request: Request<'_>) -> Reply {
-        self.requests += 1;
-        let token = Token(self.requests);
+        self.request_count += 1;
+        let token = Token(self.request_count);
         self.handle(node, Input::Request(token, request));
         for _ in 0..2_000 {
             if let Some(found) =
@@ -355,7 +355,7 @@ impl Cluster {
     pub(super) fn set(&mut self, node: usize, key: &str, seconds: u64) -> bool {
         let expiry = Deadline::Ends(Ends::At((self.wall(node).0 + seconds * 1_000) as i64));
         let set = Operation::set(key, "value", expiry);
-        let moment = Moment { wall: self.wall(node), dice: self.requests };
+        let moment = Moment { wall: self.wall(node), dice: self.request_count };
         let reply = self.request(node, Request::Operate { operation: &set, moment });
         matches!(reply, Reply::Operated { answer: Answer::Ok, .. })
     }

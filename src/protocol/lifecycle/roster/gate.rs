@@ -45,7 +45,7 @@ impl Roster {
         self.incarnations
             .get(&peer)
             .and_then(|incarnation| incarnation.origin)
-            .is_some_and(|known| known != origin)
+            .is_some_and(|latest| latest != origin)
     }
 
     /// Builds the next handshake for a live peer. The caller fills in the fields about the consistency mode.
@@ -57,10 +57,10 @@ impl Roster {
         peer: NodeId,
         requests_reply: bool,
     ) -> Option<Handshake> {
-        let known = self.incarnations.get(&peer);
+        let latest = self.incarnations.get(&peer);
         let (origin, peer_incarnation) = (
-            known.and_then(|known| known.origin),
-            known.map_or(0, |known| known.incarnation.max(known.ended_up_to)),
+            latest.and_then(|latest| latest.origin),
+            latest.map_or(0, |latest| latest.incarnation.max(latest.ended_up_to)),
         );
         let clearance = gossip.record_sent_handshake(state, now, peer, origin, requests_reply)?;
         self.handshakes_sent += 1;

@@ -75,8 +75,8 @@ impl Roster {
             Self::load(state.config(), state.store());
         self.incarnations
             .retain(|node, _| members.contains_key(node) || gossip.is_linked(state, *node));
-        self.away.retain(|node, _| members.contains_key(node));
-        self.changed.retain(|node| members.contains_key(node));
+        self.absent_since.retain(|node, _| members.contains_key(node));
+        self.changed_entries.retain(|node| members.contains_key(node));
         (self.members, self.declarations, self.levels, self.is_full) =
             (members, declarations, levels, is_full);
     }

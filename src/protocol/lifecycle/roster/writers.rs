@@ -37,22 +37,22 @@ impl Roster {
     pub(crate) fn record_ended(
         &mut self,
         state: &Replicated,
-        ended: impl IntoIterator<Item = u64>,
+        ended_incarnations: impl IntoIterator<Item = u64>,
     ) {
-        self.ended.extend(ended);
-        self.ended.sort_unstable();
-        self.ended.dedup();
-        prune(&mut self.ended, state, |it| Origin::of(state.config().node, it));
+        self.ended_incarnations.extend(ended_incarnations);
+        self.ended_incarnations.sort_unstable();
+        self.ended_incarnations.dedup();
+        prune(&mut self.ended_incarnations, state, |it| Origin::of(state.config().node, it));
     }
 
     /// Returns the numbers of this node's earlier incarnations, the oldest first.
-    pub(crate) fn ended(&self) -> &[u64] {
-        &self.ended
+    pub(crate) fn ended_incarnations(&self) -> &[u64] {
+        &self.ended_incarnations
     }
 
     /// Writes the ended incarnations to a snapshot, which replaces the journal records of their starts.
     pub(crate) fn export_ended(&self, append: &mut Append) {
-        self.ended.iter().for_each(|&incarnation| append.begin(Begin { incarnation }));
+        self.ended_incarnations.iter().for_each(|&incarnation| append.begin(Begin { incarnation }));
     }
 
     /// Chooses the past origins that this node's next entry declares: all its known origins except the current one and
@@ -85,7 +85,7 @@ impl Roster {
     }
 
     fn ended_origins(&self, node: NodeId) -> impl Iterator<Item = Origin> {
-        self.ended.iter().map(move |incarnation| Origin::of(node, *incarnation))
+        self.ended_incarnations.iter().map(move |incarnation| Origin::of(node, *incarnation))
     }
 }
 
