@@ -74,8 +74,9 @@ impl Shard {
         // Those three requests use no random numbers, so any seed will do.
         let moment = moment.unwrap_or(Moment { wall: self.state.wall(), dice: 0 });
         let in_order = matches!(request, Request::OperateInOrder { .. });
-        let task_token =
-            Token(self.pending.last_key_value().map_or(FIRST_TOKEN, |(last, _)| last.0 + 1));
+        let task_token = Token(
+            self.pending_requests.last_key_value().map_or(FIRST_TOKEN, |(last, _)| last.0 + 1),
+        );
         let mut task = Task::from(operation);
         // Let this replica check the condition of a `Push` by itself. Otherwise eventual mode would refuse the task as
         // a conditional write.
@@ -86,7 +87,7 @@ impl Shard {
             output,
         );
         if outcome.is_none() {
-            self.pending.insert(task_token, (token, to_reply));
+            self.pending_requests.insert(task_token, (token, to_reply));
         }
         outcome.map(to_reply)
     }
@@ -94,11 +95,11 @@ impl Shard {
     /// Moves the outcomes of pending requests into the output's replies.
     #[inline]
     pub(super) fn reply_to_pending(&mut self, output: &mut Output) {
-        if self.pending.is_empty() {
+        if self.pending_requests.is_empty() {
             return;
         }
         for (task_token, outcome) in std::mem::take(self.strong.answered()) {
-            match self.pending.remove(&task_token) {
+            match self.pending_requests.remove(&task_token) {
                 Some((token, to_reply)) => output.reply.push((token, to_reply(outcome))),
                 None => self.strong.answered().push((task_token, outcome)),
             }

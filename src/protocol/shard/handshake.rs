@@ -205,8 +205,8 @@ impl Shard {
         output: &mut Output,
     ) {
         let Remote { peer, origin, epoch } = from;
-        let Digest(held) = &handshake.digest;
-        if self.state.validate_peer_vector(held).is_err() {
+        let Digest(peer_vector) = &handshake.digest;
+        if self.state.validate_peer_vector(peer_vector).is_err() {
             // The peer has dots of this node's origin that this node does not remember writing.
             self.begin_resync(now, Distrust::Amnesia, None, output);
             return;
@@ -214,7 +214,7 @@ impl Shard {
         // The peer must hold this node's horizon, and all that it has reported before. Otherwise it has to join a full
         // copy first. That is not checked while this node itself waits for a full copy.
         let is_covered = self.gossip.awaits_full_copy(&self.state, peer)
-            || self.collection.is_covered_by(&self.state, peer, origin, held);
+            || self.collection.is_covered_by(&self.state, peer, origin, peer_vector);
         if !self.roster.has_ended(peer, handshake.incarnation)
             && (is_covered || handshake.filling)
             && let Some(entry) = handshake.entry.take()
@@ -247,8 +247,9 @@ impl Shard {
         fold: Option<Fold>,
         output: &mut Output,
     ) {
-        let (ledger, seen) = (self.ledger().clone(), Context { vector, fold: fold.as_ref() });
-        late::delete_expired(&mut self.writer(), &ledger, seen, output);
+        let (ledger, peer_context) =
+            (self.ledger().clone(), Context { vector, fold: fold.as_ref() });
+        late::delete_expired(&mut self.writer(), &ledger, peer_context, output);
     }
 
     /// Compares the two replicas' folds. If the peer's is later, applies it or requests a full copy. While the folds
@@ -342,13 +343,13 @@ impl Shard {
         output: &mut Output,
     ) {
         let awaits_full_copy = self.gossip.awaits_full_copy(&self.state, peer);
-        let Some(opened) =
+        let Some(link_change) =
             self.gossip.open(&self.state, peer, origin, handshake, clearance, is_new_incarnation)
         else {
             return;
         };
         self.gossip.record_holder(&self.state, peer, handshake.digest.0.dots());
-        if handshake.asks || opened.must_send_clearance {
+        if handshake.asks || link_change.must_send_clearance {
             self.send_handshake(now, peer, output);
         }
         if self.state.integrity() == Integrity::Damaged && clearance == Clearance::Active {
@@ -356,7 +357,7 @@ impl Shard {
             self.begin_resync(now, Distrust::Asked, None, output);
         } else if awaits_full_copy {
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
-        } else if opened.is_newly_open {
+        } else if link_change.is_newly_open {
             self.gossip.open_first_round(&mut self.state, now, peer, output);
         }
     }
@@ -367,7 +368,7 @@ impl Shard {
     /// Returns `false`, and changes nothing, if it is too soon for another incarnation or this node is leaving the
     /// cluster.
     pub(crate) fn renew_origin(&mut self, now: Time, after: u64, output: &mut Output) -> bool {
-        if self.roster.is_leaving() || !self.resync.may_renew(now) {
+        if self.roster.is_leaving() || !self.resync.may_renew_origin(now) {
             return false;
         }
         self.writer().begin_incarnation(after, output);

@@ -119,10 +119,10 @@ impl Shard {
         &self,
         current: impl Fn(NodeId) -> Option<std::time::Duration>,
     ) -> Vec<(NodeId, std::time::Duration)> {
-        let known = |peer| self.gossip.peers().live(peer).map(|it| it.round_trip);
+        let recorded_round_trip = |peer| self.gossip.peers().live(peer).map(|it| it.round_trip);
         self.peers()
             .filter_map(|peer| Some((peer, current(peer)?)))
-            .filter(|(peer, round_trip)| known(*peer) != Some(*round_trip))
+            .filter(|(peer, round_trip)| recorded_round_trip(*peer) != Some(*round_trip))
             .collect()
     }
 
@@ -141,13 +141,13 @@ impl Shard {
 
     /// The incarnations under which this replica has written.
     pub(crate) fn incarnations(&self) -> Vec<u64> {
-        [self.roster.ended(), &[self.config().incarnation]].concat()
+        [self.roster.ended_incarnations(), &[self.config().incarnation]].concat()
     }
 
     /// Adopts the incarnations of this node's earlier, deleted replica of the shard, so that their writes keep this
     /// node's name.
-    pub(crate) fn inherit_incarnations(&mut self, ended: Vec<u64>) {
-        self.roster.record_ended(&self.state, ended);
+    pub(crate) fn inherit_incarnations(&mut self, ended_incarnations: Vec<u64>) {
+        self.roster.record_ended(&self.state, ended_incarnations);
     }
 
     pub(crate) fn set_now(&mut self, now: Time) {

@@ -93,7 +93,7 @@ pub struct Shard {
     waiters: Waiters,
     /// `None` until `launch` is called.
     startup: Option<Startup>,
-    pending: compat::PendingRequests,
+    pending_requests: compat::PendingRequests,
     /// Whether tasks have run since the last [`Shard::settle`].
     is_unsettled: bool,
 }
@@ -120,13 +120,13 @@ impl Shard {
             backlog: Backlog::default(),
             expiry,
             folding: Folding::default(),
-            resync: Resync::resumed(due_resync),
+            resync: Resync::at_start(due_resync),
             strong,
             eviction: Eviction::default(),
             sweep: Sweep::default(),
             waiters: Waiters::default(),
             startup: None,
-            pending: compat::PendingRequests::new(),
+            pending_requests: compat::PendingRequests::new(),
             is_unsettled: false,
         };
 

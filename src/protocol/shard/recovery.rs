@@ -400,7 +400,7 @@ impl Recovery {
         }
         let is_partial = had_data_before_resync == Some(false) && state.store().has_data();
         let due_resync = (was_resyncing || hard_state.left_out)
-            .then(|| ResyncState::resumed(was_resyncing, is_partial));
+            .then(|| ResyncState::at_start(was_resyncing, is_partial));
         let log = (self.last_log_record, self.log_records);
         let strong = Strong::new(&mut state, hard_state, log, self.orphans);
         let (mut shard, mut output) =

@@ -65,7 +65,7 @@ impl Shard {
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
         let has_log = self.is_strong_mode();
         // Collect the tombstones that the sender has collected already, if they would beat its cells.
-        let has_collected = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
+        let has_horizon_risen = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
         // An experiment's topology may forward the writes of a single-chunk delta, like those of a push.
         let may_forward = chunk.is_only() && !has_log;
         let Some(merged) = self.writer().receive(peer, Carrier::Round, writes, may_forward, output)
@@ -105,7 +105,7 @@ impl Shard {
                 self.gossip.end_delta(&mut self.state, now, delta, output);
             }
         }
-        if has_collected {
+        if has_horizon_risen {
             // The horizon has risen without the members' reports, so another peer may lack it. A new handshake with
             // each checks that.
             let others: Vec<_> = self.gossip.peers().ids().filter(|it| *it != peer).collect();

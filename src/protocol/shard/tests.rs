@@ -225,7 +225,7 @@ fn the_greater_stamp_wins_a_conflict_and_an_event_is_emitted() {
 }
 
 #[test]
-fn an_overwritten_version_is_no_conflict_even_where_steps_are_missed() {
+fn successive_overwrites_that_spread_only_by_rounds_are_no_conflict() {
     let mut cluster = Cluster::new(3, |config| config.eager = false);
     cluster.set(0, "k", "1");
     cluster.advance(Duration::from_secs(5));
@@ -415,7 +415,7 @@ fn a_vector_with_writes_of_ours_that_we_never_made_is_refused() {
 }
 
 #[test]
-fn a_vector_with_a_number_above_every_counter_is_refused() {
+fn a_vector_with_an_impossibly_high_sequence_number_is_refused() {
     let dot = Dot { origin: Origin(9), seq: u64::MAX };
     let message = |round| last_chunk(round, vector_of(&[(9, u64::MAX)]));
     let (_, violations) = deliver_from_peer(message);

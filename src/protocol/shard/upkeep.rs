@@ -115,11 +115,11 @@ impl Shard {
         if !self.collection.begin_step(&self.state, now) {
             return;
         }
-        if !self.collection.is_sweeping() {
+        if !self.collection.is_scanning() {
             self.retire_absent_members(now, output);
         }
         let Self { collection, state, gossip, roster, .. } = self;
-        collection.sweep(state, gossip, roster, now, output);
+        collection.collect_slice(state, gossip, roster, now, output);
         if Collection::is_urgent(state) {
             // Under memory pressure, do not wait for rounds to bring the reports.
             let expiry_waits = false;
