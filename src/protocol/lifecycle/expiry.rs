@@ -138,7 +138,7 @@ pub(crate) struct Expiry {
     /// This node's claim.
     own_claim: ExpiryClaim,
     /// The stamp of that claim's cell, or `None` if this node has never published a claim.
-    stamp: Option<Stamp>,
+    claim_stamp: Option<Stamp>,
     /// When this process last published a claim.
     published_at: Option<Time>,
     /// Each member's latest claim that all members hold.
@@ -169,7 +169,7 @@ impl Expiry {
         if let Some((_, stamp, _, claim)) =
             claims.iter().find(|(node, ..)| *node == state.config().node)
         {
-            return Self { own_claim: claim.clone(), stamp: Some(*stamp), ..Self::default() };
+            return Self { own_claim: claim.clone(), claim_stamp: Some(*stamp), ..Self::default() };
         }
         let adoptable = claims
             .into_iter()
@@ -276,7 +276,7 @@ impl Expiry {
 
     /// Whether this node's claim is from an earlier incarnation, so that other members ignore it.
     fn claim_is_stale(&self, state: &Replicated) -> bool {
-        self.stamp.is_some_and(|stamp| stamp.origin != state.config().origin)
+        self.claim_stamp.is_some_and(|stamp| stamp.origin != state.config().origin)
     }
 
     /// Returns the time of the next check for expired keys.
@@ -435,7 +435,7 @@ impl Expiry {
     /// Whether `claim` takes the earliest expired key to another stage (held, purgeable, agreed) than the published
     /// claim. A published claim from an earlier incarnation or epoch reaches no stage.
     fn advances_purge(&self, state: &Replicated, claim: &ExpiryClaim) -> bool {
-        let is_current = self.stamp.is_some_and(|stamp| {
+        let is_current = self.claim_stamp.is_some_and(|stamp| {
             (stamp.origin, stamp.epoch) == (state.config().origin, state.epoch())
         });
         self.first_expired(state).is_some_and(|(deadline, key)| {
@@ -474,7 +474,7 @@ impl Expiry {
         self.purge_cursor = None;
         self.stable_claims.clear();
         self.own_claim = claim.clone();
-        (self.stamp.is_some() || claim != ExpiryClaim::default()).then_some(claim)
+        (self.claim_stamp.is_some() || claim != ExpiryClaim::default()).then_some(claim)
     }
 
     /// Purges one slice of the keys that all members have agreed on.
@@ -619,7 +619,7 @@ impl Expiry {
         stamp: Stamp,
     ) {
         state.store_mut().set_agreed_purgeable(claim.agreed.clone());
-        (self.own_claim, self.stamp, self.published_at) = (claim, Some(stamp), Some(now));
+        (self.own_claim, self.claim_stamp, self.published_at) = (claim, Some(stamp), Some(now));
     }
 }
 
