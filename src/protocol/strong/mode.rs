@@ -41,8 +41,9 @@ pub(crate) struct Switch {
     knowledge: ModeKnowledge,
 }
 
-/// Whether a node that has just started knows the mode. The cluster may have switched while the node was off, so the
-/// node holds client requests until a peer reports the mode, or `Config::hesitates` has passed.
+/// Whether a node that has just started knows the mode. The cluster may have switched to strong mode while the node was
+/// off, so the node does not serve locally at once. The wait ends when a peer's handshake says that the peer serves
+/// locally, or after `Config::hesitates`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum ModeKnowledge {
     #[default]
@@ -135,6 +136,7 @@ mod tests {
         let mut cx = parts.context();
         assert!(switch.on_prepared(cx.hard_state, cx.gossip.peers(), cx.now));
         switch.receive_fenced(&mut cx, OWN, Epoch(1), VersionVector::default(), Lamport(0));
+        // This reply is for another epoch, so it does not count.
         switch.receive_fenced(&mut cx, PEER, Epoch(3), VersionVector::default(), Lamport(0));
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [PEER]);
         assert!(cx.next.is_empty());

@@ -2,6 +2,8 @@
 //!
 //! There are two harnesses. `Cluster` (`cluster_tests`) runs nodes 0, 1, … in virtual time. `Fleet` (`operator_tests`)
 //! adds what an operator does: it starts machines with a `--consistency` flag, stops them and wipes them.
+//!
+//! A *voter id* is the name under which a node votes. A node takes a new one when it has lost its consensus records.
 
 mod absence_tests;
 mod backlog_tests;
@@ -142,7 +144,8 @@ fn a_minority_may_fail() {
     assert_eq!(cluster.read(2, "a").as_deref(), Some("8"));
 }
 
-/// A member that was left out of a switch brings its writes back, and counts those that conflict.
+/// A member that was left out of a switch brings its writes back, and counts those that conflict. Despite their value
+/// "orphan", they merge as late writes. Only `b`, which strong mode has written too, is a conflict.
 #[test]
 fn a_left_out_members_writes_merge_late() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);

@@ -57,12 +57,13 @@ pub(crate) struct Voters {
     quorum_lost_since: Option<Time>,
     /// The voters that cannot be reached, and since when.
     unreachable_since: BTreeMap<NodeId, Time>,
-    /// When a voter was last removed without a replacement.
+    /// When the last change of the voter set was applied, if it only removed voters.
     removed_at: Option<Time>,
     /// The slot of the last change of the voter set, or 0 if there was none since this node started. A new voter must
     /// apply it before the consensus library counts on that voter.
     reconfigured_at: u64,
-    /// The voters in effect in the consensus library, according to the last handshake from a voter.
+    /// The last non-empty `settled_voters` in a peer's handshake. A non-voter learns from it when a change of the voter
+    /// set has taken effect.
     effective_voters: BTreeSet<Voter>,
 }
 

@@ -1,12 +1,16 @@
 //! Switches the mode when members restart with a changed `--consistency`, here called *the flag*.
 //!
-//! Each node stores the flag of its previous start. A new or different flag becomes a *mode request*, which the node
-//! publishes in its roster entry. When a majority of the members request a mode, one of them asks for the ordinary
-//! switch. A switch to strong mode leaves out the members that stay away.
+//! Each node stores the flag of its previous start. A new or different flag that names the other mode becomes a *mode
+//! request*, which the node publishes in its roster entry. When a majority of the members request a mode
+//! (`Tally::can_switch_mode`), one of them asks for the ordinary switch. A switch to strong mode leaves out the members
+//! that stay away, unless they could begin strong mode too.
 //!
-//! An old flag must not undo a later decision. So a mode request names the last strong epoch, and is void for good
-//! after any switch. `quorumor mode` for the present mode *cancels* the requests. A request that is neither void nor
-//! cancelled is *open*. Hence only a flag that is changed after that command can undo it.
+//! A flag stays in a node's command line long after it was set, and must not undo a later decision of the operator:
+//! - A mode request becomes *void* for good when the mode changes. It names the last strong epoch, so it stays void
+//!   even if the mode changes back.
+//! - `quorumor mode` with the present mode *cancels* the mode requests that its node knows of.
+//!
+//! A mode request that is neither void nor cancelled is *open*. Only open ones count towards the majority.
 //!
 //! A node's `FlagChange` moves from `Changed` to `Requested` once the node knows the cluster's mode, and to `Settled`
 //! when there is nothing more to do. A node with a new directory begins as `Unknown`; see `inherit_flag`.
@@ -28,7 +32,8 @@ use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::switch::SwitchOrder;
 use crate::text::counted;
 
-/// How long a switch to strong mode waits for a member before it leaves it out: long enough for a restart.
+/// How long a member must be away before a switch to strong mode that the flags request leaves it out: long enough for
+/// a restart.
 pub(crate) const LEAVE_OUT_AFTER: Duration = Duration::from_secs(7);
 
 /// On slow links, `LEAVE_OUT_AFTER` is extended for this many round trips.
@@ -49,7 +54,7 @@ pub(crate) enum SwitchBlocker {
 
 impl Switch {
     /// Returns the mode that the flags request, and what that switch waits for. Returns `None` if no flag requests a
-    /// switch, or nothing blocks it.
+    /// switch, if nothing blocks it, or if the node only waits for the first members of a new cluster (see `start`).
     pub(crate) fn flag_blocker(&self, view: View<'_>) -> Option<(Mode, SwitchBlocker)> {
         let (to, members) = (other_mode(view), view.members_without(&[]));
         let awaits_first_strong = self.awaits_first_strong(view);
@@ -59,7 +64,7 @@ impl Switch {
             return None;
         }
         match self.switch_blocker(view)? {
-            // A single node's flag is enough for the first strong epoch, so no other member has to restart.
+            // The first strong epoch needs the flag at only one member (see `start`), so no other has to restart.
             SwitchBlocker::Restarts { .. }
                 if awaits_first_strong && members.iter().all(|it| view.is_open_to(*it)) =>
             {
@@ -153,7 +158,7 @@ impl Switch {
     /// Whether this node can trust the mode in its ledger. The cluster may have switched while the node was off, so the
     /// node must first reach a majority.
     fn knows_mode(&self, view: View<'_>) -> bool {
-        // The first majority counts all members. The second ignores those that have shut down cleanly.
+        // Either majority is enough: one of all members, or one of the members that are not resting.
         let gossips_with_majority = || view.tally(|node| view.is_open_to(node)).missing() == 0;
         let is_linked_to_running_majority =
             || view.roster.is_linked_to_majority(view.state, view.gossip, &[]);
@@ -188,8 +193,9 @@ impl Switch {
         }
     }
 
-    /// Whether this node holds client requests because its flag asks for strong mode, and restarting the reachable
-    /// members with that flag would not start the switch.
+    /// Whether this node holds client requests because its flag asks for strong mode, and absent members keep that
+    /// switch from starting. They do not count as the obstacle if the switch still waits for more members to restart
+    /// with the flag, and could then leave the absent ones out.
     pub(crate) fn is_flag_blocked(&self, view: View<'_>) -> bool {
         let mut absent = view.members_without(&[]);
         absent.retain(|node| !view.gossip.is_linked(view.state, *node));
@@ -237,7 +243,8 @@ impl Switch {
                 self.forget_start();
                 FlagChange::Settled
             }
-            // This node has begun strong mode on its own. It replaces no member, so it has no flag to inherit.
+            // This node has a log before it knows of any member, so it has begun strong mode on its own. It replaces no
+            // member, and has no flag to inherit.
             (FlagChange::Unknown, _)
                 if cx.hard_state.has_group() && cx.roster.members().next().is_none() =>
             {
@@ -280,9 +287,10 @@ impl Switch {
 
 /// Whether the reachable members may begin strong mode without the `absent` ones. At most one side of a partition may.
 ///
-/// Members that have announced a clean stop do not count towards a majority of the running members. If this side has
-/// such a majority, it must also be the larger side or have `RUNNING_MIN` members. If it does not, the other side may
-/// have one. Being larger then suffices only if the absent members are too few to switch.
+/// The *running majority* is a majority of the members that are not resting. At most one side has it. This side may
+/// - with the running majority, if it is the larger side or has at least `RUNNING_MIN` members;
+/// - without it, if it is the larger side and the absent members are fewer than `RUNNING_MIN`. The other side may have
+///   the running majority, but is then too small for the first rule.
 fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
     let reachable = view.members_without(absent).len();
     if view.roster.is_linked_to_majority(view.state, view.gossip, &[]) {
@@ -293,14 +301,15 @@ fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
 }
 
 /// Returns a warning if an operator could begin strong mode on this side while the absent members do the same on
-/// theirs. Strong mode and the control shard need no warning, because a running log needs its majority and cannot split
-/// this way.
+/// theirs. There is no such risk once in strong mode, because only the side with a majority of the voters can continue
+/// the log.
 pub(crate) fn split_warning(view: View<'_>) -> Option<&'static str> {
     let (reachable, absent): (Vec<_>, Vec<_>) = (view.members_without(&[]).into_iter())
         .partition(|node| view.gossip.is_linked(view.state, *node));
     let is_minority = if absent.is_empty() {
-        // A few nodes may be a minority that has retired the rest of its cluster. A larger group is assumed to have
-        // retired only short-lived members.
+        // All active members are here, but this side may have retired the rest of its cluster. Assume so if it is
+        // small, and the retired members with a backlog outnumber it. A larger side is assumed to have retired only
+        // short-lived members.
         reachable.len() < RUNNING_MIN && view.roster.backlogged().len() > reachable.len()
     } else {
         !may_leave_out(view, &absent)
@@ -385,7 +394,7 @@ fn other_mode(view: View<'_>) -> Mode {
     if view.hard_state.is_strong_mode() { Mode::Eventual } else { Mode::Strong }
 }
 
-/// Whether no switch has made `request` void.
+/// Whether `request` was made since the mode last changed, and so is not void.
 fn is_current(view: View<'_>, request: &ModeRequest) -> bool {
     request.to == other_mode(view) && request.after == view.last_strong_epoch()
 }

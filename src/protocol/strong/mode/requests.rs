@@ -1,8 +1,9 @@
 //! Takes, forwards and answers requests to switch the mode.
 //!
-//! Any member takes a request. A member that does not *follow* the log (apply its slots) forwards the request to a
-//! voter. The voter checks whether a switch can begin, and proposes its first log entry; `switch` has the rest. A later
-//! request shares the outcome of a running switch if it is identical, and is refused otherwise.
+//! Any member takes a request, and checks whether the switch can begin. A member that does not *follow* the log (apply
+//! its slots) then forwards the request to a voter. That voter checks again, and proposes the switch's first log entry;
+//! `switch` has the rest. A request that arrives during a switch shares its outcome if it asks for the same, and is
+//! refused otherwise.
 //!
 //! A request's `SwitchOrder` says what is asked for, and `Switched` is its outcome. A *group* is one log with its
 //! voters. The first switch creates it.
@@ -35,7 +36,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// On slow links, `HANDSHAKE_TIMEOUT` is extended for this many round trips.
 const HANDSHAKE_ROUND_TRIPS: u32 = 3;
 
-/// How long a switch waits for a replacement group, which begins with one voter, to reach its full size.
+/// How long a switch waits for a replacement group (`voters::replacement`), which begins with one voter, to reach its
+/// full size.
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a request is forwarded again after a voter answers `Underway`: about half a second in all.
@@ -44,7 +46,8 @@ const REFUSALS_MAX: u32 = 10;
 /// How many requests may wait at one member.
 const REQUESTS_MAX: usize = 64;
 
-/// The least number that identifies a `ModeCheck` in the log. No real number of voters comes near it.
+/// The no-op entry of a `ModeCheck` is identified by a random number of voters, which is at least this. No real number
+/// of voters comes near it.
 const MODE_CHECK_NUMBER_MIN: u32 = 1 << 16;
 
 /// The source of a switch request.
@@ -66,9 +69,8 @@ pub(crate) struct SwitchRequest {
     deadline: Time,
     /// The member that the request was forwarded to, and the id of that message.
     forwarded_to: Option<(NodeId, u64)>,
-    /// How often a voter has answered `Underway`.
     refusals: u32,
-    /// Whether the request waits for the log: an entry was proposed for it, or it shares a running switch.
+    /// Whether an entry was proposed for the request, or it shares a running switch.
     pub(super) begun: bool,
     /// The outcome that a voter has reported, kept until this node enters the new epoch.
     reported: Option<Switched>,
@@ -128,8 +130,8 @@ impl SwitchRequest {
         now + REQUEST_TIMEOUT < self.deadline + age
     }
 
-    /// Bootstraps a group among `members` or, with `replaces`, begins one that replaces the present group. Returns an
-    /// outcome only for a dry run. Any other request waits for the new group.
+    /// Bootstraps the first group among `members` or, with `replaces_group`, begins one that replaces the present
+    /// group. Returns an outcome only for a dry run. Any other request waits for the new group.
     fn create_group(
         &mut self,
         cx: &mut Context<'_>,
@@ -145,7 +147,8 @@ impl SwitchRequest {
         if self.order.dry_run {
             return Some(Switched::Possible { members, voters: chosen });
         }
-        // A group's initiator must vote in it, so a member that was not chosen asks the most senior one.
+        // The member that creates a group must be one of its voters. If this member was not chosen, it forwards the
+        // request to the most senior one that was. A request that was forwarded here is not forwarded again.
         if !chosen.contains(&cx.state.config().node)
             && !matches!(self.by, SwitchRequester::Peer(..))
             && let Some(senior) = chosen.first()
@@ -164,7 +167,8 @@ impl SwitchRequest {
     /// cannot.
     fn forward_to_voter(&mut self, cx: &mut Context<'_>) -> Option<Switched> {
         if cx.log.group().is_none() && cx.hard_state.is_confirmed {
-            // This node is about to vote, and can then handle the request itself.
+            // This node is a voter that has not started its consensus replica yet, as after a restart. The request
+            // waits until the node can handle it itself.
             return None;
         }
         if matches!(self.by, SwitchRequester::Peer(..)) {
@@ -182,7 +186,8 @@ impl SwitchRequest {
 
     /// Proposes the no-op entry of a `ModeCheck`.
     fn propose_mode_check(&mut self, cx: &mut Context<'_>) {
-        // The entry changes the number of voters only if that number is `before`, which it never is.
+        // `Entry::Voters` takes effect only if the requested number of voters is `before`. It is never that large, so
+        // this entry changes nothing.
         let number = cx.state.rng().u32(MODE_CHECK_NUMBER_MIN..);
         let entry = Entry::Voters { wanted: number, before: number };
         let is_in_flight = cx.log.propose_entry(cx.now, &entry);
@@ -305,9 +310,9 @@ impl Switch {
         self.reset_mode_checks();
     }
 
-    /// Handles a request for the mode that is already active. Such a request confirms the mode, so it cancels any
-    /// switch that changed `--consistency` flags ask for. The outcome is `Done` if it has ended a new cluster's wait
-    /// for strong mode.
+    /// Handles a request for the mode that is already active. Unless it is a dry run, such a request confirms the mode,
+    /// so it cancels any switch that changed `--consistency` flags ask for. The outcome is `Done` rather than `Already`
+    /// if it has ended a new cluster's wait for strong mode.
     fn keep_mode(
         &mut self,
         cx: &mut Context<'_>,
@@ -411,7 +416,7 @@ impl Switch {
             request.begun = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });
             return None;
         }
-        // The voter set is frozen during a switch, so let a replacement group add its voters first.
+        // The voter set cannot change during a switch, so let a replacement group add its voters first.
         if is_growing(cx.view()) && request.is_younger_than(GROWTH_TIMEOUT, cx.now) {
             return None;
         }
@@ -475,8 +480,8 @@ fn answer_requester(cx: &mut Context<'_>, by: SwitchRequester, outcome: Switched
 /// refusal if not.
 fn check_members(view: View<'_>, order: &SwitchOrder, members: &[NodeId]) -> Option<Switched> {
     for node in &order.without {
-        // A primary that is down may be left out like any member. The log is idle in eventual mode, so waiting for a
-        // takeover would be futile.
+        // A primary that is down may be left out like any member. There is no point in waiting for another voter to
+        // take over first, because the log is idle in eventual mode.
         let is_linked = view.gossip.peers().live(*node).is_some();
         if *node == view.state.config().node || is_linked {
             return Some(Switched::CannotLeaveOut { node: *node });

@@ -1,13 +1,14 @@
 //! Requests the first switch of a new cluster, if any member was started with `--consistency strong` (*the flag*).
 //!
 //! Such a member *awaits* strong mode: it holds client requests, and its handshakes say how many members it needs to
-//! begin. The other members serve in eventual mode meanwhile. The member with the smallest such number, the *starter*,
-//! requests the switch once that many are linked. The smallest id breaks a tie, because concurrent bootstraps would
-//! delay each other (`voters::bootstrap`). The other members consent, whatever their own flags say.
+//! begin. The other members serve in eventual mode meanwhile. The member with the smallest such number is the
+//! *starter*, and the smallest id breaks a tie. Only the starter requests the switch, once it gossips with that many
+//! members, because concurrent bootstraps would delay each other (`voters::bootstrap`). The other members consent,
+//! whatever their own flags say.
 //!
-//! This applies only until the mode has been set once. The ledger records any earlier strong epoch, in `opened`. An
-//! operator who chooses eventual mode before there was one *declines* the strong start. That choice is stored with the
-//! flag and sent in every handshake. The module `flag` handles later changes of the flag.
+//! This applies only until the mode has been set once, in one of two ways. Either the cluster has had a strong epoch
+//! (`Ledger::opened`), or an operator has chosen eventual mode before that, which *declines* the strong start. That
+//! choice is stored with the flag, and spreads in handshakes. The module `flag` handles later changes of the flag.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,22 +33,23 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// requests during each one.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
-/// How long a control shard waits for further nodes once it has enough. It needs only as many as there are
-/// replicas, so nodes that start together could otherwise form two clusters.
+/// How long the control shard of a node with configured peers waits for further nodes once it has enough. It needs only
+/// as many nodes as a data shard has replicas. Without the wait, six nodes that start together with three replicas
+/// could form two clusters of three.
 const GATHER_TIME: Duration = Duration::from_secs(1);
 
-/// The state of a switch that the flags request.
+/// The state of a switch that the flags request: the first switch of a cluster, or a later one (see `flag`).
 #[derive(Debug, Default)]
 pub(super) struct Starting {
     /// Whether an operator chose eventual mode before the first strong epoch.
     pub(super) is_declined: bool,
     /// The warning about an ignored flag that was logged last.
     pub(super) advice: String,
-    /// When the flag was first polled. A member that has never been linked counts as away from this time.
+    /// When `request_switch` first ran. A member for which the roster has no time of absence counts as away from then.
     pub(super) polled_since: Option<Time>,
     /// Since when this member awaits the first strong epoch.
     awaits_since: Option<Time>,
-    /// Since when enough members are linked.
+    /// Since when enough members are present for the first strong epoch.
     enough_since: Option<Time>,
     /// The time of the last attempt to switch, and the number of retries.
     last_attempt: Option<(Time, u32)>,
@@ -110,7 +112,8 @@ impl Switch {
 
     /// Requests the first switch, if this member is the starter and enough members are linked.
     pub(crate) fn begin_strong(&mut self, cx: &mut Context<'_>, voters: &Voters) {
-        // Wait while a large delta is arriving, because fetching it would stall the others during the switch.
+        // Wait while a large delta is arriving. This node would have to finish fetching it during the switch, while all
+        // members hold their clients' requests.
         if !self.awaits_first_strong(cx.view())
             || !cx.state.may(Duty::Consensus)
             || cx.gossip.progress().is_some()
@@ -127,7 +130,8 @@ impl Switch {
         }
         let Some((members, starter)) = self.starter(cx.view(), voters) else { return };
         let linked = linked_members(cx.view()).len();
-        // Wait for discovery first: peers may already have a log, and two logs can never merge.
+        // A node without peers first searches for them for `alone_after`. They may already have a log, and a second log
+        // could never merge with it.
         let may_be_alone =
             cx.state.config().alone_after.is_some_and(|pause| cx.now.since(since) >= pause);
         let are_enough = linked >= members && (linked > 1 || may_be_alone);

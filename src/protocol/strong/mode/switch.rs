@@ -1,17 +1,17 @@
 //! The protocol that switches the mode without losing an acknowledged write.
 //!
 //! # Eventual to strong
-//! One voter, the *driver*, checks that all included members are up and proposes `Prepare`. Then it *fences* every
-//! member. A fenced member durably stops making local writes, holds client requests, accepts writes only from
+//! One voter, the *driver*, checks that the members that take part are up, and proposes `Prepare`. Then it *fences*
+//! each of them. A fenced member durably stops making local writes, holds client requests, accepts writes only from
 //! fenced members, and replies with its version vector. The union of these vectors is the *base*. Next the voters
-//! *drain*: each fetches its missing part of the base, makes it durable, and replies with the fingerprint of its
-//! cells. Once a majority has replied with the same fingerprint, the driver proposes `Open`, which begins the
-//! strong epoch.
+//! *drain*: each fetches its missing part of the base, makes it durable, and replies with the fingerprint of its cells.
+//! Once a majority that includes the driver has replied with the same fingerprint, the driver proposes `Open`, which
+//! begins the strong epoch.
 //!
-//! A member that joins meanwhile is not fenced, but holds client requests from its first handshake on. The driver
-//! aborts the switch if it learns of such a member before `Open`. The driver has drained by then, so its roster has
-//! every member that any fenced member knew of. Writes that a node made before its first handshake miss the switch, and
-//! merge afterwards (`late`).
+//! A member that joins meanwhile is not fenced, but holds client requests from its first handshake on. If the driver
+//! learns of such a member before it proposes `Open`, it aborts the switch. It does learn of every member that was in a
+//! fenced member's roster, because roster entries are writes in the base, which the driver fetches before `Open`.
+//! Writes that a node made before its first handshake miss the switch, and merge afterwards (`late`).
 //!
 //! A member that is left out by name is retired when the strong epoch begins, not before.
 //!
@@ -19,9 +19,10 @@
 //! This takes one log entry. A member resumes local writes once it holds all of the log's writes.
 //!
 //! # When something fails
-//! If the driver is silent for a while, another voter takes over, since every step is idempotent. After a timeout a
-//! voter proposes `Abort`, which begins the next eventual epoch. If both `Open` and `Abort` are proposed, the first
-//! in the log wins. A fenced member that is cut off stays fenced until it learns the outcome.
+//! If the switch has not finished after a while, another voter drives it too, which is safe because every step is
+//! idempotent. After a timeout a voter proposes `Abort`, which begins the next eventual epoch. If both `Open` and
+//! `Abort` are proposed, the first in the log wins. A fenced member that is cut off stays fenced until it learns the
+//! outcome.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,7 +60,7 @@ const STEP_ROUND_TRIPS: u32 = 3;
 /// How long a switch may take before it is aborted.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How many round trips a switch may take on slow links: fence, drain and open, and a takeover.
+/// On slow links, `SWITCH_TIMEOUT` is extended for this many round trips: to fence, drain and open, and for a takeover.
 const ROUND_TRIPS_MAX: u32 = 10;
 
 /// How many members a draining voter fetches from at once.
@@ -69,7 +70,8 @@ const DRAIN_SOURCES_MAX: usize = 16;
 /// long enough for a broken link to reconnect.
 const AWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A switch to strong mode, as seen by a voter. Every voter has one, but only acts on it from `drives_at` on.
+/// A switch to strong mode, as seen by a voter. Every voter that follows the log has one, and aborts the switch when it
+/// times out. It fences, drains and opens only from `drives_at` on.
 #[derive(Debug)]
 pub(super) struct Drive {
     /// The strong epoch that the switch opens.
@@ -377,7 +379,7 @@ impl Switch {
             Duration::ZERO
         } else {
             let delay_per_rank = TAKEOVER_DELAY + peers.slack.times(STEP_ROUND_TRIPS, now);
-            // A rank always fits. The fallback only has to be small enough not to overflow.
+            // A rank always fits in a `u32`. The fallback only has to be small enough not to overflow.
             delay_per_rank * (1 + u32::try_from(rank).unwrap_or(u32::MAX / 8))
         };
         self.drive = Some(Drive {
@@ -390,13 +392,14 @@ impl Switch {
             blockers: None,
         });
         for request in &mut self.requests.waiting {
-            // Several switches may have been proposed. Only requests that match the decided one have begun.
+            // Several switches may have been proposed. Only the requests that match the decided one wait for its
+            // outcome.
             request.begun = request.order.refused_by(ledger).is_none();
         }
         true
     }
 
-    /// Records the members that caused an abort, unless the driver has already named some.
+    /// Records the members that caused an abort, unless this voter has proposed the abort and knows the cause already.
     pub(crate) fn record_blockers(&mut self, nodes: Vec<NodeId>) {
         if let Some(drive) = &mut self.drive {
             drive.blockers.get_or_insert(nodes);
@@ -442,9 +445,9 @@ pub(crate) fn receive_fence(
     if next != Some(epoch) || !takes_part || !cx.state.may(Duty::Consensus) {
         return;
     }
-    // Replaced voters, or a group that competes to replace them, must not open the same epoch as this node's group. So
-    // only its own voters may fence this node. With any other sender, handshakes must first settle which group
-    // survives.
+    // After a replacement of the voters (`voters::replacement`), the old group or a rival replacement may still be
+    // running, and two groups must not both open this epoch. So a member of a replacement group accepts a fence only
+    // from its own voters. It asks any other sender for a handshake, which settles which group survives.
     if !cx.hard_state.ledger.replaced.is_empty() && !cx.view().votes(peer) {
         return cx.emit(Effect::RequestHandshake(peer));
     }

@@ -55,6 +55,8 @@ fn has_split_logs(fleet: &Fleet) -> bool {
     fleet.cluster.events.iter().any(|(_, it)| matches!(it, StrongEvent::Strangers { .. }))
 }
 
+/// The first `away_count` machines are off while the others restart with the flag for strong mode. Machine 0 has a
+/// write that no other member holds, which must merge when it returns.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_majority_with_a_changed_flag_leaves_out_absent_members() {
@@ -79,7 +81,8 @@ fn a_majority_with_a_changed_flag_leaves_out_absent_members() {
     }
 }
 
-/// A rolling restart has one member down at a time, which is not left out.
+/// Machine 2 is down for 4 s while the two others request strong mode. That is less than `LEAVE_OUT_AFTER`, so the
+/// switch waits for it.
 #[test]
 fn a_member_that_restarts_promptly_is_not_left_out() {
     let mut fleet = eventual_fleet(3, NEVER_STRONG);
@@ -96,6 +99,8 @@ fn a_member_that_restarts_promptly_is_not_left_out() {
     fleet.assert_healthy_in(Strong);
 }
 
+/// Three of five machines crash. The other two switch to strong mode once the operator has left those out or retired
+/// them. If the cluster was strong once, that takes new voters.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() {
@@ -121,7 +126,8 @@ fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() 
     }
 }
 
-/// Replacing the voters is not a mode switch, so a retired voter's isolated writes merge as in any eventual cluster.
+/// Two of five machines are cut off, retire the other three and replace them as voters. That is not a mode switch, so a
+/// write on the other side merges as in any eventual cluster.
 #[test]
 fn retired_voters_are_replaced_in_eventual_mode_and_return_with_their_writes() {
     let mut fleet = eventual_fleet(5, ONCE_STRONG);
@@ -161,8 +167,8 @@ fn concurrent_replacements_of_the_voters_agree() {
     assert!(!has_split_logs(&fleet));
 }
 
-/// If the old voters began strong mode during a partition, their log wins. If the new voters began one too, the two
-/// sides stay separate.
+/// During a partition, machines 2 to 4 begin strong mode with the old voters, while machines 0 and 1 retire them and
+/// choose new voters. The old voters' log wins, unless the new voters have begun strong mode too.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn two_logs_that_were_both_used_stay_apart() {
@@ -185,6 +191,8 @@ fn two_logs_that_were_both_used_stay_apart() {
     }
 }
 
+/// Two of five voters stay away for longer than `SHRINK_AFTER`. The set shrinks to three, which tolerates one more
+/// failure, and grows again when they return.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn voters_shrink_to_three_when_visitors_leave() {
@@ -228,7 +236,7 @@ fn any_majority_starts_after_a_prompt_shutdown() {
 fn a_removed_voter_follows_the_cluster_without_a_quorum() {
     let mut fleet = eventual_fleet(3, ONCE_STRONG);
     // Let tombstone collection finish first. A tombstone that is collected while machine 2 is away would make it
-    // resync, and so hide the case.
+    // resync, and this test is about a return without a resync.
     fleet.cluster.advance(30 * SECOND);
     fleet.crash(2);
     assert!(matches!(fleet.cluster.switch_without(0, Strong, &[2]), Switched::Done { .. }));
@@ -259,6 +267,7 @@ fn an_explicit_voter_count_does_not_shrink() {
     assert_eq!(voter_count(&fleet, 0), 5);
 }
 
+/// Members that have shut down cleanly do not count towards a majority, so even fewer servers can retire them.
 #[test]
 fn remaining_members_retire_any_number_of_visitors() {
     for (servers, visitors) in [(3, 3), (1, 3), (2, 5)] {
@@ -270,6 +279,7 @@ fn remaining_members_retire_any_number_of_visitors() {
     }
 }
 
+/// Three of seven members suffice to switch by flag, because the other four have shut down cleanly.
 #[test]
 fn remaining_members_toggle_the_mode_by_flag() {
     let mut fleet = eventual_fleet(7, NEVER_STRONG);
@@ -278,8 +288,8 @@ fn remaining_members_toggle_the_mode_by_flag() {
     fleet.await_mode(&[0, 1, 2], Strong, 10 * SECOND);
 }
 
-/// Four visitors shut down, and meet again where they cannot reach the three servers. They are the larger side, but the
-/// servers may be retiring them, so they must not act for the cluster.
+/// Four visitors shut down, and start again where they cannot reach the three servers. They are the larger side, but
+/// the servers no longer count them and may act without them. So the visitors must not act for the cluster too.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {

@@ -40,6 +40,8 @@ fn grow_backlog(fleet: &mut Fleet, prefix: &str, bytes: usize) {
     }
 }
 
+/// Machine 3 misses deletes that fill the whole backlog, and machine 4 only the last quarter of them. Dropping the
+/// backlog for machine 3 frees enough, so only that machine must resync.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_longest_absent_member_loses_its_backlog_first() {
@@ -62,6 +64,7 @@ fn the_longest_absent_member_loses_its_backlog_first() {
     }
 }
 
+/// Two retired members never return. Memory grows by less than twice the backlog's size, and both backlogs are dropped.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn memory_stays_bounded_with_members_gone_for_good() {

@@ -38,7 +38,8 @@ impl BusyCluster {
         busy
     }
 
-    /// Silently drops all further strong-mode messages to the `frozen` voter, and tracks which backups get requests.
+    /// Drops all further strong-mode messages to `silent_voter`, if there is one, and tracks which backups get
+    /// requests.
     fn freeze(&mut self, frozen: Option<usize>) {
         let contacted = Rc::clone(&self.contacted);
         self.cluster.on_strong_messages(move |_, to, message| {
@@ -88,8 +89,8 @@ impl BusyCluster {
     }
 }
 
-/// The primary asks a majority, and once per `PROBE_SLOTS` all backups. All voters apply the last write soon, and after
-/// a pause no message is delayed.
+/// The primary asks a majority, and once per `PROBE_SLOTS` all backups. All voters apply the last write within
+/// `HELD_MAX`. After that pause the primary is no longer busy, and delays no message.
 #[test]
 fn a_busy_primary_contacts_a_majority_and_all_voters_apply() {
     for voters in [3, 5] {
@@ -133,14 +134,14 @@ fn delayed_decisions_do_not_slow_a_backups_clients() {
 
     let mut busy = BusyCluster::new(3);
     let token = busy.cluster.submit_get(busy.skipped(), "key");
-    // Only the primary has recorded this slot, so the read does not wait for it.
+    // The primary begins another slot meanwhile. No other voter has recorded it, so the read does not wait for it.
     busy.cluster.submit_set(busy.primary, "other", "value");
     let answer = Answer::Bulk(busy.writes.to_string().into());
     assert_eq!(busy.timed_reply(token), (Reply::Operated { answer, written: None }, 2 * HOP));
 }
 
-/// A query for copies of a write (`Request::Ask`), sent by or to the primary, releases the delayed decisions to all
-/// backups.
+/// `Request::Ask` asks a peer whether it holds a write. If the primary sends or receives such a query, it sends its
+/// delayed decisions to all backups.
 #[test]
 fn a_query_for_copies_releases_delayed_decisions() {
     for at_primary in [true, false] {

@@ -53,9 +53,10 @@ pub(super) struct Cluster {
     pub(super) now: Time,
     /// Each node's shard, or `None` while the node is stopped.
     pub(super) shards: Vec<Option<Shard>>,
-    /// Each node's journal, as a list of *pieces*: byte strings that hold whole records.
+    /// Each node's journal, as a list of *journal pieces*: the byte strings from `Append::pieces`. Each holds whole
+    /// records, and is durable entirely or not at all.
     pub(super) disks: Vec<Vec<Vec<u8>>>,
-    /// How many pieces of each disk the last requested sync has covered. Only these survive `cut_power`.
+    /// How many journal pieces of each disk the last requested sync has covered. Only these survive `cut_power`.
     synced: BTreeMap<usize, usize>,
     /// The messages on their way, as (arrival time, sender, receiver, frame).
     pub(super) in_flight: VecDeque<(Time, NodeId, NodeId, Vec<u8>)>,
@@ -71,7 +72,7 @@ pub(super) struct Cluster {
     pub(super) held_messages: Vec<(NodeId, NodeId, Vec<u8>)>,
     /// Nodes whose disks never sync. Their writes never become durable, and are lost when they stop.
     pub(super) stuck_disks: BTreeSet<usize>,
-    /// How long a message takes.
+    /// How long a message takes. One on the stream of an exchange, such as a delta, takes three times as long.
     pub(super) hop: Duration,
     /// The transmission time per byte, in addition to `hop`.
     pub(super) time_per_byte: Duration,
@@ -81,7 +82,8 @@ pub(super) struct Cluster {
     pub(super) other_version: Option<usize>,
     /// The errors of the frames that could not be decoded.
     pub(super) decode_errors: Vec<String>,
-    /// The start-up options of the nodes that `Fleet` runs. Other nodes skip the start-up procedure.
+    /// The start-up options of nodes that run like servers. The `Fleet` harness in `operator_tests` sets them. Other
+    /// nodes skip the start-up procedure.
     pub(super) launches: BTreeMap<usize, Launch>,
     /// `--wire-level` of the nodes that are started from now on.
     pub(super) level: u8,
@@ -162,7 +164,7 @@ impl Cluster {
         self.boot(node, true);
     }
 
-    /// Removes three pieces from the middle of a node's journal, and starts the node as damaged.
+    /// Removes three journal pieces from the middle of a node's disk, and starts the node as damaged.
     pub(super) fn start_with_journal_hole(&mut self, node: usize) {
         let pieces = self.disks[node].len();
         self.disks[node].drain(pieces / 2..pieces / 2 + 3);
@@ -315,13 +317,14 @@ impl Cluster {
         let is_stuck = self.stuck_disks.contains(&node);
         if !is_stuck {
             self.disks[node].extend(pieces);
+            // An `urgent` append asks for an immediate sync.
             self.synced.extend(output.append.urgent.then(|| (node, self.disks[node].len())));
         }
         let from = Self::id(node);
         for mut send in output.send {
             send.envelope.version += u8::from(self.other_version == Some(node));
             let frame = codec::encode(&send.envelope);
-            // A message on its own stream takes longer.
+            // A message with a stream of its own is slower, so later messages can overtake it.
             let has_own_stream = matches!(send.lane, Lane::Exchange { .. });
             let due = self.now + self.hop * if has_own_stream { 3 } else { 1 };
             let due = due + self.time_per_byte * frame.len() as u32;
@@ -423,7 +426,7 @@ impl Cluster {
         token
     }
 
-    /// Submits an operation, with the node's time and a new random seed (`dice`).
+    /// Submits an operation, with the node's time and a new random seed.
     pub(super) fn submit(&mut self, node: usize, operation: &Operation<'_>) -> Token {
         let elapsed_millis = self.now.as_nanos() / 1_000_000;
         let wall = self.wall(node).max(WallTime(elapsed_millis));
@@ -596,7 +599,7 @@ impl Cluster {
         (self.shard(node).orphans().count(), self.shard(node).counters().conflicts)
     }
 
-    /// Starts four members, of which three vote, at the wire level of release 0.4.0.
+    /// Starts four members, of which three will vote, at wire level 23. That level cannot merge late writes.
     pub(super) fn at_level_23() -> Self {
         let mut cluster = Self::partly_started(4, 0, |config| config.voters = 3);
         cluster.level = LEVEL_23;

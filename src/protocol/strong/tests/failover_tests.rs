@@ -28,7 +28,9 @@ fn max_increment_latency(
     latencies.max().unwrap()
 }
 
-/// The silent voter either receives nothing, or proposes the writes and only its answers are held.
+/// One voter falls silent while the non-voter increments a counter. It either exchanges no messages, or proposes the
+/// writes and only its outcomes are held. Another voter answers within 300 ms. Each increment counts once, even if the
+/// other voters restart before the held messages arrive.
 #[test]
 fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
     for (position, proposes) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
@@ -64,6 +66,8 @@ fn a_write_fails_over_when_the_link_to_its_voter_ends() {
     }
 }
 
+/// A write to a slow voter is held, and another voter applies its copy. The held message arrives only in eventual mode,
+/// where the slow voter must not apply it again.
 #[test]
 fn a_copy_that_arrives_after_a_switch_is_not_applied() {
     for position in 0..3 {
@@ -81,6 +85,7 @@ fn a_copy_that_arrives_after_a_switch_is_not_applied() {
     }
 }
 
+/// A voter's incoming messages are held while a key is set and expires. A read there must not return the key.
 #[test]
 fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
     let (mut cluster, _, voters) = cluster_with_non_voter();
@@ -97,6 +102,8 @@ fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
     assert!(matches!(reply, Reply::Operated { answer: Answer::Nil, .. }), "{reply:?}");
 }
 
+/// One voter loses its links to the other two, which still serve the non-voter's writes. Only when those two lose their
+/// link too is a write refused.
 #[test]
 fn a_voter_without_a_quorum_costs_no_error_while_another_has_one() {
     for position in 0..3 {
@@ -110,6 +117,8 @@ fn a_voter_without_a_quorum_costs_no_error_while_another_has_one() {
     }
 }
 
+/// The non-voter forwards a write and gets no outcome. The cluster switches to eventual mode, and the write's voter
+/// crashes. If the log had applied the write, the reply has its strong stamp. Otherwise it is written in eventual mode.
 #[test]
 fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
     for was_applied in [false, true] {
@@ -117,8 +126,8 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
         let lost = voters[(non_voter + 1) % 3];
         let others = Vec::from_iter(voters.into_iter().filter(|it| *it != lost));
         others.iter().for_each(|it| cluster.disconnect(non_voter, *it));
-        // The other voters lose their links to the non-voter, and so end its term: the log would ignore its older
-        // writes. The non-voter learns its new term through this write.
+        // The other voters lose their links to the non-voter, and so raise its term: the log would ignore a write under
+        // its old term. The non-voter learns the new term through the following write.
         cluster.advance(Duration::from_millis(100));
         cluster.write(non_voter, "other", "v");
         cluster.on_strong_messages(move |_, to, message| match message {
@@ -140,9 +149,9 @@ fn a_write_is_applied_once_if_its_voter_is_lost_during_a_switch() {
     }
 }
 
-/// A write times out with an unknown outcome, because its node's messages are held. A read at that node must settle the
-/// write, so that the value cannot change when the messages arrive. No link goes down, so only the read can end the
-/// write's term.
+/// A write times out with an unknown outcome, because its node's messages are held. After a read at that node, the
+/// write must not take effect any more, even when the messages arrive. No link goes down, so only the read can make the
+/// log end the write's term.
 #[test]
 fn a_read_at_the_same_node_settles_a_write_that_was_given_up() {
     for node in 0..4 {

@@ -105,7 +105,7 @@ fn a_fenced_member_that_restarts_writes_nothing_in_the_old_epoch() {
 /// Which node crashes, and for how long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum CrashTarget {
-    /// The primary drives the switch and stays down, so no other driver can get its fence reply.
+    /// The primary drives the switch and stays down. A voter that takes over cannot fence it, so the switch may abort.
     Driver,
     /// The primary drives the switch and restarts after a second.
     DriverShortly,
@@ -139,8 +139,9 @@ fn a_switch_survives_a_crash_of_the_primary_at_every_step() {
     for (step_index, (name, matches_needed, step)) in steps.into_iter().enumerate() {
         for target in [CrashTarget::Driver, CrashTarget::DriverShortly, CrashTarget::Primary] {
             let epoch = crash_at_step(name, matches_needed, step, target);
-            // The epoch must open if the primary returns. While it is down, the epoch can open only if the driver has
-            // its fence reply, which is so from the first drain request (step 3) on. `None` allows either outcome.
+            // The epoch must open if the primary returns. While the primary is down, the epoch can open only if the
+            // driver has its `Fenced` reply. The driver has that once it sends `Drain`, at `step_index` 3. `None`
+            // allows either outcome.
             let expected = match target {
                 CrashTarget::Driver => None,
                 CrashTarget::DriverShortly => Some(Epoch(3)),
@@ -173,7 +174,7 @@ fn crash_at_step(
         cluster.write(node, &format!("k{node}"), "kept");
     }
     if target == CrashTarget::Primary {
-        // Otherwise the voters could not drain the writes that only the primary has.
+        // Spread the primary's write first. After its crash, the voters could not fetch it.
         cluster.converge();
     }
     let primary = Cluster::index_of(cluster.status()[0].primary.unwrap());
@@ -376,7 +377,7 @@ fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
     let switch_token = cluster.request_switch_without(0, Mode::Strong, &[3]);
     cluster.run_until("the fences", |cluster| cluster.held_messages.len() >= 2);
     let before = cluster.shard(1).state().counters().messages_gated;
-    // Node 3 does not know of the switch, so it acknowledges and pushes its write.
+    // Make node 3 forget the switch, so that it acknowledges and pushes its write.
     let shard = cluster.shards[3].as_mut().unwrap();
     shard.hard_state_mut().ledger.phase = Phase::Settled;
     cluster.write(3, "k", "straggler");
@@ -404,7 +405,7 @@ fn a_fenced_member_rejects_gossip_from_an_unfenced_one() {
 }
 
 /// A write's dot, which clients use as a session token, stays valid in later epochs: a replica that reports holding the
-/// dot returns that write or a newer one.
+/// dot has that write's key.
 #[test]
 fn session_tokens_stay_valid_across_epochs() {
     let mut cluster = Cluster::new(5, three_voters_without_push);
@@ -429,7 +430,7 @@ fn session_tokens_stay_valid_across_epochs() {
             let shard = cluster.shard(node);
             for (key, dot) in tokens.iter().filter(|(_, dot)| shard.holds(*dot)) {
                 let exists = shard.reader().contains(key.as_bytes(), WallTime(0));
-                // A replica that is resyncing (`is_filling`) may lack the key.
+                // A replica that is resyncing may lack the key.
                 assert!(exists || shard.is_filling(), "{key} {dot:?} at {node}");
             }
         }
@@ -492,9 +493,9 @@ fn tombstones_are_collected_across_the_fence() {
     assert_only_k3_exists(&mut cluster);
 }
 
-/// One voter's disk hangs while its node keeps sending messages. The others decide without it and replace it if it is
-/// the primary, so its own clients are served too. With two of three disks stuck, no write is acknowledged, and earlier
-/// acknowledged writes survive the restarts.
+/// One voter's disk hangs while its node keeps sending messages. The other two decide without it, and choose a new
+/// primary if needed. Clients of the stuck node are still served. With two of three disks stuck, no write is
+/// acknowledged, and earlier acknowledged writes survive the restarts.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn the_log_survives_a_live_voter_with_a_stuck_disk() {
@@ -511,6 +512,7 @@ fn the_log_survives_a_live_voter_with_a_stuck_disk() {
         cluster.write(stuck, "k", "100");
         assert_eq!(cluster.read(others[0], "k").as_deref(), Some("100"));
         cluster.stuck_disks.insert(others[0]);
+        // Only one voter can sync this write, so it may or may not survive.
         let reply = cluster.try_write(others[1], "k", "of one voter");
         assert_eq!(reply, Reply::Refused(Refusal::Unknown));
         cluster.stop(stuck);

@@ -42,6 +42,7 @@ fn a_minority_with_a_changed_flag_waits_until_it_is_cancelled() {
     fleet.switch_mode(2, Eventual);
     fleet.assert_healthy_in(Eventual);
     assert!(fleet.shard(0).flag_warning().unwrap().contains("`quorumor mode strong`"));
+    // Machine 0's request was cancelled, so a second changed flag makes no majority.
     fleet.restart(1, Some(Strong));
     fleet.cluster.advance(Duration::from_secs(5));
     assert_eq!(fleet.shard(2).mode(), Eventual);
@@ -127,7 +128,8 @@ fn the_most_senior_members_vote() {
     }
 }
 
-/// Seniority also decides a dry run, a vacancy, a smaller voter set and the replacement of a lost one.
+/// Seniority also decides a dry run, the successor of a crashed voter, who stays in a smaller voter set, and who
+/// replaces a set that has lost its majority.
 #[test]
 fn every_change_of_the_voters_follows_seniority() {
     let mut fleet = fleet_with_last_most_senior(6);

@@ -57,6 +57,8 @@ fn random_command(rng: &mut fastrand::Rng) -> String {
     LINES[rng.usize(..LINES.len())].replace('K', &format!("h{}", rng.u8(190..=200)))
 }
 
+/// Two clusters run the same random commands and restarts, one with synchronous flushes and one with asynchronous ones.
+/// All replies must be equal, even during a sweep.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn an_async_flush_is_indistinguishable_from_a_sync_flush() {
@@ -133,16 +135,18 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
             cluster.switch(0, Mode::Eventual);
             assert!(!cluster.shard(0).store().is_flushing());
         },
-        // Node 0 recovers alone: to eventual mode, with a damaged journal, and to strong mode.
+        // Node 0 recovers alone, to eventual mode.
         |cluster| {
             (1..4).for_each(|node| cluster.stop(node));
             cluster.recover_to(0, Mode::Eventual);
         },
+        // Node 0 recovers alone with a damaged journal, to strong mode.
         |cluster| {
             (0..4).for_each(|node| cluster.stop(node));
             cluster.start_damaged(0);
             cluster.recover_to(0, Mode::Strong);
         },
+        // Node 0 recovers alone, to strong mode.
         |cluster| {
             (1..4).for_each(|node| cluster.stop(node));
             cluster.recover_to(0, Mode::Strong);
@@ -170,6 +174,8 @@ fn no_key_comes_back_whatever_interrupts_the_sweep() {
     }
 }
 
+/// A voter and a non-voter recover to eventual mode during a sweep. Both then write to flushed keys, and neither's
+/// sweep may delete the other's new fields.
 #[test]
 fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
     let mut cluster = cluster_with_hashes();

@@ -1,8 +1,8 @@
 //! Tests of folding finished origins, on machines that restart, join briefly (*visitors*) and return after an absence.
 //!
 //! Every start gives a node a new origin, which adds an entry to the version vectors and a cell to each counter that it
-//! increments. A *fold* drops the finished origins and merges their counts. It is announced by a *fold marker*, and a
-//! vector's `floor` is 0 until the first fold. No fold may lose or double a write.
+//! increments. A *fold* merges the counts of the finished origins, and replaces those origins in the vectors by one
+//! dot, the *fold marker*. A vector's `floor` is 0 until the first fold. No fold may lose or double a write.
 
 #![allow(clippy::disallowed_macros, reason = "prints a failing seed, and figures")]
 
@@ -43,7 +43,8 @@ impl Fleet {
         self.cluster.advance(SECOND / 10);
     }
 
-    /// Waits the 30 s that a quiet cluster may need to fold, and checks that all replicas are identical.
+    /// Waits the 30 s that a quiet cluster may need to fold. Asserts that all replicas are then identical, and that
+    /// none has detected damage or quarantined a peer.
     pub(super) fn settle(&mut self) {
         self.cluster.advance(30 * SECOND);
         let all: Vec<_> = self.cluster.shards.iter().flatten().collect();
@@ -55,7 +56,8 @@ impl Fleet {
         assert!(all.iter().all(|it| it.counters().damage + it.counters().quarantined == 0));
     }
 
-    /// Raises a node that has never met a member to the latest wire level, as a server without peers does.
+    /// Raises a node that has never met a member to the latest wire level, as a server without peers does. The first
+    /// level has no folds.
     fn raise_to_latest_level(&mut self, machine: usize) {
         self.cluster.step(self.nodes[machine], |shard, _, _| {
             shard.raise_level(crate::protocol::model::level::LEVEL_MAX)
@@ -116,6 +118,8 @@ impl Fleet {
     }
 }
 
+/// After 20 restarts and a fold, the version vector and the written keys are as small as without the restarts. The data
+/// stays correct through further restarts, new members and a switch.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn restarts_leave_no_trace_in_either_mode() {
@@ -219,7 +223,7 @@ fn old_state_neither_doubles_a_count_nor_revives_a_deleted_key() {
     assert_eq!((count, is_revived), (17, false));
     fleet.settle();
     assert_eq!((fleet.read_number(0, "offline"), fleet.shard(3).orphans().count()), (1, 0));
-    // A node that takes the writes of dropped origins for new ones must fail this scenario.
+    // Check that the scenario can fail, with a node that mistakes the writes of dropped origins for new ones.
     let (count, is_revived, _) = reintroduce_old_state(InjectedBug::ForgetsFolds);
     assert!(count > 17 || is_revived, "the defect goes unnoticed");
 }
@@ -239,7 +243,8 @@ fn a_recently_retired_member_keeps_what_it_wrote_offline() {
     assert_eq!(fleet.read_number(0, "n"), 105);
 }
 
-/// Two sides retire each other, write, restart and wait for a fold. Any of their writes may be collected or merged.
+/// Two sides of a partition retire each other, write, restart and wait for a fold. By the time they meet again, a side
+/// may have collected its tombstones and merged its counts. No increment may be lost or doubled, and no delete undone.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn writes_on_both_sides_of_a_split_apply_exactly_once() {
@@ -250,7 +255,8 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
         let mut fleet = Fleet::without_backlog(size);
         let other = (isolated + 1) % size;
         let lines = ["mset|a|1|b|1", "sadd|members|a|b", "incr|set", "incr|deleted"].repeat(3);
-        // The lines from `strong_from` on go through the log. Each batch ends with a switch to its `mode`.
+        // The lines from `strong_from` on go through the log: the cluster switches to strong mode before them, and back
+        // after them.
         let (early, late) = lines.split_at(strong_from.unwrap_or(lines.len()));
         for (lines, mode) in [(early, Mode::Strong), (late, Mode::Eventual)] {
             for line in lines {
@@ -321,8 +327,8 @@ fn a_left_out_members_collected_delete_survives() {
         fleet.cluster.advance(if after == "del|z" { 10 * SECOND } else { SECOND / 10 });
         (0..2).for_each(|other| fleet.cluster.connect(2, other));
         fleet.settle();
-        // In eventual mode both sides resync, as after any absence past the backlog. In strong mode a voter never does.
-        // `rebuilds` counts the resyncs of machine 0.
+        // In eventual mode both sides resync, as after any absence without a backlog. In strong mode machine 0, a
+        // voter, does not. `rebuilds` counts its resyncs.
         assert_eq!(
             (fleet.read_number(0, "k"), fleet.shard(0).counters().rebuilds),
             (0, u64::from(!stays_strong)),
@@ -331,6 +337,8 @@ fn a_left_out_members_collected_delete_survives() {
     }
 }
 
+/// Machine 2 is retired, and the others fold the counts of `n`. Its offline `SET` has seen those counts, and must
+/// replace their sum too.
 #[test]
 fn an_offline_write_replaces_a_counter_that_was_merged_meanwhile() {
     let mut fleet = Fleet::without_backlog(3);
@@ -364,6 +372,8 @@ fn two_nodes_that_have_folded_alone_add_up_their_counts() {
     assert_eq!(fleet.read_number(0, "n"), 18);
 }
 
+/// A node goes back to a directory that lacks the key `lost`, folds, and deletes the key `kept`. A backup with both
+/// keys must bring back only `lost`, and must not double the counter.
 #[test]
 fn a_backup_brings_back_what_was_lost_before_a_fold() {
     for mode in [Mode::Eventual, Mode::Strong] {
@@ -393,6 +403,7 @@ fn a_backup_brings_back_what_was_lost_before_a_fold() {
     }
 }
 
+/// The second restore of the same backup must not double the counter.
 #[test]
 fn a_backup_of_a_folded_cluster_restores_into_another() {
     let [mut one, mut other] = [2, 3].map(|size| Fleet::new(size, None));
@@ -408,6 +419,7 @@ fn a_backup_of_a_folded_cluster_restores_into_another() {
     }
 }
 
+/// Each key's origin ends with a restart, and is folded before the key's TTL is over. The keys must still be removed.
 #[test]
 fn keys_of_dropped_origins_expire() {
     let mut fleet = Fleet::new(3, None);
@@ -486,8 +498,8 @@ fn inject_faults_during_folds(seed: u64) {
         assert_eq!(fleet.read_number(machine, "n"), count);
         assert_eq!(fleet.run_command(machine, "scard|s"), Answer::Integer(members.len() as i64));
         let (state, roster) = (fleet.shard(machine).state(), fleet.shard(machine).roster());
-        // The vector has at most the 4 members, 8 further origins, the fold marker and the log's origin. A side that
-        // may be a minority does not fold.
+        // The vector has at most the 4 members, 8 further origins, the fold marker and the log's origin. The exception
+        // is a side that may be a minority, which postpones its folds.
         assert!(
             state.vector().len() <= 4 + 8 + 2 || roster.may_be_minority(state.vector().floor())
         );
@@ -589,6 +601,8 @@ fn a_writer_keeps_its_name_through_restarts_and_folds() {
     assert_eq!(fleet.writer_names("old"), vec![Some("node-2".to_owned()); 3]);
 }
 
+/// Machine 1 takes three origins while it is cut off, and takes a snapshot after each. Both machines must later know
+/// which node made those writes.
 #[test]
 fn an_origin_started_offline_keeps_its_node_name_after_a_snapshot() {
     let mut fleet = Fleet::new(2, None);

@@ -1,5 +1,5 @@
 //! Tests of nodes that have lost part of their journal or snapshot, with the hole at every possible position. A
-//! simulated disk is a list of *pieces*, each with whole records, and a hole removes one or more pieces.
+//! simulated disk is a list of journal pieces (`Cluster::disks`), and a hole removes one or more of them.
 
 use super::*;
 use crate::protocol::store::Cursor;

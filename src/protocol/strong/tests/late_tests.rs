@@ -36,6 +36,8 @@ fn go_online_and_converge(cluster: &mut Cluster) {
     cluster.converge_after(Duration::from_secs(5));
 }
 
+/// The laptop's late write cannot reach a voter. Its clients are refused after 5 s, while the other members serve
+/// without that write.
 #[test]
 fn only_the_returning_members_clients_wait_and_for_five_seconds_at_most() {
     let mut cluster = cluster_with_laptop();
@@ -120,6 +122,8 @@ fn a_voter_that_missed_the_slot_gets_late_writes_from_the_log() {
     assert_eq!(cluster.shard(2).counters().rebuilds, 0);
 }
 
+/// The laptop deletes a stream offline. If strong mode has appended to the stream since, the delete would remove only
+/// its older entries, so it does not merge. Other late writes still do.
 #[test]
 fn a_late_delete_of_a_stream_that_has_grown_is_set_aside() {
     for (mode, grows) in [(Mode::Strong, true), (Mode::Eventual, true), (Mode::Strong, false)] {
@@ -172,6 +176,8 @@ fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
     }
 }
 
+/// Strong mode creates the list `jobs` while a flush of database 1 is being swept. That must not remove the element
+/// that the laptop has pushed offline.
 #[test]
 fn a_key_that_is_created_while_another_database_is_flushed_merges_with_late_writes() {
     let mut cluster = cluster_with_laptop();

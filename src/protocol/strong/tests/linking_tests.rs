@@ -16,6 +16,7 @@ fn cluster_with_returning_voter() -> Cluster {
     cluster
 }
 
+/// A write at a voter without a quorum is held while its links are still coming up, instead of being refused.
 #[test]
 fn a_returning_voter_waits_for_its_other_links() {
     let mut cluster = cluster_with_returning_voter();
@@ -26,6 +27,7 @@ fn a_returning_voter_waits_for_its_other_links() {
     assert_eq!(cluster.read(0, "k").as_deref(), Some("v"));
 }
 
+/// That wait ends a second after the last new link, and later writes are refused at once.
 #[test]
 fn a_minority_refuses_once_no_more_links_come_up() {
     let mut cluster = cluster_with_returning_voter();
@@ -37,6 +39,8 @@ fn a_minority_refuses_once_no_more_links_come_up() {
     assert_eq!(cluster.read(0, "k"), None);
 }
 
+/// A restarted non-voter's handshake is delayed. It must hold its write until then, because the voters ignore requests
+/// from an incarnation that they do not know.
 #[test]
 fn a_forwarded_write_does_not_overtake_the_handshake() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);

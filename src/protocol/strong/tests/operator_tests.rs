@@ -22,7 +22,7 @@ pub(super) struct Fleet {
     /// Whether the nodes have no data directory, so that every stop wipes them.
     in_memory: bool,
     backlog_size: Option<usize>,
-    /// How many keys `assert_healthy_in` has written. It deletes every third again.
+    /// How many keys `assert_healthy_in` has written. It deletes every third key after writing it.
     keys_written: usize,
 }
 
@@ -137,7 +137,7 @@ impl Fleet {
         self.cluster.start(self.nodes[machine]);
     }
 
-    /// Stops a machine without warning its peers. It keeps its data directory, if it has one.
+    /// Stops a machine without announcing a shutdown. It keeps its data directory, if it has one.
     pub(super) fn crash(&mut self, machine: usize) {
         self.cluster.stop(self.nodes[machine]);
         if self.in_memory {
@@ -210,7 +210,8 @@ impl Fleet {
         assert!(matches!(outcome, Switched::Done { .. } | Switched::Already { .. }), "{outcome:?}");
     }
 
-    /// Asserts that the cluster settles in `mode`, accepts writes at every node, and has all data and no dead member.
+    /// Asserts that the cluster settles in `mode`, accepts writes at every machine, has the keys of all earlier calls,
+    /// and lists no stopped node as an active member or a voter.
     pub(super) fn assert_healthy_in(&mut self, mode: Mode) {
         self.cluster.advance(Duration::from_secs(5));
         for &node in &self.nodes {
@@ -255,8 +256,8 @@ fn replaced_nodes_neither_vote_nor_block_collection() {
     }
 }
 
-/// A newcomer on another machine replaces a dead voter in strong mode. In eventual mode it replaces no member, since an
-/// unreachable member may be accepting writes.
+/// A member crashes, and a new node starts at another address. In strong mode it replaces the crashed voter, which is
+/// retired. In eventual mode it replaces no member, since an unreachable member may be accepting writes.
 #[test]
 fn a_newcomer_elsewhere_replaces_only_a_dead_voter() {
     for (mode, members) in [(Mode::Eventual, 4), (Mode::Strong, 3)] {
@@ -423,8 +424,9 @@ fn run_random_actions(seed: u64) {
     }
 }
 
-/// A node reports that it is ready while it waits for enough members to begin strong mode. Once they are there, it must
-/// be unready until it votes, or an operator could stop another voter too early.
+/// A node reports that it is ready while it waits for enough members to begin strong mode, so that the operator starts
+/// the next one. Once they are there, it must be unready until it votes, or an operator could stop another voter too
+/// early.
 #[test]
 fn a_node_that_waited_for_strong_mode_is_ready_again_only_as_a_voter() {
     let mut fleet = Fleet::new(2, Some(Mode::Strong));

@@ -15,7 +15,8 @@ use crate::protocol::wire::event::Event;
 use crate::protocol::wire::record::Append;
 
 /// Builds a cluster that has switched to strong mode without the partitioned non-voter, node 3. That node has meanwhile
-/// overwritten `count` keys that all nodes have, from `k0` on, with the value "orphan".
+/// overwritten `count` keys that all nodes have, from `k0` on. The value is "orphan", although such a write normally
+/// merges as a late write.
 fn cluster_with_left_out_node(count: usize) -> Cluster {
     cluster_with_late_writes(count, |_| {})
 }
@@ -100,7 +101,7 @@ fn the_late_writes_of_a_key_win_or_lose_together() {
     }
 }
 
-/// A log entry holds at most 16 MiB. The other late writes still merge.
+/// A log entry holds at most 16 MiB, so a late write of 17 MiB becomes an orphan. The other late writes still merge.
 #[test]
 fn a_late_write_that_is_too_large_for_the_log_is_set_aside() {
     let mut cluster = cluster_with_left_out_node(1);
@@ -202,8 +203,8 @@ fn add_orphans(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, ou
     shard.run_strong(shard.state().now(), StrongInput::Joined(orphans.collect()), output);
 }
 
-/// A large batch of orphans, and the marks that they were applied (`adopted`), are recorded in pieces that fit the
-/// journal. Recovery restores them from those pieces.
+/// A large batch of orphans, and the records that they were applied (`adopted`), are split into short journal pieces.
+/// Recovery restores the orphans from those.
 #[test]
 fn very_many_orphans_are_recorded_in_short_pieces() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);

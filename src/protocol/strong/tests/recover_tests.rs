@@ -32,6 +32,8 @@ impl Cluster {
     }
 }
 
+/// Node 0 recovers alone, and then writes one key and deletes another. The old members return, and no data passes in
+/// either direction. Once they are wiped, they join the new generation.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
@@ -72,6 +74,7 @@ fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
     }
 }
 
+/// Each member, even the non-voter, syncs a write within 100 ms, so a recovery at that member alone keeps it.
 #[test]
 fn any_one_member_keeps_a_write_from_just_before_a_power_cut() {
     for survivor in 0..4 {
@@ -126,6 +129,8 @@ fn survivors_merge_their_data_despite_a_restart_at_any_point() {
     }
 }
 
+/// One of two survivors crashes during the merge. If it had begun the recovery, the operator repeats that at the other.
+/// Otherwise the recovery ends without it.
 #[test]
 fn a_recovery_outlives_the_loss_of_either_survivor() {
     for (lost, remaining) in [(0, 1), (1, 0)] {
@@ -142,6 +147,7 @@ fn a_recovery_outlives_the_loss_of_either_survivor() {
     }
 }
 
+/// Two of three members crash at each millisecond of a switch to strong mode, and the third recovers alone.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_survivor_recovers_from_every_step_of_a_switch() {
@@ -171,6 +177,9 @@ fn a_survivor_recovers_from_every_step_of_a_switch() {
     assert!(fenced_cases > 1);
 }
 
+/// Node 0 recovers while the two other voters still serve on their side of a partition. The new node 3 links with both
+/// sides. It joins the new generation, passes no data between the sides, and the old voters learn that they are
+/// superseded.
 #[test]
 fn a_superseded_majority_stops_and_a_new_node_does_not_bridge_generations() {
     for mode in MODES {

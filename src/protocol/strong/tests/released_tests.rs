@@ -23,7 +23,7 @@ fn requests_on_keys_keep_their_replies() {
     let push = |key: &'static str| Request::Push { key: key.into(), elements, end, moment };
     let list = Lists::Push { key: "l".into(), elements: vec!["w".into()], end, present: false };
     let (create, length) = (Operation::Lists(list), Operation::Text(Text::Length("b".into())));
-    // `Request::Push` must be answered at once, which strong mode cannot do.
+    // `Request::Push` checks this replica's own copy of the list, so it is refused unless the replica serves locally.
     let refused_in_strong = Some("Refused(Later)");
     // Each request, its reply, and its reply in strong mode if that differs.
     let cases = [

@@ -1,7 +1,7 @@
 //! Tests of client requests in strong mode: limits, ordering, forwarding and reads.
 //!
 //! `StrongMessage::Core` carries the consensus library's messages. A non-voter sends requests in `Forward`, and gets
-//! their outcomes in `Forwarded`. A `Moment` is a request's wall time and random seed (`dice`).
+//! their outcomes in `Forwarded`. A `Moment` is a request's wall time and random seed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,8 +13,8 @@ use crate::protocol::command::operation::{
 use crate::protocol::model::cell::KEY_BYTES_MAX;
 use crate::protocol::strong::requests::{Requester, WAITING_MAX};
 
-/// A slot may write more than fits into one piece of the journal, and a restarted voter recovers all of it. Calls
-/// beyond the slot's byte limit move to a later slot.
+/// A slot may write more than fits into one journal piece (see `Cluster::disks`), and a restarted voter recovers all of
+/// it. Calls beyond the slot's byte limit move to a later slot.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_large_slot_survives_a_restart() {
@@ -47,8 +47,8 @@ fn a_large_slot_survives_a_restart() {
     }
 }
 
-/// All voters refuse a write with an overlong key, which gossip would reject. So a member that returns later can still
-/// catch up.
+/// All voters refuse a write with an overlong key. If they applied it, a member that gets the log's writes by gossip
+/// would reject it as invalid, and could never catch up.
 #[test]
 fn overlong_keys_are_refused() {
     let mut cluster = Cluster::new(4, strong_with_voters::<3>);
@@ -450,7 +450,7 @@ fn a_large_value_is_sent_once_or_twice_to_each_voter() {
     }
 }
 
-/// Readiness is probed with a read, so reads must fail while the log is stuck.
+/// The readiness check relies on a read, so reads must fail while the log is stuck.
 #[test]
 fn reads_fail_at_every_member_while_the_log_is_stuck() {
     for writer in 0..3 {

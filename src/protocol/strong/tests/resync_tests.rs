@@ -1,6 +1,6 @@
 //! Tests of resyncs in both modes, during switches and across upgrades.
 //!
-//! Some released names call a resync otherwise: `Request::Rebuild` starts one, `is_filling` is true during one, and the
+//! Released names use other words for a resync: `Request::Rebuild` starts one, `is_filling` is true during one, and the
 //! counter `rebuilds` counts them.
 
 use super::operator_tests::Fleet;
@@ -71,6 +71,7 @@ fn writes_during_a_resync_survive_a_missed_switch() {
     ["k", "late"].into_iter().for_each(|key| cluster.assert_all_show_without_orphans(key, "2"));
 }
 
+/// Node 0 writes a key, is fenced, and resyncs before the switch ends. It stays fenced, and its write survives.
 #[test]
 fn a_fenced_member_loses_nothing_in_a_resync() {
     let mut cluster = Cluster::new(3, |config| config.eager = false);
@@ -116,6 +117,7 @@ fn a_resync_that_an_older_release_began_shows_and_keeps_all_data() {
     assert_eq!(["kept", "deleted", "offline"].map(|key| fleet.read_number(0, key)), [1, 0, 6]);
 }
 
+/// Machine 2 loses the journal records of one key. Its resync must fetch the key again, and not treat it as deleted.
 #[test]
 fn a_damaged_directory_deletes_nothing() {
     let mut fleet = Fleet::without_backlog(3);
@@ -136,8 +138,8 @@ fn a_damaged_directory_deletes_nothing() {
     assert_eq!([0, 2].map(|it| fleet.shard(it).store().keys_live()), [held; 2]);
 }
 
-/// A member returns with an offline write, after the others have forgotten it and folded its origin. At wire level 22
-/// they reject the cells of a dropped origin, so the write merges only after an upgrade.
+/// A member returns with an offline write, after the others have removed it from the roster and folded its origin. At
+/// wire level 22 they reject the cells of a dropped origin, so the write merges only after an upgrade.
 #[test]
 fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
     let mut fleet = Fleet::without_backlog(0);
@@ -168,6 +170,7 @@ fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
     );
 }
 
+/// There is no growing back-off between resyncs: each of 20 in a row ends within 2 s.
 #[test]
 fn a_member_that_resyncs_often_does_not_wait_longer() {
     let mut cluster = Cluster::new(3, default_config);
@@ -180,8 +183,8 @@ fn a_member_that_resyncs_often_does_not_wait_longer() {
     }
 }
 
-/// Node 3 joins a full copy, which sets its offline write aside as an orphan. Its disk then loses the record of that
-/// join, after the other members have had time to learn of it.
+/// Node 3 joins a full copy, which makes its offline write an orphan. Its disk then loses the record of that join,
+/// after the other members have had time to learn of it. After the restart, the node must find the orphan again.
 #[test]
 fn a_crash_after_a_join_loses_no_orphan() {
     let mut cluster = Cluster::at_level_23();

@@ -81,8 +81,8 @@ fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
     write_within(&mut cluster, (lost + 1) % 3, "slow", 20 * SLOW_LATENCY);
 }
 
-/// The failover timers must follow the links, whether the log began before or after the links slowed down, and however
-/// few writes there are.
+/// The links are slow, and then become fast again. The failover timers must shrink with them, whether the log began
+/// before or after the links slowed down, and even if no write follows the change.
 #[test]
 fn a_dead_primary_is_replaced_within_seconds_after_the_links_have_healed() {
     for begins_slow in [true, false] {
@@ -143,6 +143,8 @@ fn a_silent_primary_is_replaced_after_one_slow_write() {
     }
 }
 
+/// Voter 2 misses 2 MB of data whose log entries are then truncated. Gossip and the state transfer together must send
+/// it little more than that, however slow the link is.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_voter_that_catches_up_fetches_the_data_once() {

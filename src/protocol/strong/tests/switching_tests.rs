@@ -252,8 +252,8 @@ fn a_primary_that_is_gone_can_be_left_out() {
     assert_eq!(cluster.read(node, "other").as_deref(), Some("without it"));
 }
 
-/// Only an identical request joins a switch in progress. A dry run, or a request that leaves out different members, is
-/// refused with the reason.
+/// Only an identical request shares the outcome of a switch in progress. A dry run, or a request that leaves out
+/// different members, is refused with the reason.
 #[test]
 fn only_an_identical_request_joins_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -279,8 +279,8 @@ fn only_an_identical_request_joins_a_switch() {
     }
 }
 
-/// Messages that claim another node's voter id are ignored. Otherwise their record number would convince the real voter
-/// that it has lost records.
+/// Messages that claim another node's voter id are ignored. Otherwise the receiver would pass their huge record number
+/// on in a handshake, and the real voter would conclude that it has lost records.
 #[test]
 fn a_member_cannot_impersonate_a_voter() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
@@ -570,8 +570,8 @@ fn a_cancelled_bootstrap_does_not_block_the_next() {
     }
 }
 
-/// Only its initiator, node 0, may resume a bootstrap. If node 3 did, node 0 would cancel the voter set that the others
-/// have consented to.
+/// Node 0's bootstrap times out, and the others miss its cancellation. Node 3 then requests the switch, and must not
+/// resume that bootstrap. If it did, node 0 would cancel the voter set that the others have consented to.
 #[test]
 fn only_its_initiator_resumes_a_bootstrap() {
     let mut cluster = Cluster::new(4, default_config);

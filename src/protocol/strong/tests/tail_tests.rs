@@ -6,7 +6,7 @@ use crate::protocol::lifecycle::budget::{Budget, Usage};
 
 /// The node's memory limit.
 const MEMORY_LIMIT: usize = 32 << 20;
-/// The memory that the tails of all the node's logs share under that limit.
+/// The *tail budget*: the memory that the tails of all the node's logs share under that limit.
 const TAILS_BYTES_MAX: usize = MEMORY_LIMIT / 8;
 const VALUE_BYTES: usize = 100_000;
 
@@ -39,7 +39,7 @@ fn write_burst(cluster: &mut Cluster, node: usize, count: usize) -> usize {
     longest.max().unwrap()
 }
 
-/// The other shards' tails take none or half of the shared memory. This log may use the rest.
+/// The other shards' tails take none or half of the tail budget. This log may use the rest.
 #[test]
 fn slots_are_kept_for_a_slow_voter_only_within_the_tail_budget() {
     for other_bytes in [0, TAILS_BYTES_MAX / 30] {
@@ -57,8 +57,9 @@ fn slots_are_kept_for_a_slow_voter_only_within_the_tail_budget() {
     }
 }
 
-/// The other shards' tails exceed the shared memory. The voter has stopped following the log and gets no state transfer
-/// (`Install`), so it cannot truncate its tail as usual.
+/// The voter has stopped following the log and gets no state transfer (`Install`), so it cannot truncate its tail. It
+/// takes no more slots once all tails together are twice the tail budget. The other shards have one and a half times
+/// the budget, which leaves half of it for this log.
 #[test]
 fn tail_of_a_non_following_voter_is_capped_at_twice_its_budget() {
     let (mut cluster, slow) = memory_limited_cluster(TAILS_BYTES_MAX / 10);
@@ -101,6 +102,8 @@ fn tail_is_truncated_after_a_burst() {
     }
 }
 
+/// A voter proposes a write and then receives nothing, until the others have truncated the write's slot. It skips that
+/// slot by a state transfer, and must fetch the reply from another voter.
 #[test]
 fn a_voter_gets_the_replies_to_its_writes_in_truncated_slots() {
     let (mut cluster, slow) = memory_limited_cluster(TAILS_BYTES_MAX / 15);

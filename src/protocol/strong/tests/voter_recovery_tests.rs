@@ -1,7 +1,7 @@
 //! Tests recovery after a cluster's only voter loses its records.
 //!
 //! That voter, the *initiator*, fences all members, fetches their data and begins a new log. See
-//! `voters::voter_recovery`. In these tests, `is_filling` means that a node is resyncing, and `Greet` is the handshake.
+//! `voters::voter_recovery`.
 
 use super::*;
 use crate::protocol::lifecycle::rebuild::LONELY_MAX;
@@ -204,8 +204,8 @@ fn recovery_needs_every_active_member() {
     }
 }
 
-/// A third member is down while the voter resyncs. The voter's records are intact, so it still reapplies the writes
-/// that only it held, and no write that others hold becomes an orphan.
+/// The voter resyncs while a third member is down, so its recovery must wait. A write that only the voter holds
+/// survives, and the resync leaves no orphan.
 #[test]
 fn the_voter_keeps_its_writes_if_it_resyncs_while_a_member_is_down() {
     for mode in [Mode::Strong, Mode::Eventual] {
@@ -316,8 +316,9 @@ fn grown_cluster() -> (Cluster, usize, usize) {
     (cluster, voter, stale)
 }
 
-/// The initiator reaches only a member that is as stale as itself, while the others continue with a larger voter set.
-/// Those others stay a separate cluster, report the split, and lose no acknowledged write.
+/// The original voter loses its disk, and reaches only the stale member, so the two begin a new group. Meanwhile nodes
+/// 2 and 3 continue the old log as two of three voters. They stay a separate cluster, report the split, and lose no
+/// acknowledged write.
 #[test]
 fn a_member_that_knows_other_voters_rejects_the_new_group() {
     let (mut cluster, voter, stale) = grown_cluster();

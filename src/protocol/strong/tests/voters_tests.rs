@@ -328,8 +328,8 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
     cluster.converge();
 }
 
-/// A snapshot stores a large log in several pieces. Recovery restores the same records, with or without a journal after
-/// the snapshot.
+/// A snapshot stores a large log in several journal pieces (see `Cluster::disks`). Recovery restores the same records,
+/// with or without a journal after the snapshot.
 #[test]
 fn the_records_of_the_log_are_exported_in_pieces() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
@@ -442,6 +442,8 @@ fn a_candidate_does_not_follow_the_log() {
 const CAMPAIGNER: usize = 0;
 const OTHER_BACKUP: usize = 1;
 
+/// The campaigner itself is replaced, at any point of its campaign. Or another backup is replaced while the campaign's
+/// first entry is delayed.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_delayed_campaign_does_not_restore_old_voters() {
@@ -466,7 +468,7 @@ fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
     cluster.start(5);
     cluster.advance(Duration::from_secs(3));
     let mut backups = Vec::from_iter((0..5).filter(|node| !cluster.shard(*node).is_primary()));
-    // The voter with the lowest id manages the voter set, so sort it last: it must keep running.
+    // The voter with the lowest id manages the voter set and must keep running, so sort it last.
     backups.sort_by_key(|node| std::cmp::Reverse(cluster.shard(*node).strong_status().voter));
     let (campaigner, lost, witness) = (backups[CAMPAIGNER], backups[lost_position], backups[2]);
     let mute = |cluster: &mut Cluster| {

@@ -44,7 +44,8 @@ fn only_durable_votes_count() {
     }
 }
 
-/// A backup that has clients does not leave strong mode before the other voters, which would refuse its first pushes.
+/// A backup that has clients requests the end of strong mode. If it entered the eventual epoch before the other voters,
+/// they would refuse its first pushes.
 #[test]
 fn a_switch_is_learned_from_the_primary() {
     let (mut cluster, [_, backup, _]) = idle_cluster(3);
@@ -79,7 +80,8 @@ fn slow_links_cost_two_round_trips() {
     }
 }
 
-/// Writes are still batched on a LAN whose first round-trip estimates, taken from slow handshakes, were far too high.
+/// Writes are still batched on a LAN whose first round-trip estimates, taken while the links came up, were far too
+/// high.
 #[test]
 fn slow_handshakes_do_not_prevent_batching() {
     let mut cluster = Cluster::new(5, default_config);

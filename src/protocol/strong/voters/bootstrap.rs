@@ -1,13 +1,17 @@
-//! Bootstraps the first *group* (a log with its voters), with the consent of every member.
+//! Bootstraps the first *group* (a log with its voters).
 //!
 //! Two members might each propose a group, and two logs can never merge. So a group begins only when all active members
-//! have durably consented, and a member consents to one proposal until its *initiator* cancels it. An initiator that
-//! learns of a competing proposal with a smaller id cancels its own, so only one is left.
+//! have durably consented, except those that the switch leaves out. A member consents to one proposal until its
+//! *initiator*, the member that made it, cancels it. An initiator that learns of a competing proposal with a smaller id
+//! cancels its own, so only one is left.
 //!
-//! No other node resumes a proposal, unless its initiator is gone or left out. Otherwise one member could cancel the
-//! proposal while another begins its log. If an earlier consent blocks a new proposal, the member repeats that consent
-//! to the earlier initiator. That initiator then resumes its proposal, repeats the cancellation, or sends a handshake
-//! if the log has begun.
+//! An unfinished proposal is *resumed* by asking for the consents again. Only its initiator does that, unless the
+//! initiator is no longer a member or is left out. If two members drove one proposal, one could cancel it while the
+//! other begins its log.
+//!
+//! A member may thus still be bound by an earlier consent when a new proposal comes. It then sends that consent to the
+//! earlier initiator again. That initiator resumes its proposal, repeats the cancellation, or sends a handshake if the
+//! log has begun.
 //!
 //! The messages keep their released names: `Found` proposes a group, `Founded` consents and `Unfound` cancels.
 
@@ -69,8 +73,9 @@ impl Voters {
                 let wanted =
                     order.voters.map_or(cx.state.config().voters, |voters| voters as usize);
                 let mut nodes = choose_voters(cx.view(), &members, wanted);
-                // Members find the initiator by searching the voters, so this node must be among them. It was not
-                // chosen only if its roster differs from that of the member that forwarded the request.
+                // `initiator_of` searches only the voters, so this node must be one of them. A member that is not
+                // chosen normally forwards the request instead. It gets here only if the request was forwarded to it by
+                // a member with a different roster.
                 if !nodes.contains(&cx.state.config().node) {
                     nodes.pop();
                     nodes.push(cx.state.config().node);

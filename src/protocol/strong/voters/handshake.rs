@@ -4,7 +4,8 @@
 //! *follows* the log, which means that it applies the log's slots, takes its ledger only from the log.
 //!
 //! A *group* is one log with its voters, and `Knows` is the part of a handshake that describes the sender's group. Two
-//! groups that have both been in use cannot merge, and their handshakes never get here (see `generation`).
+//! groups that have each been in strong mode without the other cannot merge. The shard stops their handshakes before
+//! they get here (see `history`).
 
 use std::collections::BTreeSet;
 
@@ -74,8 +75,9 @@ impl Voters {
             begin_group(cx, &initial_config);
         }
         let hard_state = &*cx.hard_state;
-        // An id that the peer's ledger lacks has been removed if it was in the voter set once (`is_confirmed`). The id
-        // of a candidate that the placement table tells to abstain counts as removed too, as it will never be added.
+        // This node's voter id may be missing from the peer's ledger because it was removed, or because it has yet to
+        // be added. It was removed if it has been in the voter set before (`is_confirmed`). If the placement table
+        // tells this node not to vote, the id will never be added, so it counts as removed too.
         let abstains = cx.roster.abstaining.contains(&cx.state.config().node);
         let is_removed = |voter: &Voter| {
             (hard_state.is_confirmed || abstains)
@@ -83,13 +85,14 @@ impl Voters {
                 && !theirs.voter_set.contains_key(voter)
         };
         match hard_state.voter.filter(is_removed) {
-            // This voter has been removed and is no longer needed. The log may never deliver that decision to it, so it
-            // gives up its id now.
+            // The peer's settled voters exclude this one, so its records are no longer needed. The log may never
+            // deliver the removal to a removed voter, so it gives up its id now.
             Some(voter) if !settled.is_empty() && !settled.contains(&voter) => {
                 cx.forget_voter(StrongEvent::Unseated);
             }
-            // The removal is in effect, but the new voters may lack a quorum and still need this voter's records of old
-            // slots. So it keeps its id, and only stops following in order to take their ledger.
+            // The peer is so far ahead that the removal may be in effect, in which case this voter gets no further
+            // slots. The new voters may still need its records of old slots, so it keeps its id. It only stops
+            // following the log, which lets `adopt_ledger` take the peer's ledger.
             Some(_) if theirs.slot - hard_state.ledger.slot > CHANGE_SLOTS => {
                 cx.log.stop_following(cx.state, cx.hard_state, cx.output);
             }
@@ -153,8 +156,8 @@ pub(crate) fn group_info(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     }))
 }
 
-/// Returns the current and upcoming voters, once a majority of the current ones has applied all slots of earlier voter
-/// sets.
+/// Returns the current and upcoming voters, once the voter set is *settled*: a majority of the current voters has
+/// applied all slots of earlier voter sets.
 ///
 /// The result is empty before that, because deciding such a slot again may need a former voter's records. It is also
 /// empty if this member does not follow the log.
@@ -182,8 +185,8 @@ pub(crate) fn settled_voters(view: View<'_>) -> BTreeSet<Voter> {
     group.configurations(slot).flatten().copied().filter(|_| is_settled).collect()
 }
 
-/// Adopts a peer's later epoch when neither node has a group. That happens if the peer's data was restored from a
-/// cluster that had switched modes.
+/// Adopts a peer's later eventual epoch when neither node has a group. That happens if the peer's data was restored
+/// from a cluster that had switched modes.
 pub(crate) fn adopt_epoch(cx: &mut Context<'_>, epoch: Epoch) {
     let is_eventual = !epoch.is_strong();
     if cx.hard_state.initial_config.is_none() && epoch > cx.state.epoch() && is_eventual {

@@ -1,16 +1,17 @@
 //! Moves the primary to a voter that is near a majority.
 //!
-//! A voter's *cost* is its round trip to the nearest majority. A voter is *far* if its cost is clearly above the lowest
-//! one: by more than a factor of two, plus 2 ms. In a partitioned cluster, each shard also has a *preference* for which
-//! replica should be its primary.
+//! A voter's *cost* is its round trip to the nearest majority. A voter is *far* if its cost exceeds twice the lowest
+//! cost plus 2 ms. In a partitioned cluster, each shard also has a *preference* for which replica should be its
+//! primary.
 //!
 //! In strong mode, voters report changes of their cost to each other, so all compute the same order (`order`). The
 //! first voter in that order *campaigns* for primary if it is the preferred one, or if the primary has been far for a
 //! while.
 //!
-//! The consensus library changes the primary only by a reconfiguration, which lists the voters and cannot be withdrawn.
-//! A delayed one would bring back an old voter set. So a campaign begins with a log entry, which any change of the
-//! voters voids. Only a voter that has just applied its own entry reconfigures.
+//! A voter becomes primary by proposing a reconfiguration to the consensus library, which lists all voters and cannot
+//! be withdrawn. If the voter set changed while that proposal was delayed, it would bring back the old set. So a
+//! campaign begins with an ordinary log entry, which is ignored if a change of the voters is decided first. The
+//! campaigning voter reconfigures only right after it has applied that entry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,8 +43,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// On slow links, a campaign's `RETRY_INTERVAL` is extended for this many round trips.
 const CAMPAIGN_ROUND_TRIPS: u32 = 3;
 
-/// The least time from one won campaign to the next. It doubles, up to `PAUSE_MAX`, each time that the log demotes this
-/// voter again, for example for a slow disk.
+/// The bounds of the least time from one won campaign to the next. The consensus library may demote the winner again,
+/// for example because its disk is slow. So the time doubles with each further win, until `review` resets it.
 const PAUSE_MIN: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_secs(240);
 
@@ -76,9 +77,9 @@ pub(crate) struct PrimaryChoice {
     is_pending: bool,
     /// Since when this voter has been a better choice than the primary.
     better_since: Option<Time>,
-    /// The earliest time of the next campaign. Until then, the entry of a running campaign is still valid.
+    /// The earliest time of the next campaign. While a campaign runs, this is also the deadline for applying its entry.
     campaign_at: Time,
-    /// The pause after the last won campaign, or zero. See `PAUSE_MIN`.
+    /// The least time from the last won campaign to the next, or zero. See `BACKOFF_MIN`.
     pause: Duration,
 }
 
@@ -172,7 +173,7 @@ impl PrimaryChoice {
         self.is_pending = cx.state.level().get() >= LEVEL_28 && !self.report_cost(cx, cost);
         let Some(primary) = cx.log.primary_node(cx.hard_state) else { return };
         let is_first = self.order(cx.view()).first() == cx.hard_state.voter.as_ref();
-        // The back-off ends once this voter is no longer the best choice, or has stayed primary for a further pause.
+        // The back-off ends once this voter is no longer the best choice, or has stayed primary for twice its length.
         let has_stayed_primary = || primary == own && self.campaign_at + self.pause <= cx.now;
         if !is_first || has_stayed_primary() {
             (self.pause, self.campaign_at) = (Duration::ZERO, Time::START);
@@ -191,7 +192,7 @@ impl PrimaryChoice {
             self.campaign_at = cx.now
                 + RETRY_INTERVAL
                 + cx.gossip.peers().slack.times(CAMPAIGN_ROUND_TRIPS, cx.now);
-            // The campaign's entry adds this voter, although it is in the set already.
+            // The campaign's entry is a change of the voter set that changes nothing: it adds this voter again.
             propose_voters(cx, Vec::from_iter(cx.hard_state.voter.map(|id| (id, Some(own)))));
         }
     }
@@ -231,10 +232,12 @@ cx.roster.label(cx.state.config().node),
         }
         let mut peers = Vec::from_iter(cx.hard_state.ledger.voter_set.values().copied());
         peers.retain(|it| cx.gossip.peers().live(*it).is_some());
-        // Ask for more pings where an inexact estimate could make this voter look far, or keep it so.
+        // An inexact round-trip estimate could make this voter look far, so have the estimates checked with pings.
+        // Those that may be too high matter only if the cost is high enough to count as far.
         let may_be_far = is_clearly_longer(cost, Duration::ZERO);
         peers.iter().for_each(|it| cx.state.transfers().refine_round_trip(*it, may_be_far));
         let reported = *reported;
+        // A far voter keeps pinging, so that it notices when its round trips become shorter.
         if self.is_far(cx.state.config().node) {
             peers.iter().for_each(|it| cx.state.transfers().watch_for_fall(*it));
         }

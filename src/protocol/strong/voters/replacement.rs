@@ -5,9 +5,10 @@
 //! are added as usual. This happens when a switch leaves the absent voters out, or automatically once they are retired.
 //!
 //! Several groups may exist for a while: the old one, and replacements begun at the same time. Handshakes compare them
-//! and keep one (`history`). At most one of them can open a strong epoch with the same members: that needs a fence from
-//! each member that began a replacement, and such a member accepts a fence only from its own voters. Groups that each
-//! left the other's members out stay apart, like any two clusters that have been in strong mode.
+//! and keep one (`history`). Until then, two of them cannot both open a strong epoch with the same members. Each would
+//! have to fence every member, but the member that began a replacement accepts a fence only from its own group's
+//! voters. If two groups each leave the other's members out, both open one, and they stay apart like any two clusters
+//! that have been in strong mode.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,8 +33,8 @@ const REPLACE_AFTER: Duration = Duration::from_secs(2);
 const REPLACED_MAX: usize = 64;
 
 impl Voters {
-    /// Replaces the group if it has had no quorum for `REPLACE_AFTER` although all members are reachable, so that the
-    /// missing votes belong to former members. Only the most senior member does so.
+    /// Replaces the group if it has had no quorum for `REPLACE_AFTER` although all active members are reachable. The
+    /// missing votes then belong to members that have left or been retired. Only the most senior member does this.
     pub(super) fn replace_lost_group(&mut self, cx: &mut Context<'_>) {
         let view = cx.view();
         let should_replace = is_replaceable(view) && {
@@ -48,7 +49,7 @@ impl Voters {
         }
     }
 
-    /// Begins a new group with this member as its voter. The old one must be [replaceable](is_replaceable).
+    /// Begins a new group with this member as its only voter. The caller must have checked `is_replaceable`.
     pub(crate) fn replace_group(&mut self, cx: &mut Context<'_>) {
         let Some(old) = cx.hard_state.initial_config.clone() else { return };
         self.leave_group(cx);

@@ -1,7 +1,7 @@
 //! Chooses voters: the longest-standing members first, since they are the least likely to leave.
 //!
 //! Seniority comes from the roster, so it survives restarts. It rests on wall clocks and is only a preference: any
-//! choice of voters is safe. A healthy voter is never displaced by a senior member.
+//! choice of voters is safe. A healthy voter is never replaced just because a non-voter is more senior.
 
 use crate::protocol::model::id::NodeId;
 use crate::protocol::strong::context::View;

@@ -1,8 +1,8 @@
 //! Recovers a cluster whose only voter has lost its records.
 //!
-//! If the only voter loses its records or resyncs, no majority is left to add it again. But that node, the *initiator*,
-//! knows that the log cannot continue without it. So it begins a new *group* (a log with its voters) that *succeeds*
-//! the old one.
+//! A voter that loses its records normally asks the other voters to add it again, and one that resyncs gets a state
+//! transfer from them. The only voter has nobody to ask. But that node, the *initiator*, knows that the log cannot
+//! continue without it. So it begins a new *group* (a log with its voters) that *succeeds* the old one.
 //!
 //! 1. Once every active member is reachable, the initiator sends them `Succeed`. As in a mode switch, each member
 //!    fences itself (stops writing) and answers `Consent` with its version vector. A member that knows of other voters
@@ -14,8 +14,8 @@
 //! Invariants:
 //! - All active members are asked, including those that the initiator learns of from the others. An unreachable member
 //!   blocks the recovery until it is retired.
-//! - A member that knows of another voter does not adopt the new group. If all members that were asked are out of date,
-//!   two clusters result, which stay apart and report the split.
+//! - A member that knows of another voter does not adopt the new group. The initiator and all members that it knows of
+//!   may have missed that the voter set has grown. Two clusters then result, which stay apart and report the split.
 //! - No stamp or dot is reused: the new epoch is beyond any that the old log can have begun, and the new log has a new
 //!   origin.
 //! - Writes that only the initiator held, and still holds, survive its resync.
@@ -76,7 +76,7 @@ fn next_log_epoch(epoch: Epoch) -> Option<Epoch> {
 fn first_epoch(log_epoch: Epoch, mode: Mode) -> Option<Epoch> {
     match mode {
         Mode::Strong => Some(log_epoch),
-        // Act as if strong mode had begun and ended, so that the members' data is the base.
+        // Act as if strong mode had begun with the members' data, and had ended at once.
         Mode::Eventual => log_epoch.0.checked_add(1).map(Epoch),
     }
 }
@@ -131,7 +131,8 @@ impl Voters {
         let proposal = voter_recovery.proposal.clone();
         let own = cx.state.config().node;
         for node in proposal.members.iter().filter(|node| **node != own) {
-            // Sync first, so that the old voter id cannot reappear after a member has been asked.
+            // Sync first. Otherwise a crash could bring back the old voter id, and this node would continue the old log
+            // while the members are fenced for the new one.
             cx.defer(FollowUp::SendDurably(*node, StrongMessage::Succeed(proposal.clone())));
         }
         if have_all_answered {
@@ -267,7 +268,8 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
         hard_state.initial_config.as_ref().is_some_and(|ours| ours.id == proposal.group);
     let knows_more = (ledger.epoch, ledger.slot) > proposal.after
         || !ledger.voter_set.values().all(|node| *node == peer);
-    // This node may have just become a voter, and may hold decisions that it voted for.
+    // Whatever the ledger says, the consensus library may count this node as a voter already. The peer was then not the
+    // only voter, and this node may have records of decisions of the old log.
     let is_voter = cx.log.group().is_some_and(|it| it.members().contains(&it.voter()));
     if !is_same_group || knows_more || is_voter || proposal.epoch <= ledger.epoch {
         return cx.emit(Effect::RequestHandshake(peer));
@@ -284,7 +286,7 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
 /// Lifts a recovery's fence if a peer's ledger, `theirs`, shows other voters, since that recovery cannot succeed.
 pub(super) fn lift_fence(cx: &mut Context<'_>, theirs: &Ledger) {
     let hard_state = &mut *cx.hard_state;
-    // A mode switch fences for the next epoch, and only a recovery for a later one.
+    // A mode switch fences for the next epoch, whereas a recovery skips at least one (`next_log_epoch`).
     let is_recovery_fence = hard_state.fenced.0 > hard_state.ledger.epoch.0.saturating_add(1);
     let known_voters: Vec<_> = hard_state.ledger.voter_set.values().copied().collect();
     if is_recovery_fence && !theirs.voter_set.values().all(|node| known_voters.contains(node)) {

@@ -12,8 +12,9 @@
 //! A voter whose records are lost or rolled back could contradict itself. It never uses its voter id again, and asks to
 //! be added under a new one.
 //!
-//! The set grows to the requested number, rounded down to an odd one, as far as there are members. If the operator has
-//! requested no number, the set also shrinks to three when the other voters stay away.
+//! The set grows to the requested number, as far as there are members. That number is usually rounded down to an odd
+//! one (`Log::voters_among`). If the operator has requested no number, the set also shrinks to three when the other
+//! voters stay away.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -34,15 +35,16 @@ use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 /// How often a member checks the voter set, and asks to become a voter if there is an opening.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a removed voter keeps voting, so that its pending proposals are decided first. It would not learn their
-/// outcome afterwards, and its clients would get `-UNKNOWN`.
+/// How long a voter that the ledger has removed stays in the consensus library's configuration, so that its pending
+/// proposals are decided first. It would not learn their outcome afterwards, and its clients would get `-UNKNOWN`.
 const HANDOVER_TIME: Duration = Duration::from_millis(100);
 
 /// How long a voter may be unreachable before a non-voter replaces it. It may never return, since a node that loses
 /// its directory gets a new identity. If it does return, it is a non-voter and may fill a later vacancy.
 const REPLACED_AFTER: Duration = Duration::from_secs(5);
 
-/// How long a member leaves a vacancy to more senior members. It then asks itself, as they may be unable to fill it.
+/// How long a member leaves a vacancy to more senior members. They may be unable to fill it, so it then asks to be
+/// added after all.
 const YIELD_TIME: Duration = Duration::from_secs(3);
 
 /// How long voters must be away before the set shrinks. A cluster that shuts down within this time keeps all its
@@ -77,7 +79,7 @@ impl Voters {
             || !settled_voters(view).iter().eq(ledger.voter_set.keys())
     }
 
-    /// Returns a voter that has been unreachable for [`REPLACED_AFTER`].
+    /// Returns a voter that has been unreachable for `ABSENT_VOTER_TIMEOUT`.
     fn absent_voter(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let is_long_away = |node: &NodeId| {
             let since = self.unreachable_since.get(node);
@@ -87,11 +89,12 @@ impl Voters {
         voter_set.find(|(_, node)| is_long_away(node)).map(|(voter, _)| *voter)
     }
 
-    /// Returns an absent voter to remove, if the set should shrink to `SHRUNK_VOTERS`. With three of five voters left,
-    /// the next failure would end the quorum. A set of three tolerates it.
+    /// Returns an absent voter to remove, if the set should shrink to `SHRUNK_VOTERS`. If three of five voters are
+    /// left, the next failure ends the quorum. Once those three are the whole set, one of them may fail.
     fn voter_to_remove(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let ledger = &view.hard_state.ledger;
-        // `initial_voters` is set only if the node was started without `--voters`.
+        // In an unpartitioned cluster, `initial_voters` is set only if the node was started without `--voters`. It is
+        // always set for the control shard, and never for a data shard.
         let has_no_requested_count = view.launched().is_some_and(|it| it.initial_voters.is_some())
             && ledger.wanted as usize == VOTERS_DEFAULT
             && !view.roster.are_voters_fixed();
@@ -112,8 +115,8 @@ impl Voters {
             .map(|(voter, _)| *voter)
     }
 
-    /// Whether this voter is needed to complete a change of the voters. Until the others have applied the change, they
-    /// depend on a quorum of the previous voters.
+    /// Whether this voter is needed to complete a change of the voters that is running, or a shrink that is due. Until
+    /// the others have applied the change, they depend on a quorum of the previous voters.
     pub(crate) fn is_changing_voters(&self, view: View<'_>, now: Time) -> bool {
         let ledger = &view.hard_state.ledger;
         let Some(group) = view.log.group() else { return false };
@@ -314,8 +317,8 @@ impl Voters {
         if !cx.view().has_quorum() {
             return;
         }
-        // Only the manager replaces absent voters and fills vacancies. With a link down, several voters would undo each
-        // other's changes.
+        // Only the manager replaces absent voters and fills vacancies. If the link between two voters is down, each
+        // considers the other absent, and they would otherwise undo each other's changes.
         let is_manager = is_manager(cx.view(), &library_voters);
         let absent = self.absent_voter(cx.view(), cx.now).filter(|_| is_manager);
         let old_id = ledger.voter_of(peer);
@@ -382,8 +385,9 @@ impl Voters {
     }
 }
 
-/// Returns a voter id that no earlier voter had, since the log would drop entries under a reused id as duplicates. The
-/// origin is mixed in because, with `--seed`, a new replica draws the same numbers as the node's previous one.
+/// Returns a random voter id that is not in the voter set. It must also differ from the ids of former voters, since the
+/// log would drop entries under a reused id as duplicates. With `--seed`, a new replica draws the same random numbers
+/// as the node's previous one, so its origin is mixed in.
 fn candidate_id(cx: &mut Context<'_>) -> Voter {
     loop {
         let voter = Voter((cx.state.rng().u32(..) ^ cx.state.config().origin.0 as u32).max(1));
@@ -474,15 +478,15 @@ pub(crate) fn is_short_of_voters(view: View<'_>) -> bool {
         && configurations.map(<[_]>::len).fold(present, usize::min) < voters_possible(view)
 }
 
-/// Whether the cluster has two members and both vote, so that neither may fail. A larger set that shrinks stops at two
-/// voters; see `surplus_voter`.
+/// Whether the cluster has two active members and more than one voter, so that neither member may fail. A new cluster
+/// of two chooses only one voter, but a larger set that shrinks stops at two; see `surplus_voter`.
 pub(crate) fn has_two_voters(view: View<'_>) -> bool {
     let ledger = &view.hard_state.ledger;
     ledger.voter_set.len() > 1 && ledger.wanted > 1 && view.roster.actives().count() == 2
 }
 
-/// Whether this voter is the manager: the first live voter that is also among `library_voters`, preferably one that is
-/// not leaving. If two voters act as manager, the first proposal in the log wins.
+/// Whether this voter is the manager: the live voter with the lowest id that is also among `library_voters`, preferably
+/// one that is active and does not abstain. If two voters act as manager, the first proposal in the log wins.
 fn is_manager(view: View<'_>, library_voters: &[Voter]) -> bool {
     // A voter that the library has not added yet cannot manage: it may have restarted without its voter id.
     let is_up =
@@ -503,8 +507,8 @@ pub(crate) fn has_vote(view: View<'_>) -> bool {
     votes && (needs_quorum(view) || view.has_quorum())
 }
 
-/// Returns the voters that are down, if the other voters would have no majority without this member. Otherwise returns
-/// an empty list.
+/// Returns the voters that are down, if the cluster needs a quorum and would lose it without this member's vote: no
+/// more of the other voters are up than down. Otherwise returns an empty list.
 pub(crate) fn absent_voters_needed(view: View<'_>) -> Vec<NodeId> {
     let voter_set = &view.hard_state.ledger.voter_set;
     let others = voter_set.values().copied().filter(|node| *node != view.state.config().node);
