@@ -19,8 +19,8 @@ use super::context::View;
 use crate::protocol::model::config::Config;
 use crate::protocol::model::time::Time;
 use requests::SwitchRequests;
-use start::Starting;
-use switch::{Drive, Fencing};
+use start::FlagSwitch;
+use switch::{DrainProgress, Drive};
 
 pub(crate) use flag::{
     LEAVE_OUT_AFTER, SwitchBlocker, cancel_requests, flag_declaration, inherit_flag,
@@ -35,9 +35,9 @@ pub(crate) struct Switch {
     /// The switch to strong mode that this voter drives, or would take over.
     drive: Option<Drive>,
     /// This voter's progress in fetching the writes that the strong epoch starts with.
-    fencing: Fencing,
+    drain_progress: DrainProgress,
     requests: SwitchRequests,
-    starting: Starting,
+    flag_switch: FlagSwitch,
     knowledge: ModeKnowledge,
 }
 
@@ -94,7 +94,7 @@ impl Switch {
     pub(crate) fn needs_poll(&self, view: View<'_>) -> bool {
         self.drive.is_some()
             || self.requests.has_pending()
-            || self.fencing.is_draining()
+            || self.drain_progress.is_draining()
             || is_flag_pending(view)
             || self.awaits_strong(view)
     }

@@ -130,12 +130,12 @@ fn a_minority_may_fail() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "a", "0");
     for round in 0..9 {
-        let (dead, node) = (round % 3, (round + 1) % 3);
-        cluster.stop(dead);
+        let (crashed, node) = (round % 3, (round + 1) % 3);
+        cluster.stop(crashed);
         let text = round.to_string();
         cluster.write(node, "a", &text);
-        cluster.start(dead);
-        assert_eq!(cluster.read(dead, "a"), Some(text));
+        cluster.start(crashed);
+        assert_eq!(cluster.read(crashed, "a"), Some(text));
     }
     cluster.stop(0);
     cluster.stop(1);

@@ -61,10 +61,10 @@ pub(crate) struct Voters {
     removed_at: Option<Time>,
     /// The slot of the last change of the voter set, or 0 if there was none since this node started. A new voter must
     /// apply it before the consensus library counts on that voter.
-    reconfigured_at: u64,
+    last_change_slot: u64,
     /// The last non-empty `settled_voters` in a peer's handshake. A non-voter learns from it when a change of the voter
     /// set has taken effect.
-    effective_voters: BTreeSet<Voter>,
+    peer_settled_voters: BTreeSet<Voter>,
 }
 
 impl Voters {
@@ -80,8 +80,8 @@ impl Voters {
 
     /// Clears the state of the old log when a new one replaces it.
     pub(crate) fn reset(&mut self) {
-        (self.bootstrap, self.voter_recovery, self.reconfigured_at) = (None, None, 0);
-        self.effective_voters.clear();
+        (self.bootstrap, self.voter_recovery, self.last_change_slot) = (None, None, 0);
+        self.peer_settled_voters.clear();
     }
 }
 

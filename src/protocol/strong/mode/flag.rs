@@ -135,7 +135,7 @@ impl Switch {
                 StoredFlag { mode: flag, change, cancelled: Vec::new(), declined: false }
             }
         };
-        self.starting.is_declined |= stored.declined;
+        self.flag_switch.is_declined |= stored.declined;
         record_flag(cx, stored);
     }
 
@@ -151,7 +151,7 @@ impl Switch {
 
     /// Remembers across restarts that the cluster is not to start in strong mode.
     pub(super) fn decline_strong_start(&mut self, cx: &mut Context<'_>) {
-        self.starting.is_declined = true;
+        self.flag_switch.is_declined = true;
         update_flag(cx, |stored| stored.declined = true);
     }
 
@@ -164,7 +164,7 @@ impl Switch {
             || view.roster.is_linked_to_majority(view.state, view.gossip, &[]);
         match view.members_without(&[]).len() {
             // A lone node may have yet to meet its cluster, unless it has a log or an operator has chosen its mode.
-            1 => view.hard_state.has_group() || self.starting.is_declined,
+            1 => view.hard_state.has_group() || self.flag_switch.is_declined,
             _ => view.has_joined() && (gossips_with_majority() || is_linked_to_running_majority()),
         }
     }
@@ -212,8 +212,8 @@ impl Switch {
     /// Logs `flag_warning`, unless that text was the last one logged.
     fn report_ignored_flag(&mut self, cx: &mut Context<'_>) {
         let advice = self.flag_warning(cx.view());
-        if let Some(advice) = advice.filter(|advice| *advice != self.starting.advice) {
-            self.starting.advice.clone_from(&advice);
+        if let Some(advice) = advice.filter(|advice| *advice != self.flag_switch.advice) {
+            self.flag_switch.advice.clone_from(&advice);
             cx.state.notify(Notice::Info(advice));
         }
     }
@@ -260,7 +260,7 @@ impl Switch {
     /// that have been away for `LEAVE_OUT_AFTER` are left out, where that is safe.
     pub(crate) fn request_switch(&mut self, cx: &mut Context<'_>) {
         self.report_ignored_flag(cx);
-        let first_polled_at = *self.starting.polled_since.get_or_insert(cx.now);
+        let first_polled_at = *self.flag_switch.polled_since.get_or_insert(cx.now);
         let first_requester =
             requesters(cx.view()).into_iter().find(|node| cx.gossip.is_linked(cx.state, *node));
         if first_requester != Some(cx.state.config().node) {
@@ -362,7 +362,8 @@ pub(crate) fn is_flag_pending(view: View<'_>) -> bool {
 /// cancelled ids from this node's roster entry.
 pub(crate) fn cancel_requests(cx: &mut Context<'_>) {
     let declarations = cx.roster.actives().filter_map(|(node, _)| cx.roster.declaration(node));
-    let requests = declarations.filter_map(|it| it.request).filter(|it| is_current(cx.view(), it));
+    let requests =
+        declarations.filter_map(|it| it.request).filter(|it| is_since_last_switch(cx.view(), it));
     let cancelled = requests.map(|request| request.id).collect();
     update_flag(cx, |stored| (stored.change, stored.cancelled) = (FlagChange::Settled, cancelled));
     cx.log.poll_now(cx.now);
@@ -395,13 +396,14 @@ fn other_mode(view: View<'_>) -> Mode {
 }
 
 /// Whether `request` was made since the mode last changed, and so is not void.
-fn is_current(view: View<'_>, request: &ModeRequest) -> bool {
+fn is_since_last_switch(view: View<'_>, request: &ModeRequest) -> bool {
     request.to == other_mode(view) && request.after == view.last_strong_epoch()
 }
 
 fn is_open_request(view: View<'_>, request: &ModeRequest) -> bool {
     let mut declarations = view.roster.declarations();
-    is_current(view, request) && !declarations.any(|it| it.cancelled.contains(&request.id))
+    is_since_last_switch(view, request)
+        && !declarations.any(|it| it.cancelled.contains(&request.id))
 }
 
 /// Returns the active members with an open mode request, sorted by id.

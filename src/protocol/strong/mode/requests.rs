@@ -41,7 +41,7 @@ const HANDSHAKE_ROUND_TRIPS: u32 = 3;
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a request is forwarded again after a voter answers `Underway`: about half a second in all.
-const REFUSALS_MAX: u32 = 10;
+const UNDERWAY_RETRIES_MAX: u32 = 10;
 
 /// How many requests may wait at one member.
 const REQUESTS_MAX: usize = 64;
@@ -64,14 +64,14 @@ enum SwitchRequester {
 /// A request for a switch.
 #[derive(Debug)]
 pub(crate) struct SwitchRequest {
-    by: SwitchRequester,
+    requester: SwitchRequester,
     pub(super) order: SwitchOrder,
     deadline: Time,
     /// The member that the request was forwarded to, and the id of that message.
     forwarded_to: Option<(NodeId, u64)>,
-    refusals: u32,
+    underway_answers: u32,
     /// Whether an entry was proposed for the request, or it shares a running switch.
-    pub(super) begun: bool,
+    pub(super) awaits_log: bool,
     /// The outcome that a voter has reported, kept until this node enters the new epoch.
     reported: Option<Switched>,
     /// The progress of the check that the requested mode is already active.
@@ -96,15 +96,15 @@ pub(super) struct SwitchRequests {
 }
 
 impl SwitchRequest {
-    fn new(by: SwitchRequester, order: SwitchOrder, deadline: Time) -> Self {
+    fn new(requester: SwitchRequester, order: SwitchOrder, deadline: Time) -> Self {
         let mode_check = ModeCheck::default();
         Self {
-            by,
+            requester,
             order,
             deadline,
             forwarded_to: None,
-            refusals: 0,
-            begun: false,
+            underway_answers: 0,
+            awaits_log: false,
             reported: None,
             mode_check,
         }
@@ -118,7 +118,7 @@ impl SwitchRequest {
 
     /// Whether the request waits for the log, for another member or for the new epoch.
     fn is_in_flight(&self) -> bool {
-        self.begun
+        self.awaits_log
             || self.forwarded_to.is_some()
             || matches!(self.mode_check, ModeCheck::Proposed(_))
             || self.reported.is_some()
@@ -137,11 +137,11 @@ impl SwitchRequest {
         cx: &mut Context<'_>,
         voters: &mut Voters,
         members: Vec<NodeId>,
-        replaces: bool,
+        replaces_group: bool,
     ) -> Option<Switched> {
         let ledger = &cx.hard_state.ledger;
         let default_count =
-            if replaces { ledger.wanted as usize } else { cx.state.config().voters };
+            if replaces_group { ledger.wanted as usize } else { cx.state.config().voters };
         let count = self.order.voters.map_or(default_count, |it| it as usize);
         let chosen = choose_voters(cx.view(), &members, count);
         if self.order.dry_run {
@@ -150,12 +150,12 @@ impl SwitchRequest {
         // The member that creates a group must be one of its voters. If this member was not chosen, it forwards the
         // request to the most senior one that was. A request that was forwarded here is not forwarded again.
         if !chosen.contains(&cx.state.config().node)
-            && !matches!(self.by, SwitchRequester::Peer(..))
+            && !matches!(self.requester, SwitchRequester::Peer(..))
             && let Some(senior) = chosen.first()
         {
             let order = SwitchOrder { voters: u32::try_from(count).ok(), ..self.order.clone() };
             self.forward(cx, *senior, order);
-        } else if replaces {
+        } else if replaces_group {
             voters.replace_group(cx)
         } else {
             voters.start_bootstrap(cx, &self.order)
@@ -171,7 +171,7 @@ impl SwitchRequest {
             // waits until the node can handle it itself.
             return None;
         }
-        if matches!(self.by, SwitchRequester::Peer(..)) {
+        if matches!(self.requester, SwitchRequester::Peer(..)) {
             // A request is forwarded only once. This answer makes its sender try again.
             return Some(Switched::Underway);
         }
@@ -212,7 +212,7 @@ impl SwitchRequest {
             }
             Mode::Eventual => Entry::Relax { epoch: next },
         };
-        self.begun = cx.log.propose_entry(cx.now, &entry);
+        self.awaits_log = cx.log.propose_entry(cx.now, &entry);
         None
     }
 }
@@ -237,25 +237,30 @@ impl Switch {
         id: u64,
         order: SwitchOrder,
     ) {
-        let by = SwitchRequester::Peer(peer, id);
-        if self.requests.waiting.iter().all(|request| request.by != by) {
-            self.add_request(cx, by, order);
+        let requester = SwitchRequester::Peer(peer, id);
+        if self.requests.waiting.iter().all(|request| request.requester != requester) {
+            self.add_request(cx, requester, order);
         }
     }
 
-    fn add_request(&mut self, cx: &mut Context<'_>, by: SwitchRequester, order: SwitchOrder) {
+    fn add_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        requester: SwitchRequester,
+        order: SwitchOrder,
+    ) {
         if self.requests.waiting.len() >= REQUESTS_MAX {
-            return answer_requester(cx, by, Switched::Underway);
+            return answer_requester(cx, requester, Switched::Underway);
         }
         let deadline = cx.now + REQUEST_TIMEOUT;
-        self.requests.waiting.push(SwitchRequest::new(by, order, deadline));
+        self.requests.waiting.push(SwitchRequest::new(requester, order, deadline));
         cx.defer(FollowUp::AdvanceSwitch);
     }
 
     /// Answers all pending requests with the same outcome.
     pub(crate) fn answer_requests(&mut self, cx: &mut Context<'_>, outcome: Switched) {
         for request in std::mem::take(&mut self.requests.waiting) {
-            answer_requester(cx, request.by, outcome.clone());
+            answer_requester(cx, request.requester, outcome.clone());
         }
     }
 
@@ -275,11 +280,11 @@ impl Switch {
             return;
         };
         let request = waiting.swap_remove(index);
-        if outcome == Switched::Underway && request.refusals < REFUSALS_MAX {
+        if outcome == Switched::Underway && request.underway_answers < UNDERWAY_RETRIES_MAX {
             // The voter set may be changing. The next poll forwards the request again.
             return waiting.push(SwitchRequest {
                 forwarded_to: None,
-                refusals: request.refusals + 1,
+                underway_answers: request.underway_answers + 1,
                 ..request
             });
         }
@@ -287,7 +292,7 @@ impl Switch {
             // Delay the answer until this node is in the new epoch, so that the client then sees the new mode.
             return waiting.push(SwitchRequest { reported: Some(outcome), ..request });
         }
-        answer_requester(cx, request.by, outcome);
+        answer_requester(cx, request.requester, outcome);
     }
 
     /// Answers the requests that the new epoch completes, and leaves the others to be evaluated again. If the switch
@@ -296,7 +301,7 @@ impl Switch {
         let (epoch, mode) = (cx.hard_state.ledger.epoch, cx.hard_state.ledger.mode());
         let is_finished = |request: &mut SwitchRequest| match &request.reported {
             Some(reported) => reported.epoch() <= Some(epoch),
-            None => request.begun,
+            None => request.awaits_log,
         };
         let finished = self.requests.waiting.extract_if(.., is_finished);
         for request in finished.collect::<Vec<_>>() {
@@ -305,7 +310,7 @@ impl Switch {
             } else {
                 Switched::Aborted { epoch, nodes: blockers.to_vec() }
             });
-            answer_requester(cx, request.by, outcome);
+            answer_requester(cx, request.requester, outcome);
         }
         self.reset_mode_checks();
     }
@@ -335,7 +340,7 @@ impl Switch {
             cancel_requests(cx);
         }
         if order.to == Mode::Eventual && !order.dry_run {
-            self.start_eventual(cx, voters);
+            self.choose_eventual_start(cx, voters);
         }
         if is_awaited { Switched::Done { epoch } } else { Switched::Already { epoch } }
     }
@@ -353,7 +358,7 @@ impl Switch {
         // A forwarded request may be lost when its receiver goes down, so it is then forwarded again.
         request.forwarded_to =
             request.forwarded_to.filter(|(voter, _)| cx.gossip.peers().live(*voter).is_some());
-        if self.is_mode_unknown() && matches!(request.by, SwitchRequester::Client(_)) {
+        if self.is_mode_unknown() && matches!(request.requester, SwitchRequester::Client(_)) {
             // Wait: the cluster may have switched while this node was off, and may already have a log.
             return None;
         }
@@ -376,7 +381,7 @@ impl Switch {
         if !is_settled {
             // A switch is running. The request shares its outcome, or is refused.
             let refused = request.order.refused_by(ledger);
-            request.begun = refused.is_none();
+            request.awaits_log = refused.is_none();
             return refused;
         }
         let members = cx.view().members_without(&request.order.without);
@@ -391,9 +396,9 @@ impl Switch {
             return (!may_succeed_soon).then_some(refused);
         }
         // In eventual mode, voters that have lost their majority are replaced rather than waited for.
-        let replaces = to != ledger.mode() && is_replaceable(cx.view());
-        if !cx.hard_state.has_group() || replaces {
-            return request.create_group(cx, voters, members, replaces);
+        let replaces_group = to != ledger.mode() && is_replaceable(cx.view());
+        if !cx.hard_state.has_group() || replaces_group {
+            return request.create_group(cx, voters, members, replaces_group);
         }
         if !cx.view().has_quorum() {
             return Some(Switched::NoQuorum);
@@ -413,7 +418,7 @@ impl Switch {
         // The number of voters changes first, in an entry of its own. `voters_decided` then resumes the request.
         if let Some(wanted) = new_voter_count {
             let before = cx.hard_state.ledger.wanted;
-            request.begun = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });
+            request.awaits_log = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });
             return None;
         }
         // The voter set cannot change during a switch, so let a replacement group add its voters first.
@@ -438,7 +443,7 @@ impl Switch {
     /// entry as their [`ModeCheck`].
     pub(crate) fn voters_decided(&mut self, wanted: u32) {
         for request in &mut self.requests.waiting {
-            request.begun &= request.order.voters != Some(wanted);
+            request.awaits_log &= request.order.voters != Some(wanted);
             if request.mode_check == ModeCheck::Proposed(wanted) {
                 request.mode_check = ModeCheck::Confirmed;
             }
@@ -446,7 +451,7 @@ impl Switch {
     }
 
     /// Queues a request on behalf of this node's own `--consistency`. No client waits for its answer.
-    pub(super) fn request_start(&mut self, now: Time, order: SwitchOrder) {
+    pub(super) fn request_for_flag(&mut self, now: Time, order: SwitchOrder) {
         self.requests.waiting.push(SwitchRequest::new(
             SwitchRequester::OwnFlag,
             order,
@@ -454,9 +459,9 @@ impl Switch {
         ));
     }
 
-    /// Drops the requests that `request_start` has queued.
+    /// Drops the requests that `request_for_flag` has queued.
     pub(crate) fn forget_start(&mut self) {
-        self.requests.waiting.retain(|request| request.by != SwitchRequester::OwnFlag);
+        self.requests.waiting.retain(|request| request.requester != SwitchRequester::OwnFlag);
     }
 
     /// Makes all requests repeat their [`ModeCheck`].
@@ -468,8 +473,8 @@ impl Switch {
     }
 }
 
-fn answer_requester(cx: &mut Context<'_>, by: SwitchRequester, outcome: Switched) {
-    match by {
+fn answer_requester(cx: &mut Context<'_>, requester: SwitchRequester, outcome: Switched) {
+    match requester {
         SwitchRequester::Client(token) => cx.output.reply.push((token, Reply::Switched(outcome))),
         SwitchRequester::Peer(peer, id) => cx.send(peer, StrongMessage::Switched { id, outcome }),
         SwitchRequester::OwnFlag => {}
@@ -516,6 +521,6 @@ pub(crate) fn conclude(
     let Some(outcome) = outcome.or(is_overdue.then_some(Switched::Unknown)) else {
         return Some(request);
     };
-    answer_requester(cx, request.by, outcome);
+    answer_requester(cx, request.requester, outcome);
     None
 }

@@ -40,11 +40,11 @@ const GATHER_TIME: Duration = Duration::from_secs(1);
 
 /// The state of a switch that the flags request: the first switch of a cluster, or a later one (see `flag`).
 #[derive(Debug, Default)]
-pub(super) struct Starting {
+pub(super) struct FlagSwitch {
     /// Whether an operator chose eventual mode before the first strong epoch.
     pub(super) is_declined: bool,
     /// The warning about an ignored flag that was logged last.
-    pub(super) advice: String,
+    pub(super) logged_warning: String,
     /// When `request_switch` first ran. A member for which the roster has no time of absence counts as away from then.
     pub(super) polled_since: Option<Time>,
     /// Since when this member awaits the first strong epoch.
@@ -54,10 +54,10 @@ pub(super) struct Starting {
     /// The time of the last attempt to switch, and the number of retries.
     last_attempt: Option<(Time, u32)>,
     /// The wait that was reported last: how many members are missing, and which are unreachable.
-    last_reported: Option<(usize, Vec<NodeId>)>,
+    last_reported_wait: Option<(usize, Vec<NodeId>)>,
 }
 
-impl Starting {
+impl FlagSwitch {
     /// Moves the last attempt's time to `now`, so that the retry pause counts from its end.
     fn extend_attempt(&mut self, now: Time) {
         self.last_attempt.iter_mut().for_each(|(attempted_at, _)| *attempted_at = now);
@@ -73,7 +73,7 @@ impl Switch {
     /// Whether this member was started in strong mode, and its cluster has neither had a strong epoch nor declined the
     /// strong start.
     pub(super) fn awaits_first_strong(&self, view: View<'_>) -> bool {
-        let is_declined = self.starting.is_declined;
+        let is_declined = self.flag_switch.is_declined;
         view.state.config().starts_strong && !is_declined && view.hard_state.ledger.opened.is_none()
     }
 
@@ -85,7 +85,7 @@ impl Switch {
         let voters =
             view.launched().and_then(|it| it.initial_voters).unwrap_or(view.state.config().voters);
         match view.hard_state.ledger.opened {
-            None if self.starting.is_declined => Start::Eventual,
+            None if self.flag_switch.is_declined => Start::Eventual,
             None if self.awaits_first_strong(view) => Start::Strong(voters.max(members_min)),
             _ => Start::Untold,
         }
@@ -102,8 +102,8 @@ impl Switch {
             Start::Strong(members) => Some((members, node)),
             _ => None,
         };
-        let is_undecided = !has_begun(view, voters) && !self.starting.is_declined;
-        linked_members(view)
+        let is_undecided = !has_begun(view, voters) && !self.flag_switch.is_declined;
+        gossiping_members(view)
             .into_iter()
             .filter_map(members_needed_by)
             .min()
@@ -121,22 +121,22 @@ impl Switch {
             return;
         }
         if self.requests.has_pending() {
-            return self.starting.extend_attempt(cx.now);
+            return self.flag_switch.extend_attempt(cx.now);
         }
-        let since = *self.starting.awaits_since.get_or_insert(cx.now);
+        let awaits_since = *self.flag_switch.awaits_since.get_or_insert(cx.now);
         if self.flag_blocker(cx.view()).is_none() {
             // If a changed flag is blocked, `flag_waits_for` describes the wait instead.
             self.report_start_wait(cx, voters);
         }
-        let Some((members, starter)) = self.starter(cx.view(), voters) else { return };
-        let linked = linked_members(cx.view()).len();
+        let Some((members_needed, starter)) = self.starter(cx.view(), voters) else { return };
+        let members_present = gossiping_members(cx.view()).len();
         // A node without peers first searches for them for `alone_after`. They may already have a log, and a second log
         // could never merge with it.
         let may_be_alone =
-            cx.state.config().alone_after.is_some_and(|pause| cx.now.since(since) >= pause);
-        let are_enough = linked >= members && (linked > 1 || may_be_alone);
-        let enough_since = self.starting.enough_since.unwrap_or(cx.now);
-        self.starting.enough_since = are_enough.then_some(enough_since);
+            cx.state.config().alone_after.is_some_and(|pause| cx.now.since(awaits_since) >= pause);
+        let are_enough = members_present >= members_needed && (members_present > 1 || may_be_alone);
+        let enough_since = self.flag_switch.enough_since.unwrap_or(cx.now);
+        self.flag_switch.enough_since = are_enough.then_some(enough_since);
         let awaits_further_nodes = cx.state.config().shard == ShardId::CONTROL
             && cx.state.config().alone_after.is_none()
             && cx.now.since(enough_since) < GATHER_TIME;
@@ -152,15 +152,15 @@ impl Switch {
     /// Queues a switch request unless one is pending. The pause between attempts doubles each time.
     pub(super) fn try_switch(&mut self, cx: &mut Context<'_>, order: SwitchOrder) {
         if self.requests.has_pending() {
-            return self.starting.extend_attempt(cx.now);
+            return self.flag_switch.extend_attempt(cx.now);
         }
-        let is_due = self.starting.last_attempt.is_none_or(|(attempted_at, retries)| {
+        let is_due = self.flag_switch.last_attempt.is_none_or(|(attempted_at, retries)| {
             cx.now.since(attempted_at) >= RETRY_INTERVAL * (1 << retries.min(RETRY_DOUBLINGS_MAX))
         });
         if is_due {
-            let retries = self.starting.last_attempt.map_or(0, |(_, retries)| retries + 1);
-            self.starting.last_attempt = Some((cx.now, retries));
-            self.request_start(cx.now, order);
+            let retries = self.flag_switch.last_attempt.map_or(0, |(_, retries)| retries + 1);
+            self.flag_switch.last_attempt = Some((cx.now, retries));
+            self.request_for_flag(cx.now, order);
         }
     }
 
@@ -168,18 +168,18 @@ impl Switch {
     fn report_start_wait(&mut self, cx: &mut Context<'_>, voters: &Voters) {
         let waits_for =
             (self.missing_to_start(cx.view(), voters), self.start_waits_for(cx.view(), voters));
-        let is_new = self.starting.last_reported.as_ref() != Some(&waits_for);
+        let is_new = self.flag_switch.last_reported_wait.as_ref() != Some(&waits_for);
         if is_new && waits_for != (0, Vec::new()) {
             let (missing, nodes) = waits_for.clone();
             cx.output.emit_strong(StrongEvent::Awaits { missing, nodes });
         }
-        self.starting.last_reported = Some(waits_for);
+        self.flag_switch.last_reported_wait = Some(waits_for);
     }
 
     /// Declines the strong start, because an operator has chosen eventual mode. The peers adopt that choice from new
     /// handshakes.
-    pub(super) fn start_eventual(&mut self, cx: &mut Context<'_>, voters: &Voters) {
-        if !has_begun(cx.view(), voters) && !self.starting.is_declined {
+    pub(super) fn choose_eventual_start(&mut self, cx: &mut Context<'_>, voters: &Voters) {
+        if !has_begun(cx.view(), voters) && !self.flag_switch.is_declined {
             self.decline_strong_start(cx);
             cx.emit(Effect::HandshakeAll);
         }
@@ -191,7 +191,7 @@ impl Switch {
             if self.awaits_first_strong(cx.view()) {
                 cx.output.emit_strong(StrongEvent::StaysEventual { peer });
             }
-            if !self.starting.is_declined {
+            if !self.flag_switch.is_declined {
                 self.decline_strong_start(cx);
                 self.forget_start();
             }
@@ -206,7 +206,7 @@ impl Switch {
     /// Returns how many more members must link before strong mode begins.
     pub(crate) fn missing_to_start(&self, view: View<'_>, voters: &Voters) -> usize {
         let wanted = self.starter(view, voters).map_or(0, |(members, _)| members);
-        wanted.saturating_sub(linked_members(view).len())
+        wanted.saturating_sub(gossiping_members(view).len())
     }
 
     /// Returns the unreachable members that block the first switch.
@@ -227,7 +227,7 @@ fn has_begun(view: View<'_>, voters: &Voters) -> bool {
 }
 
 /// Returns this member and the members with which it exchanges writes in both directions.
-fn linked_members(view: View<'_>) -> BTreeSet<NodeId> {
+fn gossiping_members(view: View<'_>) -> BTreeSet<NodeId> {
     let others = view.roster.actives().map(|(node, _)| node);
     others.filter(|node| view.is_open_to(*node)).chain([view.state.config().node]).collect()
 }

@@ -61,7 +61,7 @@ const STEP_ROUND_TRIPS: u32 = 3;
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// On slow links, `SWITCH_TIMEOUT` is extended for this many round trips: to fence, drain and open, and for a takeover.
-const ROUND_TRIPS_MAX: u32 = 10;
+const SWITCH_ROUND_TRIPS: u32 = 10;
 
 /// How many members a draining voter fetches from at once.
 const DRAIN_SOURCES_MAX: usize = 16;
@@ -76,7 +76,7 @@ const AWAY_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Drive {
     /// The strong epoch that the switch opens.
     epoch: Epoch,
-    began: Time,
+    began_at: Time,
     /// When this voter starts to drive: at once if it proposed the switch, and otherwise after a takeover delay.
     drives_at: Time,
     /// The fenced members' replies.
@@ -90,7 +90,7 @@ pub(super) struct Drive {
 
 /// A fenced voter's progress in draining.
 #[derive(Debug, Default)]
-pub(super) struct Fencing {
+pub(super) struct DrainProgress {
     /// The unanswered drain request: its driver, the upcoming epoch and the base to fetch.
     drain: Option<(NodeId, Epoch, VersionVector)>,
     /// When this voter last opened rounds to fetch the base.
@@ -118,7 +118,7 @@ struct Draining {
     drained: BTreeMap<NodeId, Fingerprint>,
 }
 
-impl Fencing {
+impl DrainProgress {
     pub(super) fn is_draining(&self) -> bool {
         self.drain.is_some()
     }
@@ -171,7 +171,7 @@ impl Switch {
         let has_recent_proposal =
             drive.proposed_at.is_some_and(|at| cx.now.since(at) < proposal_timeout);
         let (transfers, deadline) =
-            (cx.state.transfers(), drive.began + SWITCH_TIMEOUT + ROUND_TRIPS_MAX * slack);
+            (cx.state.transfers(), drive.began_at + SWITCH_TIMEOUT + SWITCH_ROUND_TRIPS * slack);
         // Fenced members make no writes, so any transfer of the shard is part of the drain and extends the deadline.
         if transfers.is_overdue(deadline, transfers.progressed_at(), cx.now) {
             if !has_recent_proposal {
@@ -338,27 +338,27 @@ impl Switch {
         if hard_state.fenced != epoch || epoch <= cx.state.epoch() || hard_state.voter.is_none() {
             return;
         }
-        self.fencing.drain = Some((peer, epoch, base));
+        self.drain_progress.drain = Some((peer, epoch, base));
         self.poll_drain(cx);
     }
 
     /// Fetches the base for a pending drain request, and replies once it is complete.
     pub(crate) fn poll_drain(&mut self, cx: &mut Context<'_>) {
-        let Some((peer, epoch, base)) = &self.fencing.drain else { return };
+        let Some((peer, epoch, base)) = &self.drain_progress.drain else { return };
         let (peer, epoch) = (*peer, *epoch);
         if cx.state.may(Duty::Consensus) && cx.state.vector().covers(base) {
             let base = DigestHash::of(base);
-            self.fencing.drain = None;
+            self.drain_progress.drain = None;
             let fingerprint = cx.state.store().clients_fingerprint();
             let drained = StrongMessage::Drained { epoch, base, fingerprint };
             return cx.defer(FollowUp::SendDurably(peer, drained));
         }
-        let fetched_at = self.fencing.fetched_at;
+        let fetched_at = self.drain_progress.fetched_at;
         let fetch_interval = 2 * POLL_INTERVAL;
         if fetched_at.is_some_and(|at| cx.now.since(at) < fetch_interval) {
             return;
         }
-        self.fencing.fetched_at = Some(cx.now);
+        self.drain_progress.fetched_at = Some(cx.now);
         let members = cx.hard_state.fenced_with.iter().copied();
         let members: Vec<_> =
             members.filter(|node| cx.gossip.peers().live(*node).is_some()).collect();
@@ -384,7 +384,7 @@ impl Switch {
         };
         self.drive = Some(Drive {
             epoch,
-            began: now,
+            began_at: now,
             drives_at: now + delay,
             reports: BTreeMap::new(),
             stage: Stage::Fencing,
@@ -394,7 +394,7 @@ impl Switch {
         for request in &mut self.requests.waiting {
             // Several switches may have been proposed. Only the requests that match the decided one wait for its
             // outcome.
-            request.begun = request.order.refused_by(ledger).is_none();
+            request.awaits_log = request.order.refused_by(ledger).is_none();
         }
         true
     }
@@ -410,7 +410,7 @@ impl Switch {
     /// who votes.
     pub(crate) fn end_epoch(&mut self, cx: &mut Context<'_>) {
         let blockers = self.drive.take().and_then(|drive| drive.blockers).unwrap_or_default();
-        self.fencing = Fencing::default();
+        self.drain_progress = DrainProgress::default();
         self.finish_requests(cx, &blockers);
         if cx.hard_state.is_strong_mode() {
             let voters = cx.hard_state.ledger.voter_set.values();

@@ -60,12 +60,13 @@ fn has_split_logs(fleet: &Fleet) -> bool {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_majority_with_a_changed_flag_leaves_out_absent_members() {
-    for (size, away, was_strong) in [(3, 1, false), (3, 1, true), (6, 2, false), (6, 2, true)] {
+    for (size, away_count, was_strong) in [(3, 1, false), (3, 1, true), (6, 2, false), (6, 2, true)]
+    {
         let mut fleet = eventual_fleet(size, was_strong);
-        let present: Vec<_> = (away..size).collect();
+        let present: Vec<_> = (away_count..size).collect();
         partition(&mut fleet, 0..1, 1..size);
         fleet.cluster.write(0, "only here", "1");
-        (0..away).for_each(|it| fleet.shut_down(it));
+        (0..away_count).for_each(|it| fleet.shut_down(it));
         heal(&mut fleet, 0..1, 1..size);
         present.iter().for_each(|it| fleet.shut_down(*it));
         for machine in &present {
@@ -73,8 +74,8 @@ fn a_majority_with_a_changed_flag_leaves_out_absent_members() {
             fleet.start(*machine);
         }
         fleet.await_mode(&present, Strong, 10 * SECOND);
-        fleet.cluster.write(away, "strong", "1");
-        (0..away).for_each(|it| fleet.start(it));
+        fleet.cluster.write(away_count, "strong", "1");
+        (0..away_count).for_each(|it| fleet.start(it));
         fleet.cluster.advance(10 * SECOND);
         fleet.assert_healthy_in(Strong);
         fleet.cluster.assert_all_show_without_orphans("only here", "1");
@@ -171,7 +172,7 @@ fn concurrent_replacements_of_the_voters_agree() {
 /// choose new voters. The old voters' log wins, unless the new voters have begun strong mode too.
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn two_logs_that_were_both_used_stay_apart() {
+fn two_sides_stay_apart_only_if_both_began_strong_mode() {
     for both_switch in [false, true] {
         let mut fleet = eventual_fleet(5, ONCE_STRONG);
         partition(&mut fleet, 0..2, 2..5);
@@ -196,12 +197,12 @@ fn two_logs_that_were_both_used_stay_apart() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn voters_shrink_to_three_when_visitors_leave() {
-    for is_orderly in [true, false] {
+    for shuts_down_cleanly in [true, false] {
         let mut fleet = Fleet::new(5, Some(Strong));
         fleet.assert_healthy_in(Strong);
         assert_eq!(voter_count(&fleet, 0), 5);
         for visitor in 3..5 {
-            if is_orderly { fleet.shut_down(visitor) } else { fleet.crash(visitor) }
+            if shuts_down_cleanly { fleet.shut_down(visitor) } else { fleet.crash(visitor) }
         }
         fleet.cluster.advance(14 * SECOND);
         assert_eq!(voter_count(&fleet, 0), 3);

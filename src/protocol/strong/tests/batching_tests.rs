@@ -30,7 +30,7 @@ impl BusyCluster {
         let (mut cluster, [primary, ..]) = votes_tests::idle_cluster(voters);
         cluster.hop = HOP;
         let mut busy = Self { cluster, primary, contacted: Rc::default(), writes: 0 };
-        busy.freeze(None);
+        busy.drop_messages_to(None);
         for _ in 0..BUSY_SLOTS {
             assert_eq!(busy.write(), (2 * HOP, voters - 1));
         }
@@ -40,7 +40,7 @@ impl BusyCluster {
 
     /// Drops all further strong-mode messages to `silent_voter`, if there is one, and tracks which backups get
     /// requests.
-    fn freeze(&mut self, frozen: Option<usize>) {
+    fn drop_messages_to(&mut self, silent_voter: Option<usize>) {
         let contacted = Rc::clone(&self.contacted);
         self.cluster.on_strong_messages(move |_, to, message| {
             // `Core` carries the consensus library's messages.
@@ -49,7 +49,7 @@ impl BusyCluster {
             {
                 contacted.borrow_mut().push(to);
             }
-            if Some(to) == frozen { TestDelivery::Lost } else { TestDelivery::Arrives }
+            if Some(to) == silent_voter { TestDelivery::Lost } else { TestDelivery::Arrives }
         });
     }
 
@@ -113,19 +113,19 @@ fn a_busy_primary_contacts_a_majority_and_all_voters_apply() {
 #[test]
 fn a_failure_in_the_quorum_delays_one_write() {
     let mut busy = BusyCluster::new(3);
-    let needed = busy.contacted.borrow()[0];
-    busy.freeze(Some(needed));
+    let asked_backup = busy.contacted.borrow()[0];
+    busy.drop_messages_to(Some(asked_backup));
     let writes = [busy.write(), busy.write(), busy.write()];
     assert_eq!(writes, [(HELD_MAX + 2 * HOP, 2), (2 * HOP, 2), (2 * HOP, 1)]);
-    assert_eq!(busy.skipped(), needed);
+    assert_eq!(busy.skipped(), asked_backup);
 }
 
 /// Clients of a skipped backup see the usual latency, and read all acknowledged writes.
 #[test]
 fn delayed_decisions_do_not_slow_a_backups_clients() {
     let mut busy = BusyCluster::new(3);
-    let (skipped, needed) = (busy.skipped(), busy.contacted.borrow()[0]);
-    for (node, hops) in [(skipped, 4), (skipped, 4), (needed, 4), (skipped, 4)] {
+    let (skipped, asked_backup) = (busy.skipped(), busy.contacted.borrow()[0]);
+    for (node, hops) in [(skipped, 4), (skipped, 4), (asked_backup, 4), (skipped, 4)] {
         let token = busy.cluster.submit_set(node, "other", "value");
         let (_, took) = busy.timed_reply(token);
         assert_eq!(took, hops * HOP);
@@ -198,7 +198,7 @@ fn a_skipped_backup_does_not_delay_a_takeover() {
 
 /// The end of strong mode is sent at once, so the backups do not refuse the first write of eventual mode.
 #[test]
-fn a_switch_is_not_held_back() {
+fn the_end_of_strong_mode_is_not_delayed() {
     let mut busy = BusyCluster::new(3);
     let token = busy.cluster.request_switch(busy.primary, Mode::Eventual);
     while busy.cluster.shard(busy.primary).mode() == Mode::Strong {

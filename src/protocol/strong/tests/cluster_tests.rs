@@ -57,7 +57,7 @@ pub(super) struct Cluster {
     /// records, and is durable entirely or not at all.
     pub(super) disks: Vec<Vec<Vec<u8>>>,
     /// How many journal pieces of each disk the last requested sync has covered. Only these survive `cut_power`.
-    synced: BTreeMap<usize, usize>,
+    synced_pieces: BTreeMap<usize, usize>,
     /// The messages on their way, as (arrival time, sender, receiver, frame).
     pub(super) in_flight: VecDeque<(Time, NodeId, NodeId, Vec<u8>)>,
     /// The replies that no test has taken yet.
@@ -107,7 +107,7 @@ impl Cluster {
             now: Time::START,
             shards: (0..nodes).map(|_| None).collect(),
             disks: vec![Vec::new(); nodes],
-            synced: BTreeMap::new(),
+            synced_pieces: BTreeMap::new(),
             in_flight: VecDeque::new(),
             replies: BTreeMap::new(),
             events: Vec::new(),
@@ -226,7 +226,7 @@ impl Cluster {
         self.shards.fill_with(|| None);
         self.in_flight.clear();
         for (node, disk) in self.disks.iter_mut().enumerate() {
-            disk.truncate(self.synced[&node]);
+            disk.truncate(self.synced_pieces[&node]);
         }
     }
 
@@ -265,17 +265,17 @@ impl Cluster {
         self.set_cut(one, other, false);
     }
 
-    pub(super) fn set_cut(&mut self, one: usize, other: usize, cut: bool) {
+    pub(super) fn set_cut(&mut self, one: usize, other: usize, is_cut: bool) {
         let link = (one.min(other), one.max(other));
         self.cut.retain(|it| *it != link);
         for (node, peer) in [(one, other), (other, one)] {
-            if cut {
+            if is_cut {
                 self.handle(node, Input::PeerDown(Self::id(peer)))
             } else {
                 self.handle(node, Input::PeerUp(Self::id(peer), Duration::from_millis(1)))
             }
         }
-        if cut {
+        if is_cut {
             self.cut.push(link);
         }
     }
@@ -318,7 +318,7 @@ impl Cluster {
         if !is_stuck {
             self.disks[node].extend(pieces);
             // An `urgent` append asks for an immediate sync.
-            self.synced.extend(output.append.urgent.then(|| (node, self.disks[node].len())));
+            self.synced_pieces.extend(output.append.urgent.then(|| (node, self.disks[node].len())));
         }
         let from = Self::id(node);
         for mut send in output.send {

@@ -33,9 +33,9 @@ fn max_increment_latency(
 /// other voters restart before the held messages arrive.
 #[test]
 fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
-    for (position, proposes) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
+    for (voter_index, proposes) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
         let (mut cluster, non_voter, voters) = cluster_with_non_voter();
-        let silent = voters[position];
+        let silent = voters[voter_index];
         max_increment_latency(&mut cluster, non_voter, 1..4);
         cluster.on_strong_messages(move |from, to, message| {
             let is_held = if proposes {
@@ -56,10 +56,10 @@ fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
 
 #[test]
 fn a_write_fails_over_when_the_link_to_its_voter_ends() {
-    for position in 0..3 {
+    for voter_index in 0..3 {
         let (mut cluster, non_voter, voters) = cluster_with_non_voter();
         let token = cluster.submit_set(non_voter, "k", "v");
-        cluster.stop(voters[position]);
+        cluster.stop(voters[voter_index]);
         let reply = cluster.await_reply(token);
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
         assert_eq!(cluster.read(non_voter, "k").as_deref(), Some("v"));
@@ -70,9 +70,9 @@ fn a_write_fails_over_when_the_link_to_its_voter_ends() {
 /// where the slow voter must not apply it again.
 #[test]
 fn a_copy_that_arrives_after_a_switch_is_not_applied() {
-    for position in 0..3 {
+    for voter_index in 0..3 {
         let (mut cluster, non_voter, voters) = cluster_with_non_voter();
-        let slow = voters[position];
+        let slow = voters[voter_index];
         cluster.on_strong_messages(move |_, to, message| match message {
             StrongMessage::Forward { .. } if to == slow => TestDelivery::Held,
             _ => TestDelivery::Arrives,
@@ -106,10 +106,10 @@ fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
 /// link too is a write refused.
 #[test]
 fn a_voter_without_a_quorum_costs_no_error_while_another_has_one() {
-    for position in 0..3 {
+    for voter_index in 0..3 {
         let (mut cluster, non_voter, mut voters) = cluster_with_non_voter();
-        let alone = voters.remove(position);
-        voters.iter().for_each(|it| cluster.disconnect(alone, *it));
+        let isolated_voter = voters.remove(voter_index);
+        voters.iter().for_each(|it| cluster.disconnect(isolated_voter, *it));
         max_increment_latency(&mut cluster, non_voter, 1..3);
         cluster.disconnect(voters[0], voters[1]);
         let token = cluster.submit_set(non_voter, "k", "v");

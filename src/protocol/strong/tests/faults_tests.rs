@@ -20,7 +20,7 @@ fn three_members() -> Cluster {
 }
 
 /// Runs `SETNX`.
-fn set_absent(cluster: &mut Cluster, node: usize, key: &str, value: &str) -> Answer {
+fn setnx(cluster: &mut Cluster, node: usize, key: &str, value: &str) -> Answer {
     let (key, value) = (Argument(key.as_bytes()), Argument(value.as_bytes()));
     match cluster.execute(node, &Operation::Text(Text::SetAbsent { key, value })) {
         Reply::Operated { answer, .. } => answer,
@@ -34,10 +34,10 @@ fn set_absent(cluster: &mut Cluster, node: usize, key: &str, value: &str) -> Ans
 fn writes_survive_a_crash_between_a_fence_and_its_sync() {
     let mut cluster = three_members();
     let answered = Rc::new(Cell::new(false));
-    let seen = answered.clone();
+    let answered_in_rule = answered.clone();
     cluster.on_strong_messages(move |from, _, message| {
         if from == 2 && matches!(message, StrongMessage::Fenced { .. }) {
-            seen.set(true);
+            answered_in_rule.set(true);
         }
         TestDelivery::Arrives
     });
@@ -108,7 +108,7 @@ enum CrashTarget {
     /// The primary drives the switch and stays down. A voter that takes over cannot fence it, so the switch may abort.
     Driver,
     /// The primary drives the switch and restarts after a second.
-    DriverShortly,
+    DriverThatRestarts,
     /// The primary crashes while another voter drives the switch.
     Primary,
 }
@@ -137,14 +137,14 @@ fn a_switch_survives_a_crash_of_the_primary_at_every_step() {
         ("all have drained", 2, |message| matches!(message, StrongMessage::Drained { .. })),
     ];
     for (step_index, (name, matches_needed, step)) in steps.into_iter().enumerate() {
-        for target in [CrashTarget::Driver, CrashTarget::DriverShortly, CrashTarget::Primary] {
+        for target in [CrashTarget::Driver, CrashTarget::DriverThatRestarts, CrashTarget::Primary] {
             let epoch = crash_at_step(name, matches_needed, step, target);
             // The epoch must open if the primary returns. While the primary is down, the epoch can open only if the
             // driver has its `Fenced` reply. The driver has that once it sends `Drain`, at `step_index` 3. `None`
             // allows either outcome.
             let expected = match target {
                 CrashTarget::Driver => None,
-                CrashTarget::DriverShortly => Some(Epoch(3)),
+                CrashTarget::DriverThatRestarts => Some(Epoch(3)),
                 CrashTarget::Primary => (step_index >= 3).then_some(Epoch(3)),
             };
             assert!(
@@ -165,9 +165,9 @@ fn crash_at_step(
 ) -> Epoch {
     let mut cluster = three_members();
     let count = Rc::new(Cell::new(0));
-    let seen = count.clone();
+    let count_in_rule = count.clone();
     cluster.on_strong_messages(move |_, _, message| {
-        seen.set(seen.get() + usize::from(step(message)));
+        count_in_rule.set(count_in_rule.get() + usize::from(step(message)));
         TestDelivery::Arrives
     });
     for node in 0..3 {
@@ -183,7 +183,7 @@ fn crash_at_step(
     let token = cluster.request_switch(driver, Mode::Strong);
     cluster.run_until(name, |_| count.get() >= matches_needed);
     cluster.stop(primary);
-    if target == CrashTarget::DriverShortly {
+    if target == CrashTarget::DriverThatRestarts {
         cluster.advance(Duration::from_secs(1));
         cluster.start(primary);
     }
@@ -196,7 +196,7 @@ fn crash_at_step(
     for node in &up {
         cluster.write(*node, "goes", "on");
     }
-    if target != CrashTarget::DriverShortly {
+    if target != CrashTarget::DriverThatRestarts {
         cluster.start(primary);
     }
     cluster.converge_after(Duration::from_secs(5));
@@ -275,9 +275,9 @@ fn a_switch_is_aborted_if_a_majority_fails_in_the_drain() {
     cluster.run_until("the drain", |cluster| cluster.held_messages.len() >= 2);
     cluster.stop(1);
     cluster.stop(2);
-    let held = cluster.submit_set(0, "held", "meanwhile");
+    let held_write = cluster.submit_set(0, "held", "meanwhile");
     cluster.advance(Duration::from_secs(18));
-    assert!(!cluster.replies.contains_key(&held), "the write is held until an epoch begins");
+    assert!(!cluster.replies.contains_key(&held_write), "the write is held until an epoch begins");
     // The two voters' held `Drained` reports arrive only after the switch has been aborted.
     cluster.start(1);
     cluster.start(2);
@@ -353,8 +353,8 @@ fn an_undrained_voter_does_not_answer_from_local_data() {
     let held = cluster.shard(2).vector().origin(origin).map_or(0, |held| held.last());
     let written = cluster.shard(0).vector().origin(origin).unwrap().last();
     assert!(held < written, "the node has not drained");
-    assert_eq!(set_absent(&mut cluster, 2, "lock", "stolen"), Answer::Integer(0));
-    assert_eq!(set_absent(&mut cluster, 2, "free", "got"), Answer::Integer(1));
+    assert_eq!(setnx(&mut cluster, 2, "lock", "stolen"), Answer::Integer(0));
+    assert_eq!(setnx(&mut cluster, 2, "free", "got"), Answer::Integer(1));
     cluster.release_messages();
     cluster.converge_after(Duration::from_secs(5));
     cluster.assert_all_show_without_orphans("lock", "taken");
@@ -415,42 +415,42 @@ fn session_tokens_stay_valid_across_epochs() {
             other => panic!("{other:?}"),
         }
     };
-    let mut tokens = Vec::new();
-    tokens.push(("e0", write_and_get_dot(&mut cluster, 1, "e0", "value")));
-    tokens.push(("from 4", write_and_get_dot(&mut cluster, 4, "from 4", "value")));
+    let mut written_dots = Vec::new();
+    written_dots.push(("e0", write_and_get_dot(&mut cluster, 1, "e0", "value")));
+    written_dots.push(("from 4", write_and_get_dot(&mut cluster, 4, "from 4", "value")));
     cluster.converge();
     (0..4).for_each(|other| cluster.disconnect(4, other));
-    tokens.push(("orphan", write_and_get_dot(&mut cluster, 4, "orphan", "value")));
-    tokens.push(("late", write_and_get_dot(&mut cluster, 2, "late", "value")));
+    written_dots.push(("orphan", write_and_get_dot(&mut cluster, 4, "orphan", "value")));
+    written_dots.push(("late", write_and_get_dot(&mut cluster, 2, "late", "value")));
     assert_eq!(cluster.switch_without(0, Mode::Strong, &[4]), Switched::Done { epoch: Epoch(1) });
-    tokens.push(("e1", write_and_get_dot(&mut cluster, 3, "e1", "value")));
+    written_dots.push(("e1", write_and_get_dot(&mut cluster, 3, "e1", "value")));
     cluster.write(3, "orphan", "newer");
-    let assert_tokens_valid = |cluster: &Cluster, tokens: &[(&str, Dot)]| {
+    let assert_held_dots_have_keys = |cluster: &Cluster, written_dots: &[(&str, Dot)]| {
         for node in 0..5 {
             let shard = cluster.shard(node);
-            for (key, dot) in tokens.iter().filter(|(_, dot)| shard.holds(*dot)) {
+            for (key, dot) in written_dots.iter().filter(|(_, dot)| shard.holds(*dot)) {
                 let exists = shard.reader().contains(key.as_bytes(), WallTime(0));
                 // A replica that is resyncing may lack the key.
                 assert!(exists || shard.is_filling(), "{key} {dot:?} at {node}");
             }
         }
     };
-    assert_tokens_valid(&cluster, &tokens);
+    assert_held_dots_have_keys(&cluster, &written_dots);
     (0..4).for_each(|other| cluster.connect(4, other));
     for _ in 0..200 {
         cluster.advance(Duration::from_millis(20));
-        assert_tokens_valid(&cluster, &tokens);
+        assert_held_dots_have_keys(&cluster, &written_dots);
     }
     assert_eq!(cluster.switch(3, Mode::Eventual), Switched::Done { epoch: Epoch(2) });
-    tokens.push(("e2", write_and_get_dot(&mut cluster, 4, "e2", "value")));
+    written_dots.push(("e2", write_and_get_dot(&mut cluster, 4, "e2", "value")));
     for _ in 0..200 {
         cluster.advance(Duration::from_millis(20));
-        assert_tokens_valid(&cluster, &tokens);
+        assert_held_dots_have_keys(&cluster, &written_dots);
     }
     cluster.converge();
     for node in 0..5 {
         assert!(
-            tokens.iter().all(|(_, dot)| cluster.shard(node).holds(*dot)),
+            written_dots.iter().all(|(_, dot)| cluster.shard(node).holds(*dot)),
             "every write arrives eventually"
         );
     }

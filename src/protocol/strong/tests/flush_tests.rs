@@ -69,8 +69,8 @@ fn an_async_flush_is_indistinguishable_from_a_sync_flush() {
             let line =
                 if step == 3 { "flushall|MODE".to_owned() } else { random_command(&mut rng) };
             let (node, database) = (rng.usize(..4), i64::from(rng.u8(..4) == 0));
-            let answers = pair.each_mut().map(|(cluster, mode)| {
-                [&line.replace("MODE", mode), "dbsize"]
+            let answers = pair.each_mut().map(|(cluster, flush_mode)| {
+                [&line.replace("MODE", flush_mode), "dbsize"]
                     .map(|line| cluster.run_in_database(node, database, line))
             });
             assert_eq!(answers[0], answers[1], "seed {seed}, step {step}: {line}");
@@ -97,7 +97,7 @@ fn an_async_flush_is_indistinguishable_from_a_sync_flush() {
 }
 
 #[test]
-fn an_async_flush_writes_one_cell_and_hides_its_keys_from_backups() {
+fn an_async_flush_writes_one_cell_and_hides_its_keys_from_a_data_backup() {
     let mut cluster = cluster_with_hashes();
     let written = cluster.status()[0].written;
     assert_eq!(cluster.run_command(0, "flushall|async"), Answer::Ok);
@@ -200,7 +200,7 @@ fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
 
 /// A snapshot lists cells by key, so a flush mark can be loaded before or after the keys that are newer than it.
 #[test]
-fn the_counts_do_not_depend_on_the_order_of_the_cells() {
+fn key_counts_do_not_depend_on_the_order_of_the_cells() {
     let mut cluster = cluster_with_hashes();
     for line in ["flushall|async", "hset|h200|a|1", "set|h199|v|px|100", "set|new|v|ex|9"] {
         cluster.run_command(0, line);

@@ -257,8 +257,8 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
         let lines = ["mset|a|1|b|1", "sadd|members|a|b", "incr|set", "incr|deleted"].repeat(3);
         // The lines from `strong_from` on go through the log: the cluster switches to strong mode before them, and back
         // after them.
-        let (early, late) = lines.split_at(strong_from.unwrap_or(lines.len()));
-        for (lines, mode) in [(early, Mode::Strong), (late, Mode::Eventual)] {
+        let (eventual_lines, strong_lines) = lines.split_at(strong_from.unwrap_or(lines.len()));
+        for (lines, mode) in [(eventual_lines, Mode::Strong), (strong_lines, Mode::Eventual)] {
             for line in lines {
                 fleet.run_command(isolated, line);
                 fleet.restart_and_write(isolated);
@@ -305,7 +305,7 @@ fn writes_on_both_sides_of_a_split_apply_exactly_once() {
 fn a_left_out_members_collected_delete_survives() {
     let cases =
         [("get|k", "del|z", false), ("set|a|1", "get|k", false), ("set|a|1", "set|a|2", true)];
-    for (before, after, stays_strong) in cases {
+    for (command_before_switch, command_after_switch, stays_strong) in cases {
         let mut fleet = Fleet::without_backlog(3);
         fleet.run_command(0, "mset|k|1|z|1");
         fleet.settle();
@@ -314,7 +314,7 @@ fn a_left_out_members_collected_delete_survives() {
         (0..2).for_each(|node| {
             _ = fleet.cluster.request(2, Request::Retire { node: Cluster::id(node) })
         });
-        fleet.run_command(0, before);
+        fleet.run_command(0, command_before_switch);
         fleet.cluster.advance(10 * SECOND);
         assert!(matches!(
             fleet.cluster.switch_without(0, Mode::Strong, &[2]),
@@ -323,8 +323,12 @@ fn a_left_out_members_collected_delete_survives() {
         if !stays_strong {
             assert!(matches!(fleet.cluster.switch(0, Mode::Eventual), Switched::Done { .. }));
         }
-        fleet.run_command(0, after);
-        fleet.cluster.advance(if after == "del|z" { 10 * SECOND } else { SECOND / 10 });
+        fleet.run_command(0, command_after_switch);
+        fleet.cluster.advance(if command_after_switch == "del|z" {
+            10 * SECOND
+        } else {
+            SECOND / 10
+        });
         (0..2).for_each(|other| fleet.cluster.connect(2, other));
         fleet.settle();
         // In eventual mode both sides resync, as after any absence without a backlog. In strong mode machine 0, a
@@ -332,7 +336,7 @@ fn a_left_out_members_collected_delete_survives() {
         assert_eq!(
             (fleet.read_number(0, "k"), fleet.shard(0).counters().rebuilds),
             (0, u64::from(!stays_strong)),
-            "{before} {after}"
+            "{command_before_switch} {command_after_switch}"
         );
     }
 }
@@ -340,7 +344,7 @@ fn a_left_out_members_collected_delete_survives() {
 /// Machine 2 is retired, and the others fold the counts of `n`. Its offline `SET` has seen those counts, and must
 /// replace their sum too.
 #[test]
-fn an_offline_write_replaces_a_counter_that_was_merged_meanwhile() {
+fn an_offline_write_replaces_a_counter_that_was_folded_meanwhile() {
     let mut fleet = Fleet::without_backlog(3);
     (0..4).for_each(|_| fleet.restart_and_write(0));
     fleet.crash(2);
@@ -561,7 +565,7 @@ fn a_year_of_churn_for_minutes() {
     for (counter, total) in totals.into_iter().enumerate() {
         fresh.run_command(0, &format!("incrby|n{counter}|{total}"));
     }
-    let (fresh, old) = (measure_footprint(&mut fresh), measure_footprint(&mut aged));
+    let (fresh, aged_footprint) = (measure_footprint(&mut fresh), measure_footprint(&mut aged));
     let has_total =
         |(counter, total): (usize, i64)| aged.read_number(2, &format!("n{counter}")) == total;
     assert!(totals.into_iter().enumerate().all(has_total));
@@ -569,9 +573,9 @@ fn a_year_of_churn_for_minutes() {
     {
         println!(
             "{name}: {} against {}, {:.2} times",
-            old[index],
+            aged_footprint[index],
             fresh[index],
-            old[index] as f64 / fresh[index] as f64
+            aged_footprint[index] as f64 / fresh[index] as f64
         );
     }
 }

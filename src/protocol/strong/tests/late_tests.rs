@@ -62,7 +62,7 @@ fn only_the_returning_members_clients_wait_and_for_five_seconds_at_most() {
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn a_large_return_merges_in_order_and_survives_an_interruption() {
+fn many_late_writes_merge_in_order_and_survive_an_interruption() {
     let mut cluster = cluster_with_laptop();
     go_offline(&mut cluster);
     // 400 elements of 6,000 bytes each, from four origins, need several batches.
@@ -125,7 +125,7 @@ fn a_voter_that_missed_the_slot_gets_late_writes_from_the_log() {
 /// The laptop deletes a stream offline. If strong mode has appended to the stream since, the delete would remove only
 /// its older entries, so it does not merge. Other late writes still do.
 #[test]
-fn a_late_delete_of_a_stream_that_has_grown_is_set_aside() {
+fn a_late_delete_of_a_stream_that_has_grown_becomes_an_orphan() {
     for (mode, grows) in [(Mode::Strong, true), (Mode::Eventual, true), (Mode::Strong, false)] {
         let mut cluster = cluster_with_laptop();
         switch(&mut cluster, Mode::Strong, &[]);
@@ -139,14 +139,14 @@ fn a_late_delete_of_a_stream_that_has_grown_is_set_aside() {
         if grows {
             cluster.run_command(0, "xadd|s|2-1|f|v");
         }
-        let stream_version =
+        let stream_hash =
             |cluster: &Cluster, node| cluster.shard(node).reader().version(b"s", WallTime(0));
-        let expected = if grows { stream_version(&cluster, 0) } else { Default::default() };
+        let expected = if grows { stream_hash(&cluster, 0) } else { Default::default() };
         if mode == Mode::Eventual {
             switch(&mut cluster, mode, &[]);
         }
         go_online_and_converge(&mut cluster);
-        (0..4).for_each(|node| assert_eq!(stream_version(&cluster, node), expected, "{mode}"));
+        (0..4).for_each(|node| assert_eq!(stream_hash(&cluster, node), expected, "{mode}"));
         assert_eq!(cluster.shard(LAPTOP).orphans().count(), usize::from(grows));
         cluster.assert_all_show("k", "late");
     }
@@ -155,8 +155,8 @@ fn a_late_delete_of_a_stream_that_has_grown_is_set_aside() {
 /// Below wire level 24, a strong command that creates a key may delete the key's late cells. So the late writes that
 /// missed such an epoch cannot merge, and become orphans.
 #[test]
-fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
-    for toggles_again in [false, true] {
+fn writes_that_missed_an_epoch_of_level_23_become_orphans_after_the_upgrade() {
+    for switches_after_upgrade in [false, true] {
         let mut cluster = Cluster::at_level_23();
         go_offline(&mut cluster);
         cluster.run_command(LAPTOP, "sadd|s|late");
@@ -164,7 +164,7 @@ fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
         cluster.run_command(0, "sadd|s|strong");
         cluster.level = LEVEL_MAX;
         (0..4).for_each(|node| cluster.restart(node));
-        if toggles_again {
+        if switches_after_upgrade {
             cluster.advance(Duration::from_secs(5));
             switch(&mut cluster, Mode::Eventual, &[]);
             switch(&mut cluster, Mode::Strong, &[]);

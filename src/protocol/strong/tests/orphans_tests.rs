@@ -68,7 +68,7 @@ fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
 /// lose. For example, a lock must not lose its TTL, and the TTL must not apply to another writer's value.
 #[test]
 fn the_late_writes_of_a_key_win_or_lose_together() {
-    for is_written in [false, true] {
+    for is_written_in_strong_mode in [false, true] {
         let mut cluster = cluster_with_late_writes(0, |cluster| {
             let (hash, number) = (Argument::from("hash"), Argument::from("number"));
             let operations = [
@@ -82,7 +82,7 @@ fn the_late_writes_of_a_key_win_or_lose_together() {
                 cluster.submit(3, &operation);
             }
         });
-        for key in ["lock", "hash", "number"].into_iter().filter(|_| is_written) {
+        for key in ["lock", "hash", "number"].into_iter().filter(|_| is_written_in_strong_mode) {
             cluster.write(0, key, "7");
         }
         reconnect(&mut cluster);
@@ -91,7 +91,7 @@ fn the_late_writes_of_a_key_win_or_lose_together() {
         let has_late_field = field == Answer::bulk("new");
         let keys_with_ttl = store.keys_with_deadline();
         assert_eq!(cluster.shard(3).orphans().count(), 0);
-        if is_written {
+        if is_written_in_strong_mode {
             assert_eq!(values, ["7", "7"]);
             assert_eq!((has_late_field, keys_with_ttl), (false, 0));
         } else {
@@ -206,7 +206,7 @@ fn add_orphans(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, ou
 /// A large batch of orphans, and the records that they were applied (`adopted`), are split into short journal pieces.
 /// Recovery restores the orphans from those.
 #[test]
-fn very_many_orphans_are_recorded_in_short_pieces() {
+fn very_many_orphans_are_recorded_in_short_journal_pieces() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
     let shard = cluster.shards[0].as_mut().unwrap();

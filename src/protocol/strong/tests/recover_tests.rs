@@ -191,10 +191,10 @@ fn a_superseded_majority_stops_and_a_new_node_does_not_bridge_generations() {
         cluster.write(1, "old", "v");
         cluster.start(3);
         cluster.advance(SETTLE_TIME);
-        for (node, is_new) in [true, false, false, true].into_iter().enumerate() {
-            assert_eq!(cluster.holds_key(node, "new"), is_new);
-            assert_eq!(cluster.holds_key(node, "old"), !is_new);
-            assert_eq!(cluster.shard(node).is_superseded(), !is_new);
+        for (node, is_in_new_generation) in [true, false, false, true].into_iter().enumerate() {
+            assert_eq!(cluster.holds_key(node, "new"), is_in_new_generation);
+            assert_eq!(cluster.holds_key(node, "old"), !is_in_new_generation);
+            assert_eq!(cluster.shard(node).is_superseded(), !is_in_new_generation);
         }
         // The operator can still choose the old side, after stopping the new one.
         [0, 3].into_iter().for_each(|node| cluster.stop(node));
@@ -208,7 +208,7 @@ fn a_superseded_majority_stops_and_a_new_node_does_not_bridge_generations() {
 
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
-fn voters_without_their_records_are_no_quorum() {
+fn a_recovery_is_possible_if_most_voters_are_up_without_their_records() {
     for (wipes, coordinator) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         let mut cluster = Cluster::new(3, strong_with_voters::<3>);
         (0..20).for_each(|key| cluster.write(0, &key.to_string(), "v"));

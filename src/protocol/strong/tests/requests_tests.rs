@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 use crate::protocol::command::operation::{
-    Answer, End, Ends, Keys, Lists, Mode, Refused as Declined, SCANNED_MAX,
+    Answer, End, Ends, Keys, Lists, Mode, Refused as OperationRefused, SCANNED_MAX,
 };
 use crate::protocol::model::cell::KEY_BYTES_MAX;
 use crate::protocol::strong::requests::{Requester, WAITING_MAX};
@@ -68,7 +68,7 @@ fn overlong_keys_are_refused() {
         let Reply::Operated { answer: Answer::Refused(refused), written: None } = reply else {
             panic!("{operation:?}: {reply:?}");
         };
-        assert_eq!(refused, Declined::KeyTooLong);
+        assert_eq!(refused, OperationRefused::KeyTooLong);
     }
     cluster.start(3);
     cluster.write(2, "c", "2");
@@ -263,14 +263,14 @@ fn writes_behind_an_unknown_outcome_are_refused() {
         });
         let tokens = submit_pipelined_pushes(&mut cluster, node);
         let replies: Vec<_> = tokens.into_iter().map(|token| cluster.await_reply(token)).collect();
-        let unknown =
+        let unknown_count =
             replies.iter().take_while(|it| **it == Reply::Refused(Refusal::Unknown)).count();
-        assert!(unknown > 0 && unknown < 20, "{replies:?}");
+        assert!(unknown_count > 0 && unknown_count < 20, "{replies:?}");
         let busy = |reply: &Reply| *reply == Reply::Refused(Refusal::Busy);
-        assert!(replies[unknown..].iter().all(busy), "{replies:?}");
+        assert!(replies[unknown_count..].iter().all(busy), "{replies:?}");
         cluster.release_messages();
         cluster.advance(Duration::from_secs(5));
-        assert_eq!(applied_pushes(&mut cluster, node), (0..unknown).collect::<Vec<_>>());
+        assert_eq!(applied_pushes(&mut cluster, node), (0..unknown_count).collect::<Vec<_>>());
     }
 }
 
@@ -429,7 +429,7 @@ fn a_read_does_not_stall_on_an_abandoned_slot() {
 /// A large value takes a third of a second to reach each voter, much longer than the log waits for a reply. It is not
 /// retransmitted repeatedly meanwhile.
 #[test]
-fn a_large_value_is_sent_once_or_twice_to_each_voter() {
+fn a_large_value_is_not_sent_again_and_again_while_in_transit() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     cluster.write(0, "note", "small");
     cluster.time_per_byte = Duration::from_nanos(100);

@@ -126,22 +126,22 @@ fn a_damaged_directory_deletes_nothing() {
         fleet.cluster.advance(Duration::from_millis(50));
     }
     fleet.settle();
-    let held = fleet.shard(2).store().keys_live();
+    let key_count = fleet.shard(2).store().keys_live();
     fleet.crash(2);
     (0..2).for_each(|other| fleet.cluster.disconnect(2, other));
-    let mentions = |piece: &Vec<u8>| piece.windows(3).any(|it| it == b"k17");
-    fleet.cluster.disks[2].retain(|piece| !mentions(piece));
+    let has_key_k17 = |piece: &Vec<u8>| piece.windows(3).any(|it| it == b"k17");
+    fleet.cluster.disks[2].retain(|piece| !has_key_k17(piece));
     fleet.cluster.start_damaged(2);
-    assert!(fleet.shard(2).store().keys_live() < held);
+    assert!(fleet.shard(2).store().keys_live() < key_count);
     (0..2).for_each(|other| fleet.cluster.connect(2, other));
     fleet.settle();
-    assert_eq!([0, 2].map(|it| fleet.shard(it).store().keys_live()), [held; 2]);
+    assert_eq!([0, 2].map(|it| fleet.shard(it).store().keys_live()), [key_count; 2]);
 }
 
 /// A member returns with an offline write, after the others have removed it from the roster and folded its origin. At
 /// wire level 22 they reject the cells of a dropped origin, so the write merges only after an upgrade.
 #[test]
-fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
+fn the_write_of_a_dropped_origin_merges_only_after_the_upgrade() {
     let mut fleet = Fleet::without_backlog(0);
     fleet.cluster.level = LEVEL_22;
     (0..3).for_each(|_| fleet.add(None));

@@ -76,9 +76,9 @@ fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
     cluster.write(0, "key", "fast");
     cluster.advance(Duration::from_secs(2));
     set_latency(&mut cluster, SLOW_LATENCY);
-    let lost = find_primary(&cluster);
-    cluster.stop(lost);
-    write_within(&mut cluster, (lost + 1) % 3, "slow", 20 * SLOW_LATENCY);
+    let old_primary = find_primary(&cluster);
+    cluster.stop(old_primary);
+    write_within(&mut cluster, (old_primary + 1) % 3, "slow", 20 * SLOW_LATENCY);
 }
 
 /// The links are slow, and then become fast again. The failover timers must shrink with them, whether the log began
@@ -94,12 +94,12 @@ fn a_dead_primary_is_replaced_within_seconds_after_the_links_have_healed() {
         (0..30).for_each(|number| cluster.write(number % 3, "key", "slow"));
         set_latency(&mut cluster, LAN_LATENCY);
         cluster.advance(SLOW_LATENCY);
-        let lost = find_primary(&cluster);
-        cluster.stop(lost);
-        write_within(&mut cluster, (lost + 1) % 3, "at once", 300 * LAN_LATENCY);
+        let old_primary = find_primary(&cluster);
+        cluster.stop(old_primary);
+        write_within(&mut cluster, (old_primary + 1) % 3, "at once", 300 * LAN_LATENCY);
         cluster.advance(SLOW_LATENCY);
         for offset in [1, 2] {
-            write_within(&mut cluster, (lost + offset) % 3, "later", 10 * LAN_LATENCY);
+            write_within(&mut cluster, (old_primary + offset) % 3, "later", 10 * LAN_LATENCY);
         }
     }
 }
@@ -113,9 +113,9 @@ fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
     set_latency(&mut cluster, LAN_LATENCY);
     cluster.advance(4 * SLOW_LATENCY);
     write_within(&mut cluster, 1, "fast", 20 * LAN_LATENCY);
-    let lost = find_primary(&cluster);
-    cluster.stop(lost);
-    write_within(&mut cluster, (lost + 1) % 3, "failover", Duration::from_secs(2));
+    let old_primary = find_primary(&cluster);
+    cluster.stop(old_primary);
+    write_within(&mut cluster, (old_primary + 1) % 3, "failover", Duration::from_secs(2));
 }
 
 /// The primary is killed, but its links stay up, as they do for seconds after a real kill. Only the first write waits
@@ -131,13 +131,23 @@ fn a_silent_primary_is_replaced_after_one_slow_write() {
             (0..10).for_each(|number| cluster.write(number % nodes, "key", "slow"));
             set_latency(&mut cluster, LAN_LATENCY);
             cluster.advance(4 * SLOW_LATENCY);
-            let lost = (0..nodes).find(|node| cluster.shard(*node).is_primary()).unwrap();
+            let old_primary = (0..nodes).find(|node| cluster.shard(*node).is_primary()).unwrap();
             // Unlike `stop`, this does not tell the peers.
-            cluster.shards[lost] = None;
-            write_within(&mut cluster, (lost + writer) % nodes, "at once", 300 * LAN_LATENCY);
+            cluster.shards[old_primary] = None;
+            write_within(
+                &mut cluster,
+                (old_primary + writer) % nodes,
+                "at once",
+                300 * LAN_LATENCY,
+            );
             cluster.advance(1_200 * LAN_LATENCY);
             for offset in 1..nodes {
-                write_within(&mut cluster, (lost + offset) % nodes, "later", 10 * LAN_LATENCY);
+                write_within(
+                    &mut cluster,
+                    (old_primary + offset) % nodes,
+                    "later",
+                    10 * LAN_LATENCY,
+                );
             }
         }
     }

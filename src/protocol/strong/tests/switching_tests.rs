@@ -103,11 +103,11 @@ fn concurrent_requests_cause_one_switch() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_majority_that_fails_in_a_switch_loses_nothing() {
-    for pause in [2, 5, 8, 12, 20, 40] {
+    for delay_millis in [2, 5, 8, 12, 20, 40] {
         let mut cluster = Cluster::new(3, default_config);
         cluster.write(0, "k", "kept");
         cluster.request_switch(0, Mode::Strong);
-        cluster.advance(Duration::from_millis(pause));
+        cluster.advance(Duration::from_millis(delay_millis));
         cluster.stop(1);
         cluster.stop(2);
         cluster.advance(Duration::from_secs(20));
@@ -115,7 +115,7 @@ fn a_majority_that_fails_in_a_switch_loses_nothing() {
         cluster.start(2);
         cluster.converge_after(Duration::from_secs(40));
         for node in 0..3 {
-            assert_eq!(cluster.read(node, "k").as_deref(), Some("kept"), "{pause} ms");
+            assert_eq!(cluster.read(node, "k").as_deref(), Some("kept"), "{delay_millis} ms");
         }
         cluster.write(1, "k", "goes on");
     }
@@ -255,7 +255,7 @@ fn a_primary_that_is_gone_can_be_left_out() {
 /// Only an identical request shares the outcome of a switch in progress. A dry run, or a request that leaves out
 /// different members, is refused with the reason.
 #[test]
-fn only_an_identical_request_joins_a_switch() {
+fn only_an_identical_request_shares_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     (0..3).for_each(|other| cluster.disconnect(3, other));
     cluster.on_drained(TestDelivery::Held);
@@ -370,14 +370,15 @@ const DELAYS_MILLISECONDS: [u64; 9] = [0, 1, 2, 4, 6, 8, 12, 20, 40];
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_member_that_leaves_during_a_switch_loses_no_write() {
-    for (pause, leaver) in
-        DELAYS_MILLISECONDS.into_iter().flat_map(|pause| (0..4).map(move |node| (pause, node)))
+    for (delay_millis, leaver) in DELAYS_MILLISECONDS
+        .into_iter()
+        .flat_map(|delay_millis| (0..4).map(move |node| (delay_millis, node)))
     {
         let mut cluster = Cluster::new(4, |config| config.voters = 3);
         let others: Vec<usize> = (0..4).filter(|node| *node != leaver).collect();
         cluster.write(leaver, "k", "kept");
         let switch_token = cluster.request_switch(others[0], Mode::Strong);
-        cluster.advance(Duration::from_millis(pause));
+        cluster.advance(Duration::from_millis(delay_millis));
         cluster.request(leaver, Request::Leave);
         cluster.run_until("the member is no longer needed", |cluster| {
             let leaving_shard = cluster.shard(leaver);
@@ -395,21 +396,26 @@ fn a_member_that_leaves_during_a_switch_loses_no_write() {
 #[test]
 #[ignore = "needs the optimised build of tests/run"]
 fn a_member_that_is_retired_during_a_switch_blocks_nothing() {
-    for (pause, dead) in
-        DELAYS_MILLISECONDS.into_iter().flat_map(|pause| (0..4).map(move |node| (pause, node)))
+    for (delay_millis, dead) in DELAYS_MILLISECONDS
+        .into_iter()
+        .flat_map(|delay_millis| (0..4).map(move |node| (delay_millis, node)))
     {
         let mut cluster = Cluster::new(4, |config| config.voters = 3);
         let others: Vec<usize> = (0..4).filter(|node| *node != dead).collect();
         cluster.write(dead, "k", "kept");
         cluster.converge();
         let switch_token = cluster.request_switch(others[0], Mode::Strong);
-        cluster.advance(Duration::from_millis(pause));
+        cluster.advance(Duration::from_millis(delay_millis));
         cluster.stop(dead);
         cluster.request(others[1], Request::Retire { node: Cluster::id(dead) });
         assert_switch_completes(&mut cluster, switch_token, &others);
         cluster.start(dead);
         cluster.converge_after(Duration::from_secs(10));
-        assert_eq!(cluster.read(dead, "k").as_deref(), Some("strong"), "{dead} at {pause} ms");
+        assert_eq!(
+            cluster.read(dead, "k").as_deref(),
+            Some("strong"),
+            "{dead} at {delay_millis} ms"
+        );
     }
 }
 

@@ -61,7 +61,7 @@ fn slots_are_kept_for_a_slow_voter_only_within_the_tail_budget() {
 /// takes no more slots once all tails together are twice the tail budget. The other shards have one and a half times
 /// the budget, which leaves half of it for this log.
 #[test]
-fn tail_of_a_non_following_voter_is_capped_at_twice_its_budget() {
+fn a_non_following_voter_stops_when_the_nodes_tails_are_twice_their_budget() {
     let (mut cluster, slow) = memory_limited_cluster(TAILS_BYTES_MAX / 10);
     cluster.drop_messages(move |_, to, message| {
         to == slow && matches!(message, StrongMessage::Install(_))

@@ -89,15 +89,15 @@ fn handshakes_never_announce_a_half_applied_slot() {
 fn concurrent_additions_do_not_exceed_the_voter_count() {
     let mut cluster = Cluster::new(5, strong_with_voters::<3>);
     cluster.write(0, "k", "1");
-    let gone = *cluster.shard(0).ledger().voter_set.keys().next_back().unwrap();
+    let removed_voter = *cluster.shard(0).ledger().voter_set.keys().next_back().unwrap();
     let proposer = (0..5).find(|node| {
         let voter = cluster.shard(*node).hard_state().voter;
-        voter.is_some() && voter != Some(gone)
+        voter.is_some() && voter != Some(removed_voter)
     });
     let proposer = proposer.unwrap();
     let non_voters: Vec<_> =
         (0..5).filter(|node| cluster.shard(*node).hard_state().voter.is_none()).collect();
-    propose_voter_change(&mut cluster, proposer, gone, None);
+    propose_voter_change(&mut cluster, proposer, removed_voter, None);
     cluster.advance(Duration::from_millis(5));
     for (number, node) in (901..).zip(&non_voters) {
         propose_voter_change(&mut cluster, proposer, Voter(number), Some(Cluster::id(*node)));
@@ -331,7 +331,7 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
 /// A snapshot stores a large log in several journal pieces (see `Cluster::disks`). Recovery restores the same records,
 /// with or without a journal after the snapshot.
 #[test]
-fn the_records_of_the_log_are_exported_in_pieces() {
+fn the_records_of_the_log_are_exported_in_short_journal_pieces() {
     let mut cluster = Cluster::new(3, strong_with_voters::<3>);
     for number in 0..40 {
         cluster.write(0, &format!("k{number}"), &"v".repeat(200_000));
@@ -471,14 +471,14 @@ fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
     // The voter with the lowest id manages the voter set and must keep running, so sort it last.
     backups.sort_by_key(|node| std::cmp::Reverse(cluster.shard(*node).strong_status().voter));
     let (campaigner, lost, witness) = (backups[CAMPAIGNER], backups[lost_position], backups[2]);
-    let mute = |cluster: &mut Cluster| {
+    let hold_campaigner_messages = |cluster: &mut Cluster| {
         cluster.on_strong_messages(move |from, _, message| match message {
             StrongMessage::Core { .. } if from == campaigner => TestDelivery::Held,
             _ => TestDelivery::Arrives,
         })
     };
     if milliseconds == 0 {
-        mute(&mut cluster);
+        hold_campaigner_messages(&mut cluster);
     }
     // Being the preferred primary makes a voter campaign.
     cluster.step(campaigner, |shard, now, output| {
@@ -486,7 +486,7 @@ fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
     });
     cluster.report_round_trip(Duration::from_millis(1));
     cluster.advance(Duration::from_millis(milliseconds));
-    mute(&mut cluster);
+    hold_campaigner_messages(&mut cluster);
     cluster.advance(Duration::from_millis(20));
     cluster.stop(lost);
     cluster.advance(Duration::from_secs(20));
@@ -495,15 +495,15 @@ fn restores_old_voters(milliseconds: u64, lost_position: usize) -> bool {
         voters.sort_unstable();
         voters
     };
-    let replaced = voters(&cluster);
+    let voters_after_replacement = voters(&cluster);
     assert!(cluster.shard(5).has_vote());
     cluster.release_messages();
     let mut has_restored = false;
     for _ in 0..500 {
         cluster.advance(Duration::from_millis(10));
-        has_restored |= voters(&cluster) != replaced;
+        has_restored |= voters(&cluster) != voters_after_replacement;
     }
-    assert_eq!(voters(&cluster), replaced);
+    assert_eq!(voters(&cluster), voters_after_replacement);
     cluster.write(witness, "k", "1");
     has_restored
 }

@@ -47,7 +47,7 @@ fn only_durable_votes_count() {
 /// A backup that has clients requests the end of strong mode. If it entered the eventual epoch before the other voters,
 /// they would refuse its first pushes.
 #[test]
-fn a_switch_is_learned_from_the_primary() {
+fn a_backup_does_not_leave_strong_mode_before_the_other_voters() {
     let (mut cluster, [_, backup, _]) = idle_cluster(3);
     assert_eq!(hops_until_written(&mut cluster, backup), Some(4));
     cluster.request_switch(backup, Mode::Eventual);
@@ -83,7 +83,7 @@ fn slow_links_cost_two_round_trips() {
 /// Writes are still batched on a LAN whose first round-trip estimates, taken while the links came up, were far too
 /// high.
 #[test]
-fn slow_handshakes_do_not_prevent_batching() {
+fn high_first_round_trip_estimates_do_not_prevent_batching() {
     let mut cluster = Cluster::new(5, default_config);
     cluster.report_round_trip(Duration::from_millis(200));
     cluster.switch(0, Mode::Strong);

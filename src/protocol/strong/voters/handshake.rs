@@ -43,7 +43,7 @@ impl Voters {
             group_info;
         let Some(initial_config) = initial_config else { return adopt_epoch(cx, epoch) };
         check_lost_records(cx, peer, last_seen);
-        let Some(theirs) = ledger else { return };
+        let Some(their_ledger) = ledger else { return };
         let our_group_id =
             cx.hard_state.initial_config.as_ref().map(|initial_config| initial_config.id);
         if our_group_id == Some(initial_config.id) && cx.hard_state.ledger.voter_of(peer).is_some()
@@ -81,8 +81,8 @@ impl Voters {
         let abstains = cx.roster.abstaining.contains(&cx.state.config().node);
         let is_removed = |voter: &Voter| {
             (hard_state.is_confirmed || abstains)
-                && theirs.slot >= hard_state.ledger.slot
-                && !theirs.voter_set.contains_key(voter)
+                && their_ledger.slot >= hard_state.ledger.slot
+                && !their_ledger.voter_set.contains_key(voter)
         };
         match hard_state.voter.filter(is_removed) {
             // The peer's settled voters exclude this one, so its records are no longer needed. The log may never
@@ -93,22 +93,22 @@ impl Voters {
             // The peer is so far ahead that the removal may be in effect, in which case this voter gets no further
             // slots. The new voters may still need its records of old slots, so it keeps its id. It only stops
             // following the log, which lets `adopt_ledger` take the peer's ledger.
-            Some(_) if theirs.slot - hard_state.ledger.slot > CHANGE_SLOTS => {
+            Some(_) if their_ledger.slot - hard_state.ledger.slot > CHANGE_SLOTS => {
                 cx.log.stop_following(cx.state, cx.hard_state, cx.output);
             }
             _ => {}
         }
         // A voter that is far behind replays the log, and does not fetch the same writes by gossip meanwhile.
-        cx.log.plan_replay(cx.gossip.peers(), cx.hard_state, cx.now, peer, &theirs);
+        cx.log.plan_replay(cx.gossip.peers(), cx.hard_state, cx.now, peer, &their_ledger);
         if cx.log.is_replaying(cx.hard_state, cx.now) {
             cx.gossip.pause_deltas();
         }
-        cx.log.record_peer_slots(cx.hard_state, theirs.slot);
+        cx.log.record_peer_slots(cx.hard_state, their_ledger.slot);
         cx.log.record_primary(primary);
         if !settled.is_empty() {
-            self.effective_voters = settled;
+            self.peer_settled_voters = settled;
         }
-        adopt_ledger(cx, theirs);
+        adopt_ledger(cx, their_ledger);
     }
 }
 

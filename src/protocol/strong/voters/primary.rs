@@ -29,7 +29,7 @@ use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::notice::Notice;
 
 /// Marks a `CostReport` among the consensus library's messages.
-const PREFIX: &[u8] = b"QP\x01";
+const COST_REPORT_PREFIX: &[u8] = b"QP\x01";
 
 /// How long `PrimaryChoice::review` pauses, unless a link, a peer's cost or the preference changes.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -45,11 +45,11 @@ const CAMPAIGN_ROUND_TRIPS: u32 = 3;
 
 /// The bounds of the least time from one won campaign to the next. The consensus library may demote the winner again,
 /// for example because its disk is slow. So the time doubles with each further win, until `review` resets it.
-const PAUSE_MIN: Duration = Duration::from_secs(15);
-const PAUSE_MAX: Duration = Duration::from_secs(240);
+const BACKOFF_MIN: Duration = Duration::from_secs(15);
+const BACKOFF_MAX: Duration = Duration::from_secs(240);
 
 /// A cost is reported again when it has changed by more than this and by more than a quarter.
-const CHANGE_MIN: Duration = Duration::from_millis(1);
+const COST_CHANGE_MIN: Duration = Duration::from_millis(1);
 
 /// Reports a voter's cost to another voter. The sender repeats it until a reply confirms it. Needs wire level 28.
 #[derive(Debug, Serialize, Deserialize)]
@@ -68,7 +68,7 @@ pub(crate) struct PrimaryChoice {
     /// The last reported cost of each voter, including this one.
     costs: BTreeMap<NodeId, Duration>,
     /// This voter's cost as each other voter last confirmed it.
-    confirmed: BTreeMap<NodeId, Duration>,
+    confirmed_costs: BTreeMap<NodeId, Duration>,
     /// The earliest time to send an unconfirmed cost again.
     report_at: Time,
     /// When `review` is next due.
@@ -80,12 +80,12 @@ pub(crate) struct PrimaryChoice {
     /// The earliest time of the next campaign. While a campaign runs, this is also the deadline for applying its entry.
     campaign_at: Time,
     /// The least time from the last won campaign to the next, or zero. See `BACKOFF_MIN`.
-    pause: Duration,
+    backoff: Duration,
 }
 
 impl CostReport {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        msgpack::decode(bytes.strip_prefix(PREFIX)?).ok()
+        msgpack::decode(bytes.strip_prefix(COST_REPORT_PREFIX)?).ok()
     }
 }
 
@@ -114,14 +114,14 @@ impl PrimaryChoice {
 
     pub(crate) fn link_down(&mut self, peer: NodeId) {
         self.costs.remove(&peer);
-        self.confirmed.remove(&peer);
+        self.confirmed_costs.remove(&peer);
         self.link_changed();
     }
 
     /// Records a peer's report, and confirms it unless it is itself a confirmation.
     pub(crate) fn receive(&mut self, cx: &mut Context<'_>, peer: NodeId, report: CostReport) {
         self.costs.extend(report.cost.map(|it| (peer, it)));
-        self.confirmed.extend(report.confirms.map(|it| (peer, it)));
+        self.confirmed_costs.extend(report.confirms.map(|it| (peer, it)));
         if report.confirms.is_none() && report.cost.is_some() {
             self.send_report(cx, peer, report.cost);
         }
@@ -164,9 +164,9 @@ impl PrimaryChoice {
             && cx.log.learns_own_outcomes(cx.hard_state);
         self.costs
             .retain(|node, _| cx.hard_state.is_strong_mode() && ledger.voter_of(*node).is_some());
-        self.confirmed.retain(|node, _| may_lead && self.costs.contains_key(node));
+        self.confirmed_costs.retain(|node, _| may_lead && self.costs.contains_key(node));
         let Some(cost) = own_cost(cx.view()).filter(|_| may_lead) else {
-            (self.pause, self.campaign_at) = (Duration::ZERO, Time::START);
+            (self.backoff, self.campaign_at) = (Duration::ZERO, Time::START);
             return;
         };
         // Below wire level 28 the peers cannot decode reports.
@@ -174,9 +174,9 @@ impl PrimaryChoice {
         let Some(primary) = cx.log.primary_node(cx.hard_state) else { return };
         let is_first = self.order(cx.view()).first() == cx.hard_state.voter.as_ref();
         // The back-off ends once this voter is no longer the best choice, or has stayed primary for twice its length.
-        let has_stayed_primary = || primary == own && self.campaign_at + self.pause <= cx.now;
+        let has_stayed_primary = || primary == own && self.campaign_at + self.backoff <= cx.now;
         if !is_first || has_stayed_primary() {
-            (self.pause, self.campaign_at) = (Duration::ZERO, Time::START);
+            (self.backoff, self.campaign_at) = (Duration::ZERO, Time::START);
         }
         let is_preferred = self.preference.first() == Some(&own);
         // The preferred voter waits until its peers know its cost, so that all compute the same order.
@@ -208,8 +208,8 @@ impl PrimaryChoice {
         {
             return;
         }
-        self.pause = (2 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX);
-        self.campaign_at = cx.now + self.pause;
+        self.backoff = (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.campaign_at = cx.now + self.backoff;
         if let Some(primary) = cx.log.primary_node(cx.hard_state).filter(|it| self.is_far(*it)) {
             let cost_millis =
                 |node: NodeId| self.costs.get(&node).map_or(0.0, |cost| cost.as_secs_f64() * 1e3);
@@ -227,7 +227,7 @@ cx.roster.label(cx.state.config().node),
     /// Sends this voter's cost to the linked voters. Returns whether all have confirmed it.
     fn report_cost(&mut self, cx: &mut Context<'_>, cost: Duration) -> bool {
         let reported = self.costs.entry(cx.state.config().node).or_insert(cost);
-        if reported.abs_diff(cost) > CHANGE_MIN.max(cost / 4) {
+        if reported.abs_diff(cost) > COST_CHANGE_MIN.max(cost / 4) {
             (*reported, self.report_at) = (cost, cx.now);
         }
         let mut peers = Vec::from_iter(cx.hard_state.ledger.voter_set.values().copied());
@@ -241,7 +241,7 @@ cx.roster.label(cx.state.config().node),
         if self.is_far(cx.state.config().node) {
             peers.iter().for_each(|it| cx.state.transfers().watch_for_fall(*it));
         }
-        peers.retain(|it| self.confirmed.get(it) != Some(&reported));
+        peers.retain(|it| self.confirmed_costs.get(it) != Some(&reported));
         if !peers.is_empty() && self.report_at <= cx.now {
             self.report_at = cx.now + RETRY_INTERVAL;
             peers.iter().for_each(|it| self.send_report(cx, *it, None));
@@ -252,7 +252,13 @@ cx.roster.label(cx.state.config().node),
     fn send_report(&self, cx: &mut Context<'_>, peer: NodeId, confirms: Option<Duration>) {
         let report =
             CostReport { cost: self.costs.get(&cx.state.config().node).copied(), confirms };
-        cx.log.send_side_message(cx.state, cx.hard_state, peer, (PREFIX, &report), cx.output);
+        cx.log.send_side_message(
+            cx.state,
+            cx.hard_state,
+            peer,
+            (COST_REPORT_PREFIX, &report),
+            cx.output,
+        );
     }
 
     /// Whether `node` is far: its cost is clearly higher than the lowest cost.

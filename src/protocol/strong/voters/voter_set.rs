@@ -41,7 +41,7 @@ const HANDOVER_TIME: Duration = Duration::from_millis(100);
 
 /// How long a voter may be unreachable before a non-voter replaces it. It may never return, since a node that loses
 /// its directory gets a new identity. If it does return, it is a non-voter and may fill a later vacancy.
-const REPLACED_AFTER: Duration = Duration::from_secs(5);
+const ABSENT_VOTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a member leaves a vacancy to more senior members. They may be unable to fill it, so it then asks to be
 /// added after all.
@@ -69,7 +69,7 @@ impl Voters {
         }
         if !view.votes(view.state.config().node) {
             // A non-voter may be needed to fill a vacancy, or to replace an unreachable voter.
-            let is_changing = !self.effective_voters.iter().eq(ledger.voter_set.keys());
+            let is_changing = !self.peer_settled_voters.iter().eq(ledger.voter_set.keys());
             return has_vacancy(view)
                 || ledger.voter_set.values().any(|node| !view.gossip.is_linked(view.state, *node))
                 || is_changing;
@@ -83,7 +83,7 @@ impl Voters {
     fn absent_voter(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let is_long_away = |node: &NodeId| {
             let since = self.unreachable_since.get(node);
-            since.is_some_and(|since| now.since(*since) >= REPLACED_AFTER)
+            since.is_some_and(|since| now.since(*since) >= ABSENT_VOTER_TIMEOUT)
         };
         let mut voter_set = view.hard_state.ledger.voter_set.iter();
         voter_set.find(|(_, node)| is_long_away(node)).map(|(voter, _)| *voter)
@@ -253,20 +253,20 @@ impl Voters {
         let has_too_many = ledger.voter_set.len() > voters_wanted(cx.view())
             || is_stuck_even
             || removable.is_some();
-        let gone = voter_to_replace(cx.view()).or(removable);
+        let voter_to_drop = voter_to_replace(cx.view()).or(removable);
         let can_decide = cx.view().has_quorum();
         // The next quorum may depend on the new voter. So it must be up, use this voter id, and have applied the
         // entry that added it.
         let is_ready = |voter: &Voter| {
             let progress = cx.log.progress_of(*voter);
-            progress.is_some_and(|(_, applied)| applied >= self.reconfigured_at)
+            progress.is_some_and(|(_, applied)| applied >= self.last_change_slot)
         };
         let mut joining =
             ledger.voter_set.iter().filter(|(voter, _)| !library_voters.contains(voter));
-        let unready =
+        let unready_voter =
             joining.find(|(voter, _)| !is_ready(voter)).map(|(voter, node)| (*voter, *node));
         library_voters.sort_unstable();
-        if let Some((voter, node)) = unready {
+        if let Some((voter, node)) = unready_voter {
             if cx.gossip.peers().live(node).is_none() {
                 propose_voters(cx, vec![(voter, None)]);
             }
@@ -279,7 +279,7 @@ impl Voters {
             }
         } else if has_too_many
             && can_decide
-            && let Some(voter) = gone.or_else(|| surplus_voter(cx.view()))
+            && let Some(voter) = voter_to_drop.or_else(|| surplus_voter(cx.view()))
         {
             propose_voters(cx, vec![(voter, None)]);
         }
@@ -364,7 +364,7 @@ impl Voters {
         // Only a plain removal waits for `HANDOVER_TIME`. A replaced voter is gone, or has forgotten its proposals.
         let is_removal_only = changes.iter().all(|(_, node)| node.is_none());
         self.removed_at = is_removal_only.then_some(cx.now);
-        self.reconfigured_at = cx.hard_state.ledger.slot;
+        self.last_change_slot = cx.hard_state.ledger.slot;
         cx.log.mark_hard_state_changed();
         self.checked_at = None;
         cx.log.poll_now(cx.now);
