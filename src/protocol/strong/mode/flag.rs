@@ -211,10 +211,11 @@ impl Switch {
 
     /// Logs `flag_warning`, unless that text was the last one logged.
     fn report_ignored_flag(&mut self, cx: &mut Context<'_>) {
-        let advice = self.flag_warning(cx.view());
-        if let Some(advice) = advice.filter(|advice| *advice != self.flag_switch.advice) {
-            self.flag_switch.advice.clone_from(&advice);
-            cx.state.notify(Notice::Info(advice));
+        let warning = self.flag_warning(cx.view());
+        if let Some(warning) = warning.filter(|warning| *warning != self.flag_switch.logged_warning)
+        {
+            self.flag_switch.logged_warning.clone_from(&warning);
+            cx.state.notify(Notice::Info(warning));
         }
     }
 

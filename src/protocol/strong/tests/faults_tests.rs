@@ -234,7 +234,7 @@ fn a_switch_ignores_fence_replies_of_an_earlier_switch() {
     assert_eq!(cluster.switch(0, Mode::Strong), Switched::Done { epoch: Epoch(3) });
     cluster.assert_all_show_without_orphans("k", "first");
     let old_replies = std::mem::take(&mut cluster.held_messages);
-    assert!(!old_replies.is_empty(), "an answer of this switch");
+    assert!(!old_replies.is_empty(), "no Fenced reply was saved for replay");
     cluster.release_messages();
     assert_eq!(cluster.switch(0, Mode::Eventual), Switched::Done { epoch: Epoch(4) });
     cluster.converge();
