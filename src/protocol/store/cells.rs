@@ -8,8 +8,8 @@
 //! A cell's *name* is its field. A set member has one cell, an *add*, for each origin that added it, and the names of
 //! these cells share a *prefix*. A cell is *live* unless it is a tombstone.
 //!
-//! Invariants: every cell can be found by its name, and at the place that the dot index has for it. Nothing depends on
-//! the hash table's order, and no reply depends on the order of the places.
+//! Invariants: every cell can be found by its name, and in a large key also at the place that the dot index has for it.
+//! Nothing depends on the hash table's order, and no reply depends on the order of the places.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,8 +27,9 @@ use crate::protocol::model::cell::Field;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Dot;
 
-/// The most cells in the sorted-vector form, where a lookup by name takes six comparisons and a lookup by dot is
-/// linear. It is small in tests, so that the property tests exercise both forms.
+/// The most cells in the sorted-vector form, unless the key is still small enough to pack. With this many, a lookup by
+/// name takes six comparisons, and a lookup by dot is linear. It is small in tests, so that the property tests exercise
+/// both forms.
 const FEW_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
 /// A large key is compacted when it has more than this many places per cell, because removals have left most places
@@ -84,9 +85,9 @@ impl CellPosition {
 /// The last cell of a key that an iteration has returned, from which it can resume.
 #[derive(Clone, Debug)]
 pub(super) enum Bookmark {
-    /// A position in the sorted vector.
+    /// For the sorted vector.
     Name(Field),
-    /// A position in a large key.
+    /// For a large key.
     Place { layout: u64, place: u32 },
 }
 
@@ -169,7 +170,8 @@ impl Cells {
     }
 
     /// Returns the place to record in the dot index for the next inserted cell. It is 0 in a small key, whose cells
-    /// have no stable places. If that insert makes the key large, the caller must reindex all cells.
+    /// have no stable places. If that insert makes the key large, the caller must write the new places of all cells to
+    /// the dot index.
     pub(super) fn next_place(&self) -> u32 {
         match &self.0 {
             Form::Few(_) => 0,

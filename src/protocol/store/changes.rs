@@ -1,11 +1,11 @@
 //! Lets a reader without the shard's lock check that it has read a consistent snapshot, much as a seqlock does.
 //!
-//! The writer keeps a *count* that grows by two with each write, and is odd while a write of several cells is in
-//! progress. With each change it *marks* the key's partition of the map with the count at which that write will be
-//! complete.
+//! The writer keeps a *write count* that grows by two with each write, and is odd while a write of several cells is in
+//! progress. With each change, it stores in the key's partition of the map the write count at which that write will be
+//! complete (`Partition::changed_at`).
 //!
-//! A reader loads the count first, and then reads. If no partition that it has read has a greater mark, it has seen
-//! exactly the writes up to that count.
+//! A reader loads the write count first, and then reads. If no partition that it has read has a greater `changed_at`,
+//! it has seen exactly the writes up to that count.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -16,9 +16,9 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 pub(super) struct Changes {
     /// Twice the number of complete writes, and odd during a write of several cells.
     count: AtomicU64,
-    /// The mark of the last write of several cells.
+    /// The write count at which the last write of several cells is complete.
     last_multi_cell_write: AtomicU64,
-    /// The mark of the last write that may have affected every key, such as a flush.
+    /// The write count at which the last write that may have affected every key, such as a flush, is complete.
     last_global_change: AtomicU64,
 }
 
@@ -27,8 +27,8 @@ pub(super) struct Changes {
 pub(in crate::protocol) struct MultiCellWrite(Option<Arc<Changes>>);
 
 impl Changes {
-    /// Counts a change, and returns the mark for its partition, whose lock the caller holds. `affects_all` is set for a
-    /// change that may affect the keys of other partitions too.
+    /// Counts a change, and returns the new `changed_at` of its partition, whose lock the caller holds. `affects_all`
+    /// is set for a change that may affect the keys of other partitions too.
     #[inline]
     pub(super) fn mark(&self, affects_all: bool) -> u64 {
         let count = self.count.load(Relaxed);

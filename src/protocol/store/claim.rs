@@ -1,8 +1,8 @@
 //! Expiry claims and their encoding.
 //!
 //! An expired key may be *purged*, that is, its cells dropped, only when no write can arrive from a node that still saw
-//! the key as live. To establish that, each member publishes a *claim* in a reserved key: a set of watermarks that only
-//! advance. They build on each other:
+//! the key as live. To establish that, each member publishes a *claim* in a reserved key: a set of watermarks that
+//! advance, unless clocks are set back. They build on each other:
 //! 1. `clock_floor` and `held`: the member's clock has reached this time, and all members have these dots.
 //! 2. `purgeable`: the member has step 1 from all members, so all of them know that these keys have expired.
 //! 3. `agreed`: the member has step 2 from all members. Keys are purged once every member lists them here.
@@ -31,7 +31,7 @@ pub(crate) struct Purgeable {
 /// The expiry watermarks that one member has published.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct ExpiryClaim {
-    /// The member evaluates all further requests at this time or later.
+    /// The member evaluates all further requests at this time or later, unless its clock is set back.
     pub(crate) clock_floor: WallTime,
     /// The dots that all members hold. The member admits no peer that lacks them.
     pub(crate) held: VersionVector,
@@ -106,8 +106,8 @@ impl Purgeable {
         self.until >= other.until && self.dots.covers_across_folds(&other.dots)
     }
 
-    /// Extends this set by `other`, unless the time of `other` is much earlier. In that case a clock was set back, so
-    /// the dots of `other` may belong to live keys.
+    /// Extends this set by `other`, unless the time of `other` is much earlier. That means that a clock was set back.
+    /// Combining this set's later time with the newer dots of `other` could then include keys that have not expired.
     pub(crate) fn merge(&mut self, other: &Self) {
         if self.until.0.saturating_sub(other.until.0) > 2 * GRACE.as_millis() as u64 {
             return;
@@ -120,8 +120,8 @@ impl Purgeable {
 /// The reserved key that stores the claims, one cell per member.
 pub(crate) const CLAIMS_KEY: &[u8] = b"\0quorumor/passed";
 
-/// How long a key is kept after it expires. It exceeds both the clock skew within a cluster and the backward steps of
-/// clock synchronization.
+/// How long a key is kept after it expires, unless a member is short of memory. It exceeds both the clock skew within a
+/// cluster and the backward steps of clock synchronization.
 pub const GRACE: Duration = Duration::from_secs(60);
 
 /// Whether `key` is the key that stores the claims.

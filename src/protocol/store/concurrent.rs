@@ -6,12 +6,13 @@
 //!
 //! A cell does not record which other cells of its key its writer had seen, and cells arrive in any order. So a replica
 //! reports a pair only if it can prove that the writes were concurrent:
-//! - The replica wrote one cell itself before the other arrived, and the other has the lower stamp. Of two concurrent
-//!   writers, the one with the higher stamp detects this.
+//! - This replica wrote the cell with the higher stamp, and the other cell arrives only afterwards. For example, node A
+//!   sets a TTL while node B adds a hash field. If the TTL has the higher stamp, A reports the pair, and B does not.
 //! - One cell is a late write, which missed a switch to strong mode. The other was written in a later epoch, by a
 //!   cluster that still lacks the late write.
-//! - The cells are values of different types, and the lower stamp arrives last. A writer that had seen that value would
-//!   not have added another type, or incremented a non-numeric string.
+//! - The cells are values of different types, and the one with the lower stamp arrives last. If the writer of the
+//!   higher stamp had seen that value, its command would have failed, as `SADD` does on a hash and `INCR` on a
+//!   non-numeric string.
 //!
 //! Limitation: a pair is missed if the node that wrote the higher stamp no longer holds the shard.
 
@@ -72,7 +73,8 @@ impl Indexes {
     }
 
     /// Whether a new cell with this stamp could be proven concurrent with a stored cell. That takes a stored cell with
-    /// a greater stamp, or late writes. So the replica's own new writes skip the search.
+    /// a greater stamp, or late writes that this replica withholds. A replica's own new write has the greatest stamp,
+    /// so it normally skips the search.
     #[inline]
     pub(super) fn may_conflict(&self, stamp: Stamp) -> bool {
         Some(stamp) < self.newest || self.late.is_some()
@@ -209,12 +211,12 @@ impl Store {
         self.indexes.causality.is_merging_late = is_merging_late;
     }
 
-    /// For an element with `stamp` that arrives only now and has lost: returns the stamp of the key's whole-key cell,
-    /// if this replica wrote that cell and it supersedes the element.
+    /// Detects a conflict for a new element with `stamp` that has just lost its merge. Returns the stamp of the key's
+    /// whole-key cell, if this replica wrote that cell and it supersedes the element.
     ///
-    /// The two writes are concurrent, although the whole-key cell's causal context may appear to include the element,
-    /// because it lists only the last dot of each origin. The conflict matters: a `RENAME`, for example, has not moved
-    /// the element.
+    /// This replica wrote its cell before the element arrived, so the two are concurrent. The causal context may not
+    /// show that: it lists only the last dot of each origin, and so appears to include the element if a later write of
+    /// the same origin arrived first. The conflict matters, because a `RENAME`, for example, has not moved the element.
     pub(in crate::protocol) fn own_replacement(
         &self,
         key: &Key,

@@ -1,9 +1,9 @@
 //! The TTL index: the keys that have a deadline, in order of expiry, and their share of the fingerprint.
 //!
-//! Each such key is listed once, at about 40 bytes, so expired keys are found without a scan. Deadlines are grouped
-//! into *buckets* of [`BUCKET_WIDTH`], and each bucket keeps the sum of the hashes of its keys' cells. A bucket that has
-//! expired at all members (see [`Deadlines::set_watermark`]) is excluded from the fingerprint, because one node may still store
-//! its keys while another has purged them.
+//! Each such key is listed once, so expired keys are found without a scan. Deadlines are grouped into *buckets* of
+//! `BUCKET_WIDTH`, and each bucket keeps the sum of the hashes of its keys' cells. A bucket that has expired at all
+//! members (see `Deadlines::set_watermark`) is excluded from the fingerprint, because one node may still store its keys
+//! while another has purged them.
 //!
 //! A key is identified by its `Slot`, the number that the store has given it. That is neither a hash slot nor a log
 //! slot.
@@ -77,7 +77,7 @@ impl Deadlines {
         if before == after {
             return;
         }
-        // Most writes to a key change only its sum, and leave `keys` as it is.
+        // Most writes to a key change only its hash sum, and leave `keys` as it is.
         let index_entry = |ttl: TtlEntry| (ttl.deadline, ttl.is_live, ttl.database);
         let is_entry_changed = before.map(index_entry) != after.map(index_entry);
         if let Some(TtlEntry { deadline, is_live, sum, database }) = before {

@@ -5,8 +5,8 @@
 //! as a deletion of the whole key does, but spares writes that were made after the key was recreated. To tell them
 //! apart, each write carries the time up to which its writer knew of the key's expiries (`Seen::expired_until`).
 //!
-//! A cell is *older* than a marker if its *floor* is below the marker's stamp. The floor is the cell's stamp, except
-//! for a count (one origin's increments to a counter), where it is the stamp of the first increment.
+//! A cell is *older* than a marker if its *start stamp* is below the marker's stamp. That is the cell's own stamp,
+//! except for a count, where it is the stamp of the first increment.
 //!
 //! Invariant: the surviving cells do not depend on the order of arrival. A cell may therefore be dropped only in favor
 //! of a cell that covers at least as much.
@@ -20,8 +20,9 @@
 //!   because nothing is left to remove.
 //!
 //! Replicas with the same dots must also have the same cells. So a cell that a marker has turned into a tombstone is
-//! sent together with that marker (`delta`), as long as the marker exists. A replica that received the cell alone could
-//! be diagnosed as corrupt.
+//! sent together with that marker (`gossip::delta`), as long as the marker exists. Otherwise one replica could have the
+//! tombstone and another the original value, both without the marker. Their vectors would be equal and their
+//! fingerprints would differ, which looks like corruption.
 //!
 //! Markers are collected like tombstones. They are no longer needed then, because all further writes have greater
 //! stamps.

@@ -1,9 +1,10 @@
 //! The unpacked form of a key, and the general merge of a new cell version into it.
 //!
 //! A new version competes with the stored version of its field, and with the cells that can supersede (*cover*) it: the
-//! whole-key cell, which holds a string or a delete, and the *end markers* that record past expiries (`ends`). Those
-//! cover a cell if their stamp is above its *floor*. That is the cell's own stamp, except for a *count* (one origin's
-//! increments to a counter), where it is the stamp of the first increment.
+//! whole-key cell, which holds a string or a delete, and the *end markers* that record past expiries. The whole-key
+//! cell covers a cell if its stamp is above that cell's *start stamp*. That is the cell's own stamp, except for a
+//! count, where it is the stamp of the first increment. An end marker also spares cells whose writers knew of the
+//! expiry (`ends`).
 //!
 //! A cell's *role* says what it is for, such as a hash field or the deadline. A cell is *live* unless it is a
 //! tombstone. Its *place* is its position in a large key, which the store's dot index records.
@@ -51,7 +52,7 @@ pub(super) struct Fields {
     /// Whether the store lists the key among those that a fold could shrink.
     pub(super) is_fold_candidate: bool,
     /// The sum of the hashes of all live cells of the key, including the whole-key cell: the key's share of the
-    /// fingerprint. `Indexes::reindex_key` keeps it up to date.
+    /// fingerprint. It is not maintained for reserved keys.
     pub(super) sum: Fingerprint,
 }
 
@@ -199,9 +200,9 @@ impl Fields {
         indexes: &Indexes,
         is_old: impl Fn(Stamp) -> bool,
     ) -> bool {
-        // Checking stamps suffices for counts too, because a count's floor is never above its stamp. The bulk path
-        // needs the hash sum, which reserved keys do not keep. If even the store's newest stamp is old, no cell has to
-        // be read.
+        // Checking stamps suffices for counts too, because a count's start stamp is never above its stamp. The bulk
+        // path needs the hash sum, which reserved keys do not keep. If `is_old` accepts even the store's newest stamp,
+        // no cell has to be read.
         self.cells.len() > 2
             && !key.is_reserved()
             && (indexes.newest.is_none_or(&is_old)
@@ -529,7 +530,8 @@ impl IncomingCell<'_> {
 
     /// Reports a replaced version as the loser of a conflict, unless the new version's writer had seen it.
     pub(super) fn record_if_concurrent(&mut self, field: &[u8], old: &Cell) {
-        // Skip sets: a removal that loses to an add has still removed the adds that it had seen, so nothing is lost.
+        // Skip sets. An add that replaces a concurrent removal does not undo it: the removal applied only to the adds
+        // that its writer had seen.
         if self.of_role != Role::Set {
             // A writer can overwrite a list element only if it has seen it, because it needs the element's position. So
             // it makes no difference whether that element was a late write.

@@ -1,8 +1,9 @@
 //! Maintains the TTL index and the other per-key totals, and purges expired keys.
 //!
-//! Code that changes a key's cells must first capture a `KeyStateBefore`, and call `reindex_key` afterwards to update
-//! the indexes. One of the totals is the key's *hash sum*, the sum of the hashes of its live cells. It is the key's
-//! share of the fingerprint, which is left out once the key has expired at all members.
+//! Code that changes a key's cells first captures a `KeyStateBefore`, and calls `reindex_key` afterwards to update the
+//! indexes. Some fast paths update the few affected totals themselves. One of the totals is the key's *hash sum*, the
+//! sum of the hashes of its live cells. It is the key's share of the fingerprint, which is left out once the key has
+//! expired at all members.
 //!
 //! To *purge* an expired key is to drop its cells without leaving tombstones. `lifecycle::expiry` decides when that is
 //! safe, from the watermarks that the members publish as *claims*. A *slot* here is the number that the store has given
@@ -43,7 +44,8 @@ impl KeyStateBefore {
         Self {
             is_live: view.is_live(),
             ttl_entry: view.ttl_entry(),
-            // A key with neither a stored sum nor a whole-key cell is new, so its sum is zero.
+            // A key with neither a stored sum nor a whole-key cell is new, so its sum is zero. It may also be a packed
+            // counter, for which the new sum is not stored anyway.
             sum: view.sum().or_else(|| view.whole().is_none().then(Fingerprint::default)),
             fingerprint: indexes.fingerprint,
             post_flush: indexes.flush_marks.post_flush(view, slot),
@@ -166,8 +168,8 @@ impl Indexes {
         self.deadlines.set_watermark(expiry_watermark);
     }
 
-    /// Returns the time up to which keys have expired at all members. Each member's watermark asserts that for all of
-    /// them, so the greatest counts.
+    /// Returns the time up to which keys have expired at all members. A member's watermark is already a statement about
+    /// all members, so this is the greatest watermark and not the least.
     #[inline]
     pub(super) fn expiry_watermark(&self) -> WallTime {
         self.expiry_watermarks.values().max().copied().unwrap_or_default()
@@ -210,7 +212,7 @@ impl Store {
         }
     }
 
-    /// Returns the expiry watermark: keys that expire before it are no longer visible at any member.
+    /// Returns the expiry watermark: keys that expire by then are no longer visible at any member.
     #[inline]
     pub(crate) fn expiry_watermark(&self) -> WallTime {
         self.indexes.expiry_watermark()

@@ -184,8 +184,8 @@ impl Store {
             && self.map.get(key).is_some_and(|entry| self.indexes.flush_marks.hides(&entry.view()))
     }
 
-    /// Whether a key would be visible at `now` if a flush did not hide it. Replicas agree on this, even if only some of
-    /// them have purged an expired key.
+    /// Whether a flush hides a key that would otherwise be visible at `now`. An expired key does not count, so that the
+    /// answer is the same at replicas that have purged it and at those that have not.
     pub(in crate::protocol) fn awaits_sweep(&self, key: &[u8], now: WallTime) -> bool {
         self.map.get(key).is_some_and(|entry| {
             self.indexes.flush_marks.hides(&entry.view()) && entry.view().kind(now).is_some()

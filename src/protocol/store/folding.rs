@@ -6,8 +6,9 @@
 //!
 //! A fold *drops* finished origins. Their counts and adds are merged, and their dots leave the causal contexts. Every
 //! replica has the same cells of those origins, so all replicas compute the same result. The fold *holds* the dots that
-//! all members had of the dropped origins, and its *cut* has those of the remaining origins. A *slot* here is the
-//! number that the store has given a key.
+//! all members had of the dropped origins, and its *cut* has those of the remaining origins. Its *marker* is the one
+//! dot that replaces the dropped origins in version vectors. A *slot* here is the number that the store has given a
+//! key.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,7 +27,7 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::version::{Intervals, VersionVector};
 
 impl Store {
-    /// Returns the stored record of the fold that this marker dot identifies.
+    /// Returns the fold with this marker, decoded from its cell in the store.
     pub(in crate::protocol) fn fold_record(&self, marker: Option<Dot>) -> Option<Fold> {
         let marker = marker?;
         let entry = self.map.get(FOLD_KEY)?;
@@ -91,7 +92,8 @@ impl Store {
             for (stamp, dot, cell) in
                 mergeable_groups.into_iter().flat_map(|group| merge_group(group, fold))
             {
-                // The fold's floor is a Lamport counter above the old versions, and below every future write.
+                // Stamp the new version with the fold's floor, a Lamport counter above the old versions and below every
+                // future write.
                 let stamp = Stamp { epoch: fold.parameters.epoch, lamport: fold.floor(), ..stamp };
                 record(stamp, dot.seq, &cell);
                 self.merge(stamp, dot.seq, cell);
@@ -99,7 +101,8 @@ impl Store {
                 self.collect(dot);
             }
             self.clear_displaced();
-            // The key stays a candidate for the next fold if it still has cells of several origins.
+            // The key stays a candidate for the next fold if it still has several counts, or several adds of one
+            // member.
             let mut entry = self.map.lock_unpacked(&mut self.slots, &key);
             let is_foldable = entry.view().is_foldable();
             if let Some(fields) = &mut entry.fields {
@@ -136,8 +139,8 @@ impl Store {
         mergeable.map(|group| group.into_iter().map(to_stamped).collect()).collect()
     }
 
-    /// Removes the roster entries and expiry claims of former members, and the records of earlier folds: all cells of
-    /// these three reserved keys that the fold has seen, unless it lists them as `kept`.
+    /// Removes the roster entries and expiry claims of former members, and the records of earlier folds. These are the
+    /// cells of the three reserved keys that all members had at the time of the fold, unless it lists them as `kept`.
     pub(in crate::protocol) fn drop_obsolete_metadata(&mut self, fold: &Fold) {
         let is_obsolete = |dot: &Dot| {
             (fold.parameters.cut.contains(*dot) || fold.holds(*dot))
@@ -157,13 +160,15 @@ impl Store {
                 }
             }
         }
-        // Clear the cache of shared writer data, so that it keeps nothing of the dropped origins.
+        // Clear the cache of provenances, so that it keeps nothing of the dropped origins.
         self.provenances = Provenances::default();
     }
 
-    /// Removes the dropped origins from the causal contexts of the live cells in `slots`. A cell that is newer than the
-    /// fold keeps them until the next fold: a member may still hold the version that the cell replaced, and would
-    /// otherwise report a conflict.
+    /// Removes the dropped origins from the causal contexts of the live cells in `slots`.
+    ///
+    /// A cell that is newer than the fold keeps them until the next fold. Some member may not have received that cell
+    /// yet, and still store the version that it replaced. If the context no longer listed that version, the member
+    /// would report a conflict when the cell arrives.
     pub(in crate::protocol) fn prune_seen(&mut self, slots: Range<usize>, fold: &Fold) {
         for slot in slots {
             let may_have_context = |guard: &Guard<'_>| match guard.view() {
@@ -249,7 +254,7 @@ fn merge_group(mut group: Vec<Stamped>, fold: &Fold) -> Vec<Stamped> {
         let Ok(sum) = i64::try_from(sum) else { return Vec::new() };
         let last_increment =
             counts.map(|(stamp, cell)| role::last_increment_stamp(&cell.content, stamp)).max();
-        // A fold has no `level` below wire level 24, where a merged count does not store that stamp.
+        // From wire level 24 on, a merged count stores the stamp of its last increment. Below that, `level` is `None`.
         latest.content = role::merged_count(sum, fold.parameters.level.and(last_increment));
     }
     group.iter_mut().for_each(|(.., cell)| cell.content = Content::Tombstone);

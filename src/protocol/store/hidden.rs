@@ -9,10 +9,13 @@
 //! processed its input, one read of the key decides which candidates are hidden. Only keys that hold several types pay
 //! for this.
 //!
-//! A value is hidden either when it arrives, or by a later merge. The node that wrote the visible value always sees the
-//! first case, and records it. So the second case needs no search, except when a removal makes another type visible.
+//! Suppose that node A writes a hash and node B a set to one key, and that the set has the higher stamp. At B the hash
+//! is hidden when it arrives, so it becomes a candidate, and B records it. At A the hash is hidden later, when the set
+//! arrives. A need not search for the hash's cells, because B has the records.
 //!
-//! Limitation: that exception is not handled in large keys, where every removal would have to read the whole key.
+//! A removal can also change the visible type, by removing its newest cell. Then all values of the type that was
+//! visible become candidates. Limitation: this is skipped in keys with many cells, where every removal would have to
+//! read the whole key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +29,7 @@ use crate::protocol::model::role::Role;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 
-/// A key with at most this many cells is small: reading it costs about as much as a few merges.
+/// Reading a key with this many cells costs about as much as a few merges.
 const SMALL_CELLS_MAX: usize = 64;
 
 /// The time at which to read a key so that its TTL has no effect.
@@ -88,7 +91,7 @@ impl Entry {
             && (has_other_elements() || (of_role != Role::Count && has_string()))
     }
 
-    /// Returns the visible type of a small key, if a removal at `field` could make another type visible.
+    /// Returns the visible type, if a removal at `field` could make another type visible and the key is cheap to read.
     #[inline]
     pub(super) fn contested_kind(&self, field: &[u8]) -> Option<Kind> {
         let is_contested = !field.is_empty()
@@ -100,7 +103,7 @@ impl Entry {
 
 impl Store {
     /// Whether a record's loser may become visible again, so that the caller should wait for the rest of the delta
-    /// before it keeps the record. That is so if the loser is still stored, though hidden, in a small key.
+    /// before it keeps the record. That is so if the loser is still stored, though hidden, in a key with few cells.
     pub(crate) fn may_uncover(&self, record: &Record) -> bool {
         self.stamp(record.loser.dot()).is_some() && self.is_small(&record.key)
     }
@@ -130,9 +133,9 @@ impl Store {
         self.map.get(key).is_none_or(|it| it.view().field_count() <= SMALL_CELLS_MAX)
     }
 
-    /// Whether this replica must read a large key to check its candidates. It must if a candidate is from an earlier
-    /// epoch, as a late write is, or if this replica has itself written another type with a greater stamp than a
-    /// candidate. The key's later writes, which all have one type, thus cause no read.
+    /// Whether this replica must read a key with many cells to check its candidates. It must if a candidate is from an
+    /// earlier epoch, as a late write is, or if this replica has itself written another type with a greater stamp than
+    /// a candidate. So ordinary writes of the visible type cause no read, even while the key still has hidden values.
     fn must_read(&self, key: &Key, candidates: &[Candidate]) -> bool {
         let Some(lowest) = candidates.iter().map(|it| it.stamp).min() else { return false };
         if self.indexes.newest.is_some_and(|it| it.epoch > lowest.epoch) {

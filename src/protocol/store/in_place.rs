@@ -22,8 +22,8 @@ use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Dot;
 
 impl Indexes {
-    /// Merges a cell of a client's key. `known` has the dots that a snapshot adds to its causal context. `is_last` is
-    /// false if another cell of the same key follows at once.
+    /// Merges a cell of a client's key. A cell from a snapshot may bring `absorbed_dots` for its causal context.
+    /// `is_last` is false if another cell of the same key follows at once.
     #[inline]
     pub(super) fn merge_in_place(
         &mut self,
@@ -146,16 +146,16 @@ impl Indexes {
         true
     }
 
-    /// Whether no cell of another field can cover `new` or conflict with it. That holds if `new` has the higher stamp
-    /// in every pair that involves a *control* cell, which applies to the whole key: the whole-key cell, the deadline
-    /// or the end marker of an expiry.
+    /// Whether no cell of another field can cover `new` or conflict with it. Only *control* cells, which apply to the
+    /// whole key, affect other fields: the whole-key cell, the deadline and the end markers of expiries. So no control
+    /// may be newer than `new`, and if `new` is the deadline, no cell at all may be newer.
     ///
-    /// A new end marker always takes the general merge, and so does any cell while this replica has late writes.
+    /// A new end marker always takes the general merge, and so does any cell while this replica withholds late writes.
     #[inline]
     fn is_conflict_free(&self, record: &Record<'_>, of_role: Role, new: &NewCell) -> bool {
         let is_older = |control: PackedCell<'_>| match Role::of(control.stem) {
             Role::Deadline => control.as_cell_ref().stamp <= new.stamp,
-            // A counter's cell is covered by the stamp of its first increment, its floor, and not by its own.
+            // For a count, `floor` is the stamp of its first increment. For other cells it is their own stamp.
             _ => control.as_cell_ref().stamp <= role::floor(of_role, new.stamp, &new.content),
         };
         let is_newest = || {

@@ -1,6 +1,6 @@
 //! The dot index: an ordered map from each stored cell's dot to its *location*. A location is the *slot* of the cell's
 //! key, a number that the store gives each key, and the cell's *place*, its position within a large key. In a small key
-//! the place is 0.
+//! the place is ignored, and is usually 0.
 //!
 //! A merge removes one dot and inserts another, usually at the end, and a delta iterates over a range of dots. So each
 //! origin's sequence numbers are divided into blocks of [`BLOCK`]. A block has two bits per number, plus 4 or 8 bytes
@@ -8,8 +8,8 @@
 //! not on how often they were overwritten. A tree of single dots takes five times the memory and twice the time.
 //!
 //! New keys get consecutive slots, and new cells of a large key get consecutive places. A block that holds only such a
-//! sequence stores one [`Run`] instead of its locations. In other blocks, consecutive cells of one small key share a
-//! location.
+//! sequence stores one `Progression` instead of its locations. In other blocks, consecutive cells of one small key
+//! share a location.
 //!
 //! Removal is lazy: a block keeps unused locations until they make up half of its list. The dots of overwritten keys
 //! are scattered over the index, and shifting the list on each removal took a tenth of a merge's time.
@@ -198,11 +198,11 @@ impl Block {
         }
     }
 
-    /// Whether the run yields this location for `seq`. If it does not, the block switches to storing its locations
-    /// explicitly.
+    /// Whether the progression yields this location for `seq`. If it does not, the block switches to storing its
+    /// locations explicitly.
     fn continues_run(&mut self, seq: u64, location: CellLocation) -> bool {
         let (number, first) = self.run.anchor;
-        // The first number anchors the run, and the second decides whether the slot or the place increases.
+        // The first number anchors the progression, and the second decides whether the slot or the place increases.
         match self.len {
             0 => self.run.anchor = ((seq % BLOCK) as u32, location),
             1 if self.contains(number.into()) => self.run.is_one_key = location.slot == first.slot,
@@ -402,7 +402,7 @@ mod tests {
 
     #[test]
     fn a_run_stores_no_locations() {
-        // One run over consecutive keys, and one over the cells of a single key.
+        // One progression over consecutive keys, and one over the cells of a single key.
         for location in [|number| Slot(number).location(0), |number| Slot(3).location(number)] {
             let (mut index, dot) =
                 (Index::default(), |number| Dot { origin: Origin(1), seq: u64::from(number) + 9 });
@@ -413,6 +413,7 @@ mod tests {
         }
     }
 
+    /// Eight keys have 32 consecutive dots each, which are inserted in a random order.
     #[test]
     fn the_cells_of_a_small_key_share_a_location_in_any_order() {
         let (mut index, mut numbers) = (Index::default(), Vec::from_iter(0..256u32));
@@ -434,7 +435,7 @@ mod tests {
         ) {
             let (mut index, mut model) = (Index::default(), BTreeMap::new());
             for (dot, step, number) in steps {
-                // Most locations continue a run.
+                // Most locations continue a progression.
                 let next = dot.seq as u32;
                 let location = match number {
                     0 => Slot(next / 2).location(next / 3),

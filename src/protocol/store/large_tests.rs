@@ -34,6 +34,8 @@ fn field(number: u32) -> Field {
     role::hash_field(&number.to_be_bytes())
 }
 
+/// A `SET` replaces a hash of 20,000 fields. The totals and indexes show that at once, but freeing the cells takes
+/// several calls.
 #[test]
 fn a_large_key_is_replaced_at_once_and_freed_in_slices() {
     let mut writer = Writer::new();
@@ -57,6 +59,8 @@ fn a_large_key_is_replaced_at_once_and_freed_in_slices() {
     assert!(!store.has_garbage());
 }
 
+/// A key has 300 cells, with the Lamport counters 1 to 300. A purge up to 300 drops them in bulk, which leaves garbage.
+/// A purge up to 290 must remove them one by one, and keeps the ten newest.
 #[test]
 fn a_large_key_is_purged_at_once_unless_part_of_it_is_newer() {
     for (last_purged, cells_left) in [(300, 0), (290, 10)] {
@@ -88,6 +92,7 @@ fn cells_and_entries_stay_small() {
     );
 }
 
+/// Three origins each add the same 200 members to a set.
 #[test]
 fn a_member_that_several_origins_added_counts_once() {
     let mut writer = Writer::new();

@@ -1,7 +1,7 @@
 //! A compact list of the cell locations in one block of the dot index.
 //!
-//! A location is a key's number (its *slot*) and the cell's position within that key (its *place*). Only cells of large
-//! keys have a place other than 0, so most blocks store just slots.
+//! A location is a key's number (its *slot*) and the cell's position within that key (its *place*). Only large keys
+//! need places, and cells of other keys usually have the place 0, so most blocks store just slots.
 
 use super::index::{CellLocation, Slot};
 

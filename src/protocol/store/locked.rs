@@ -1,10 +1,10 @@
 //! Write access to one locked key.
 //!
-//! A small key is *packed* into one byte string, its *record*. A short record lies in a slab, and a long one has its
-//! own allocation. Any other key is *unpacked*, as an `Entry`. After a change, this module moves the key to the form
-//! that fits its new size.
+//! A small key is normally *packed* into one byte string, its *record*. A short record lies in a slab, and a long one
+//! has its own allocation. Any other key is *unpacked*, as an `Entry`. After a change, this module moves the key to the
+//! form that fits its new size.
 //!
-//! `Locked` edits a record in place, and `GuardMut` unpacks it for the general case. Both keep `Slots` up to date,
+//! `Locked` edits a record in place, and `UnpackedGuard` unpacks it for the general case. Both keep `Slots` up to date,
 //! which finds a key by its number.
 
 use std::ops::{Deref, DerefMut};

@@ -43,15 +43,14 @@ pub(super) struct Losses {
 /// What [`Store::take_losses`] returns.
 #[derive(Default)]
 pub(crate) struct LossReport {
-    /// Each record, and whether this replica must report it. Normally the node that wrote the loser reports. If the
-    /// loser is still stored but hidden, this replica reports too, because it may be the only one to detect the
-    /// conflict.
+    /// Each record, and whether this replica must log it. Normally the node that wrote the loser does. If the loser is
+    /// still stored but hidden, this replica logs it too, because it may be the only one to detect the conflict.
     pub(crate) records: Vec<(Record, bool)>,
     /// The number of unrecorded losers: those beyond [`PAIRS_PER_WRITE_MAX`] for one write, and hidden values beyond
     /// the limit per key.
     pub(crate) skipped: u64,
     /// The key, stamp and deadline of each TTL that has lost, with or without a record. The caller applies it to the
-    /// key's earlier lost values, so that these expire from the records too.
+    /// key's recorded values, because a conflict record must not keep a value beyond its TTL.
     pub(crate) ttls: Vec<(Key, Stamp, WallTime)>,
 }
 
@@ -71,11 +70,11 @@ impl Losses {
         }
     }
 
-    /// Captures a pair of concurrent cells. `end_merge` and the caller of `take_losses` complete the record.
+    /// Captures a pair of concurrent cells. `end_merge` and the caller of `take_losses` fill in the remaining fields.
     fn record_pair(&mut self, key: &Key, winner: FieldWithCell<'_>, loser: FieldWithCell<'_>) {
         let ((_, winning_cell), (_, losing_cell)) = (winner, loser);
-        // A full causal context has dropped its lowest dots. If the loser's could be among them, the winner's writer
-        // may have seen the loser, so capture nothing.
+        // A causal context at its size limit drops the dots with the lowest sequence numbers. If the loser's dot could
+        // have been dropped, the winner's writer may have seen the loser after all, so capture nothing.
         let seen = winning_cell.seen();
         let may_be_seen = seen.entries().len() >= SEEN_DOTS_MAX
             && seen.iter().all(|dot| dot.seq >= losing_cell.dot().seq);
@@ -93,8 +92,8 @@ impl Losses {
         self.records.push(Record { key, winner, loser, was_held: true, at, number: 0 });
     }
 
-    /// Completes the records from index `first` on, which the merge of `new` has added. `deadline` is the key's
-    /// deadline before that merge.
+    /// Completes the pairs from index `first` on, which the merge of `new` has added. `deadline` is the key's deadline
+    /// before that merge.
     #[inline]
     pub(super) fn end_merge(&mut self, first: usize, new: Dot, deadline: Option<u64>) {
         for record in self.records.iter_mut().skip(first) {

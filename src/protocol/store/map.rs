@@ -5,7 +5,8 @@
 //! the keys. The writer changes a key through a [`Locked`].
 //!
 //! `DashMap` lets readers overtake a waiting writer, so overlapping reads could starve it. A writer that has to wait
-//! therefore locks a mutex, the *gate*. Readers wait at the gate before a read, while they hold no guard.
+//! therefore locks a mutex, the *gate*. `Reader::undivided` and `Reader::snapshot` wait at the gate before they read,
+//! while they hold no guard.
 //!
 //! A key has the same partition at every node, so that `SCAN` needs no index (`scan`). Only the hash tables within the
 //! partitions are seeded.
@@ -199,7 +200,7 @@ mod tests {
     proptest! {
         /// Keys of one partition grow, shrink and are removed, which moves them between slabs and the unpacked form.
         /// Each step writes a value of some length to one of 60 keys, or removes the key if the length is 0. The long
-        /// values fill several chunks of a slab, or lie around the limit for packing.
+        /// values fill several blocks of a slab, or lie around the limit for packing.
         #[test]
         #[ignore = "needs the optimised build of tests/run"]
         fn a_key_keeps_its_slot_and_value_wherever_it_moves(

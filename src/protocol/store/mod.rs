@@ -12,10 +12,12 @@
 //!   supersedes, the key's older cells. So does an *end marker*, which records that the key expired (`ends`).
 //! - A *reserved* key (`Key::is_reserved`) holds the shard's own metadata. Its cells are like any others, but clients
 //!   never see it: key counts and scans leave it out.
-//! - A version's *causal context* is the dots of the versions that its writer had `seen`, and of the losers that are
-//!   `known` here because they were merged into it. Two versions *conflict* if neither writer had seen the other.
+//! - A version's *causal context* is the dots of the versions that its writer had seen, and of those that it has beaten
+//!   at this replica (`version`). Two versions *conflict* if neither writer had seen the other.
 //! - A cell is *displaced* when a merge replaces or covers it. A tombstone is *collected* when it is removed for good.
-//! - A small key is *packed* into one byte string (`record`). Any other key is *unpacked* (`entry`).
+//! - A small key is normally *packed* into one byte string (`record`). Any other key is *unpacked* (`entry`), and so is
+//!   a reserved key or one with values of several types. A *large* key is an unpacked one with so many cells that it
+//!   has its own hash table (`cells`).
 //!
 //! Invariants:
 //! - A cell with a field is stored only while its stamp is not below that of the whole-key cell.
@@ -324,7 +326,7 @@ impl Store {
         entry.view().cells().filter(CellView::is_live).map(|cell| cell.dot()).collect()
     }
 
-    /// Returns the number of keys that have a value, including expired keys that are not purged yet.
+    /// Returns the number of clients' keys that have a value, including expired keys that are not purged yet.
     pub fn keys_live(&self) -> usize {
         self.indexes.keys_live[..DATABASES].iter().sum()
     }
@@ -395,8 +397,9 @@ impl Store {
         self.merge_with_known(key, field, (new, &Seen::default()), is_last, in_place)
     }
 
-    /// Merges one cell, together with `known`: the dots of the losers that a snapshot has recorded for it. `in_place`
-    /// allows the fast path, and only tests turn it off.
+    /// Merges one cell, and adds `absorbed_dots` to its causal context. They are empty unless the cell comes from a
+    /// snapshot, which records the versions that the cell had beaten. `in_place` allows the fast path, and only tests
+    /// turn it off.
     fn merge_with_known(
         &mut self,
         key: &Key,
@@ -465,7 +468,7 @@ impl Store {
             self.reload_marks();
         }
 
-        // The key is unlocked, so the search can be finished and its result recorded.
+        // Finish the search and capture its result. Both read the key, so they had to wait until it was unlocked.
         let conflicting = match search {
             ConflictSearch::Done(conflicting) => conflicting,
             ConflictSearch::AmongOwn => self.find_own_conflict(key, field, stamp),
@@ -750,7 +753,7 @@ impl Indexes {
         self.cells += 1;
         self.content_bytes += footprint::content(field, new);
         self.bytes += bytes_of(key, field, new);
-        // Writes free faster than they allocate, so garbage cannot pile up.
+        // Each added cell frees a few dozen cells of garbage, so garbage cannot pile up under a steady load of writes.
         self.free_garbage(1);
     }
 

@@ -1,11 +1,11 @@
-//! A sorted map from the names of a key's cells to their positions in the key (*places*).
+//! A sorted map from the names of a key's cells, or from their sort keys (`orders`), to their *places* in the key.
 //!
-//! The names are stored in a sequence of short sorted vectors, called *runs*, so that an insert in the middle of one is
-//! cheap. A name that sorts before or after all others, as in a list push, is compared once and added at the end of a
-//! run. A `BTreeMap` would take a third of the time of such a push, because it descends from the root for each end that
-//! is read, and once more to insert.
+//! The names are stored in a sequence of short sorted vectors, like the *leaves* of a B-tree, so that an insert in the
+//! middle is cheap. A name that sorts before or after all others, as in a list push, needs no search. With a
+//! `BTreeMap`, a third of the time of such a push would be spent in the map, which descends from the root for each end
+//! that is read, and once more to insert.
 //!
-//! Invariant: no run is empty, and names ascend within runs and from run to run.
+//! Invariant: no leaf is empty, and names ascend within leaves and from leaf to leaf.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -13,8 +13,8 @@ use std::ops::Bound;
 
 use crate::protocol::model::cell::Field;
 
-/// The most names in a run: few enough to shift for an insert. It is small in tests, so that small keys have several
-/// runs.
+/// The most names in a leaf: few enough to shift for an insert. It is small in tests, so that small keys have several
+/// leaves.
 const RUN_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
 type Run = VecDeque<(Field, u32)>;
@@ -26,7 +26,7 @@ pub(super) struct SortedNames {
     count: usize,
 }
 
-/// A position between two names: the index of a run, and the number of that run's names before the position.
+/// A position between two names: the index of a leaf, and the number of that leaf's names before the position.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Boundary {
     run: usize,
@@ -42,7 +42,7 @@ impl SortedNames {
         self.runs.front()?.front().map(|(name, _)| name)
     }
 
-    /// Frees the last run, as one step of an incremental drop. Returns false if none was left.
+    /// Frees the last leaf, as one step of an incremental drop. Returns false if none was left.
     pub(super) fn free_step(&mut self) -> bool {
         self.runs.pop_back().is_some()
     }
@@ -111,7 +111,7 @@ impl SortedNames {
         if run.len() < RUN_MAX {
             return run.insert(boundary.offset, (name, place));
         }
-        // Split the run before inserting, or it would grow and keep the extra capacity.
+        // Split the leaf before inserting, or it would grow and keep the extra capacity.
         let middle = run.len() / 2;
         let mut upper_half = run.split_off(middle);
         match boundary.offset.checked_sub(middle) {
@@ -134,7 +134,7 @@ impl SortedNames {
         }
     }
 
-    /// Merges a short run with the next one, if the result is at most half full.
+    /// Merges a short leaf with the next one, if the result is at most half full.
     fn merge_with_next(&mut self, run_index: usize) {
         let lengths = [run_index, run_index + 1].map(|run| self.runs.get(run).map(VecDeque::len));
         let [Some(short), Some(next)] = lengths else { return };
@@ -215,7 +215,7 @@ pub(super) struct Range<'a> {
 }
 
 impl Range<'_> {
-    /// Skips `count` names at the front, a run at a time.
+    /// Skips `count` names at the front, a leaf at a time.
     fn skip_front(&mut self, mut count: usize) {
         while self.from < self.to {
             let is_only_run = self.from.run == self.to.run;
@@ -231,7 +231,7 @@ impl Range<'_> {
         }
     }
 
-    /// Skips `count` names at the back, a run at a time.
+    /// Skips `count` names at the back, a leaf at a time.
     fn skip_back(&mut self, mut count: usize) {
         while self.from < self.to {
             let is_only_run = self.from.run == self.to.run;
@@ -323,8 +323,8 @@ mod tests {
     }
 
     proptest! {
-        /// After any inserts and removals, lookups and ranges from both ends match a `BTreeMap`. No run is empty or too
-        /// long.
+        /// After any inserts and removals, lookups and ranges from both ends match a `BTreeMap`. No leaf is empty or
+        /// too long.
         #[test]
         fn behaves_like_a_btree_map(
             operations in proptest::collection::vec(operation(), 0..120),

@@ -2,7 +2,7 @@
 //! like, and the order by hash serves scans and random picks.
 //!
 //! A large key caches these orders (`orders`). For a small key, only the part that a read asks for is sorted. A
-//! member's *rank* is its sort key.
+//! member's *sort number* is its hash, or an integer that sorts as its score does.
 
 use std::ops::Range;
 
@@ -19,7 +19,7 @@ use crate::protocol::model::role::{self, Role};
 /// The name of a hash field or a member, and its value.
 type Member<'a> = (&'a [u8], &'a [u8]);
 
-/// `at_indexes` looks up members one by one while it needs fewer than one in this many.
+/// `at_indexes` looks up members one by one if the key has more than this many members per wanted index.
 const MEMBERS_PER_SINGLE_LOOKUP: usize = 16;
 
 /// From this many indexes on, `at_indexes` always collects all members.
@@ -29,8 +29,8 @@ const SINGLE_LOOKUPS_MAX: usize = 1_024;
 pub(in crate::protocol) struct Ordered<'a>(Form<'a>);
 
 enum Form<'a> {
-    /// A small key: the members, not yet sorted, each with the numeric part of its rank. They are in the order of their
-    /// fields, which breaks ties.
+    /// A small key: the members, not yet sorted, each with its sort number. They are in the order of their fields,
+    /// which breaks ties.
     Few(Vec<(u64, Member<'a>)>),
     /// A large key: its cached order `names`, of which `span` is the part that has the wanted role.
     Many { names: &'a SortedNames, cells: &'a Cells, span: Range<usize> },
@@ -65,8 +65,8 @@ impl<'a> Ordered<'a> {
         }
     }
 
-    /// Counts the members before `point`, which is a rank as `orders` encodes it: `prefix_bytes` bytes for the role, an
-    /// 8-byte number and possibly a name.
+    /// Counts the members before `point`, which is a sort key as `orders` encodes it: `prefix_bytes` bytes for the
+    /// role, the 8-byte sort number and possibly a name.
     fn count_before(&self, point: &[u8], prefix_bytes: usize) -> usize {
         match &self.0 {
             Form::Few(few) => {
@@ -102,8 +102,8 @@ impl<'a> Ordered<'a> {
         let start = wanted.start.min(end);
         match &self.0 {
             Form::Few(few) => {
-                // Sort plain numbers, with the rank in the high half and the member's index in the low half. The cast
-                // to `usize` leaves only the index.
+                // Sort plain integers, with the sort number in the high half and the member's index in the low half.
+                // The cast to `usize` leaves only the index.
                 let sort_keys =
                     (0..).zip(few).map(|(index, (rank, _))| u128::from(*rank) << 64 | index);
                 Left(sorted_part(sort_keys.collect(), start..end).into_iter().map(|sort_key| {

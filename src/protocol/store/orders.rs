@@ -6,7 +6,7 @@
 //! hashing all for the next page of a scan, takes milliseconds at 50,000 members. So a large key builds each order on
 //! the first read that needs it, and maintains it from then on.
 //!
-//! An order maps each cell's sort key, its *rank*, to the cell's *place*, its position in the key's storage.
+//! An order maps each cell's sort key to the cell's *place*, its position in the key's storage.
 //!
 //! Invariant: an order depends only on the live values, because all replicas must choose the same members from the same
 //! random seed.
@@ -73,7 +73,8 @@ fn slice_of(hash: u64) -> u8 {
     (hash >> (HASH_BITS - SLICES.ilog2())).min(SLICES.into()) as u8
 }
 
-/// An order is dropped once the changes since its last read exceed the cost of rebuilding it, in cells, by this number.
+/// An order is dropped if it goes unread for too many changes of the key: this many, plus the number of cells that
+/// rebuilding it would visit.
 const UNREAD_CHANGES_MAX: usize = 4_096;
 
 /// A built order, with the number of cell changes since it was last read.
@@ -141,7 +142,7 @@ impl Orders {
         WHOLE_ORDERS.into_iter().zip(&mut self.whole).chain(slice).filter_map(|(by, order)| {
             let cached = order.get_mut()?;
             let changes_since_read = cached.changes_since_read.get_mut();
-            // A slice sees only its share of the key's changes, so each counts for all slices.
+            // A slice is updated for only one in `SLICES` changes of the key, so count each of those that many times.
             *changes_since_read += if matches!(by, Order::Slice(_)) { SLICES.into() } else { 1 };
             if *changes_since_read
                 > cached.names.len().max(cached.cells_visited) + UNREAD_CHANGES_MAX
@@ -244,7 +245,8 @@ pub(in crate::protocol) fn hash(name: &[u8]) -> u64 {
     XxHash3_64::oneshot(name) >> (64 - HASH_BITS)
 }
 
-/// Returns the common prefix of the ranks of cells with this role and hash: the role's first byte, and then the hash.
+/// Returns the common prefix of the sort keys of cells with this role and hash: the role's first byte, and then the
+/// hash.
 pub(super) fn hash_rank(of_role: Role, hash: u64) -> [u8; 9] {
     let mut rank = [0; 9];
     let ([role_byte], _) = of_role.range();
@@ -276,7 +278,7 @@ pub(in crate::protocol) enum Edge<'a> {
 }
 
 impl Edge<'_> {
-    /// Returns the rank of this point in the order by score.
+    /// Returns the sort key of this point in the order by score.
     pub(super) fn rank(self, score: f64) -> Vec<u8> {
         let bits = score_rank(score);
         match self {

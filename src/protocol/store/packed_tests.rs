@@ -151,7 +151,7 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
             let stamp = Stamp { epoch: Epoch((step + rng.u64(..3)) as u32 / 30), lamport, origin };
             let (field, content) = (random_field(rng, kind, names), random_content(rng, stamp));
             let seen = if rng.bool() { packed.seen(&key, &field, origin) } else { Seen::default() };
-            // Sometimes the cell comes from a snapshot that lists a loser for it.
+            // Sometimes the cell comes from a snapshot, which lists a version that the cell had beaten.
             let known = Seen::from_entries(Vec::from_iter(
                 (rng.u8(..9) == 0).then_some(Dot { origin: Origin(7), seq }),
             ))

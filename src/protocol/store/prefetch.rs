@@ -126,7 +126,7 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
         .iter()
         .filter_map(|(reader, target)| Some((reader.map.try_partition(target.key())?, *target)))
         .collect();
-    // Step 2: probe the partitions' hash tables, and find the entries.
+    // Step 2: search the partitions' hash tables, and find the entries.
     let handles: Group<_> =
         locked.iter().map(|((partition, hash), _)| partition.guess(*hash)).collect();
     let entries: Group<_> = locked

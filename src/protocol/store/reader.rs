@@ -110,7 +110,7 @@ impl Reader {
         match self.map.get_unless_flushed(key) {
             Some(entry) => {
                 self.usage.count_read(&entry);
-                // Fast path: a packed key with a single cell is a short string without a TTL.
+                // Fast path: a record with only a whole-key cell has no TTL and no other type, and is short.
                 if let Stored::Packed(record, _) = entry.stored()
                     && let Some(value) = record.single().and_then(|it| it.value)
                 {
@@ -225,8 +225,9 @@ impl Reader {
     /// Like `prepare`, for `content` that `writer` is about to write at `now`. If the key has expired by then, the
     /// causal context records that the writer knew it.
     ///
-    /// The context of a deletion also includes the writer's own last version. Otherwise a replica that never received
-    /// that version would accept it as new once the tombstone has been collected.
+    /// The context of a deletion also includes the writer's own last version. A replica that collects a key's tombstone
+    /// adds the dots in that context to its vector. If it had never received that version and the dot were missing
+    /// there, it would later accept the version as a new write.
     pub(in crate::protocol) fn prepare_for(
         &self,
         key: &[u8],
@@ -267,6 +268,6 @@ impl fmt::Debug for Reader {
     }
 }
 
-/// Identifies the contents of a key at some time: equal versions mean equal cells.
+/// A hash of a key's live cells at some time, which shows whether the key has changed, as for `WATCH`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Version(pub u64);

@@ -48,8 +48,8 @@ impl Store {
             entry,
             visible: VisibleKey::of(Some(entry), if has_ttl { now } else { BEFORE_ANY_EXPIRY }),
         };
-        // A TTL that a whole-key write has replaced needs no record if the key has a TTL again. The old TTL belongs to
-        // the replaced value, which gets its own record if it differs.
+        // Skip a TTL that lost to a `SET` or `DEL`, if the key has a TTL again. The old TTL belonged to the replaced
+        // value, and if that value is lost, it gets a record of its own.
         if pair.loser.deadline().is_some()
             && pair.winner.field.is_whole_key()
             && entry.deadline().is_some()
@@ -86,9 +86,9 @@ impl Store {
             return None;
         }
         let mut visible = key_read.visible_instead_of(record.loser.clone(), &record.winner)?;
-        // No writer adds another type to a value that it has seen, so a hidden value is concurrent with the visible
-        // one. A hidden delete provably is only if this node wrote the visible value, because no other node knows
-        // whether that writer had seen the delete.
+        // A record needs proof that the two writes were concurrent. For a hidden value that is given: a writer that had
+        // seen it could not have added another type. But a writer may have seen a delete and then created the key
+        // again, and only that writer knows. So a hidden delete counts only if this node wrote the visible value.
         let is_concurrent =
             record.winner.has_value() || self.indexes.causality.wrote(visible.dot());
         if !is_concurrent || visible.stamp <= record.winner.stamp {
@@ -129,8 +129,8 @@ impl Store {
             if is_undone || key_read.reflects(&loser) {
                 return None;
             }
-            // As in `evaluate_winner`, a hidden value is concurrent with the visible one, but a hidden delete provably
-            // is only if this node wrote the visible value.
+            // As in `evaluate_winner`, a hidden value is always concurrent with the visible one, but a hidden delete
+            // counts only if this node wrote the visible value.
             let is_concurrent = |other: &&CellView<'_>| {
                 !has_seen_candidate(other)
                     && (cell.is_live() || self.indexes.causality.wrote(other.dot()))
@@ -223,8 +223,8 @@ impl KeyRead<'_> {
         let is_concurrent = |cell: &CellView<'_>| {
             let ((seen, known), dot) = (cell.context(), loser.dot());
             let successor = Dot { seq: dot.seq.saturating_add(1), ..dot };
-            // If the cell has also beaten the write that followed a delete, the deleter had superseded that delete
-            // itself.
+            // The loser is a delete, and this cell has also beaten the deleter's next write. So the deleter had already
+            // undone its own delete, and the delete has not lost to this cell.
             let is_rewritten = loser.content.value().is_none() && known.contains(successor);
             cell.dot().origin != dot.origin && !seen.contains(dot) && !is_rewritten
         };

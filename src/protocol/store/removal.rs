@@ -21,8 +21,8 @@ impl Store {
     /// Removes the tombstone at `dot`, or returns `None` if it is not stored.
     ///
     /// For the delete of a whole key or an end marker, returns the versions that the tombstone had beaten, as far as
-    /// its causal context lists them. For any other tombstone the result is empty, because its writer may have seen
-    /// cells that it does not delete.
+    /// its causal context lists them. For any other tombstone the result is empty, because its context also lists cells
+    /// that it does not delete, such as the whole-key cell.
     ///
     /// The dot is not added to the displaced dots, which are for the deltas being sent: the caller guarantees that no
     /// peer still needs the tombstone.

@@ -19,18 +19,19 @@ use crate::protocol::model::time::WallTime;
 /// The low bits of a cursor, which a partitioned cluster uses for the shard.
 pub(in crate::protocol) const CURSOR_SHARD_BITS: u32 = 8;
 
-/// The bits of a position. With the marker bit and the shard, a cursor has the 53 bits that JavaScript clients can
+/// The bits of a position. With `CURSOR_FORMAT_BIT` and the shard, a cursor has the 53 bits that JavaScript clients can
 /// represent.
 const POSITION_BITS: u32 = 44;
 
 /// The top bits of a position, which are the number of the key's partition.
 const PARTITION_BITS: u32 = u8::BITS;
 
-/// A marker bit that is set in every cursor but 0. A cursor without it is from release 0.2.0, and restarts the scan of
-/// this store.
+/// A bit that is set in every cursor but 0. A cursor without it is from release 0.2.0, and restarts the scan of this
+/// store.
 const CURSOR_MARK: u64 = 1 << (POSITION_BITS + CURSOR_SHARD_BITS);
 
-/// The most pages per partition, so a full scan visits each key at most this often.
+/// Each page costs a pass over its partition. So pages grow until a partition takes about this many, unless the
+/// caller's `count_max` keeps them smaller.
 const PAGES_PER_PARTITION: usize = 32;
 
 /// Skipping this many deleted keys costs as much as decoding one key to find that it is invisible, as when it has
@@ -55,7 +56,7 @@ impl Position {
         Self(XxHash3_64::oneshot(key) >> (64 - POSITION_BITS))
     }
 
-    /// Decodes a cursor. One whose highest bit is not the marker bit gives the start of the order.
+    /// Decodes a cursor. One whose highest bit is not `CURSOR_FORMAT_BIT` gives the start of the order.
     pub(in crate::protocol) fn from_cursor(cursor: u64) -> Self {
         Self(if cursor / CURSOR_MARK == 1 {
             (cursor % CURSOR_MARK) >> CURSOR_SHARD_BITS

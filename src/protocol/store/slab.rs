@@ -1,15 +1,15 @@
 //! A *slab*: an array of records of one size, each of which is a small key packed into bytes. A removal moves the last
 //! record into the hole, so memory use follows the number of records.
 //!
-//! The records lie in *chunks*, separate allocations of a fixed size, so that a large slab grows without being copied.
+//! The records lie in *blocks*, separate allocations of a fixed size, so that a large slab grows without being copied.
 
 use super::index::Slot;
 use super::last_use::LastUse;
 
-/// The size of a chunk: one that allocators do not round up, and small, as a store has thousands of slabs.
+/// The size of a block: one that allocators do not round up, and small, as a store has thousands of slabs.
 const CHUNK_BYTES: usize = 8_192;
 
-/// A chunk is zeroed this many bytes at a time, so that the memory for the next records is in the cache.
+/// A block is zeroed this many bytes at a time, so that the memory for the next records is in the cache.
 const AHEAD_BYTES: usize = 2_048;
 
 /// The metadata that is stored with a record.
@@ -42,7 +42,7 @@ impl Slab {
         self.heads.len() as u32
     }
 
-    /// Returns the index of a record's chunk, and the record's byte range there.
+    /// Returns the index of a record's block, and the record's byte range there.
     #[inline]
     fn span(&self, index: u32) -> (usize, std::ops::Range<usize>) {
         let start = (index % self.records_per_chunk * self.size) as usize;
@@ -69,7 +69,7 @@ impl Slab {
     pub(super) fn push(&mut self, head: Head, record: &[u8]) {
         let (chunk, span) = self.span(self.len());
         if chunk == self.chunks.len() {
-            // The first chunk grows on demand.
+            // The first block grows on demand.
             self.chunks.push(Vec::with_capacity(if chunk == 0 { 0 } else { CHUNK_BYTES }));
         }
         let chunk = &mut self.chunks[chunk];
@@ -90,10 +90,10 @@ impl Slab {
             (self.span(index), self.span(self.len() - 1));
         match self.chunks.get_disjoint_mut([chunk, last_chunk]) {
             Ok([to, from]) => to[span].copy_from_slice(&from[last_span.clone()]),
-            // Both records are in the same chunk.
+            // Both records are in the same block.
             Err(_) => self.chunks[chunk].copy_within(last_span.clone(), span.start),
         }
-        // Free the last chunk if it held only the last record.
+        // Free the last block if it held only the last record.
         self.chunks.pop_if(|_| last_span.start == 0);
         if self.heads.len() < self.heads.capacity() / 4 {
             self.heads.shrink_to(2 * self.heads.len());

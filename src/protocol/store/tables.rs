@@ -1,7 +1,7 @@
 //! The hash index of a large key, which maps the name of each cell to its position in the key (its *place*).
 //!
 //! A set member has one cell, an *add*, for each origin that added it. Only the *prefix* of their names, without the
-//! origin, is hashed, so one probe finds them all.
+//! origin, is hashed, so one lookup finds them all.
 
 use std::hash::BuildHasher;
 

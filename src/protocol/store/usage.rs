@@ -214,6 +214,7 @@ mod tests {
         }
     }
 
+    /// All 100 keys are read ten times, but each report has room for only about ten of them.
     #[test]
     fn reads_that_find_no_room_count_locally_and_are_reported_later() {
         let store = store(0);

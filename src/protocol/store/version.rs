@@ -1,8 +1,8 @@
 //! One stored version of a cell, and the rules for which of two versions wins.
 //!
-//! A version's *causal context* has two parts: the dots that its writer had `seen`, and the dots that are `known`
-//! because this node has merged them as losers. To *absorb* a loser is to add it to `known`, so that the next local
-//! write supersedes it too.
+//! A version's *causal context* has two parts. `seen` has the dots that its writer had seen, and travels with the
+//! version. `absorbed_dots` has the dots of further versions that it has beaten at this replica. The next write to the
+//! cell here lists both parts as seen, so that it supersedes all those versions too.
 //!
 //! A version's *provenance* is the data that many cells have in common: its origin, its epoch, the high halves of its
 //! counters, and its causal context, which is usually empty. Cells share one allocation of it, which keeps each at 32
@@ -34,7 +34,8 @@ pub(super) struct Cell {
     provenance: Arc<Provenance>,
 }
 
-/// A borrowed version of a cell, packed or not, without its causal context.
+/// A borrowed version of a cell, without its causal context. It may come from a `Cell`, or from the bytes of a packed
+/// key (`record`).
 #[derive(Clone, Copy)]
 pub(super) struct CellRef<'a> {
     pub(super) stamp: Stamp,
@@ -67,8 +68,8 @@ impl<'a> CellRef<'a> {
         self.stamp.origin == new.stamp.origin && self.stamp < new.stamp && self.seq < new.seq
     }
 
-    /// Returns the cell's contribution to its key's version number, for `WATCH`: a hash of its dot, or 0 for a
-    /// tombstone. Voters of all releases must compute the same value.
+    /// Returns the cell's contribution to the hash that `WATCH` compares: a hash of its dot, or 0 for a tombstone.
+    /// Voters of all releases must compute the same value.
     #[inline]
     pub(super) fn version(self) -> u64 {
         let numbers = [self.stamp.origin.0, self.seq].map(u64::to_le_bytes);
@@ -76,7 +77,7 @@ impl<'a> CellRef<'a> {
     }
 }
 
-/// A version's writer and causal context. Cells that only one origin has written share one allocation of it.
+/// A version's writer and causal context. Cells of one origin with an empty context can share one allocation of it.
 #[derive(Clone, PartialEq, Debug)]
 struct Provenance {
     origin: Origin,
@@ -85,7 +86,7 @@ struct Provenance {
     high: (u32, u32),
     /// The dots that the version's writer had seen.
     seen: Seen,
-    /// The dots of further losers that this node has merged. The next local write lists them as seen.
+    /// The dots of further versions that this one has beaten here. The next write to the cell lists them as seen.
     known: Seen,
 }
 
@@ -125,8 +126,7 @@ impl Cell {
         Self::with_context(None, (stamp, seq), content, (seen, Seen::default()))
     }
 
-    /// Creates a version with the causal context (`seen`, `known`). It shares the provenance of `other` if they are
-    /// equal.
+    /// Creates a version with the given causal context. It shares the provenance of `other` if they are equal.
     #[inline]
     pub(super) fn with_context(
         other: Option<&Self>,
@@ -162,7 +162,7 @@ impl Cell {
             && self.seq() < new.seq
     }
 
-    /// Builds the cell for `new` with this cell's provenance. `is_followed_by` must hold.
+    /// Builds the cell for `new` with this cell's provenance. `can_share_provenance_with` must hold.
     #[inline]
     pub(super) fn followed_by(&self, new: &NewCell) -> Self {
         Self::of(new.stamp, new.seq, new.content.clone(), Arc::clone(&self.provenance))
@@ -209,12 +209,11 @@ impl Cell {
         &self.provenance.seen
     }
 
-    /// Returns the dots of the further losers that this node has merged.
+    /// Returns the dots of the further versions that this one has beaten here.
     pub(super) fn known(&self) -> &Seen {
         &self.provenance.known
     }
 
-    /// Adds dots of losers to the causal context.
     pub(super) fn add_known(&mut self, known: &Seen) {
         Arc::make_mut(&mut self.provenance).known.merge(known);
     }
@@ -224,7 +223,7 @@ impl Cell {
         self.content.value().is_some()
     }
 
-    /// Returns the cell's contribution to its key's version number, for `WATCH`.
+    /// See `CellRef::watch_hash`.
     #[inline]
     pub(super) fn version(&self) -> u64 {
         self.as_cell_ref().version()
@@ -235,13 +234,13 @@ impl Cell {
         CellRef { stamp: self.stamp(), seq: self.seq(), value: self.content.value() }
     }
 
-    /// Returns both parts of the causal context: `seen` and `known`.
+    /// Returns both parts of the causal context: `seen` and `absorbed_dots`.
     pub(super) fn context(&self) -> [&Seen; 2] {
         [self.seen(), self.known()]
     }
 
-    /// Returns the stamp that a whole-key cell must exceed to supersede this cell. That is the cell's own stamp, except
-    /// for one origin's cell of a counter, where it is the stamp of the first increment.
+    /// Returns the stamp that a later `SET`, `DEL` or end marker must exceed to supersede this cell. That is the cell's
+    /// own stamp, except for a count, where it is the stamp of the first increment that the count includes.
     pub(super) fn floor(&self, of_role: Role) -> Stamp {
         role::floor(of_role, self.stamp(), &self.content)
     }
@@ -260,7 +259,8 @@ impl Cell {
         }
         self.wins_over(new, of_role, field).then(|| {
             let concurrent_with = self.absorb_loser(new, causality);
-            // The losing version of a set member or of an expiry's marker loses no data, so it is no conflict.
+            // A losing version of a set member loses no data, and neither does one of an end marker, which only records
+            // that the key expired. So these are no conflicts.
             let is_loss = !matches!(of_role, Role::Set | Role::EndMarker);
             Merged::Lost { concurrent_with: concurrent_with.filter(|_| is_loss) }
         })
@@ -279,13 +279,14 @@ impl Cell {
         }
     }
 
-    /// Returns the sort key for versions of a set member that `owner` added. The version that knows the later add wins,
-    /// then a removal, then the greater stamp.
+    /// Returns the sort key for versions of a set member that `owner` added. The version that is or has seen the later
+    /// add wins, then a removal, then the greater stamp.
     fn rank(&self, owner: Origin) -> (u64, bool, Stamp) {
         (self.latest_of(owner), !self.is_live(), self.stamp())
     }
 
-    /// Returns the sequence number of the latest dot of `owner` that this version is or has seen.
+    /// Returns this version's sequence number if `owner` wrote it, and otherwise the latest one of `owner` that its
+    /// writer had seen, or 0.
     pub(super) fn latest_of(&self, owner: Origin) -> u64 {
         if self.origin() == owner {
             self.seq()
@@ -315,7 +316,7 @@ impl Cell {
         (!self.has_seen(other, is_late)).then(loser)
     }
 
-    /// Adds the superseded version `other`, and its causal context, to this cell's `known` dots.
+    /// Adds the superseded version `other`, and its causal context, to this cell's `absorbed_dots`.
     pub(super) fn absorb(&mut self, other: &Self) {
         let is_unseen = |dot: &Dot| dot.origin != self.origin() && !self.seen().contains(*dot);
         let dot = other.dot();
@@ -329,7 +330,7 @@ impl Cell {
         known.insert(dot);
         known.merge(other.seen());
         known.merge(other.known());
-        // Drop again what this version's own dot and `seen` imply.
+        // Remove the dots that are redundant: those of this version's own origin, and those that `seen` already has.
         known.forget(own_dot, seen);
     }
 

@@ -271,8 +271,9 @@ impl<'a> View<'a> {
             self.cell(field).inspect(|cell| cell.add_to(&mut seen, origin));
         }
         if self.has_end_markers() {
-            // The context also records the time up to which the key's expiries are known. The write's effect then does
-            // not depend on whether the end marker has been collected.
+            // Record in the context up to which time the writer knows of the key's expiries. An end marker spares such
+            // a write, so the write has the same effect at a replica that still has the marker and at one that has
+            // collected it.
             for (deadline, cell) in self.end_markers() {
                 let (of_writer, known) = cell.context();
                 seen.insert_expired_until(
@@ -332,8 +333,8 @@ impl<'a> CellView<'a> {
         self.as_cell_ref().dot()
     }
 
-    /// Returns the causal context: the dots that the cell's writer had seen, and those of the losers that this node has
-    /// merged since.
+    /// Returns the causal context: the dots that the cell's writer had seen, and those of the further versions that the
+    /// cell has beaten here.
     #[inline]
     pub(super) fn context(&self) -> (Cow<'a, Seen>, Cow<'a, Seen>) {
         match self {

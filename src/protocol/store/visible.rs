@@ -327,7 +327,8 @@ impl<'a> VisibleKey<'a> {
         count.is_some_and(|cell| cell.is_live() && cell.unpack().latest_of(dot.origin) >= dot.seq)
     }
 
-    /// All visible cells, in an order that differs between replicas.
+    /// All live cells of a visible key, including its deadline and values that another type hides. Their order differs
+    /// between replicas.
     pub(in crate::protocol) fn cells(
         &self,
     ) -> impl Iterator<Item = (Field, &'a [u8], Stamp)> + use<'a> {

@@ -3,12 +3,12 @@
 //! A small key is packed into one byte string, its *record*. A *table* is the record of a key with fields:
 //!
 //! ```text
-//! key | header | sum | cells | writers | directory
+//! key | header | hash sum | cells | writers | directory
 //! ```
 //!
 //! The *directory* has one entry per cell, with its offset. First come the *controls*, which apply to the whole key,
 //! such as its deadline. The *elements* of the value follow, sorted by name. A *writer* entry holds the origin and the
-//! base counters that the cells of one origin share. The *sum* is the key's share of the fingerprint.
+//! base counters that the cells of one origin share. The *hash sum* is the key's share of the fingerprint.
 
 use std::ops::Range;
 
@@ -44,7 +44,7 @@ pub(in crate::protocol::store) struct Editor<'a> {
     start: usize,
 }
 
-/// Whether a key is small enough to pack, given its number of cells and the bytes of their names and values.
+/// `bytes` is the size of the names and values of the key's `cells`.
 #[inline]
 pub(in crate::protocol::store) fn is_small(cells: usize, bytes: usize) -> bool {
     cells <= CELLS_MAX

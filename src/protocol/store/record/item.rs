@@ -32,8 +32,8 @@ const LAMPORT: u8 = 1 << 5;
 const SEQ: u8 = 1 << 6;
 const CONTEXT: u8 = 1 << 7;
 
-/// A cell's causal context: the dots that its writer had seen, and the dots of the losers that this node has merged
-/// since.
+/// A cell's causal context: the dots that its writer had seen, and those of the further versions that it has beaten
+/// here.
 pub(in crate::protocol::store) type Context<'a> = [&'a Seen; 2];
 
 /// A field, split so that a record need not repeat its role or its owner.
@@ -121,7 +121,6 @@ impl<'a> SplitField<'a> {
         }
     }
 
-    /// The position of a list element.
     #[inline]
     pub(in crate::protocol::store) fn place(&self) -> ListPosition {
         // The number is stored with its sign bit flipped, so that the bytes sort numerically.
@@ -246,7 +245,7 @@ impl<'a> PackedCell<'a> {
         self.flags & CONTEXT != 0
     }
 
-    /// Decodes the cell's causal context: the dots that its writer had seen, and those of the merged losers.
+    /// Decodes both parts of the cell's causal context.
     #[inline]
     pub(in crate::protocol::store) fn context(&self) -> (Seen, Seen) {
         if !self.has_context() {

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! a string or a deleted key    key | writer | cell
-//! a table: any other key       key | header | sum | cells | writers | directory
+//! a table: any other key       key | header | hash sum | cells | writers | directory
 //! ```
 //!
 //! A table's cells lie in the order of their arrival, and its *directory* lists them by name. First come the
@@ -11,8 +11,8 @@
 //! *elements* follow, and all have one role, such as hash fields. A key with values of several types, which only
 //! concurrent writes produce, is not packed.
 //!
-//! A *writer* entry holds the origin and the base counters that the cells of one origin share. The *sum* is the sum of
-//! the hashes of the live cells, the key's share of the fingerprint.
+//! A *writer* entry holds the origin and the base counters that the cells of one origin share. The *hash sum* is the
+//! sum of the hashes of the live cells, the key's share of the fingerprint.
 //!
 //! `item` has the format of a cell, and `edit` writes records.
 
@@ -77,8 +77,8 @@ pub(super) struct Header {
     pub(super) role: Role,
     /// Whether the store lists the key among those whose cells a fold could merge.
     pub(super) is_fold_candidate: bool,
-    /// Whether the table stores its sum. One with nothing but a counter's cells does not: the sum would be a fifth of
-    /// the record, and only a TTL needs it.
+    /// Whether the table stores its hash sum. One with nothing but a counter's cells does not: the sum would be a fifth
+    /// of the record, and only a TTL needs it.
     has_sum: bool,
     /// How many cells are controls.
     controls: u8,
@@ -274,7 +274,8 @@ impl<'a> Record<'a> {
         (0..self.header.controls.into()).map(|index| self.item(index))
     }
 
-    /// Returns the control cell of a role that has at most one. [`Role::Other`] selects the whole-key cell.
+    /// Returns the first control cell of a role. Only end markers can occur several times. `Role::Other` selects the
+    /// whole-key cell.
     #[inline]
     pub(super) fn control(&self, role: Role) -> Option<PackedCell<'a>> {
         if self.header.controls == 0 { None } else { self.controls().find(|it| it.role == role) }
