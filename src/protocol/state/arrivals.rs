@@ -71,7 +71,7 @@ impl Arrivals {
     /// Returns how long ago a dot arrived, or `None` if that is not recorded.
     pub(crate) fn ago(&self, now: Time, dot: Dot) -> Option<Duration> {
         if self.sampled_seqs.get(&dot.origin).is_none_or(|sampled| dot.seq > *sampled) {
-            // The dot arrived after the last sample.
+            // The dot arrived after the last sample, or lies beyond a gap in its origin's dots.
             return Some(Duration::ZERO);
         }
         let contains_dot = |arrival: &&Arrival| {
@@ -113,7 +113,7 @@ mod tests {
         assert_eq!([dot(2, 1), dot(2, 2)].map(ago), [Some(2), Some(0)]);
     }
 
-    /// The ring drops its oldest entries, and an origin that leaves the vector is removed.
+    /// The ring drops its oldest entries, here 904 of 5,000. An origin that leaves the vector is removed.
     #[test]
     fn the_memory_is_bounded() {
         let mut vector = VersionVector::default();

@@ -62,8 +62,8 @@ impl Replicated {
             return;
         }
         let mut emit = |change| {
-            // A write of many fields is one change, even if a repair brings its cells one by one. So skip an event that
-            // repeats the last one.
+            // A write of many fields is one change, even if its cells arrive one by one. So skip an event that repeats
+            // the last one.
             let current = Some((stamp, key.clone(), change));
             if self.last_change != current {
                 self.last_change = current;

@@ -1,9 +1,9 @@
 //! The replicated state's side of the journal.
 //!
-//! - It tracks which dots are durable, because a node may promise its peers only those. The shard asks for a sync with
-//!   a *sync token*, a number that the server passes back once the records are on disk.
+//! - It tracks which dots are durable, because a node may promise its peers only those. The shard asks to be told of a
+//!   sync with a *sync token*, a number that the server passes back once the records are on disk.
 //! - It reserves Lamport counters ahead in the journal, up to a *ceiling*. After a crash the node continues above the
-//!   ceiling, so it reuses no stamp even if its last writes were lost.
+//!   ceiling, so its new writes have greater stamps than those that it has lost.
 //! - It exports the state for a snapshot.
 
 use super::Replicated;
@@ -34,7 +34,7 @@ impl Replicated {
     /// Returns the sync token that `Input::Durable` will carry once this output's records, and all earlier ones, are
     /// durable.
     pub(crate) fn request_sync_token(&mut self, output: &mut Output) -> u64 {
-        // `tell` is the output's sync token. All requests within one output share it.
+        // All requests within one output share one token.
         *output.append.tell.get_or_insert_with(|| {
             self.durable.last_token += 1;
             self.durable.last_token
@@ -130,7 +130,7 @@ impl Durable {
 /// How many Lamport counters are reserved at a time. After a crash, the next incarnation skips up to this many.
 const LAMPORT_RESERVED: u64 = 1 << 20;
 
-/// The Lamport counters that are reserved in the journal, so that a crash reuses none.
+/// The Lamport counters that are reserved in the journal, so that the node continues above them after a crash.
 #[derive(Debug, Default)]
 pub(crate) struct LamportReservation {
     /// The greatest counter that may be used.
@@ -144,7 +144,8 @@ impl LamportReservation {
     }
 
     /// Journals a higher ceiling once `lamport` has used half of the reservation. The other half is many times what is
-    /// written before the next sync, so the new ceiling is durable before the old one is reached.
+    /// written before the next sync, so the new ceiling is normally durable before the old one is reached. A counter
+    /// that jumps, as a hybrid clock does after a pause, can pass the old ceiling sooner.
     pub(crate) fn reserve(&mut self, lamport: Lamport, append: &mut Append) {
         if lamport.0.saturating_add(LAMPORT_RESERVED / 2) > self.ceiling.0 {
             self.ceiling = Lamport(lamport.0.saturating_add(LAMPORT_RESERVED));
@@ -154,7 +155,7 @@ impl LamportReservation {
 }
 
 impl Replicated {
-    /// Renews the reservation if needed, so that the durable ceiling stays above the Lamport counter.
+    /// Renews the reservation if needed, so that the journal's ceiling stays above the Lamport counter.
     pub(crate) fn reserve_stamps(&mut self, output: &mut Output) {
         self.reservation.reserve(self.lamport, &mut output.append);
     }

@@ -34,7 +34,7 @@ impl Replicated {
         self.other_logs
     }
 
-    /// Changes the limit. Nothing is removed: only later client writes are refused.
+    /// Changes the limit. This removes nothing, even if the node is above the new limit.
     pub(crate) fn limit_memory(&mut self, limit: Option<usize>) {
         self.config.memory_bytes_max = limit;
     }
@@ -62,8 +62,8 @@ impl Replicated {
         self.config.memory_bytes_max.is_some_and(|limit| self.node_bytes() >= limit / 100 * percent)
     }
 
-    /// Whether the node's cells and orphans have reached the memory limit. Peers' writes are still accepted, or this
-    /// node would never converge with them.
+    /// Whether the node's cells and orphans have reached the memory limit. A full node refuses clients' writes that add
+    /// data. It still accepts its peers' writes, or it would never converge with them.
     ///
     /// Eviction leaves tombstones, which take memory until they are collected. So while eviction can still free memory,
     /// the node counts as full only at twice the limit.

@@ -4,11 +4,12 @@
 //! knows nothing of peers.
 //!
 //! A replica *holds* a dot if the dot is in its version vector. The dot's cell is then stored here, or has been
-//! superseded, so the replica never asks for it again.
+//! superseded or removed for good, so the replica never asks for it again. The method `holds` is stricter: it also
+//! requires the earlier dots of that origin.
 //!
-//! The fields are private. Each transition is a method that states the invariant it keeps. The module `origin` has this
-//! node's counters and incarnations, `resync` the horizon and the steps of a resync, `folded` the latest fold, and
-//! `memory` the limit. The store, the counters and the random source are exposed by mutable reference.
+//! The module `origin` has this node's counters and incarnations, `resync` the horizon and the steps of a resync,
+//! `folded` the latest fold, and `memory` the limit. The fields are private, but the store, the transfers, the
+//! statistics and the random source are exposed by mutable reference.
 
 mod arrivals;
 mod changes;
@@ -229,15 +230,15 @@ impl Replicated {
         }
     }
 
-    /// Adds a dot to the vector, and returns whether it is new. Only then may its cell be merged, so none is merged
-    /// twice.
+    /// Adds a dot to the vector, and returns whether it is new. Outside a join, its cell is merged only then, so that
+    /// no cell is merged twice.
     #[inline]
     pub(crate) fn hold_dot(&mut self, dot: Dot) -> bool {
         self.vector.insert(dot)
     }
 
-    /// Merges the vector that a peer sent at the end of a complete delta. Does nothing if that vector belongs to
-    /// another fold than this replica's, as when a fold was applied during the delta.
+    /// Merges a peer's vector, once the peer has sent all the cells that this replica lacked, as at the end of a delta.
+    /// Does nothing if that vector belongs to another fold than this replica's, as when a fold was applied meanwhile.
     pub(crate) fn hold(&mut self, captured: &VersionVector, output: &mut Output) {
         if captured.marker() == self.vector.marker() {
             self.merge_into_vector(captured, output);
@@ -406,8 +407,8 @@ impl Replicated {
     /// Adds to the vector the dots of the versions that a collected tombstone had superseded.
     ///
     /// Such a version may never have arrived here, and if the nodes that held it are gone, only the tombstone names it.
-    /// A node that returns with the version would find it missing from our vector, take it for a new write, and keep
-    /// it.
+    /// Without this step, a node that returns with the version would find it missing from our vector. It would then
+    /// take the version for a write that the cluster has not seen, and keep it, which undoes the delete.
     ///
     /// This is safe because every active member has the tombstone, so none stores any of these versions or ever will.
     pub(crate) fn hold_superseded(&mut self, superseded: &Seen, output: &mut Output) {
@@ -426,8 +427,8 @@ impl Replicated {
 
 /// Adds to `vector` the dots that a collected tombstone had superseded, and returns those that were new.
 ///
-/// It skips the dots of this node's own `origin`, dots above the counter `lamport`, which no node can have issued, and
-/// dots that would fragment the vector too much.
+/// It skips the dots of this node's own `origin`, and dots that would fragment the vector too much. It also skips a dot
+/// whose sequence number exceeds the counter `lamport`, because no node can have issued it.
 pub(crate) fn hold_superseded(
     superseded: &Seen,
     origin: Origin,
@@ -445,6 +446,6 @@ pub(crate) fn hold_superseded(
     held
 }
 
-/// How many notices may wait. The server takes them after every input. Other callers never do, so the queue needs a
-/// bound.
+/// How many notices may wait. The server takes them after every input, but other code that drives a shard may never do
+/// so.
 const NOTICES_MAX: usize = 64;

@@ -24,8 +24,8 @@ impl Replicated {
         CellWrite { key, field, content, seen }
     }
 
-    /// Uses up the Lamport counter and the dots of a new write of this node. The journal reserves counters ahead, so a
-    /// crash reuses none.
+    /// Uses up the Lamport counter and the dots of a new write of this node, and renews the journal's reservation of
+    /// counters if needed.
     pub(crate) fn issue(&mut self, write: &Write, output: &mut Output) {
         (self.lamport, self.seq) = (write.stamp.lamport, write.last_dot().seq);
         if self.keeps_records() {
@@ -41,8 +41,8 @@ impl Replicated {
         Dot { origin: self.config.origin, seq: self.seq }
     }
 
-    /// Switches to a new origin. Its incarnation is above `after`, and differs from any that a copy of the data
-    /// directory would choose.
+    /// Switches to a new origin. Its incarnation is above `after`, and has 32 random bits, so that a copy of the data
+    /// directory chooses another one.
     pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
         let current = self.config.incarnation;
         // Mixing in the current incarnation separates copies even if their random sources agree.
@@ -57,7 +57,7 @@ impl Replicated {
     }
 }
 
-/// Returns a unique successor of `incarnation`: the upper half is incremented, and the lower half is random.
+/// Returns a successor of `incarnation`: the upper half is incremented, and the lower half is random.
 pub(crate) fn incarnation_after(incarnation: u64, random: u32) -> u64 {
     (((incarnation >> 32) + 1) << 32) | u64::from(random)
 }

@@ -1,6 +1,6 @@
 //! Checks the writes and version vectors that peers send, before they are merged.
 //!
-//! A failed check returns a `ProtocolViolation`, for which the caller quarantines the peer:
+//! A failed check returns a `ProtocolViolation`, for which the caller normally quarantines the peer:
 //! - `Malformed`: a size, number or epoch is out of bounds.
 //! - `Runaway`: the peer's Lamport counter is implausibly far ahead.
 //! - `Crowd`: the version vector would have too many origins.
@@ -33,8 +33,9 @@ impl Replicated {
 
     /// Checks that the vector has room for all origins of these writes.
     pub(crate) fn validate_origin_count(&self, writes: &[Write]) -> Result<(), ProtocolViolation> {
-        // Count no writes during a resync, and none that the fold holds. A full copy also brings the cells of origins
-        // that a fold has dropped, and those leave the vector when the resync ends.
+        // Skip all writes during a resync, because a full copy also has cells of origins that a fold has dropped, and
+        // those origins leave the vector when the resync ends. Also skip writes that the fold holds, which add no
+        // origin.
         let writes = writes
             .iter()
             .filter(|write| !self.integrity.is_resyncing() && !self.fold_holds(write.dot()));

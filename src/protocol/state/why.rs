@@ -136,11 +136,12 @@ impl Replicated {
         output.events.push(Event::Conflict(conflict));
     }
 
-    /// Records a conflict for each key that has survived a join only through writes that the peer had not seen. Those
-    /// writes were concurrent with a delete or an expiry that the peer has since purged.
+    /// Records a conflict for each key that has survived a join only through writes that the peer had not seen. For
+    /// example, the cluster deleted a hash and collected the tombstone while this replica, cut off, added a field. The
+    /// join removes the old fields but keeps the new one, which was concurrent with the delete.
     ///
-    /// `kept` has the dots that the peer had not seen. `removed` lists the keys from which the join removed cells, each
-    /// with the highest stamp removed, which is reported as the loser.
+    /// `kept` has the dots that the peer had not seen. `removed` lists the keys from which the join removed live cells,
+    /// each with the highest stamp removed, which is reported as the loser.
     pub(crate) fn count_survivors(
         &mut self,
         removed: Vec<(Key, Stamp)>,
