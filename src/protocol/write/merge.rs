@@ -1,7 +1,7 @@
 //! Merges writes into the store, wherever they come from.
 //!
 //! For each cell, a merge adds its dot to the version vector, journals it and hands it to the store, which keeps the
-//! version with the higher stamp. A cell whose dot is already known is skipped, so a write may arrive any number of
+//! winning version. Outside a join, a cell whose dot is already held is skipped, so a write may arrive any number of
 //! times. The merge then reports the change or conflict, and notifies blocked clients and watches.
 //!
 //! Each step is in `WritePath::merge_cells` or `WritePath::merge_cell`.
@@ -161,8 +161,9 @@ impl WritePath<'_> {
                 }
             }
             Merged::Ended { concurrent_with } | Merged::Lost { concurrent_with } => {
-                // The winner's causal context may appear to include the loser. A new element has still conflicted if it
-                // lost to this replica's own write of the whole key, which was made before the element arrived.
+                // The winner's causal context may appear to include a new element that its writer had never seen. If
+                // the winner is this replica's own write of the whole key, the two were still concurrent, because the
+                // element has only just arrived.
                 let store = Some(self.state.store()).filter(|_| is_new_value);
                 let own_whole_key_write = || store?.own_replacement(&key, &field, stamp);
                 if let Some(winner) = concurrent_with.or_else(own_whole_key_write) {
@@ -174,8 +175,9 @@ impl WritePath<'_> {
         has_won
     }
 
-    /// Passes a winning cell of a reserved key to its component: a member's expiry watermarks to `expiry`, and a roster
-    /// entry to the roster. The store itself applies the cells that record a flush.
+    /// Passes a winning cell of a reserved key to its component: a member's expiry watermarks to `expiry`, and other
+    /// cells to the roster, which ignores those that are not roster entries. The store itself applies the cells that
+    /// record a flush.
     fn apply_reserved(&mut self, key: &Key, field: &Field, stamp: Stamp, content: &Content) {
         if is_claims_key(key) {
             self.expiry.on_claim(self.state, content);
@@ -195,15 +197,17 @@ impl WritePath<'_> {
         output: &mut Output,
     ) {
         for loser in lost {
-            // A writer that has collected a tombstone cannot list it as seen, so that is no conflict.
+            // A writer that had seen a tombstone and collected it can no longer list it in the write's causal context.
+            // That looks like a conflict, but is none.
             let was_seen =
                 loser.is_deletion && self.collection.had_collected(self.state, dot, loser.dot);
             if !was_seen {
                 let (high, low) = (stamp.max(loser.stamp), stamp.min(loser.stamp));
                 self.state.record_conflict(key.clone(), field.clone(), high, low, output);
             }
-            // Only the first replica to get both the write and the delete knows whether the writer had collected the
-            // delete. So also withdraw the store's conflict record if a peer had both earlier.
+            // `had_collected` can miss such a case at a replica that gets the write late, as after an absence. If a
+            // peer already had both the write and the delete, it was in a better position to tell, so keep no conflict
+            // record here either.
             if was_seen || (loser.is_deletion && self.gossip.peers().held_both(dot, loser.dot)) {
                 self.state.store_mut().withdraw_loss(loser.dot);
             }
@@ -297,8 +301,7 @@ impl WritePath<'_> {
         self.state.forget_deletes(writes, peer_vector, output)
     }
 
-    /// Merges a peer's push, and relays it to the range of nodes in `relay`. `has_log` is whether the shard is in
-    /// strong mode.
+    /// Merges a peer's push, and relays it to the range of nodes in `relay`.
     pub(crate) fn receive_push(
         &mut self,
         now: Time,

@@ -197,6 +197,7 @@ mod tests {
     use crate::protocol::model::id::{NodeId, Origin};
     use crate::protocol::model::stamp::Lamport;
 
+    /// Each write has two cells, so it advances the Lamport counter and the sequence number by two.
     #[test]
     fn dots_start_over_with_an_incarnation_and_stamps_do_not() {
         let (mut state, mut output) =
