@@ -57,8 +57,8 @@ enum Form {
 #[derive(Clone)]
 struct Many {
     places: NamedPlaces,
-    /// The sum of the cells' `Cell::version` hashes, kept so that `WATCH` need not read all cells.
-    version: u64,
+    /// The sum of the cells' `Cell::watch_hash` hashes, kept so that `WATCH` need not read all cells.
+    watch_hash: u64,
     /// The layout ID, which changes when cells move to other places.
     layout: u64,
     /// The places of the list elements.
@@ -86,9 +86,9 @@ impl CellPosition {
 #[derive(Clone, Debug)]
 pub(super) enum Bookmark {
     /// For the sorted vector.
-    Name(Field),
+    AfterName(Field),
     /// For a large key.
-    Place { layout: u64, place: u32 },
+    AfterPlace { layout: u64, place: u32 },
 }
 
 impl Default for Cells {
@@ -201,11 +201,13 @@ impl Cells {
         self.iter_with_places().map(|(_, field, cell)| (field, cell))
     }
 
-    /// Returns the sum of the cells' `Cell::version` hashes, which changes whenever the live cells do.
-    pub(super) fn version(&self) -> u64 {
+    /// Returns the sum of the cells' `Cell::watch_hash` hashes, which changes whenever the live cells do.
+    pub(super) fn watch_hash(&self) -> u64 {
         match &self.0 {
-            Form::Few(few) => few.iter().fold(0, |sum, (_, cell)| sum.wrapping_add(cell.version())),
-            Form::Many(many) => many.version,
+            Form::Few(few) => {
+                few.iter().fold(0, |sum, (_, cell)| sum.wrapping_add(cell.watch_hash()))
+            }
+            Form::Many(many) => many.watch_hash,
         }
     }
 
@@ -217,11 +219,11 @@ impl Cells {
     ) -> impl Iterator<Item = (Bookmark, &[u8], &Cell)> {
         // Only one of the two is not empty: the rest of the sorted vector, or a large key with the place to start at.
         let (few, many) = match (&self.0, bookmark) {
-            (Form::Few(few), Some(Bookmark::Name(name))) => {
+            (Form::Few(few), Some(Bookmark::AfterName(name))) => {
                 (&few[few.partition_point(|(field, _)| field <= name)..], None)
             }
             (Form::Few(few), _) => (&few[..], None),
-            (Form::Many(many), Some(Bookmark::Place { layout, place }))
+            (Form::Many(many), Some(Bookmark::AfterPlace { layout, place }))
                 if *layout == many.layout =>
             {
                 (&[][..], Some((many, place + 1)))
@@ -230,11 +232,11 @@ impl Cells {
         };
         let many = many.into_iter().flat_map(|(many, first)| {
             many.places.iter_from(first).map(|(place, field, cell)| {
-                (Bookmark::Place { layout: many.layout, place }, field, cell)
+                (Bookmark::AfterPlace { layout: many.layout, place }, field, cell)
             })
         });
         few.iter()
-            .map(|(field, cell)| (Bookmark::Name(field.clone()), field.as_bytes(), cell))
+            .map(|(field, cell)| (Bookmark::AfterName(field.clone()), field.as_bytes(), cell))
             .chain(many)
     }
 
@@ -350,8 +352,10 @@ impl Cells {
             Form::Many(many) => {
                 let (field, stored) = many.places.get_mut(place as u32)?;
                 many.orders.replace(field, stored, &cell, place as u32);
-                many.version =
-                    many.version.wrapping_sub(stored.version()).wrapping_add(cell.version());
+                many.watch_hash = many
+                    .watch_hash
+                    .wrapping_sub(stored.watch_hash())
+                    .wrapping_add(cell.watch_hash());
                 Some(std::mem::replace(stored, cell))
             }
         }
@@ -448,7 +452,7 @@ impl Many {
         let layout = LAYOUTS.fetch_add(1, Ordering::Relaxed);
         let (places, list) = (NamedPlaces::default(), SortedNames::default());
         let (by_name, orders) = (NameIndex::new(hasher), Orders::default());
-        let mut many = Self { places, version: 0, layout, list, by_name, orders };
+        let mut many = Self { places, watch_hash: 0, layout, list, by_name, orders };
         cells.into_iter().for_each(|(field, cell)| many.insert(&field, cell));
         many
     }
@@ -469,7 +473,7 @@ impl Many {
             self.list.insert(field.clone(), place);
         }
         self.orders.insert(field, &cell, place);
-        self.version = self.version.wrapping_add(cell.version());
+        self.watch_hash = self.watch_hash.wrapping_add(cell.watch_hash());
         self.places.put(field, cell);
     }
 
@@ -482,7 +486,7 @@ impl Many {
         }
         let cell = self.places.take(place)?;
         self.orders.remove(name, &cell);
-        self.version = self.version.wrapping_sub(cell.version());
+        self.watch_hash = self.watch_hash.wrapping_sub(cell.watch_hash());
         Some(cell)
     }
 
@@ -645,7 +649,7 @@ mod tests {
                 indexed.compact();
                 let cells = &indexed.cells;
                 prop_assert_eq!(cells.len(), model.len());
-                prop_assert_eq!(cells.version(), model.values().fold(0u64, |sum, it| sum.wrapping_add(cell(*it).version())));
+                prop_assert_eq!(cells.watch_hash(), model.values().fold(0u64, |sum, it| sum.wrapping_add(cell(*it).watch_hash())));
                 for (field, seq) in &model {
                     prop_assert_eq!(cells.get(field.as_bytes()).unwrap().dot(), cell(*seq).dot());
                     prop_assert_eq!(indexed.find(cell(*seq).dot()), Some(field.as_bytes()));

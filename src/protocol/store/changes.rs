@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 #[derive(Default)]
 pub(super) struct Changes {
     /// Twice the number of complete writes, and odd during a write of several cells.
-    count: AtomicU64,
+    write_count: AtomicU64,
     /// The write count at which the last write of several cells is complete.
     last_multi_cell_write: AtomicU64,
     /// The write count at which the last write that may have affected every key, such as a flush, is complete.
@@ -30,52 +30,52 @@ impl Changes {
     /// Counts a change, and returns the new `changed_at` of its partition, whose lock the caller holds. `affects_all`
     /// is set for a change that may affect the keys of other partitions too.
     #[inline]
-    pub(super) fn mark(&self, affects_all: bool) -> u64 {
-        let count = self.count.load(Relaxed);
+    pub(super) fn record_change(&self, affects_all: bool) -> u64 {
+        let write_count = self.write_count.load(Relaxed);
         // The next even count.
-        let mark = (count | 1) + 1;
+        let completed_at = (write_count | 1) + 1;
         if affects_all {
-            self.last_global_change.store(mark, Release);
+            self.last_global_change.store(completed_at, Release);
         }
         // Outside a write of several cells, the change is a write of its own. It can be counted at once, because the
         // partition's lock keeps readers out until it is complete.
-        if count.is_multiple_of(2) {
-            self.count.store(mark, Release);
+        if write_count.is_multiple_of(2) {
+            self.write_count.store(completed_at, Release);
         }
-        mark
+        completed_at
     }
 
     /// Begins a write of several cells. If one is already in progress, the returned guard does nothing.
     pub(super) fn begin_multi_cell_write(self: &Arc<Self>) -> MultiCellWrite {
-        let count = self.count.load(Relaxed);
-        MultiCellWrite(count.is_multiple_of(2).then(|| {
-            self.last_multi_cell_write.store(count + 2, Release);
-            self.count.store(count + 1, Release);
+        let write_count = self.write_count.load(Relaxed);
+        MultiCellWrite(write_count.is_multiple_of(2).then(|| {
+            self.last_multi_cell_write.store(write_count + 2, Release);
+            self.write_count.store(write_count + 1, Release);
             Arc::clone(self)
         }))
     }
 
     /// Returns the current count. The map's locks keep a read ordered between two calls of this method.
     #[inline]
-    pub(super) fn count(&self) -> u64 {
-        self.count.load(Acquire)
+    pub(super) fn write_count(&self) -> u64 {
+        self.write_count.load(Acquire)
     }
 
-    /// Whether a write of several cells was in progress at `count`, or has begun since.
-    pub(super) fn has_multi_cell_write_after(&self, count: u64) -> bool {
-        self.last_multi_cell_write.load(Acquire) > count
+    /// Whether a write of several cells was in progress at `write_count`, or has begun since.
+    pub(super) fn has_multi_cell_write_after(&self, write_count: u64) -> bool {
+        self.last_multi_cell_write.load(Acquire) > write_count
     }
 
-    /// Whether a change that may affect every key is newer than `count`.
-    pub(super) fn has_global_change_after(&self, count: u64) -> bool {
-        self.last_global_change.load(Acquire) > count
+    /// Whether a change that may affect every key is newer than `write_count`.
+    pub(super) fn has_global_change_after(&self, write_count: u64) -> bool {
+        self.last_global_change.load(Acquire) > write_count
     }
 }
 
 impl Drop for MultiCellWrite {
     fn drop(&mut self) {
         if let Some(changes) = &self.0 {
-            changes.count.store(changes.count.load(Relaxed) + 1, Release);
+            changes.write_count.store(changes.write_count.load(Relaxed) + 1, Release);
         }
     }
 }

@@ -30,7 +30,7 @@ use crate::protocol::model::version::VersionVector;
 const OWN_ORIGINS_MAX: usize = 16;
 
 /// The roles of the cells that hold a Redis value. `Count` is a counter's cell, and `Other` a stream's.
-pub(super) const TYPES: [Role; 6] =
+pub(super) const VALUE_ROLES: [Role; 6] =
     [Role::Count, Role::Hash, Role::Set, Role::List, Role::Sorted, Role::Other];
 
 /// A replica's local evidence that writes were concurrent, beyond the causal contexts of the cells.
@@ -99,8 +99,8 @@ impl Indexes {
 
 /// Whether the first cell affects the meaning of the second, although their fields differ.
 fn affects((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) -> bool {
-    let (of_role, other_role) = (Role::of(field), Role::of(other_field));
-    match of_role {
+    let (role, other_role) = (Role::of(field), Role::of(other_field));
+    match role {
         // The whole-key cell and the deadline affect all cells.
         _ if field.is_empty() => true,
         Role::Deadline => true,
@@ -111,15 +111,15 @@ fn affects((field, cell): (&[u8], &Cell), (other_field, other): (&[u8], &Cell)) 
                 && other.seen().expired_until() < role::end_marker_deadline(field)
         }
         // Of two live values of different types, one hides the other.
-        _ => of_role != other_role && cell.is_live() && other.is_live(),
+        _ => role != other_role && cell.is_live() && other.is_live(),
     }
 }
 
 impl Fields {
     /// Whether a cell of this role has just added a second type to the key: it is the only live cell of its role, and
     /// the key has values of another type.
-    fn is_new_type(&self, of_role: Role) -> bool {
-        self.live(of_role) == 1 && TYPES.iter().any(|it| *it != of_role && self.live(*it) > 0)
+    fn is_new_type(&self, role: Role) -> bool {
+        self.live(role) == 1 && VALUE_ROLES.iter().any(|it| *it != role && self.live(*it) > 0)
     }
 }
 
@@ -129,10 +129,10 @@ impl Entry {
         let (Some(fields), Some(new)) = (&self.fields, self.cell(field)) else {
             return ConflictSearch::Done(None);
         };
-        let of_role = Role::of(field);
+        let role = Role::of(field);
         let affects_whole_key = field.is_empty()
-            || matches!(of_role, Role::Deadline | Role::EndMarker)
-            || fields.is_new_type(of_role);
+            || matches!(role, Role::Deadline | Role::EndMarker)
+            || fields.is_new_type(role);
         if !affects_whole_key {
             // An ordinary element can conflict only with the whole-key cell, the deadline or an end marker.
             let names = [&[][..], &role::DEADLINE_NAME].into_iter();
@@ -163,18 +163,18 @@ fn oldest_conflict<'a>(
     // Returns the role of a live element. The whole-key cell and the deadline are not elements.
     let type_of = |(field, cell): (&[u8], &Cell)| {
         Some(Role::of(field))
-            .filter(|of_role| cell.is_live() && TYPES.contains(of_role) && !field.is_empty())
+            .filter(|role| cell.is_live() && VALUE_ROLES.contains(role) && !field.is_empty())
     };
-    let differs_from_new_type = |of_role| {
+    let differs_from_new_type = |role| {
         if new_field.is_empty() {
             // A numeric string and counts are one type, a counter. The rule is not applied to a string and a stream
             // (`Other`).
-            new_cell.content.value().is_some_and(|string| match of_role {
+            new_cell.content.value().is_some_and(|string| match role {
                 Role::Count => number::integer(string).is_none(),
-                _ => of_role != Role::Other,
+                _ => role != Role::Other,
             })
         } else {
-            type_of(new).is_some_and(|new_role| new_role != of_role)
+            type_of(new).is_some_and(|new_role| new_role != role)
         }
     };
     // The third rule: another writer's value of another type, with a higher stamp, was here first.

@@ -34,7 +34,7 @@ pub(super) struct TtlEntry {
     /// Whether the key has a value, regardless of its deadline.
     pub(super) is_live: bool,
     /// The sum of the hashes of its live cells.
-    pub(super) sum: Fingerprint,
+    pub(super) hash_sum: Fingerprint,
     pub(super) database: Database,
 }
 
@@ -44,7 +44,7 @@ struct TtlBucket {
     keys: usize,
     /// The number of keys with a value, by database.
     live: [u32; DATABASE_INDEXES],
-    sum: Fingerprint,
+    hash_sum: Fingerprint,
 }
 
 /// The TTL index.
@@ -80,7 +80,7 @@ impl Deadlines {
         // Most writes to a key change only its hash sum, and leave `keys` as it is.
         let index_entry = |ttl: TtlEntry| (ttl.deadline, ttl.is_live, ttl.database);
         let is_entry_changed = before.map(index_entry) != after.map(index_entry);
-        if let Some(TtlEntry { deadline, is_live, sum, database }) = before {
+        if let Some(TtlEntry { deadline, is_live, hash_sum, database }) = before {
             if is_entry_changed {
                 self.keys.remove(&(deadline, slot));
             }
@@ -89,16 +89,16 @@ impl Deadlines {
             if let Some(bucket) = self.buckets.get_mut(&number) {
                 bucket.keys -= 1;
                 bucket.live[database.index()] -= u32::from(is_live);
-                bucket.sum.remove(sum.0);
+                bucket.hash_sum.remove(hash_sum.0);
                 if bucket.keys == 0 {
                     self.buckets.remove(&number);
                 }
             }
             if number <= self.watermark_bucket {
-                self.excluded_sum.remove(sum.0);
+                self.excluded_sum.remove(hash_sum.0);
             }
         }
-        if let Some(TtlEntry { deadline, is_live, sum, database }) = after {
+        if let Some(TtlEntry { deadline, is_live, hash_sum, database }) = after {
             if is_entry_changed {
                 self.keys.insert((deadline, slot), is_live.then_some(database));
             }
@@ -106,9 +106,9 @@ impl Deadlines {
             let bucket = self.buckets.entry(bucket_of(deadline)).or_default();
             bucket.keys += 1;
             bucket.live[database.index()] += u32::from(is_live);
-            bucket.sum.add(sum.0);
+            bucket.hash_sum.add(hash_sum.0);
             if bucket_of(deadline) <= self.watermark_bucket {
-                self.excluded_sum.add(sum.0);
+                self.excluded_sum.add(hash_sum.0);
             }
         }
     }
@@ -132,9 +132,9 @@ impl Deadlines {
     }
 
     fn sum_of(&self, numbers: RangeInclusive<u64>) -> Fingerprint {
-        self.buckets.range(numbers).fold(Fingerprint::default(), |mut sum, (_, bucket)| {
-            sum.add(bucket.sum.0);
-            sum
+        self.buckets.range(numbers).fold(Fingerprint::default(), |mut hash_sum, (_, bucket)| {
+            hash_sum.add(bucket.hash_sum.0);
+            hash_sum
         })
     }
 
@@ -224,8 +224,8 @@ mod tests {
             let mut deadlines = Deadlines::default();
             let mut model = BTreeMap::<u8, TtlEntry>::new();
             for (key, ttl, time) in ttl_changes {
-                let after = ttl.map(|(deadline, is_live, sum)| {
-                    TtlEntry { deadline, is_live, sum: Fingerprint(sum.into()), database: Database::try_from(i64::from(key % 2)).unwrap() }
+                let after = ttl.map(|(deadline, is_live, hash_sum)| {
+                    TtlEntry { deadline, is_live, hash_sum: Fingerprint(hash_sum.into()), database: Database::try_from(i64::from(key % 2)).unwrap() }
                 });
                 let before = model.remove(&key);
                 model.extend(after.map(|after| (key, after)));
@@ -234,8 +234,8 @@ mod tests {
                 if time % 3 == 0 {
                     deadlines.set_watermark(bound);
                     let passed = model.values().filter(|it| it.deadline <= bound.0);
-                    let sum = passed.map(|it| it.sum.0).fold(0, u128::wrapping_add);
-                    prop_assert_eq!(deadlines.excluded_sum(), Fingerprint(sum));
+                    let hash_sum = passed.map(|it| it.hash_sum.0).fold(0, u128::wrapping_add);
+                    prop_assert_eq!(deadlines.excluded_sum(), Fingerprint(hash_sum));
                 }
                 let live = model.values().filter(|it| it.is_live && it.deadline <= time);
                 prop_assert_eq!(deadlines.expired(WallTime(time)), live.count());

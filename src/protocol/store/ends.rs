@@ -41,13 +41,13 @@ use crate::protocol::model::time::WallTime;
 
 /// Whether an end marker with this deadline and stamp covers the cell `old`: the cell is older, and its writer did not
 /// know of this expiry.
-fn covers((deadline, stamp): (WallTime, Stamp), of_role: Role, field: &[u8], old: &Cell) -> bool {
-    old.last_known_expiry(of_role, field) < deadline && old.floor(of_role) < stamp
+fn covers((deadline, stamp): (WallTime, Stamp), role: Role, field: &[u8], old: &Cell) -> bool {
+    old.last_known_expiry(role, field) < deadline && old.start_stamp(role) < stamp
 }
 
 /// Whether a covered cell of this role must remain as a tombstone, because it may have beaten other writers' versions.
-pub(super) fn remains_as_tombstone(of_role: Role) -> bool {
-    !matches!(of_role, Role::EndMarker | Role::Count | Role::Set | Role::List)
+pub(super) fn remains_as_tombstone(role: Role) -> bool {
+    !matches!(role, Role::EndMarker | Role::Count | Role::Set | Role::List)
 }
 
 impl Fields {
@@ -74,8 +74,8 @@ impl Fields {
 impl Cell {
     /// Returns the time up to which this version's writer knew of the key's expiries. For an end marker, that is its
     /// own deadline.
-    pub(super) fn last_known_expiry(&self, of_role: Role, field: &[u8]) -> WallTime {
-        match of_role {
+    pub(super) fn last_known_expiry(&self, role: Role, field: &[u8]) -> WallTime {
+        match role {
             Role::EndMarker => role::end_marker_deadline(field),
             _ => self.seen().expired_until(),
         }
@@ -94,16 +94,16 @@ impl Entry {
         self.fields.iter().flat_map(|fields| fields.end_markers()).map(|(.., cell)| cell)
     }
 
-    /// Finds an end marker that covers a cell with this `floor`, whose writer knew of expiries up to `known_until`.
+    /// Finds an end marker that covers a cell with this `start_stamp`, whose writer knew of expiries up to `known_until`.
     pub(super) fn covering_end_marker_mut(
         &mut self,
         known_until: WallTime,
-        floor: Stamp,
+        start_stamp: Stamp,
     ) -> Option<&mut Cell> {
         let fields = self.fields.as_mut()?;
         let mut markers = fields.end_markers();
-        let covering =
-            markers.find(|(deadline, _, cell)| *deadline > known_until && cell.stamp() > floor);
+        let covering = markers
+            .find(|(deadline, _, cell)| *deadline > known_until && cell.stamp() > start_stamp);
         let field = covering.map(|(_, field, _)| Field::new(field))?;
         drop(markers);
         fields.cells.get_mut(&field)
@@ -111,11 +111,10 @@ impl Entry {
 
     /// Returns the dot of an end marker that covers `cell`.
     pub(super) fn covering_end_marker(&self, field: &[u8], cell: &Cell) -> Option<Dot> {
-        let of_role = Role::of(field);
+        let role = Role::of(field);
         let mut markers = self.fields.iter().flat_map(|fields| fields.end_markers());
-        let covering = markers.find(|(deadline, _, marker)| {
-            covers((*deadline, marker.stamp()), of_role, field, cell)
-        });
+        let covering = markers
+            .find(|(deadline, _, marker)| covers((*deadline, marker.stamp()), role, field, cell));
         covering.map(|(.., marker)| marker.dot())
     }
 
@@ -123,12 +122,12 @@ impl Entry {
     pub(super) fn has_covering_end_marker(
         &self,
         known_until: WallTime,
-        floor: Stamp,
+        start_stamp: Stamp,
         is_eligible: impl Fn(Dot) -> bool,
     ) -> bool {
         let mut markers = self.fields.iter().flat_map(|fields| fields.end_markers());
         markers.any(|(deadline, _, cell)| {
-            deadline > known_until && cell.stamp() > floor && is_eligible(cell.dot())
+            deadline > known_until && cell.stamp() > start_stamp && is_eligible(cell.dot())
         })
     }
 
@@ -144,7 +143,7 @@ impl Entry {
         incoming.new.content = Content::Tombstone;
         let fields = self.fields.get_or_insert_default();
         if let Some(stored) = fields.cells.get_mut(field)
-            && let Some(result) = stored.try_reject(
+            && let Some(result) = stored.merge_if_stored_wins(
                 &incoming.new,
                 Role::EndMarker,
                 field,
@@ -157,11 +156,11 @@ impl Entry {
         // that must remain as tombstones.
         let mut to_tombstone = Vec::new();
         fields.remove_where(|old_field, old| {
-            let of_role = role_of(incoming.key, old_field);
-            let covered = covers(marker, of_role, old_field, old);
-            if covered && remains_as_tombstone(of_role) {
+            let role = role_of(incoming.key, old_field);
+            let covered = covers(marker, role, old_field, old);
+            if covered && remains_as_tombstone(role) {
                 if old.is_live() {
-                    incoming.record_if_concurrent(old_field, old);
+                    incoming.capture_if_concurrent(old_field, old);
                     to_tombstone.push(Field::new(old_field));
                 }
                 return false;
@@ -189,7 +188,7 @@ impl Entry {
             && whole.is_live()
             && covers(marker, Role::Other, &whole_key, whole)
         {
-            incoming.record_if_concurrent(&whole_key, whole);
+            incoming.capture_if_concurrent(&whole_key, whole);
             incoming.indexes.remove_cell(incoming.key, &whole_key, whole.as_cell_ref());
             whole.content = Content::Tombstone;
             incoming.indexes.add_cell(

@@ -53,7 +53,7 @@ pub(super) struct Fields {
     pub(super) is_fold_candidate: bool,
     /// The sum of the hashes of all live cells of the key, including the whole-key cell: the key's share of the
     /// fingerprint. It is not maintained for reserved keys.
-    pub(super) sum: Fingerprint,
+    pub(super) hash_sum: Fingerprint,
 }
 
 fn bytes_of(field: &[u8], cell: &Cell) -> usize {
@@ -65,10 +65,10 @@ impl Fields {
     pub(super) fn sorted(all: Vec<(Field, Cell)>) -> Self {
         let (mut fields, mut previous_member) = (Self::default(), None);
         for (field, cell) in &all {
-            let of_role = Role::of(field);
-            fields.live[of_role.index()] += u32::from(Self::is_counted(field, cell));
+            let role = Role::of(field);
+            fields.live[role.index()] += u32::from(Self::is_counted(field, cell));
             fields.add_bytes(bytes_of(field, cell));
-            if of_role == Role::Set && cell.is_live() {
+            if role == Role::Set && cell.is_live() {
                 // The adds of one member are adjacent, because their names share a prefix.
                 let member = role::set_prefix_of(field);
                 fields.duplicate_adds += u32::from(previous_member.replace(member) == Some(member));
@@ -112,7 +112,7 @@ impl Fields {
     }
 
     /// How many members a set has.
-    pub(super) fn members(&self) -> usize {
+    pub(super) fn member_count(&self) -> usize {
         self.live(Role::Set) - self.duplicate_adds as usize
     }
 
@@ -131,15 +131,15 @@ impl Fields {
 
     /// Updates the per-role counts when the cell at `field` starts or stops being counted.
     fn update_counts(&mut self, field: &[u8], was_counted: bool, is_counted: bool) {
-        let of_role = Role::of(field);
+        let role = Role::of(field);
         if was_counted == is_counted {
             return;
         }
-        let live = &mut self.live[of_role.index()];
+        let live = &mut self.live[role.index()];
         *live = *live + u32::from(is_counted) - u32::from(was_counted);
         // An add is a duplicate if its member has another live add. A removal can skip the search for one if no member
         // has several adds.
-        if of_role == Role::Set && (is_counted || self.duplicate_adds > 0) {
+        if role == Role::Set && (is_counted || self.duplicate_adds > 0) {
             let mut adds = self.adds(role::set_prefix_of(field));
             let has_another = adds.any(|(other, _)| other != field);
             drop(adds);
@@ -156,7 +156,7 @@ impl Fields {
         self.update_counts(&field, was_counted, Self::is_counted(&field, &cell));
 
         self.add_bytes(bytes_of(&field, &cell));
-        let may_pack = record::is_small(self.cells.len() + 1, self.bytes);
+        let may_pack = record::is_small_enough_to_pack(self.cells.len() + 1, self.bytes);
         self.cells.insert(field, cell, hasher, may_pack)
     }
 
@@ -169,7 +169,7 @@ impl Fields {
     pub(super) fn compact(&mut self, index: &mut Index) {
         // Overstate the size, so that a key near the limit for packing does not change its form back and forth.
         let (cells, bytes) = (self.cells.len() * 4 / 3, self.bytes * 2);
-        if self.cells.compact(record::is_small(cells, bytes)) {
+        if self.cells.compact(record::is_small_enough_to_pack(cells, bytes)) {
             self.reindex(index);
         }
     }
@@ -252,9 +252,9 @@ impl Entry {
         new: Cell,
         indexes: &mut Indexes,
     ) -> Merged {
-        let of_role = role_of(key, field);
+        let role = role_of(key, field);
         let incoming =
-            IncomingCell { key, field, slot: self.slot, of_role, new, indexes, lost: Vec::new() };
+            IncomingCell { key, field, slot: self.slot, role, new, indexes, lost: Vec::new() };
         if field.is_empty() {
             self.merge_whole(field, incoming)
         } else {
@@ -265,19 +265,19 @@ impl Entry {
     /// Merges a cell that has a field. It competes with the whole-key cell, then with the end markers of expiries that
     /// its writer had not seen, and then with its stored version.
     fn merge_field(&mut self, field: &Field, mut incoming: IncomingCell<'_>) -> Merged {
-        let IncomingCell { of_role, ref new, .. } = incoming;
+        let IncomingCell { role, ref new, .. } = incoming;
         if let Some(whole) = &mut self.whole
-            && whole.stamp() > new.floor(of_role)
+            && whole.stamp() > new.start_stamp(role)
         {
             let concurrent_with = whole.absorb_loser(new, &incoming.indexes.causality);
             return incoming.finish_as_loser(Merged::Lost { concurrent_with }, (&[], whole));
         }
         if self.has_end_markers()
             && let Some(marker) = self
-                .covering_end_marker_mut(new.last_known_expiry(of_role, field), new.floor(of_role))
+                .covering_end_marker_mut(new.last_known_expiry(role, field), new.start_stamp(role))
         {
             let concurrent_with = marker.absorb_loser(new, &incoming.indexes.causality);
-            if !ends::remains_as_tombstone(of_role) {
+            if !ends::remains_as_tombstone(role) {
                 return Merged::Lost { concurrent_with };
             }
             // The covered cell must still beat older versions of its field, so merge it as a tombstone.
@@ -289,7 +289,7 @@ impl Entry {
                 };
             }
         }
-        if of_role == Role::EndMarker {
+        if role == Role::EndMarker {
             return self.merge_end_marker(field, incoming);
         }
         let new = &incoming.new;
@@ -310,7 +310,9 @@ impl Entry {
             }
             return Merged::Won { lost: incoming.lost };
         };
-        if let Some(result) = stored.try_reject(new, of_role, field, &incoming.indexes.causality) {
+        if let Some(result) =
+            stored.merge_if_stored_wins(new, role, field, &incoming.indexes.causality)
+        {
             return incoming.finish_as_loser(result, (field, stored));
         }
         incoming.supersede(field, stored);
@@ -329,9 +331,9 @@ impl Entry {
     /// fields that it covers.
     fn merge_whole(&mut self, field: &[u8], mut incoming: IncomingCell<'_>) -> Merged {
         if let Some(stored) = &mut self.whole
-            && let Some(result) = stored.try_reject(
+            && let Some(result) = stored.merge_if_stored_wins(
                 &incoming.new,
-                incoming.of_role,
+                incoming.role,
                 field,
                 &incoming.indexes.causality,
             )
@@ -346,7 +348,7 @@ impl Entry {
         }
         if let Some(fields) = &mut self.fields {
             fields.remove_where(|field, old| {
-                let covered = old.floor(role_of(incoming.key, field)) < stamp;
+                let covered = old.start_stamp(role_of(incoming.key, field)) < stamp;
                 if covered {
                     incoming.supersede(field, old);
                 }
@@ -405,15 +407,15 @@ impl Entry {
         new: &Cell,
         is_eligible: impl Fn(Dot) -> bool,
     ) -> bool {
-        let of_role = role_of(key, field);
+        let role = role_of(key, field);
         let mut whole = self.whole.iter().filter(|whole| is_eligible(whole.dot()));
-        let floor = new.floor(of_role);
+        let start_stamp = new.start_stamp(role);
         // A field can also lose to the whole-key cell or to an end marker.
         if !field.is_empty()
-            && (whole.any(|whole| whole.stamp() > floor)
+            && (whole.any(|whole| whole.stamp() > start_stamp)
                 || self.has_covering_end_marker(
-                    new.last_known_expiry(of_role, field),
-                    floor,
+                    new.last_known_expiry(role, field),
+                    start_stamp,
                     &is_eligible,
                 ))
         {
@@ -421,7 +423,7 @@ impl Entry {
         }
         let stored = self.cell(field).filter(|stored| is_eligible(stored.dot()));
         stored.is_some_and(|stored| {
-            stored.stamp() != new.stamp() && stored.wins_over(new, of_role, field)
+            stored.stamp() != new.stamp() && stored.wins_over(new, role, field)
         })
     }
 
@@ -490,7 +492,7 @@ pub(super) struct IncomingCell<'a> {
     pub(super) key: &'a Key,
     field: &'a [u8],
     pub(super) slot: Slot,
-    of_role: Role,
+    role: Role,
     pub(super) new: Cell,
     pub(super) indexes: &'a mut Indexes,
     pub(super) lost: Vec<Loser>,
@@ -500,7 +502,7 @@ impl IncomingCell<'_> {
     /// Accounts for the new version replacing `old`: records any conflict, removes `old` from the indexes, and adds it
     /// to the new version's causal context. The caller removes the cell itself.
     pub(super) fn supersede(&mut self, field: &[u8], old: &Cell) {
-        self.record_if_concurrent(field, old);
+        self.capture_if_concurrent(field, old);
         self.indexes.displace(self.key, field, old.as_cell_ref());
         self.new.absorb(old);
     }
@@ -513,7 +515,7 @@ impl IncomingCell<'_> {
         indexes.displace_all(key, fields, whole, |losses, old_field, old| {
             if let Some(loser) = new.concurrent_loser(old, late.as_ref()) {
                 lost.push(loser);
-                losses.record_replaced(key, (field, new), (old_field, old));
+                losses.capture_replaced(key, (field, new), (old_field, old));
             }
             new.absorb(old);
         });
@@ -523,22 +525,22 @@ impl IncomingCell<'_> {
     /// first captures them for a conflict record.
     fn finish_as_loser(self, merged: Merged, kept: (&[u8], &Cell)) -> Merged {
         if matches!(merged, Merged::Lost { concurrent_with: Some(_) }) {
-            self.indexes.losses.record_replaced(self.key, kept, (self.field, &self.new));
+            self.indexes.losses.capture_replaced(self.key, kept, (self.field, &self.new));
         }
         merged
     }
 
     /// Reports a replaced version as the loser of a conflict, unless the new version's writer had seen it.
-    pub(super) fn record_if_concurrent(&mut self, field: &[u8], old: &Cell) {
+    pub(super) fn capture_if_concurrent(&mut self, field: &[u8], old: &Cell) {
         // Skip sets. An add that replaces a concurrent removal does not undo it: the removal applied only to the adds
         // that its writer had seen.
-        if self.of_role != Role::Set {
+        if self.role != Role::Set {
             // A writer can overwrite a list element only if it has seen it, because it needs the element's position. So
             // it makes no difference whether that element was a late write.
-            let late = self.indexes.late_dots().filter(|_| self.of_role != Role::List);
+            let late = self.indexes.late_dots().filter(|_| self.role != Role::List);
             if let Some(loser) = self.new.concurrent_loser(old, late) {
                 self.lost.push(loser);
-                self.indexes.losses.record_replaced(
+                self.indexes.losses.capture_replaced(
                     self.key,
                     (self.field, &self.new),
                     (field, old),
@@ -574,8 +576,8 @@ mod tests {
         for (seq, field) in (1..).zip(all) {
             fields.insert(field.clone(), cell(seq), &FixedState::default());
         }
-        assert_eq!((fields.members(), fields.adds(&prefix).count()), (2, 2));
+        assert_eq!((fields.member_count(), fields.adds(&prefix).count()), (2, 2));
         fields.remove_where(|field, _| field == &*removed);
-        assert_eq!((fields.members(), fields.adds(&prefix).count()), (1, 2));
+        assert_eq!((fields.member_count(), fields.adds(&prefix).count()), (1, 2));
     }
 }

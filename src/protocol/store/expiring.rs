@@ -31,7 +31,7 @@ pub(super) struct KeyStateBefore {
     is_live: bool,
     ttl_entry: Option<TtlEntry>,
     /// The key's hash sum, or `None` if it is not known. A key with only a whole-key cell stores none, for example.
-    sum: Option<Fingerprint>,
+    hash_sum: Option<Fingerprint>,
     /// The whole store's fingerprint.
     fingerprint: Fingerprint,
     /// What the key contributes to the key counts that are kept while a flush is in progress.
@@ -40,13 +40,13 @@ pub(super) struct KeyStateBefore {
 
 impl KeyStateBefore {
     #[inline]
-    pub(super) fn of(view: &View<'_>, slot: Slot, indexes: &Indexes) -> Self {
+    pub(super) fn capture(view: &View<'_>, slot: Slot, indexes: &Indexes) -> Self {
         Self {
             is_live: view.is_live(),
             ttl_entry: view.ttl_entry(),
             // A key with neither a stored sum nor a whole-key cell is new, so its sum is zero. It may also be a packed
             // counter, for which the new sum is not stored anyway.
-            sum: view.sum().or_else(|| view.whole().is_none().then(Fingerprint::default)),
+            hash_sum: view.hash_sum().or_else(|| view.whole().is_none().then(Fingerprint::default)),
             fingerprint: indexes.fingerprint,
             post_flush: indexes.flush_marks.post_flush(view, slot),
         }
@@ -56,7 +56,7 @@ impl KeyStateBefore {
     /// fingerprint, which is now `fingerprint`.
     #[inline]
     fn sum_after(&self, fingerprint: Fingerprint) -> Option<Fingerprint> {
-        Some(self.sum?.plus(Fingerprint(fingerprint.0.wrapping_sub(self.fingerprint.0))))
+        Some(self.hash_sum?.plus(Fingerprint(fingerprint.0.wrapping_sub(self.fingerprint.0))))
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {
@@ -71,7 +71,7 @@ impl View<'_> {
         Some(TtlEntry {
             deadline: self.deadline().filter(|_| !is_reserved(self.key()))?,
             is_live: self.is_live(),
-            sum: self.sum()?,
+            hash_sum: self.hash_sum()?,
             database: Database::of(self.key()),
         })
     }
@@ -91,10 +91,11 @@ impl View<'_> {
 impl Entry {
     /// Computes the sum of the hashes of the live cells from scratch.
     pub(super) fn recompute_sum(&self) -> Fingerprint {
-        let mut sum = Fingerprint::default();
-        self.cells()
-            .for_each(|(field, cell)| sum.add(hash_cell(&self.key, field, cell.as_cell_ref())));
-        sum
+        let mut hash_sum = Fingerprint::default();
+        self.cells().for_each(|(field, cell)| {
+            hash_sum.add(hash_cell(&self.key, field, cell.as_cell_ref()))
+        });
+        hash_sum
     }
 }
 
@@ -105,11 +106,12 @@ impl Indexes {
             return;
         }
         if let Some(fields) = &entry.fields {
-            let sum = before.sum_after(self.fingerprint).unwrap_or_else(|| entry.recompute_sum());
+            let hash_sum =
+                before.sum_after(self.fingerprint).unwrap_or_else(|| entry.recompute_sum());
             let is_fold_candidate =
                 fields.is_fold_candidate || self.register_if_foldable(&entry.view(), entry.slot);
             let fields = entry.fields.get_or_insert_default();
-            (fields.sum, fields.is_fold_candidate) = (sum, is_fold_candidate);
+            (fields.hash_sum, fields.is_fold_candidate) = (hash_sum, is_fold_candidate);
         }
         self.recount(&entry.view(), entry.slot, before);
     }
@@ -288,7 +290,7 @@ impl Store {
     /// Purges the key's cells with stamps up to `last`, and adds their dots to the list of displaced dots.
     pub(in crate::protocol) fn purge(&mut self, key: &Key, last: Stamp) {
         let mut entry = self.map.lock_unpacked(&mut self.slots, key);
-        let before = KeyStateBefore::of(&entry.view(), entry.slot, &self.indexes);
+        let before = KeyStateBefore::capture(&entry.view(), entry.slot, &self.indexes);
         let Entry { whole, fields, .. } = &mut *entry;
         let all_fields = fields
             .take_if(|fields| fields.can_drop_in_bulk(key, &self.indexes, |stamp| stamp <= last));

@@ -67,7 +67,7 @@ impl Map {
     /// The entry of a key, unless a flush hides it.
     #[inline]
     pub(super) fn get_unless_flushed(&self, key: &[u8]) -> Option<Guard<'_>> {
-        let mark = if self.has_marks() { self.read_mark(Database::of(key)) } else { None };
+        let mark = if self.has_flush_marks() { self.read_mark(Database::of(key)) } else { None };
         self.get(key).filter(|entry| mark.is_none_or(|mark| !entry.view().is_older_than(mark)))
     }
 
@@ -164,7 +164,7 @@ impl Store {
                 }
             }
         }
-        self.map.set_has_marks(self.is_flushing());
+        self.map.set_has_flush_marks(self.is_flushing());
     }
 
     /// Whether any database has a mark.

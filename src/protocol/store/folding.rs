@@ -186,16 +186,16 @@ impl Store {
                     // Which version of a set add wins depends on its owner's dot in the context, so that dot must stay.
                     let owner = role::owner(&key, field);
                     let is_dropped = |origin: Origin| Some(origin) != owner && fold.drops(origin);
-                    let (seen, known) =
-                        (cell.seen().without(is_dropped), cell.known().without(is_dropped));
+                    let (seen, absorbed_dots) =
+                        (cell.seen().without(is_dropped), cell.absorbed_dots().without(is_dropped));
                     // Skip the cell if neither part of its context has changed.
-                    seen.as_ref().or(known.as_ref())?;
+                    seen.as_ref().or(absorbed_dots.as_ref())?;
                     let seen = seen.unwrap_or_else(|| cell.seen().clone());
                     let mut new =
                         provenances.cell(cell.stamp(), cell.dot().seq, cell.content.clone(), seen);
-                    let known = known.as_ref().unwrap_or(cell.known());
-                    if !known.entries().is_empty() {
-                        new.add_known(known);
+                    let absorbed_dots = absorbed_dots.as_ref().unwrap_or(cell.absorbed_dots());
+                    if !absorbed_dots.entries().is_empty() {
+                        new.add_absorbed_dots(absorbed_dots);
                     }
                     Some((Field::new(field), new))
                 });
@@ -232,7 +232,7 @@ impl Store {
         let excess_cells = self.entry_in(slot.0 as usize).map(|entry| {
             let view = entry.view();
             let excess_counts = view.live(Role::Count).saturating_sub(writers);
-            let excess_adds = view.live(Role::Set).saturating_sub(view.members() * writers);
+            let excess_adds = view.live(Role::Set).saturating_sub(view.member_count() * writers);
             excess_counts + excess_adds
         });
         Some((slot, footprint::PER_ORIGIN_CELL * excess_cells.unwrap_or(0)))

@@ -20,7 +20,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Store;
-use super::concurrent::TYPES;
+use super::concurrent::VALUE_ROLES;
 use super::entry::Entry;
 use super::visible::Kind;
 use crate::protocol::model::cell::{Field, Key};
@@ -30,7 +30,7 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 
 /// Reading a key with this many cells costs about as much as a few merges.
-const SMALL_CELLS_MAX: usize = 64;
+const CHEAP_READ_CELLS_MAX: usize = 64;
 
 /// The time at which to read a key so that its TTL has no effect.
 const BEFORE_ANY_EXPIRY: WallTime = WallTime(0);
@@ -84,11 +84,11 @@ impl Entry {
         if field.is_empty() {
             return self.view().live_elements() > 0;
         }
-        let of_role = Role::of(field);
-        let has_other_elements = || self.view().live_elements() > fields.live(of_role);
+        let role = Role::of(field);
+        let has_other_elements = || self.view().live_elements() > fields.live(role);
         let has_string = || self.whole.as_ref().is_some_and(|whole| whole.is_live());
-        TYPES.contains(&of_role)
-            && (has_other_elements() || (of_role != Role::Count && has_string()))
+        VALUE_ROLES.contains(&role)
+            && (has_other_elements() || (role != Role::Count && has_string()))
     }
 
     /// Returns the visible type, if a removal at `field` could make another type visible and the key is cheap to read.
@@ -96,7 +96,7 @@ impl Entry {
     pub(super) fn contested_kind(&self, field: &[u8]) -> Option<Kind> {
         let is_contested = !field.is_empty()
             && self.has_other_type(field)
-            && self.view().field_count() <= SMALL_CELLS_MAX;
+            && self.view().field_count() <= CHEAP_READ_CELLS_MAX;
         is_contested.then(|| self.view().kind(BEFORE_ANY_EXPIRY))?
     }
 }
@@ -105,7 +105,7 @@ impl Store {
     /// Whether a record's loser may become visible again, so that the caller should wait for the rest of the delta
     /// before it keeps the record. That is so if the loser is still stored, though hidden, in a key with few cells.
     pub(crate) fn may_uncover(&self, record: &Record) -> bool {
-        self.stamp(record.loser.dot()).is_some() && self.is_small(&record.key)
+        self.stamp(record.loser.dot()).is_some() && self.is_cheap_to_read(&record.key)
     }
 
     /// Drains the candidates, and returns conflict records for those that are hidden and not already `recorded`. Also
@@ -113,7 +113,7 @@ impl Store {
     pub(super) fn take_hidden(&mut self, recorded: &BTreeSet<Dot>) -> (Vec<Record>, u64) {
         let (mut records, mut skipped) = (Vec::new(), 0);
         for (key, mut candidates) in std::mem::take(&mut self.indexes.losses.hidden.0) {
-            if !self.is_small(&key) && !self.must_read(&key, &candidates) {
+            if !self.is_cheap_to_read(&key) && !self.must_read(&key, &candidates) {
                 continue;
             }
             candidates
@@ -129,8 +129,8 @@ impl Store {
         (records, skipped)
     }
 
-    fn is_small(&self, key: &Key) -> bool {
-        self.map.get(key).is_none_or(|it| it.view().field_count() <= SMALL_CELLS_MAX)
+    fn is_cheap_to_read(&self, key: &Key) -> bool {
+        self.map.get(key).is_none_or(|it| it.view().field_count() <= CHEAP_READ_CELLS_MAX)
     }
 
     /// Whether this replica must read a key with many cells to check its candidates. It must if a candidate is from an

@@ -29,13 +29,13 @@ impl Indexes {
         &mut self,
         locked: &mut Locked<'_>,
         (key, field): (&Key, &[u8]),
-        (new, known): (&NewCell, &Seen),
+        (new, absorbed_dots): (&NewCell, &Seen),
         is_last: bool,
     ) -> bool {
         let slot = locked.slot();
         let is_plain = new.content.value().is_some()
             && new.seen.entries().is_empty()
-            && known.entries().is_empty();
+            && absorbed_dots.entries().is_empty();
         if field.is_empty() {
             is_plain
                 && locked.put_plain(new.as_cell_ref(), |old| {
@@ -44,7 +44,9 @@ impl Indexes {
         } else if let Some(entry) = locked.unpacked_mut() {
             is_plain && self.overwrite_in_large_key(entry, field, new)
         } else {
-            locked.edit(is_last, |table| self.merge_packed(table, slot, (key, field), (new, known)))
+            locked.edit(is_last, |table| {
+                self.merge_packed(table, slot, (key, field), (new, absorbed_dots))
+            })
         }
     }
 
@@ -101,7 +103,7 @@ impl Indexes {
         table: &mut Editor<'_>,
         slot: Slot,
         (key, field): (&Key, &[u8]),
-        (new, known): (&NewCell, &Seen),
+        (new, absorbed_dots): (&NewCell, &Seen),
     ) -> bool {
         let (name, cell) = (SplitField::of(field), new.as_cell_ref());
         table.prepare_for(name.role);
@@ -115,33 +117,33 @@ impl Indexes {
         // the key's earlier state, to update the key counts and the TTL index.
         let is_simple_overwrite = old.and_then(|it| it.value).and(cell.value).is_some()
             && record.control(Role::Deadline).is_none();
-        let before =
-            (!is_simple_overwrite).then(|| KeyStateBefore::of(&View::Packed(record), slot, self));
-        let (mut merged, mut sum) = (None, record.sum().unwrap_or_default());
+        let before = (!is_simple_overwrite)
+            .then(|| KeyStateBefore::capture(&View::Packed(record), slot, self));
+        let (mut merged_cell, mut hash_sum) = (None, record.hash_sum().unwrap_or_default());
         match old.map(|item| (item, item.as_cell_ref())) {
             None => self.add_cell(key, field, cell, slot.location(0)),
             Some((item, old)) => {
                 // Unless a writer overwrites its own plain value, the two versions must be compared in full, and the
                 // new one inherits the old one's causal context.
                 if item.has_context() || old.value.is_none() || !old.precedes(cell) {
-                    merged = self.successor(&item.unpack(None), new, field);
-                    let Some(merged) = &mut merged else { return false };
-                    merged.add_known(known);
+                    merged_cell = self.successor(&item.unpack(None), new, field);
+                    let Some(merged_cell) = &mut merged_cell else { return false };
+                    merged_cell.add_absorbed_dots(absorbed_dots);
                 }
                 let are_both_live = old.value.and(cell.value).is_some();
                 if are_both_live {
-                    sum.add(self.account_overwrite(key, field, [old, cell], slot.location(0)));
+                    hash_sum.add(self.account_overwrite(key, field, [old, cell], slot.location(0)));
                 } else {
                     self.displace(key, field, old);
                     self.add_cell(key, field, cell, slot.location(0));
                 }
             }
         }
-        let context = merged.as_ref().map_or([&new.seen, known], Cell::context);
+        let context = merged_cell.as_ref().map_or([&new.seen, absorbed_dots], Cell::context);
         table.put(found, &name, cell, context);
         match before {
             Some(before) => self.reindex_packed_key(table, slot, before),
-            None => table.set_sum(sum),
+            None => table.set_sum(hash_sum),
         }
         true
     }
@@ -152,20 +154,20 @@ impl Indexes {
     ///
     /// A new end marker always takes the general merge, and so does any cell while this replica withholds late writes.
     #[inline]
-    fn is_conflict_free(&self, record: &Record<'_>, of_role: Role, new: &NewCell) -> bool {
+    fn is_conflict_free(&self, record: &Record<'_>, role: Role, new: &NewCell) -> bool {
         let is_older = |control: PackedCell<'_>| match Role::of(control.stem) {
             Role::Deadline => control.as_cell_ref().stamp <= new.stamp,
             // For a count, `floor` is the stamp of its first increment. For other cells it is their own stamp.
-            _ => control.as_cell_ref().stamp <= role::floor(of_role, new.stamp, &new.content),
+            _ => control.as_cell_ref().stamp <= role::floor(role, new.stamp, &new.content),
         };
         let is_newest = || {
             !self.may_conflict(new.stamp)
                 || record.items().all(|it| it.as_cell_ref().stamp <= new.stamp)
         };
         self.late.is_none()
-            && of_role != Role::EndMarker
+            && role != Role::EndMarker
             && record.controls().all(is_older)
-            && (of_role != Role::Deadline || is_newest())
+            && (role != Role::Deadline || is_newest())
     }
 
     /// Returns the cell to store, if `new` wins over `old` and its writer had seen `old`. Its causal context then
@@ -185,8 +187,8 @@ impl Indexes {
         // A concurrent value of another type may hide the new one, which needs a conflict record.
         let may_be_hidden = self.may_conflict(new.stamp) && entry.has_other_type(field);
         let Entry { key, slot, whole, fields: Some(fields) } = entry else { return false };
-        let of_role = Role::of(field);
-        let is_simple_overwrite = matches!(of_role, Role::Hash | Role::Set | Role::Sorted)
+        let role = Role::of(field);
+        let is_simple_overwrite = matches!(role, Role::Hash | Role::Set | Role::Sorted)
             && fields.cells.is_large()
             && fields.live(Role::Deadline) + fields.live(Role::EndMarker) == 0
             && !may_be_hidden
@@ -196,17 +198,18 @@ impl Indexes {
             return false;
         };
         let old = fields.cells.at_place(position.place()).map(|(_, old)| old);
-        let Some(old) = old.filter(|old| old.is_live() && old.is_followed_by(new)) else {
+        let Some(old) = old.filter(|old| old.is_live() && old.can_share_provenance_with(new))
+        else {
             return false;
         };
 
-        fields.sum.add(self.account_overwrite(
+        fields.hash_sum.add(self.account_overwrite(
             key,
             field,
             [old.as_cell_ref(), new.as_cell_ref()],
             slot.location(position.place()),
         ));
-        let (next, old_bytes) = (old.followed_by(new), old.as_cell_ref().value_bytes());
+        let (next, old_bytes) = (old.next_version(new), old.as_cell_ref().value_bytes());
         fields.add_bytes(field.len() + new.as_cell_ref().value_bytes());
         fields.bytes -= field.len() + old_bytes;
         if let Some((old, next)) =

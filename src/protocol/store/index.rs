@@ -71,24 +71,24 @@ struct Block {
     occupied: Bits,
     /// A bitmap of the numbers at which an entry of `locations` starts. The entry applies up to the next set bit.
     location_starts: Bits,
-    /// One location for each set bit of `location_starts`, in order. Both are empty while `run` gives all locations.
+    /// One location for each set bit of `location_starts`, in order. Both are empty while `progression` gives all locations.
     locations: CellLocations,
     /// Gives the locations while `locations` is empty.
-    run: Run,
+    progression: Progression,
     /// The number of set bits in `occupied`, cached because baseline x86-64 has no instruction that counts bits.
     len: usize,
 }
 
 /// A sequence of locations in which the slot or the place increases by one with each number.
 #[derive(Clone, Copy, Debug, Default)]
-struct Run {
+struct Progression {
     /// One number within the block and its location, from which the others are computed.
     anchor: (u32, CellLocation),
     /// Whether the place goes up, rather than the slot.
     is_one_key: bool,
 }
 
-impl Run {
+impl Progression {
     /// Computes the location of a sequence number from its distance to the anchor.
     fn location(self, seq: u64) -> CellLocation {
         let (number, CellLocation { slot, place }) = self.anchor;
@@ -153,8 +153,9 @@ impl Block {
         let used = |word: usize| self.location_starts[word] | self.occupied[word];
         let is_after_all_others =
             used(word) < bit && (word + 1..self.occupied.len()).all(|later| used(later) == 0);
-        let is_given_by_run = self.locations.is_empty() && self.continues_run(seq, location);
-        if !is_given_by_run {
+        let is_given_by_progression =
+            self.locations.is_empty() && self.continues_progression(seq, location);
+        if !is_given_by_progression {
             if !is_after_all_others {
                 self.insert_within(seq, location);
             } else if self.locations.last_of_first(self.locations.len()) != Some(location) {
@@ -200,15 +201,17 @@ impl Block {
 
     /// Whether the progression yields this location for `seq`. If it does not, the block switches to storing its
     /// locations explicitly.
-    fn continues_run(&mut self, seq: u64, location: CellLocation) -> bool {
-        let (number, first) = self.run.anchor;
+    fn continues_progression(&mut self, seq: u64, location: CellLocation) -> bool {
+        let (number, first) = self.progression.anchor;
         // The first number anchors the progression, and the second decides whether the slot or the place increases.
         match self.len {
-            0 => self.run.anchor = ((seq % BLOCK) as u32, location),
-            1 if self.contains(number.into()) => self.run.is_one_key = location.slot == first.slot,
+            0 => self.progression.anchor = ((seq % BLOCK) as u32, location),
+            1 if self.contains(number.into()) => {
+                self.progression.is_one_key = location.slot == first.slot
+            }
             _ => {}
         }
-        if self.run.location(seq) == location {
+        if self.progression.location(seq) == location {
             return true;
         }
 
@@ -216,7 +219,7 @@ impl Block {
             set_bits(word).map(move |bit| word_index * WORD + u64::from(bit.trailing_zeros()))
         });
         numbers.for_each(|number| {
-            self.locations.insert(self.locations.len(), self.run.location(number))
+            self.locations.insert(self.locations.len(), self.progression.location(number))
         });
         self.location_starts = self.occupied;
         false
@@ -258,7 +261,7 @@ impl Block {
 
     fn location(&self, seq: u64) -> Option<CellLocation> {
         let stored = || self.locations.last_of_first(self.locations_up_to(seq));
-        self.contains(seq).then(|| stored().unwrap_or_else(|| self.run.location(seq)))
+        self.contains(seq).then(|| stored().unwrap_or_else(|| self.progression.location(seq)))
     }
 
     /// Returns the first present number at or after `from`. Both are relative to the block.
@@ -401,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_stores_no_locations() {
+    fn a_progression_stores_no_locations() {
         // One progression over consecutive keys, and one over the cells of a single key.
         for location in [|number| Slot(number).location(0), |number| Slot(3).location(number)] {
             let (mut index, dot) =
@@ -431,7 +434,7 @@ mod tests {
             steps in proptest::collection::vec((dots(), 0..4u8, 0..12u32), 0..300),
             is_one_key in any::<bool>(),
             has_small_keys in any::<bool>(),
-            probes in proptest::collection::vec(dots(), 20),
+            lookups in proptest::collection::vec(dots(), 20),
         ) {
             let (mut index, mut model) = (Index::default(), BTreeMap::new());
             for (dot, step, number) in steps {
@@ -463,7 +466,7 @@ mod tests {
             for (_, block) in &index.blocks {
                 prop_assert!(block.locations.len() <= COMPACT_MIN.max(2 * block.len));
             }
-            for dot in probes.into_iter().chain(model.keys().copied()) {
+            for dot in lookups.into_iter().chain(model.keys().copied()) {
                 prop_assert_eq!(index.location(dot), model.get(&dot).copied());
                 let end = Dot { seq: u64::MAX, ..dot };
                 let next = model.range(dot..=end).next().map(|(dot, _)| dot.seq);

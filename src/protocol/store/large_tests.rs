@@ -37,7 +37,7 @@ fn field(number: u32) -> Field {
 /// A `SET` replaces a hash of 20,000 fields. The totals and indexes show that at once, but freeing the cells takes
 /// several calls.
 #[test]
-fn a_large_key_is_replaced_at_once_and_freed_in_slices() {
+fn a_large_key_is_replaced_at_once_and_freed_in_steps() {
     let mut writer = Writer::new();
     writer.put(1, Field::whole_key(), Some(b"before"));
     // Fields from three origins. Every seventh is a tombstone.

@@ -94,7 +94,7 @@ impl Extent {
             Self::Named(_) | Self::Ordered(..) => 0,
         };
         let Some(fields) = entry.fields.as_deref() else { return string_bytes_read > BYTES_MAX };
-        let is_large = fields.cells.len() > CELLS_MAX || fields.bytes > BYTES_MAX;
+        let is_key_over_limits = fields.cells.len() > CELLS_MAX || fields.bytes > BYTES_MAX;
         let visits_all_cells = || match self {
             Self::Whole(_) => true,
             Self::Ordered(by, _) if !fields.cells.has_order(by, fields.live(Role::List)) => true,
@@ -112,6 +112,6 @@ impl Extent {
         string_bytes_read > BYTES_MAX
             || cells > CELLS_MAX
             || cells.saturating_mul(fields.cell_bytes_max()) > BYTES_MAX
-            || (is_large && visits_all_cells())
+            || (is_key_over_limits && visits_all_cells())
     }
 }

@@ -34,7 +34,7 @@ impl Reader {
 impl Loan<'_> {
     /// Stages a write by `origin` to a field, which must not be the whole-key field.
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
-        let Some(mut entry) = self.reader.map.large_mut(&self.key) else { return };
+        let Some(mut entry) = self.reader.map.unpacked_mut(&self.key) else { return };
         self.undo.push((field.clone(), entry.cell(&field).cloned()));
         Entry::stage(&mut entry, field, content, origin);
     }
@@ -42,7 +42,7 @@ impl Loan<'_> {
 
 impl Drop for Loan<'_> {
     fn drop(&mut self) {
-        let Some(mut entry) = self.reader.map.large_mut(&self.key) else { return };
+        let Some(mut entry) = self.reader.map.unpacked_mut(&self.key) else { return };
         let Some(fields) = entry.fields.as_mut() else { return };
         // The cells of a large key keep their places, so the dot index needs no update.
         for (field, before) in self.undo.drain(..).rev() {

@@ -29,7 +29,7 @@ use crate::protocol::model::packed::Packer;
 /// holds the writer's buffers.
 #[derive(Default)]
 pub(super) struct Slots {
-    locations: Places<Location>,
+    locations: Places<KeyLocation>,
     /// Reusable buffers: `record` for a record that is being built, and `scratch` for one of its cells.
     record: Packer,
     scratch: Packer,
@@ -40,7 +40,7 @@ pub(super) struct Slots {
 /// A key's partition of the map, and its address there.
 #[derive(Clone, Copy)]
 #[repr(Rust, packed)]
-struct Location {
+struct KeyLocation {
     partition: u8,
     handle: Handle,
 }
@@ -65,7 +65,7 @@ struct Site<'a> {
 }
 
 /// A locked key, unpacked. Dropping it stores the entry, or removes it if it has no cell.
-pub(super) struct GuardMut<'a> {
+pub(super) struct UnpackedGuard<'a> {
     locked: Locked<'a>,
     /// The entry, or `None` if the partition already stores it unpacked.
     unpacked: Option<Entry>,
@@ -87,7 +87,7 @@ impl Slots {
     /// The partition of a slot's entry, and its handle there.
     #[inline]
     pub(super) fn locate(&self, slot: usize) -> Option<(u8, Handle)> {
-        let Location { partition, handle } = *self.locations.get(slot.try_into().ok()?)?;
+        let KeyLocation { partition, handle } = *self.locations.get(slot.try_into().ok()?)?;
         Some((partition, handle))
     }
 }
@@ -201,7 +201,7 @@ impl<'a> Locked<'a> {
     }
 
     /// Unpacks the key. A new key gets an empty entry.
-    pub(super) fn unpack(self) -> GuardMut<'a> {
+    pub(super) fn unpack(self) -> UnpackedGuard<'a> {
         let unpacked = match self.stored() {
             None => Some(Entry::new(Key::from(self.key), self.slot())),
             Some(Stored::Packed(raw, head)) => Some(raw.open().unpack(head.slot)),
@@ -210,7 +210,7 @@ impl<'a> Locked<'a> {
         // The guard adds the key's estimate again when it is dropped.
         self.slots.structure_bytes -=
             self.stored().map_or(0, |it| footprint::structure(&it.view()));
-        GuardMut { locked: self, unpacked, stays_unpacked: false }
+        UnpackedGuard { locked: self, unpacked, stays_unpacked: false }
     }
 }
 
@@ -234,7 +234,7 @@ impl Site<'_> {
     /// Stores the key's new record: over the old one if it fits there, or else in a slab if it is short. If it is long,
     /// or `is_last` is false because another edit follows, it gets its own allocation with room to grow.
     #[inline]
-    fn store_record(&mut self, locations: &mut Places<Location>, record: &[u8], is_last: bool) {
+    fn store_record(&mut self, locations: &mut Places<KeyLocation>, record: &[u8], is_last: bool) {
         if let Some(handle) = self.handle.filter(|it| self.partition.fits(*it, record)) {
             self.partition.overwrite(handle, record);
         } else if is_last && record.len() <= SHORT_BYTES_MAX {
@@ -247,7 +247,7 @@ impl Site<'_> {
     }
 
     /// Stores the key in a new form, or removes it if `form` is `None`.
-    fn replace(&mut self, locations: &mut Places<Location>, form: Option<Form<'_>>) {
+    fn replace(&mut self, locations: &mut Places<KeyLocation>, form: Option<Form<'_>>) {
         let mut last_use = std::mem::take(&mut self.new_key_last_use);
         if let Some(handle) = self.handle.take() {
             // A slab fills the hole with another key's record, which then has this key's old handle.
@@ -263,7 +263,7 @@ impl Site<'_> {
         }
         if let Some(form) = form {
             let handle = self.partition.insert(self.hash, Head { slot: self.slot, last_use }, form);
-            locations.put(Location { partition: *self.partition.key(), handle });
+            locations.put(KeyLocation { partition: *self.partition.key(), handle });
             self.handle = Some(handle);
         } else if self.partition.len() == 0 {
             self.partition.release();
@@ -271,7 +271,7 @@ impl Site<'_> {
     }
 }
 
-impl Deref for GuardMut<'_> {
+impl Deref for UnpackedGuard<'_> {
     type Target = Entry;
 
     #[inline]
@@ -283,7 +283,7 @@ impl Deref for GuardMut<'_> {
     }
 }
 
-impl DerefMut for GuardMut<'_> {
+impl DerefMut for UnpackedGuard<'_> {
     #[inline]
     fn deref_mut(&mut self) -> &mut Entry {
         let entry = self.unpacked.as_mut().or_else(|| self.locked.unpacked_mut());
@@ -291,7 +291,7 @@ impl DerefMut for GuardMut<'_> {
     }
 }
 
-impl Drop for GuardMut<'_> {
+impl Drop for UnpackedGuard<'_> {
     fn drop(&mut self) {
         let Locked { site, slots: Slots { locations, record, scratch, structure_bytes }, .. } =
             &mut self.locked;

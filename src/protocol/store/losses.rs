@@ -33,7 +33,7 @@ pub(super) struct Losses {
     /// Whether conflicts are captured.
     pub(super) is_on: bool,
     /// The captured pairs, which are not yet checked against a read.
-    pub(super) records: Vec<Record>,
+    pub(super) pairs: Vec<Record>,
     /// How many pairs were left out because of `PAIRS_PER_WRITE_MAX`.
     skipped: u64,
     /// The cells that a value of another type may have hidden.
@@ -58,7 +58,7 @@ impl Losses {
     /// Captures that `winner` has replaced the concurrent `loser`, unless both are deletes, in which case nothing is
     /// lost.
     #[cold]
-    pub(super) fn record_replaced(
+    pub(super) fn capture_replaced(
         &mut self,
         key: &Key,
         winner: FieldWithCell<'_>,
@@ -66,12 +66,12 @@ impl Losses {
     ) {
         let ((_, winning_cell), (_, losing_cell)) = (winner, loser);
         if winning_cell.is_live() || losing_cell.is_live() {
-            self.record_pair(key, winner, loser);
+            self.capture_pair(key, winner, loser);
         }
     }
 
     /// Captures a pair of concurrent cells. `end_merge` and the caller of `take_losses` fill in the remaining fields.
-    fn record_pair(&mut self, key: &Key, winner: FieldWithCell<'_>, loser: FieldWithCell<'_>) {
+    fn capture_pair(&mut self, key: &Key, winner: FieldWithCell<'_>, loser: FieldWithCell<'_>) {
         let ((_, winning_cell), (_, losing_cell)) = (winner, loser);
         // A causal context at its size limit drops the dots with the lowest sequence numbers. If the loser's dot could
         // have been dropped, the winner's writer may have seen the loser after all, so capture nothing.
@@ -82,25 +82,25 @@ impl Losses {
             return;
         }
         // One winner's pairs are adjacent, so it has reached its limit if the pair that far back is its own.
-        let pair_at_limit = self.records.iter().nth_back(PAIRS_PER_WRITE_MAX - 1);
+        let pair_at_limit = self.pairs.iter().nth_back(PAIRS_PER_WRITE_MAX - 1);
         if pair_at_limit.is_some_and(|pair| pair.winner.dot() == winning_cell.dot()) {
             self.skipped += 1;
             return;
         }
         let [winner, loser] = [winner, loser].map(|(field, cell)| side(field, cell));
         let (key, at) = (key.clone(), WallTime(0));
-        self.records.push(Record { key, winner, loser, was_held: true, at, number: 0 });
+        self.pairs.push(Record { key, winner, loser, was_held: true, at, number: 0 });
     }
 
     /// Completes the pairs from index `first` on, which the merge of `new` has added. `deadline` is the key's deadline
     /// before that merge.
     #[inline]
     pub(super) fn end_merge(&mut self, first: usize, new: Dot, deadline: Option<u64>) {
-        for record in self.records.iter_mut().skip(first) {
+        for pair in self.pairs.iter_mut().skip(first) {
             // The loser was stored here, unless it is the cell that has just arrived.
-            record.was_held = record.loser.dot() != new;
+            pair.was_held = pair.loser.dot() != new;
             // The old deadline applies to both sides, except to a new write of the whole key, which has its own TTL.
-            for side in record.sides_mut() {
+            for side in pair.sides_mut() {
                 if side.dot() != new || !side.field.is_whole_key() {
                     side.expires = deadline.map(WallTime);
                 }
@@ -134,14 +134,14 @@ impl Store {
 
     /// Withdraws the pair of a cell that the last merge has replaced, because the two turn out not to be concurrent.
     pub(in crate::protocol) fn withdraw_loss(&mut self, loser: Dot) {
-        let records = &mut self.indexes.losses.records;
-        let latest = records.len().saturating_sub(PAIRS_PER_WRITE_MAX)..;
-        records.extract_if(latest, |it| it.loser.dot() == loser).for_each(drop);
+        let pairs = &mut self.indexes.losses.pairs;
+        let latest = pairs.len().saturating_sub(PAIRS_PER_WRITE_MAX)..;
+        pairs.extract_if(latest, |it| it.loser.dot() == loser).for_each(drop);
     }
 
     /// Captures the new cell at `field` and the cell at `conflicting`, which both remain stored, if they are provably
     /// concurrent.
-    pub(super) fn record_stored_pair(&mut self, key: &Key, field: &[u8], conflicting: Dot) {
+    pub(super) fn capture_stored_pair(&mut self, key: &Key, field: &[u8], conflicting: Dot) {
         let (Some(entry), Some(location)) =
             (self.map.get(key), self.indexes.index.location(conflicting))
         else {
@@ -157,22 +157,22 @@ impl Store {
         pair.sort_by_key(|(_, cell)| cell.stamp());
         let ([lower, higher], (_, stored_cell)) = (pair, stored);
         if self.indexes.are_concurrent(stored_cell, new) {
-            self.indexes.losses.record_pair(key, higher, lower);
+            self.indexes.losses.capture_pair(key, higher, lower);
         }
     }
 
     /// Drains the captured pairs, and returns records for those in which a read at `now` lacks one write's effect.
     #[inline]
     pub(in crate::protocol) fn take_losses(&mut self, now: WallTime) -> Option<LossReport> {
-        let Losses { records, hidden, .. } = &self.indexes.losses;
-        (!records.is_empty() || !hidden.is_empty()).then(|| self.evaluate_pairs(now))
+        let Losses { pairs, hidden, .. } = &self.indexes.losses;
+        (!pairs.is_empty() || !hidden.is_empty()).then(|| self.evaluate_pairs(now))
     }
 
     /// Checks the captured pairs, and then the cells that may be hidden, against reads at `now`.
     #[cold]
     fn evaluate_pairs(&mut self, now: WallTime) -> LossReport {
-        let Losses { records, skipped, .. } = &mut self.indexes.losses;
-        let (pairs, unevaluated) = (std::mem::take(records), std::mem::take(skipped));
+        let Losses { pairs, skipped, .. } = &mut self.indexes.losses;
+        let (pairs, unevaluated) = (std::mem::take(pairs), std::mem::take(skipped));
         let (mut report, mut last_hidden_winner) = (LossReport::default(), None);
         for pair in pairs {
             let stamp = pair.loser.stamp;
@@ -188,9 +188,8 @@ impl Store {
             });
             for record in [record].into_iter().chain(hidden_winner) {
                 let loser = record.loser.dot();
-                let must_report =
-                    self.indexes.causality.wrote(loser) || self.stamp(loser).is_some();
-                report.records.push((record, must_report));
+                let must_log = self.indexes.causality.wrote(loser) || self.stamp(loser).is_some();
+                report.records.push((record, must_log));
             }
         }
         // The pairs beyond the limit count as losses only if some pair that was checked is one.
@@ -198,8 +197,8 @@ impl Store {
         let recorded =
             BTreeSet::from_iter(report.records.iter().map(|(record, _)| record.loser.dot()));
         let (hidden, skipped) = self.take_hidden(&recorded);
-        let must_report = true;
-        report.records.extend(hidden.into_iter().map(|record| (record, must_report)));
+        let must_log = true;
+        report.records.extend(hidden.into_iter().map(|record| (record, must_log)));
         report.skipped += skipped;
         report
     }

@@ -24,7 +24,7 @@ use foldhash::fast::FixedState;
 use super::changes::Changes;
 use super::entry::Entry;
 use super::flushed::is_marks_key;
-use super::locked::{GuardMut, Locked, Slots};
+use super::locked::{Locked, Slots, UnpackedGuard};
 use super::partition::{Handle, Partition, Stored};
 use super::scan::Position;
 use super::view::View;
@@ -40,7 +40,7 @@ pub(super) struct Map {
     partitions: DashMap<u8, Partition, FixedState>,
     hasher: FixedState,
     /// Whether an asynchronous flush is in progress, so that a lookup must check whether it hides the key (`flushed`).
-    has_marks: AtomicBool,
+    has_flush_marks: AtomicBool,
     /// The write counters, with which readers detect concurrent changes.
     pub(super) changes: Arc<Changes>,
     /// The writer holds the gate and sets the flag while it waits for readers.
@@ -57,8 +57,8 @@ pub(super) struct Guard<'a> {
 impl Map {
     pub(super) fn new(hasher: FixedState) -> Self {
         let partitions = DashMap::with_hasher_and_shard_amount(hasher.clone(), LOCKS);
-        let (has_marks, changes, gate, is_writer_waiting) = Default::default();
-        Self { partitions, hasher, has_marks, changes, gate, is_writer_waiting }
+        let (has_flush_marks, changes, gate, is_writer_waiting) = Default::default();
+        Self { partitions, hasher, has_flush_marks, changes, gate, is_writer_waiting }
     }
 
     /// Waits while the writer waits for other readers. The caller must hold no guard.
@@ -70,12 +70,12 @@ impl Map {
     }
 
     #[inline]
-    pub(super) fn has_marks(&self) -> bool {
-        self.has_marks.load(Ordering::Acquire)
+    pub(super) fn has_flush_marks(&self) -> bool {
+        self.has_flush_marks.load(Ordering::Acquire)
     }
 
-    pub(super) fn set_has_marks(&self, has_marks: bool) {
-        self.has_marks.store(has_marks, Ordering::Release);
+    pub(super) fn set_has_flush_marks(&self, has_flush_marks: bool) {
+        self.has_flush_marks.store(has_flush_marks, Ordering::Release);
     }
 
     /// Returns the number of a key's partition, and the key's hash in that partition's table.
@@ -114,7 +114,10 @@ impl Map {
 
     /// Locks the entry of an unpacked key, such as one with many cells, for writing. Returns `None` if the key is
     /// packed or missing.
-    pub(super) fn large_mut(&self, key: &[u8]) -> Option<MappedRefMut<'_, u8, Partition, Entry>> {
+    pub(super) fn unpacked_mut(
+        &self,
+        key: &[u8],
+    ) -> Option<MappedRefMut<'_, u8, Partition, Entry>> {
         let (number, hash) = self.locate(key);
         self.lock_partition(number, key)
             .try_map(|partition| partition.unpacked_mut(partition.find(hash, key)?))
@@ -127,7 +130,7 @@ impl Map {
         let entry = self.partitions.try_entry(number).unwrap_or_else(|| self.await_readers(number));
         let mut partition = entry.or_default();
         // A change of the key that records flushes can hide keys in all partitions.
-        partition.changed_at = self.changes.mark(is_marks_key(key));
+        partition.changed_at = self.changes.record_change(is_marks_key(key));
         partition
     }
 
@@ -161,7 +164,11 @@ impl Map {
     }
 
     /// Locks and unpacks a key.
-    pub(super) fn lock_unpacked<'a>(&'a self, slots: &'a mut Slots, key: &'a [u8]) -> GuardMut<'a> {
+    pub(super) fn lock_unpacked<'a>(
+        &'a self,
+        slots: &'a mut Slots,
+        key: &'a [u8],
+    ) -> UnpackedGuard<'a> {
         self.lock(slots, key).unpack()
     }
 }

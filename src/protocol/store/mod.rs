@@ -120,7 +120,7 @@ const SKIPPED_SLOTS_MAX: usize = 1_000;
 
 /// How many blocks of garbage, each of a few dozen cells, `Store::free_garbage` frees in one call: a fraction of a
 /// millisecond.
-const GARBAGE_SLICE: usize = 64;
+const GARBAGE_BLOCKS_PER_CALL: usize = 64;
 
 /// The capacity that the list of displaced dots keeps between writes.
 const DISPLACED_CAPACITY: usize = 4_096;
@@ -394,17 +394,17 @@ impl Store {
         is_last: bool,
     ) -> Merged {
         let in_place = true;
-        self.merge_with_known(key, field, (new, &Seen::default()), is_last, in_place)
+        self.merge_with_absorbed_dots(key, field, (new, &Seen::default()), is_last, in_place)
     }
 
     /// Merges one cell, and adds `absorbed_dots` to its causal context. They are empty unless the cell comes from a
     /// snapshot, which records the versions that the cell had beaten. `in_place` allows the fast path, and only tests
     /// turn it off.
-    fn merge_with_known(
+    fn merge_with_absorbed_dots(
         &mut self,
         key: &Key,
         field: &Field,
-        (new, known): (NewCell, &Seen),
+        (new, absorbed_dots): (NewCell, &Seen),
         is_last: bool,
         in_place: bool,
     ) -> Merged {
@@ -413,7 +413,9 @@ impl Store {
         let mut locked = map.lock(slots, key);
         reader.usage.count_write(|| locked.last_use());
         // The fast path.
-        if in_place && indexes.merge_in_place(&mut locked, (key, field), (&new, known), is_last) {
+        if in_place
+            && indexes.merge_in_place(&mut locked, (key, field), (&new, absorbed_dots), is_last)
+        {
             indexes.newest = indexes.newest.max(Some(new.stamp));
             return Merged::Won { lost: Vec::new() };
         }
@@ -423,8 +425,8 @@ impl Store {
         let mut guard = locked.unpack();
         guard.stays_unpacked = !is_last;
         let entry = &mut *guard;
-        let before = KeyStateBefore::of(&entry.view(), entry.slot, indexes);
-        let (first_new_pair, old_deadline) = (indexes.losses.records.len(), before.deadline());
+        let before = KeyStateBefore::capture(&entry.view(), entry.slot, indexes);
+        let (first_new_pair, old_deadline) = (indexes.losses.pairs.len(), before.deadline());
         let records_conflicts = indexes.losses.is_on && !key.is_reserved();
         let is_removal = content.value().is_none() && !field.is_empty();
         let contested_kind =
@@ -443,8 +445,11 @@ impl Store {
         {
             indexes.losses.hidden.add_arrival(key, field, stamp);
         }
-        if !known.entries().is_empty() && matches!(merged, Merged::Won { .. }) {
-            entry.cell_mut(field).into_iter().for_each(|cell| cell.add_known(known));
+        if !absorbed_dots.entries().is_empty() && matches!(merged, Merged::Won { .. }) {
+            entry
+                .cell_mut(field)
+                .into_iter()
+                .for_each(|cell| cell.add_absorbed_dots(absorbed_dots));
         }
 
         // A cell that has replaced no concurrent version may still conflict with one that stays, such as a TTL.
@@ -474,7 +479,7 @@ impl Store {
             ConflictSearch::AmongOwn => self.find_own_conflict(key, field, stamp),
         };
         if let Some(conflicting) = conflicting {
-            self.record_stored_pair(key, field, conflicting.dot);
+            self.capture_stored_pair(key, field, conflicting.dot);
             merged = Merged::Won { lost: vec![conflicting] };
         }
         self.indexes.losses.end_merge(
@@ -522,7 +527,7 @@ impl Store {
     pub(super) fn restore(&mut self, kept: KeptCell, is_last: bool) {
         let KeptCell { stamp, seq, cell: CellWrite { key, field, content, seen }, known } = kept;
         let (new, in_place) = (NewCell { stamp, seq, content, seen }, true);
-        self.merge_with_known(&key, &field, (new, &known), is_last, in_place);
+        self.merge_with_absorbed_dots(&key, &field, (new, &known), is_last, in_place);
     }
 
     /// Returns about `bytes_max` bytes of cells from `cursor` on, and the next cursor, which is `None` at the end.
@@ -549,7 +554,8 @@ impl Store {
                 None => Left(view.cells().map(|cell| (None, cell))),
                 Some(fields) => {
                     let whole = view.whole().filter(|_| resumed.is_none());
-                    let whole = whole.map(|cell| (Some(Bookmark::Name(Field::whole_key())), cell));
+                    let whole =
+                        whole.map(|cell| (Some(Bookmark::AfterName(Field::whole_key())), cell));
                     let fields = fields.iter_after(resumed).map(|(bookmark, field, cell)| {
                         (Some(bookmark), CellView::Unpacked(field, cell))
                     });
@@ -677,7 +683,7 @@ impl Store {
 
     /// Frees a bounded number of the cells of replaced or deleted large keys.
     pub(super) fn free_garbage(&mut self) {
-        self.indexes.free_garbage(GARBAGE_SLICE);
+        self.indexes.free_garbage(GARBAGE_BLOCKS_PER_CALL);
     }
 
     pub(super) fn has_garbage(&self) -> bool {
@@ -785,7 +791,7 @@ impl Indexes {
     ) {
         // Subtract the key's hash sum instead of hashing each cell again. That sum includes the whole-key cell, which
         // stays, so add its hash back.
-        self.fingerprint.remove(fields.sum.0);
+        self.fingerprint.remove(fields.hash_sum.0);
         self.fingerprint.add(whole.map_or(0, |whole| hash_cell(key, &[], whole.as_cell_ref())));
         let first = self.displaced.len();
         self.displaced.reserve(fields.cells.len());

@@ -15,21 +15,21 @@ use crate::protocol::model::cell::Field;
 
 /// The most names in a leaf: few enough to shift for an insert. It is small in tests, so that small keys have several
 /// leaves.
-const RUN_MAX: usize = if cfg!(test) { 4 } else { 128 };
+const LEAF_NAMES_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
-type Run = VecDeque<(Field, u32)>;
+type Leaf = VecDeque<(Field, u32)>;
 
 /// A sorted map from cell names to places.
 #[derive(Clone, Default)]
 pub(super) struct SortedNames {
-    runs: VecDeque<Run>,
+    leaves: VecDeque<Leaf>,
     count: usize,
 }
 
 /// A position between two names: the index of a leaf, and the number of that leaf's names before the position.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Boundary {
-    run: usize,
+    leaf: usize,
     offset: usize,
 }
 
@@ -39,16 +39,16 @@ impl SortedNames {
     }
 
     fn first(&self) -> Option<&Field> {
-        self.runs.front()?.front().map(|(name, _)| name)
+        self.leaves.front()?.front().map(|(name, _)| name)
     }
 
     /// Frees the last leaf, as one step of an incremental drop. Returns false if none was left.
     pub(super) fn free_step(&mut self) -> bool {
-        self.runs.pop_back().is_some()
+        self.leaves.pop_back().is_some()
     }
 
     fn last(&self) -> Option<&Field> {
-        self.runs.back()?.back().map(|(name, _)| name)
+        self.leaves.back()?.back().map(|(name, _)| name)
     }
 
     /// Returns `Less` if `name` sorts before all stored names, `Greater` if after all of them, and otherwise `Equal`.
@@ -65,99 +65,104 @@ impl SortedNames {
     /// Returns the position just before `name`: as `Ok` if the name is stored, and otherwise as `Err`.
     fn search(&self, name: &[u8]) -> Result<Boundary, Boundary> {
         match self.compare_to_bounds(name) {
-            Ordering::Less => return Err(Boundary { run: 0, offset: 0 }),
+            Ordering::Less => return Err(Boundary { leaf: 0, offset: 0 }),
             Ordering::Greater => return Err(self.end()),
             Ordering::Equal => {}
         }
-        let ends_before = |run: &Run| run.back().is_some_and(|(last, _)| last.as_bytes() < name);
-        let run = self.runs.partition_point(ends_before);
+        let ends_before = |leaf: &Leaf| leaf.back().is_some_and(|(last, _)| last.as_bytes() < name);
+        let leaf = self.leaves.partition_point(ends_before);
         let found = self
-            .runs
-            .get(run)
+            .leaves
+            .get(leaf)
             .map(|names| names.binary_search_by(|(other, _)| other.as_bytes().cmp(name)));
         match found {
-            Some(Ok(offset)) => Ok(Boundary { run, offset }),
-            Some(Err(offset)) => Err(Boundary { run, offset }),
+            Some(Ok(offset)) => Ok(Boundary { leaf, offset }),
+            Some(Err(offset)) => Err(Boundary { leaf, offset }),
             None => Err(self.end()),
         }
     }
 
     /// Returns the position after the last name.
     fn end(&self) -> Boundary {
-        Boundary { run: self.runs.len(), offset: 0 }
+        Boundary { leaf: self.leaves.len(), offset: 0 }
     }
 
     /// The place of the cell with this name.
     pub(super) fn get(&self, name: &[u8]) -> Option<u32> {
-        let Boundary { run, offset } = self.search(name).ok()?;
-        self.runs.get(run)?.get(offset).map(|(_, place)| *place)
+        let Boundary { leaf, offset } = self.search(name).ok()?;
+        self.leaves.get(leaf)?.get(offset).map(|(_, place)| *place)
     }
 
     /// Adds a name that is not stored yet.
     pub(super) fn insert(&mut self, name: Field, place: u32) {
         self.count += 1;
         let boundary = match self.compare_to_bounds(name.as_bytes()) {
-            Ordering::Less => match self.runs.front_mut().filter(|run| run.len() < RUN_MAX) {
-                Some(run) => return run.push_front((name, place)),
-                None => return self.runs.push_front([(name, place)].into()),
-            },
-            Ordering::Greater => match self.runs.back_mut().filter(|run| run.len() < RUN_MAX) {
-                Some(run) => return run.push_back((name, place)),
-                None => return self.runs.push_back([(name, place)].into()),
-            },
+            Ordering::Less => {
+                match self.leaves.front_mut().filter(|leaf| leaf.len() < LEAF_NAMES_MAX) {
+                    Some(leaf) => return leaf.push_front((name, place)),
+                    None => return self.leaves.push_front([(name, place)].into()),
+                }
+            }
+            Ordering::Greater => {
+                match self.leaves.back_mut().filter(|leaf| leaf.len() < LEAF_NAMES_MAX) {
+                    Some(leaf) => return leaf.push_back((name, place)),
+                    None => return self.leaves.push_back([(name, place)].into()),
+                }
+            }
             Ordering::Equal => self.search(name.as_bytes()).unwrap_or_else(|boundary| boundary),
         };
-        let Some(run) = self.runs.get_mut(boundary.run) else { return };
-        if run.len() < RUN_MAX {
-            return run.insert(boundary.offset, (name, place));
+        let Some(leaf) = self.leaves.get_mut(boundary.leaf) else { return };
+        if leaf.len() < LEAF_NAMES_MAX {
+            return leaf.insert(boundary.offset, (name, place));
         }
         // Split the leaf before inserting, or it would grow and keep the extra capacity.
-        let middle = run.len() / 2;
-        let mut upper_half = run.split_off(middle);
+        let middle = leaf.len() / 2;
+        let mut upper_half = leaf.split_off(middle);
         match boundary.offset.checked_sub(middle) {
             Some(offset) => upper_half.insert(offset, (name, place)),
-            None => run.insert(boundary.offset, (name, place)),
+            None => leaf.insert(boundary.offset, (name, place)),
         }
-        self.runs.insert(boundary.run + 1, upper_half);
+        self.leaves.insert(boundary.leaf + 1, upper_half);
     }
 
     pub(super) fn remove(&mut self, name: &[u8]) {
-        let Ok(Boundary { run: run_index, offset }) = self.search(name) else { return };
-        let Some(run) = self.runs.get_mut(run_index) else { return };
-        run.remove(offset);
+        let Ok(Boundary { leaf: leaf_index, offset }) = self.search(name) else { return };
+        let Some(leaf) = self.leaves.get_mut(leaf_index) else { return };
+        leaf.remove(offset);
         self.count -= 1;
-        let remaining = run.len();
+        let remaining = leaf.len();
         if remaining == 0 {
-            self.runs.remove(run_index);
-        } else if remaining <= RUN_MAX / 4 {
-            self.merge_with_next(run_index);
+            self.leaves.remove(leaf_index);
+        } else if remaining <= LEAF_NAMES_MAX / 4 {
+            self.merge_with_next(leaf_index);
         }
     }
 
     /// Merges a short leaf with the next one, if the result is at most half full.
-    fn merge_with_next(&mut self, run_index: usize) {
-        let lengths = [run_index, run_index + 1].map(|run| self.runs.get(run).map(VecDeque::len));
+    fn merge_with_next(&mut self, leaf_index: usize) {
+        let lengths =
+            [leaf_index, leaf_index + 1].map(|leaf| self.leaves.get(leaf).map(VecDeque::len));
         let [Some(short), Some(next)] = lengths else { return };
-        if short + next <= RUN_MAX / 2
-            && let Some(mut next) = self.runs.remove(run_index + 1)
-            && let Some(run) = self.runs.get_mut(run_index)
+        if short + next <= LEAF_NAMES_MAX / 2
+            && let Some(mut next) = self.leaves.remove(leaf_index + 1)
+            && let Some(leaf) = self.leaves.get_mut(leaf_index)
         {
-            run.append(&mut next);
+            leaf.append(&mut next);
         }
     }
 
     /// How many names come before this one.
     pub(super) fn count_before(&self, name: &[u8]) -> usize {
-        let Boundary { run, offset } = self.search(name).unwrap_or_else(|boundary| boundary);
+        let Boundary { leaf, offset } = self.search(name).unwrap_or_else(|boundary| boundary);
         let count_names =
-            |runs: &mut dyn Iterator<Item = &Run>| runs.map(VecDeque::len).sum::<usize>();
+            |leaves: &mut dyn Iterator<Item = &Leaf>| leaves.map(VecDeque::len).sum::<usize>();
         // Count from the nearer end.
-        let in_earlier_runs = if run <= self.runs.len() / 2 {
-            count_names(&mut self.runs.range(..run))
+        let in_earlier_leaves = if leaf <= self.leaves.len() / 2 {
+            count_names(&mut self.leaves.range(..leaf))
         } else {
-            self.count - count_names(&mut self.runs.range(run..))
+            self.count - count_names(&mut self.leaves.range(leaf..))
         };
-        in_earlier_runs + offset
+        in_earlier_leaves + offset
     }
 
     /// Returns the position after the first `number` names. It walks there from the nearer end.
@@ -179,7 +184,7 @@ impl SortedNames {
     /// Iterates over the places of the names whose indexes in the sorted order are in `span`.
     pub(super) fn part(&self, span: std::ops::Range<usize>) -> Range<'_> {
         Range {
-            runs: &self.runs,
+            leaves: &self.leaves,
             from: self.boundary_after(span.start),
             to: self.boundary_after(span.end),
         }
@@ -193,7 +198,7 @@ impl SortedNames {
             Err(boundary) => (boundary, boundary),
         };
         let from = match from {
-            Bound::Unbounded => Boundary { run: 0, offset: 0 },
+            Bound::Unbounded => Boundary { leaf: 0, offset: 0 },
             Bound::Included(name) => around(name).0,
             Bound::Excluded(name) => around(name).1,
         };
@@ -202,14 +207,14 @@ impl SortedNames {
             Bound::Included(name) => around(name).1,
             Bound::Excluded(name) => around(name).0,
         };
-        Range { runs: &self.runs, from, to }
+        Range { leaves: &self.leaves, from, to }
     }
 }
 
 /// An iterator over the places of the cells between two positions, in the order of their names.
 #[derive(Clone)]
 pub(super) struct Range<'a> {
-    runs: &'a VecDeque<Run>,
+    leaves: &'a VecDeque<Leaf>,
     from: Boundary,
     to: Boundary,
 }
@@ -218,32 +223,35 @@ impl Range<'_> {
     /// Skips `count` names at the front, a leaf at a time.
     fn skip_front(&mut self, mut count: usize) {
         while self.from < self.to {
-            let is_only_run = self.from.run == self.to.run;
-            let end = self.runs.get(self.from.run).map_or(0, VecDeque::len);
-            let available = (if is_only_run { self.to.offset } else { end }) - self.from.offset;
+            let is_only_leaf = self.from.leaf == self.to.leaf;
+            let end = self.leaves.get(self.from.leaf).map_or(0, VecDeque::len);
+            let available = (if is_only_leaf { self.to.offset } else { end }) - self.from.offset;
             if count < available {
                 self.from.offset += count;
                 return;
             }
             count -= available;
-            self.from =
-                if is_only_run { self.to } else { Boundary { run: self.from.run + 1, offset: 0 } };
+            self.from = if is_only_leaf {
+                self.to
+            } else {
+                Boundary { leaf: self.from.leaf + 1, offset: 0 }
+            };
         }
     }
 
     /// Skips `count` names at the back, a leaf at a time.
     fn skip_back(&mut self, mut count: usize) {
         while self.from < self.to {
-            let is_only_run = self.from.run == self.to.run;
-            let available = self.to.offset - if is_only_run { self.from.offset } else { 0 };
+            let is_only_leaf = self.from.leaf == self.to.leaf;
+            let available = self.to.offset - if is_only_leaf { self.from.offset } else { 0 };
             if count < available {
                 self.to.offset -= count;
                 return;
             }
             count -= available;
-            let run = self.to.run.saturating_sub(1);
-            let before = Boundary { run, offset: self.runs.get(run).map_or(0, VecDeque::len) };
-            self.to = if is_only_run { self.from } else { before };
+            let leaf = self.to.leaf.saturating_sub(1);
+            let before = Boundary { leaf, offset: self.leaves.get(leaf).map_or(0, VecDeque::len) };
+            self.to = if is_only_leaf { self.from } else { before };
         }
     }
 }
@@ -258,12 +266,12 @@ impl Iterator for Range<'_> {
 
     fn next(&mut self) -> Option<u32> {
         while self.from < self.to {
-            let run = self.runs.get(self.from.run)?;
-            if let Some((_, place)) = run.get(self.from.offset) {
+            let leaf = self.leaves.get(self.from.leaf)?;
+            if let Some((_, place)) = leaf.get(self.from.offset) {
                 self.from.offset += 1;
                 return Some(*place);
             }
-            self.from = Boundary { run: self.from.run + 1, offset: 0 };
+            self.from = Boundary { leaf: self.from.leaf + 1, offset: 0 };
         }
         None
     }
@@ -279,10 +287,10 @@ impl DoubleEndedIterator for Range<'_> {
         while self.from < self.to {
             if let Some(offset) = self.to.offset.checked_sub(1) {
                 self.to.offset = offset;
-                return self.runs.get(self.to.run)?.get(offset).map(|(_, place)| *place);
+                return self.leaves.get(self.to.leaf)?.get(offset).map(|(_, place)| *place);
             }
-            let run = self.to.run.checked_sub(1)?;
-            self.to = Boundary { run, offset: self.runs.get(run)?.len() };
+            let leaf = self.to.leaf.checked_sub(1)?;
+            self.to = Boundary { leaf, offset: self.leaves.get(leaf)?.len() };
         }
         None
     }
@@ -349,7 +357,7 @@ mod tests {
                     }
                     _ => {}
                 }
-                prop_assert!(names.runs.iter().all(|run| (1..=RUN_MAX).contains(&run.len())));
+                prop_assert!(names.leaves.iter().all(|leaf| (1..=LEAF_NAMES_MAX).contains(&leaf.len())));
             }
             prop_assert_eq!(names.len(), map.len());
             for name in 0..=u8::MAX {

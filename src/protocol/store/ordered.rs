@@ -10,7 +10,7 @@ use either::Either::{Left, Right};
 
 use super::cells::Cells;
 use super::names::SortedNames;
-use super::orders::{Edge, Order, hash, hash_rank, score_rank};
+use super::orders::{Edge, Order, hash, hash_sort_prefix, score_sort_number};
 use super::record::SplitField;
 use super::view::View;
 use super::visible::Kind;
@@ -38,11 +38,11 @@ enum Form<'a> {
 
 impl<'a> Ordered<'a> {
     /// Orders the live cells of one role, such as the fields of a hash.
-    pub(super) fn new(view: &View<'a>, by: Order, of_role: Role) -> Self {
+    pub(super) fn new(view: &View<'a>, by: Order, role: Role) -> Self {
         if let Some((names, cells)) =
             view.fields().and_then(|it| Some((it.cells.order(by)?, &it.cells)))
         {
-            let (from, to) = of_role.range();
+            let (from, to) = role.range();
             // An order by hash has the members of all types, grouped by role.
             let span = match by {
                 Order::Hash | Order::Slice(_) => names.count_before(&from)..names.count_before(&to),
@@ -50,10 +50,11 @@ impl<'a> Ordered<'a> {
             };
             return Self(Form::Many { names, cells, span });
         }
-        let mut few = Vec::with_capacity(view.live(of_role));
-        view.named(of_role).for_each(|(name, value)| {
-            let rank = if by == Order::Score { score_rank(role::score(value)) } else { hash(name) };
-            few.push((rank, (name, value)));
+        let mut few = Vec::with_capacity(view.live(role));
+        view.named(role).for_each(|(name, value)| {
+            let sort_number =
+                if by == Order::Score { score_sort_number(role::score(value)) } else { hash(name) };
+            few.push((sort_number, (name, value)));
         });
         Self(Form::Few(few))
     }
@@ -70,10 +71,10 @@ impl<'a> Ordered<'a> {
     fn count_before(&self, point: &[u8], prefix_bytes: usize) -> usize {
         match &self.0 {
             Form::Few(few) => {
-                let (rank, name) =
+                let (sort_number, name) =
                     point[prefix_bytes..].split_first_chunk().expect("a rank has a number");
-                let point = (u64::from_be_bytes(*rank), name);
-                few.iter().filter(|(rank, (name, _))| (*rank, *name) < point).count()
+                let point = (u64::from_be_bytes(*sort_number), name);
+                few.iter().filter(|(sort_number, (name, _))| (*sort_number, *name) < point).count()
             }
             Form::Many { names, span, .. } => {
                 names.count_before(point).clamp(span.start, span.end) - span.start
@@ -84,13 +85,13 @@ impl<'a> Ordered<'a> {
     /// Counts the members before this point in the order by score.
     pub(in crate::protocol) fn before_score(&self, score: f64, edge: Edge<'_>) -> usize {
         let prefix_bytes = 0;
-        self.count_before(&edge.rank(score), prefix_bytes)
+        self.count_before(&edge.sort_key(score), prefix_bytes)
     }
 
     /// Counts the members with a smaller hash.
     pub(in crate::protocol) fn before_hash(&self, kind: Kind, hash: u64) -> usize {
         let prefix_bytes = 1;
-        self.count_before(&hash_rank(kind.role(), hash), prefix_bytes)
+        self.count_before(&hash_sort_prefix(kind.role(), hash), prefix_bytes)
     }
 
     /// Iterates over the members whose indexes are in `wanted`.
@@ -104,12 +105,15 @@ impl<'a> Ordered<'a> {
             Form::Few(few) => {
                 // Sort plain integers, with the sort number in the high half and the member's index in the low half.
                 // The cast to `usize` leaves only the index.
-                let sort_keys =
-                    (0..).zip(few).map(|(index, (rank, _))| u128::from(*rank) << 64 | index);
-                Left(sorted_part(sort_keys.collect(), start..end).into_iter().map(|sort_key| {
-                    let (_, member) = few[sort_key as usize];
-                    member
-                }))
+                let tagged_numbers = (0..)
+                    .zip(few)
+                    .map(|(index, (sort_number, _))| u128::from(*sort_number) << 64 | index);
+                Left(sorted_part(tagged_numbers.collect(), start..end).into_iter().map(
+                    |tagged_number| {
+                        let (_, member) = few[tagged_number as usize];
+                        member
+                    },
+                ))
             }
             Form::Many { names, cells, span } => {
                 Right(names.part(span.start + start..span.start + end).filter_map(|place| {

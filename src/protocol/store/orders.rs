@@ -164,16 +164,16 @@ impl Orders {
 
     pub(super) fn insert(&mut self, field: &[u8], cell: &Cell, place: u32) {
         for (by, order) in self.orders_to_update(field) {
-            if let Some(rank) = rank(by, field, cell) {
-                order.insert(rank, place);
+            if let Some(sort_key) = sort_key(by, field, cell) {
+                order.insert(sort_key, place);
             }
         }
     }
 
     pub(super) fn remove(&mut self, field: &[u8], cell: &Cell) {
         for (by, order) in self.orders_to_update(field) {
-            if let Some(rank) = rank(by, field, cell) {
-                order.remove(rank.as_bytes());
+            if let Some(sort_key) = sort_key(by, field, cell) {
+                order.remove(sort_key.as_bytes());
             }
         }
     }
@@ -186,10 +186,10 @@ impl Orders {
             if same_liveness && (by != Order::Score || old.content == new.content) {
                 continue;
             }
-            if let Some(old) = rank(by, field, old) {
+            if let Some(old) = sort_key(by, field, old) {
                 order.remove(old.as_bytes());
             }
-            if let Some(new) = rank(by, field, new) {
+            if let Some(new) = sort_key(by, field, new) {
                 order.insert(new, place);
             }
         }
@@ -198,31 +198,32 @@ impl Orders {
 
 /// Builds the order `by` from these cells.
 fn build<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>) -> SortedNames {
-    let ranked = cells.filter_map(|(place, field, cell)| Some((rank(by, field, cell)?, place)));
-    let mut ranked: Vec<(Field, u32)> = ranked.collect();
-    ranked.sort_unstable_by(|one, other| one.0.as_bytes().cmp(other.0.as_bytes()));
+    let entries =
+        cells.filter_map(|(place, field, cell)| Some((sort_key(by, field, cell)?, place)));
+    let mut entries: Vec<(Field, u32)> = entries.collect();
+    entries.sort_unstable_by(|one, other| one.0.as_bytes().cmp(other.0.as_bytes()));
     let mut order = SortedNames::default();
-    ranked.into_iter().for_each(|(rank, place)| order.insert(rank, place));
+    entries.into_iter().for_each(|(sort_key, place)| order.insert(sort_key, place));
     order
 }
 
 /// Returns a cell's sort key in the order `by`, or `None` if that order excludes the cell.
-fn rank(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
-    let of_role = Role::of(field);
+fn sort_key(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
+    let role = Role::of(field);
     if by == Order::Name {
-        let is_included = of_role == Role::EndMarker || (cell.is_live() && of_role != Role::List);
+        let is_included = role == Role::EndMarker || (cell.is_live() && role != Role::List);
         return is_included.then(|| Field::new(field));
     }
     let value = cell.content.value()?;
-    match (by, of_role) {
+    match (by, role) {
         (Order::Place, Role::List) => Some(Field::new(field)),
         (Order::Score, Role::Sorted) => {
-            Some(Field::new(&Edge::At(role::name(field)).rank(role::score(value))))
+            Some(Field::new(&Edge::At(role::name(field)).sort_key(role::score(value))))
         }
         (Order::Hash | Order::Slice(_), _) => {
             let is_included = |hash: &u64| by == Order::Hash || by == Order::Slice(slice_of(*hash));
             let hash = hash_of_field(field).filter(is_included)?;
-            Some(Field::new(&[&hash_rank(of_role, hash)[..], role::name(field)].concat()))
+            Some(Field::new(&[&hash_sort_prefix(role, hash)[..], role::name(field)].concat()))
         }
         _ => None,
     }
@@ -247,17 +248,17 @@ pub(in crate::protocol) fn hash(name: &[u8]) -> u64 {
 
 /// Returns the common prefix of the sort keys of cells with this role and hash: the role's first byte, and then the
 /// hash.
-pub(super) fn hash_rank(of_role: Role, hash: u64) -> [u8; 9] {
-    let mut rank = [0; 9];
-    let ([role_byte], _) = of_role.range();
-    rank[0] = role_byte;
-    rank[1..].copy_from_slice(&hash.to_be_bytes());
-    rank
+pub(super) fn hash_sort_prefix(role: Role, hash: u64) -> [u8; 9] {
+    let mut sort_key = [0; 9];
+    let ([role_byte], _) = role.range();
+    sort_key[0] = role_byte;
+    sort_key[1..].copy_from_slice(&hash.to_be_bytes());
+    sort_key
 }
 
 /// Returns an integer that sorts as the score does. The sign of zero is ignored.
 #[inline]
-pub(super) fn score_rank(score: f64) -> u64 {
+pub(super) fn score_sort_number(score: f64) -> u64 {
     // Adding zero turns -0.0 into 0.0. Setting the sign bit puts positive scores above negative ones, and inverting a
     // negative score reverses its order.
     let bits = (score + 0.0).to_bits();
@@ -279,8 +280,8 @@ pub(in crate::protocol) enum Edge<'a> {
 
 impl Edge<'_> {
     /// Returns the sort key of this point in the order by score.
-    pub(super) fn rank(self, score: f64) -> Vec<u8> {
-        let bits = score_rank(score);
+    pub(super) fn sort_key(self, score: f64) -> Vec<u8> {
+        let bits = score_sort_number(score);
         match self {
             Self::First => bits.to_be_bytes().to_vec(),
             Self::At(name) => [&bits.to_be_bytes()[..], name].concat(),

@@ -152,7 +152,7 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
             let (field, content) = (random_field(rng, kind, names), random_content(rng, stamp));
             let seen = if rng.bool() { packed.seen(&key, &field, origin) } else { Seen::default() };
             // Sometimes the cell comes from a snapshot, which lists a version that the cell had beaten.
-            let known = Seen::from_entries(Vec::from_iter(
+            let absorbed_dots = Seen::from_entries(Vec::from_iter(
                 (rng.u8(..9) == 0).then_some(Dot { origin: Origin(7), seq }),
             ))
             .unwrap();
@@ -176,13 +176,19 @@ fn a_packed_key_merges_and_reads_as_one_that_is_never_packed() {
             });
             assert_eq!(one, other, "seed {seed}, step {step}");
 
-            let new =
-                || (NewCell { stamp, seq, content: content.clone(), seen: seen.clone() }, &known);
+            let new = || {
+                (
+                    NewCell { stamp, seq, content: content.clone(), seen: seen.clone() },
+                    &absorbed_dots,
+                )
+            };
             // A key stays unpacked as long as no cell is the last of its write.
             let (is_last, in_place) = (rng.u8(..4) > 0, true);
-            let packed_result = packed.merge_with_known(&key, &field, new(), is_last, in_place);
+            let packed_result =
+                packed.merge_with_absorbed_dots(&key, &field, new(), is_last, in_place);
             let (is_last, in_place) = (false, false);
-            let unpacked_result = unpacked.merge_with_known(&key, &field, new(), is_last, in_place);
+            let unpacked_result =
+                unpacked.merge_with_absorbed_dots(&key, &field, new(), is_last, in_place);
             assert_eq!(
                 with_sorted_losers(packed_result),
                 with_sorted_losers(unpacked_result),

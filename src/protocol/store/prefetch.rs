@@ -152,7 +152,7 @@ fn prefetch_group(group: &[(&Reader, impl PrefetchTarget)], on_dot: Option<impl 
     }
     // Step 4: read the headers of the fields.
     for (fields, _) in &keys_with_fields {
-        black_box((fields.sum, fields.members(), fields.cells.is_large()));
+        black_box((fields.hash_sum, fields.member_count(), fields.cells.is_large()));
     }
     // Step 5: find the cells. The processor looks only some 200 instructions ahead, so the names are hashed in a pass
     // of their own, and the pass that misses the cache does no other work.

@@ -61,7 +61,7 @@ impl Reader {
     #[inline]
     pub fn undivided<T>(&self, read: impl FnOnce(&Self) -> T) -> Option<T> {
         self.map.yield_to_writer();
-        let before = self.map.changes.count();
+        let before = self.map.changes.write_count();
         let found = before.is_multiple_of(2).then(|| read(self));
         found.filter(|_| !self.map.changes.has_multi_cell_write_after(before))
     }
@@ -79,9 +79,9 @@ impl Reader {
     {
         let (changes, map) = (&self.map.changes, &self.map);
         map.yield_to_writer();
-        let before = changes.count();
+        let before = changes.write_count();
         let found = read(self);
-        let is_store_unchanged = before.is_multiple_of(2) && changes.count() == before;
+        let is_store_unchanged = before.is_multiple_of(2) && changes.write_count() == before;
         let is_intact = is_store_unchanged
             || (!changes.has_global_change_after(before)
                 && keys().into_iter().all(|key| map.changed_at(key.as_ref()) <= before));

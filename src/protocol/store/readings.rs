@@ -166,8 +166,8 @@ impl KeyRead<'_> {
     fn is_of_visible_type(&self, cell: &CellView<'_>) -> bool {
         let field = cell.field();
         // Strings and counters are one type, whose role is `Count`.
-        let of_role = if field.is_whole_key() { Role::Count } else { Role::of(&field) };
-        cell.is_live() && self.visible.kind().map(Kind::role) == Some(of_role)
+        let role = if field.is_whole_key() { Role::Count } else { Role::of(&field) };
+        cell.is_live() && self.visible.kind().map(Kind::role) == Some(role)
     }
 
     /// Whether a read shows the write's effect, whether from its own cell or from another with the same value.
@@ -183,10 +183,10 @@ impl KeyRead<'_> {
                 && entry.string() == Some(value)
                 && survives_increments;
         }
-        let of_role = Role::of(field);
-        let is_of_type = kind.map(Kind::role) == Some(of_role);
+        let role = Role::of(field);
+        let is_of_type = kind.map(Kind::role) == Some(role);
         let stored = entry.cell(field).and_then(|it| it.value());
-        match (of_role, value) {
+        match (role, value) {
             // The marker of an expiry has no effect that a reader could miss.
             (Role::EndMarker, _) => true,
             (Role::Deadline, _) => {
@@ -221,11 +221,11 @@ impl KeyRead<'_> {
     fn visible_instead_of(&self, other: Side, loser: &Side) -> Option<Side> {
         let Some(kind) = self.visible.kind() else { return Some(other) };
         let is_concurrent = |cell: &CellView<'_>| {
-            let ((seen, known), dot) = (cell.context(), loser.dot());
+            let ((seen, absorbed_dots), dot) = (cell.context(), loser.dot());
             let successor = Dot { seq: dot.seq.saturating_add(1), ..dot };
             // The loser is a delete, and this cell has also beaten the deleter's next write. So the deleter had already
             // undone its own delete, and the delete has not lost to this cell.
-            let is_rewritten = loser.content.value().is_none() && known.contains(successor);
+            let is_rewritten = loser.content.value().is_none() && absorbed_dots.contains(successor);
             cell.dot().origin != dot.origin && !seen.contains(dot) && !is_rewritten
         };
         let can_be_winner =

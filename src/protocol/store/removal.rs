@@ -50,7 +50,7 @@ impl Store {
             self.indexes.flush_marks.recount(post_flush, &entry.view(), entry.slot);
             if field.is_empty() || role_of(&key, &field) == Role::EndMarker {
                 beaten.merge(old.seen());
-                beaten.merge(old.known());
+                beaten.merge(old.absorbed_dots());
             }
         }
         Some(beaten)
@@ -122,7 +122,7 @@ impl Store {
                 return false;
             }
             // A merge would skip a version with the same stamp, so remove the stored one first.
-            let before = KeyStateBefore::of(&entry.view(), entry.slot, &self.indexes);
+            let before = KeyStateBefore::capture(&entry.view(), entry.slot, &self.indexes);
             let Some(old) = entry.take(&cell.field, &mut self.indexes.index) else { return false };
             self.indexes.remove_cell(&cell.key, &cell.field, old.as_cell_ref());
             self.indexes.reindex_key(&mut entry, before);
@@ -137,15 +137,15 @@ impl Store {
         for slot in 0..self.slots() {
             let Some(key) = &self.key_at(Slot(slot as u32)) else { continue };
             let mut entry = self.map.lock_unpacked(&mut self.slots, key);
-            let sum = entry.recompute_sum();
-            fingerprint.add(sum.0);
+            let hash_sum = entry.recompute_sum();
+            fingerprint.add(hash_sum.0);
             if key.is_reserved() {
-                reserved.add(sum.0);
+                reserved.add(hash_sum.0);
                 continue;
             }
-            let before = KeyStateBefore::of(&entry.view(), entry.slot, &self.indexes);
+            let before = KeyStateBefore::capture(&entry.view(), entry.slot, &self.indexes);
             if let Some(fields) = &mut entry.fields {
-                fields.sum = sum;
+                fields.hash_sum = hash_sum;
             }
             self.indexes.update_ttl_index(&entry, before);
         }

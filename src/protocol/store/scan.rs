@@ -28,7 +28,7 @@ const PARTITION_BITS: u32 = u8::BITS;
 
 /// A bit that is set in every cursor but 0. A cursor without it is from release 0.2.0, and restarts the scan of this
 /// store.
-const CURSOR_MARK: u64 = 1 << (POSITION_BITS + CURSOR_SHARD_BITS);
+const CURSOR_FORMAT_BIT: u64 = 1 << (POSITION_BITS + CURSOR_SHARD_BITS);
 
 /// Each page costs a pass over its partition. So pages grow until a partition takes about this many, unless the
 /// caller's `count_max` keeps them smaller.
@@ -58,8 +58,8 @@ impl Position {
 
     /// Decodes a cursor. One whose highest bit is not `CURSOR_FORMAT_BIT` gives the start of the order.
     pub(in crate::protocol) fn from_cursor(cursor: u64) -> Self {
-        Self(if cursor / CURSOR_MARK == 1 {
-            (cursor % CURSOR_MARK) >> CURSOR_SHARD_BITS
+        Self(if cursor / CURSOR_FORMAT_BIT == 1 {
+            (cursor % CURSOR_FORMAT_BIT) >> CURSOR_SHARD_BITS
         } else {
             0
         })
@@ -67,7 +67,7 @@ impl Position {
 
     /// Encodes the position as a cursor, which is 0 after the last key.
     pub(in crate::protocol) fn cursor(self) -> u64 {
-        if self == Self::END { 0 } else { CURSOR_MARK | self.0 << CURSOR_SHARD_BITS }
+        if self == Self::END { 0 } else { CURSOR_FORMAT_BIT | self.0 << CURSOR_SHARD_BITS }
     }
 
     #[inline]

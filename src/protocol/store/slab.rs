@@ -7,7 +7,7 @@ use super::index::Slot;
 use super::last_use::LastUse;
 
 /// The size of a block: one that allocators do not round up, and small, as a store has thousands of slabs.
-const CHUNK_BYTES: usize = 8_192;
+const BLOCK_BYTES: usize = 8_192;
 
 /// A block is zeroed this many bytes at a time, so that the memory for the next records is in the cache.
 const AHEAD_BYTES: usize = 2_048;
@@ -22,8 +22,8 @@ pub(super) struct Head {
 pub(super) struct Slab {
     /// The bytes that each record takes, padding included.
     pub(super) size: u32,
-    records_per_chunk: u32,
-    chunks: Vec<Vec<u8>>,
+    records_per_block: u32,
+    blocks: Vec<Vec<u8>>,
     /// The metadata of each record, by index.
     heads: Vec<Head>,
 }
@@ -32,8 +32,8 @@ impl Slab {
     pub(super) fn new(size: u32) -> Self {
         Self {
             size,
-            records_per_chunk: CHUNK_BYTES as u32 / size,
-            chunks: Vec::new(),
+            records_per_block: BLOCK_BYTES as u32 / size,
+            blocks: Vec::new(),
             heads: Vec::new(),
         }
     }
@@ -45,14 +45,14 @@ impl Slab {
     /// Returns the index of a record's block, and the record's byte range there.
     #[inline]
     fn span(&self, index: u32) -> (usize, std::ops::Range<usize>) {
-        let start = (index % self.records_per_chunk * self.size) as usize;
-        ((index / self.records_per_chunk) as usize, start..start + self.size as usize)
+        let start = (index % self.records_per_block * self.size) as usize;
+        ((index / self.records_per_block) as usize, start..start + self.size as usize)
     }
 
     #[inline]
     pub(super) fn bytes(&self, index: u32) -> &[u8] {
-        let (chunk, span) = self.span(index);
-        &self.chunks[chunk][span]
+        let (block, span) = self.span(index);
+        &self.blocks[block][span]
     }
 
     #[inline]
@@ -62,39 +62,39 @@ impl Slab {
 
     #[inline]
     pub(super) fn overwrite(&mut self, index: u32, record: &[u8]) {
-        let (chunk, span) = self.span(index);
-        self.chunks[chunk][span][..record.len()].copy_from_slice(record);
+        let (block, span) = self.span(index);
+        self.blocks[block][span][..record.len()].copy_from_slice(record);
     }
 
     pub(super) fn push(&mut self, head: Head, record: &[u8]) {
-        let (chunk, span) = self.span(self.len());
-        if chunk == self.chunks.len() {
+        let (block, span) = self.span(self.len());
+        if block == self.blocks.len() {
             // The first block grows on demand.
-            self.chunks.push(Vec::with_capacity(if chunk == 0 { 0 } else { CHUNK_BYTES }));
+            self.blocks.push(Vec::with_capacity(if block == 0 { 0 } else { BLOCK_BYTES }));
         }
-        let chunk = &mut self.chunks[chunk];
-        if chunk.len() < span.end {
+        let block = &mut self.blocks[block];
+        if block.len() < span.end {
             // Zero up to the next power of two, but at most to the next multiple of `AHEAD_BYTES`. The capacity
             // doubles.
             let length = span.end.next_power_of_two().min(span.end.next_multiple_of(AHEAD_BYTES));
-            chunk.reserve_exact(length.next_power_of_two() - chunk.len());
-            chunk.resize(length, 0);
+            block.reserve_exact(length.next_power_of_two() - block.len());
+            block.resize(length, 0);
         }
-        chunk[span][..record.len()].copy_from_slice(record);
+        block[span][..record.len()].copy_from_slice(record);
         self.heads.push(head);
     }
 
     /// Removes a record, and returns its metadata. The last record takes its index.
     pub(super) fn swap_remove(&mut self, index: u32) -> Head {
-        let ((chunk, span), (last_chunk, last_span)) =
+        let ((block, span), (last_block, last_span)) =
             (self.span(index), self.span(self.len() - 1));
-        match self.chunks.get_disjoint_mut([chunk, last_chunk]) {
+        match self.blocks.get_disjoint_mut([block, last_block]) {
             Ok([to, from]) => to[span].copy_from_slice(&from[last_span.clone()]),
             // Both records are in the same block.
-            Err(_) => self.chunks[chunk].copy_within(last_span.clone(), span.start),
+            Err(_) => self.blocks[block].copy_within(last_span.clone(), span.start),
         }
         // Free the last block if it held only the last record.
-        self.chunks.pop_if(|_| last_span.start == 0);
+        self.blocks.pop_if(|_| last_span.start == 0);
         if self.heads.len() < self.heads.capacity() / 4 {
             self.heads.shrink_to(2 * self.heads.len());
         }

@@ -71,7 +71,7 @@ impl<'a> CellRef<'a> {
     /// Returns the cell's contribution to the hash that `WATCH` compares: a hash of its dot, or 0 for a tombstone.
     /// Voters of all releases must compute the same value.
     #[inline]
-    pub(super) fn version(self) -> u64 {
+    pub(super) fn watch_hash(self) -> u64 {
         let numbers = [self.stamp.origin.0, self.seq].map(u64::to_le_bytes);
         self.value.map_or(0, |_| XxHash3_64::oneshot(numbers.as_flattened()))
     }
@@ -87,7 +87,7 @@ struct Provenance {
     /// The dots that the version's writer had seen.
     seen: Seen,
     /// The dots of further versions that this one has beaten here. The next write to the cell lists them as seen.
-    known: Seen,
+    absorbed_dots: Seen,
 }
 
 /// A cache of the provenances without a causal context, by origin, epoch and high halves.
@@ -116,7 +116,7 @@ impl Provenances {
         let shared = self.0.entry((stamp.origin, stamp.epoch, high_halves(stamp, seq)));
         let shared =
             shared.or_insert_with(|| Cell::new(stamp, seq, Content::Tombstone, seen).provenance);
-        Cell::of(stamp, seq, content, Arc::clone(shared))
+        Cell::with_provenance(stamp, seq, content, Arc::clone(shared))
     }
 }
 
@@ -132,40 +132,45 @@ impl Cell {
         other: Option<&Self>,
         (stamp, seq): (Stamp, u64),
         content: Content,
-        (seen, known): (Seen, Seen),
+        (seen, absorbed_dots): (Seen, Seen),
     ) -> Self {
         let provenance = Provenance {
             origin: stamp.origin,
             epoch: stamp.epoch,
             high: high_halves(stamp, seq),
             seen,
-            known,
+            absorbed_dots,
         };
         let shared =
             other.map(|other| &other.provenance).filter(|other| ***other == provenance).cloned();
-        Self::of(stamp, seq, content, shared.unwrap_or_else(|| Arc::new(provenance)))
+        Self::with_provenance(stamp, seq, content, shared.unwrap_or_else(|| Arc::new(provenance)))
     }
 
-    fn of(stamp: Stamp, seq: u64, content: Content, provenance: Arc<Provenance>) -> Self {
+    fn with_provenance(
+        stamp: Stamp,
+        seq: u64,
+        content: Content,
+        provenance: Arc<Provenance>,
+    ) -> Self {
         Self { low: (stamp.lamport.0 as u32, seq as u32), content, provenance }
     }
 
     /// Whether `new` is a later version by the same writer that can share this version's provenance. Both must have an
     /// empty causal context.
     #[inline]
-    pub(super) fn is_followed_by(&self, new: &NewCell) -> bool {
-        let Provenance { origin, epoch, high, seen, known } = &*self.provenance;
+    pub(super) fn can_share_provenance_with(&self, new: &NewCell) -> bool {
+        let Provenance { origin, epoch, high, seen, absorbed_dots } = &*self.provenance;
         (*origin, *epoch, *high)
             == (new.stamp.origin, new.stamp.epoch, high_halves(new.stamp, new.seq))
-            && [seen, known, &new.seen].iter().all(|it| it.entries().is_empty())
+            && [seen, absorbed_dots, &new.seen].iter().all(|it| it.entries().is_empty())
             && self.stamp() < new.stamp
             && self.seq() < new.seq
     }
 
     /// Builds the cell for `new` with this cell's provenance. `can_share_provenance_with` must hold.
     #[inline]
-    pub(super) fn followed_by(&self, new: &NewCell) -> Self {
-        Self::of(new.stamp, new.seq, new.content.clone(), Arc::clone(&self.provenance))
+    pub(super) fn next_version(&self, new: &NewCell) -> Self {
+        Self::with_provenance(new.stamp, new.seq, new.content.clone(), Arc::clone(&self.provenance))
     }
 
     /// Copies the value into the buffer of the `former` value, if that has the same size and is unshared, and frees the
@@ -210,12 +215,12 @@ impl Cell {
     }
 
     /// Returns the dots of the further versions that this one has beaten here.
-    pub(super) fn known(&self) -> &Seen {
-        &self.provenance.known
+    pub(super) fn absorbed_dots(&self) -> &Seen {
+        &self.provenance.absorbed_dots
     }
 
-    pub(super) fn add_known(&mut self, known: &Seen) {
-        Arc::make_mut(&mut self.provenance).known.merge(known);
+    pub(super) fn add_absorbed_dots(&mut self, absorbed_dots: &Seen) {
+        Arc::make_mut(&mut self.provenance).absorbed_dots.merge(absorbed_dots);
     }
 
     /// Whether the cell has a value, as opposed to being a tombstone.
@@ -225,8 +230,8 @@ impl Cell {
 
     /// See `CellRef::watch_hash`.
     #[inline]
-    pub(super) fn version(&self) -> u64 {
-        self.as_cell_ref().version()
+    pub(super) fn watch_hash(&self) -> u64 {
+        self.as_cell_ref().watch_hash()
     }
 
     #[inline]
@@ -236,58 +241,58 @@ impl Cell {
 
     /// Returns both parts of the causal context: `seen` and `absorbed_dots`.
     pub(super) fn context(&self) -> [&Seen; 2] {
-        [self.seen(), self.known()]
+        [self.seen(), self.absorbed_dots()]
     }
 
     /// Returns the stamp that a later `SET`, `DEL` or end marker must exceed to supersede this cell. That is the cell's
     /// own stamp, except for a count, where it is the stamp of the first increment that the count includes.
-    pub(super) fn floor(&self, of_role: Role) -> Stamp {
-        role::floor(of_role, self.stamp(), &self.content)
+    pub(super) fn start_stamp(&self, role: Role) -> Stamp {
+        role::floor(role, self.stamp(), &self.content)
     }
 
     /// Lets this stored version compete with `new`. Returns the result of the merge if this version is the same or
     /// wins, in which case it absorbs `new`. Returns `None` if `new` wins.
-    pub(super) fn try_reject(
+    pub(super) fn merge_if_stored_wins(
         &mut self,
         new: &Self,
-        of_role: Role,
+        role: Role,
         field: &[u8],
         causality: &LocalCausality,
     ) -> Option<Merged> {
         if self.stamp() == new.stamp() {
             return Some(Merged::Known);
         }
-        self.wins_over(new, of_role, field).then(|| {
+        self.wins_over(new, role, field).then(|| {
             let concurrent_with = self.absorb_loser(new, causality);
             // A losing version of a set member loses no data, and neither does one of an end marker, which only records
             // that the key expired. So these are no conflicts.
-            let is_loss = !matches!(of_role, Role::Set | Role::EndMarker);
+            let is_loss = !matches!(role, Role::Set | Role::EndMarker);
             Merged::Lost { concurrent_with: concurrent_with.filter(|_| is_loss) }
         })
     }
 
     /// Whether this version of a cell wins over `other`. The higher stamp wins, except in a set, where an add survives
     /// a removal that had not seen it. A set member has one cell for each origin that added it, its *owner*.
-    pub(super) fn wins_over(&self, other: &Self, of_role: Role, field: &[u8]) -> bool {
-        let owner = match of_role {
+    pub(super) fn wins_over(&self, other: &Self, role: Role, field: &[u8]) -> bool {
+        let owner = match role {
             Role::Set => role::member(field).map(|(_, owner)| owner),
             _ => None,
         };
         match owner {
             None => self.stamp() > other.stamp(),
-            Some(owner) => self.rank(owner) > other.rank(owner),
+            Some(owner) => self.set_precedence(owner) > other.set_precedence(owner),
         }
     }
 
     /// Returns the sort key for versions of a set member that `owner` added. The version that is or has seen the later
     /// add wins, then a removal, then the greater stamp.
-    fn rank(&self, owner: Origin) -> (u64, bool, Stamp) {
-        (self.latest_of(owner), !self.is_live(), self.stamp())
+    fn set_precedence(&self, owner: Origin) -> (u64, bool, Stamp) {
+        (self.latest_seq_of(owner), !self.is_live(), self.stamp())
     }
 
     /// Returns this version's sequence number if `owner` wrote it, and otherwise the latest one of `owner` that its
     /// writer had seen, or 0.
-    pub(super) fn latest_of(&self, owner: Origin) -> u64 {
+    pub(super) fn latest_seq_of(&self, owner: Origin) -> u64 {
         if self.origin() == owner {
             self.seq()
         } else {
@@ -320,18 +325,19 @@ impl Cell {
     pub(super) fn absorb(&mut self, other: &Self) {
         let is_unseen = |dot: &Dot| dot.origin != self.origin() && !self.seen().contains(*dot);
         let dot = other.dot();
-        let mut other_context = other.seen().entries().iter().chain(other.known().entries());
+        let mut other_context =
+            other.seen().entries().iter().chain(other.absorbed_dots().entries());
         // Keep sharing the provenance if there is nothing to add.
         if !is_unseen(&dot) && !other_context.any(is_unseen) {
             return;
         }
         let own_dot = self.dot();
-        let Provenance { seen, known, .. } = Arc::make_mut(&mut self.provenance);
-        known.insert(dot);
-        known.merge(other.seen());
-        known.merge(other.known());
+        let Provenance { seen, absorbed_dots, .. } = Arc::make_mut(&mut self.provenance);
+        absorbed_dots.insert(dot);
+        absorbed_dots.merge(other.seen());
+        absorbed_dots.merge(other.absorbed_dots());
         // Remove the dots that are redundant: those of this version's own origin, and those that `seen` already has.
-        known.forget(own_dot, seen);
+        absorbed_dots.forget(own_dot, seen);
     }
 
     /// Absorbs a losing version. Returns this version's stamp if the two were concurrent.

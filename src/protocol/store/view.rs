@@ -92,19 +92,19 @@ impl<'a> View<'a> {
 
     /// How many members a set has.
     #[inline]
-    pub(super) fn members(&self) -> usize {
+    pub(super) fn member_count(&self) -> usize {
         match self {
             Self::Packed(record) => {
                 self.live(Role::Set) - usize::from(record.header.duplicate_adds)
             }
-            Self::Unpacked(_) => self.fields().map_or(0, Fields::members),
+            Self::Unpacked(_) => self.fields().map_or(0, Fields::member_count),
         }
     }
 
     /// Whether a fold could shrink the key: it has counts from several origins, or several adds of one set member.
     #[inline]
     pub(super) fn is_foldable(&self) -> bool {
-        self.live(Role::Count) > 1 || self.live(Role::Set) > self.members()
+        self.live(Role::Count) > 1 || self.live(Role::Set) > self.member_count()
     }
 
     /// Whether the key has a value, even if its deadline has passed.
@@ -115,10 +115,10 @@ impl<'a> View<'a> {
 
     /// Returns the sum of the hashes of the live cells, the key's share of the fingerprint, if the key stores one.
     #[inline]
-    pub(super) fn sum(&self) -> Option<Fingerprint> {
+    pub(super) fn hash_sum(&self) -> Option<Fingerprint> {
         match self {
-            Self::Packed(record) => record.sum(),
-            Self::Unpacked(_) => self.fields().map(|it| it.sum),
+            Self::Packed(record) => record.hash_sum(),
+            Self::Unpacked(_) => self.fields().map(|it| it.hash_sum),
         }
     }
 
@@ -186,7 +186,7 @@ impl<'a> View<'a> {
     #[inline]
     pub(super) fn elements(&self, role: Role) -> impl DoubleEndedIterator<Item = CellView<'a>> {
         if let Self::Packed(record) = self {
-            return Left(record.live(role).map(CellView::Packed));
+            return Left(record.iter_live(role).map(CellView::Packed));
         }
         Right(self.unpacked_range(role).filter(|(_, cell)| cell.is_live()).map(unpacked))
     }
@@ -198,7 +198,7 @@ impl<'a> View<'a> {
         role: Role,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> {
         if let Self::Packed(record) = self {
-            return Left(record.live(role).map(|it| (it.stem, it.value.unwrap_or_default())));
+            return Left(record.iter_live(role).map(|it| (it.stem, it.value.unwrap_or_default())));
         }
         // The *stem* is the name as the client knows it, without the role's byte and the adding origin.
         let stem = move |field| {
@@ -275,9 +275,9 @@ impl<'a> View<'a> {
             // a write, so the write has the same effect at a replica that still has the marker and at one that has
             // collected it.
             for (deadline, cell) in self.end_markers() {
-                let (of_writer, known) = cell.context();
+                let (of_writer, absorbed_dots) = cell.context();
                 seen.insert_expired_until(
-                    deadline.max(of_writer.expired_until()).max(known.expired_until()),
+                    deadline.max(of_writer.expired_until()).max(absorbed_dots.expired_until()),
                 );
             }
         }
@@ -339,10 +339,12 @@ impl<'a> CellView<'a> {
     pub(super) fn context(&self) -> (Cow<'a, Seen>, Cow<'a, Seen>) {
         match self {
             Self::Packed(item) => {
-                let (seen, known) = item.context();
-                (Cow::Owned(seen), Cow::Owned(known))
+                let (seen, absorbed_dots) = item.context();
+                (Cow::Owned(seen), Cow::Owned(absorbed_dots))
             }
-            Self::Unpacked(_, cell) => (Cow::Borrowed(cell.seen()), Cow::Borrowed(cell.known())),
+            Self::Unpacked(_, cell) => {
+                (Cow::Borrowed(cell.seen()), Cow::Borrowed(cell.absorbed_dots()))
+            }
         }
     }
 
@@ -370,9 +372,9 @@ impl<'a> CellView<'a> {
         let dot = match self {
             Self::Packed(item) if !item.has_context() => item.as_cell_ref().dot(),
             Self::Packed(item) => {
-                let (of_writer, known) = item.context();
+                let (of_writer, absorbed_dots) = item.context();
                 seen.merge(&of_writer);
-                seen.merge(&known);
+                seen.merge(&absorbed_dots);
                 item.as_cell_ref().dot()
             }
             Self::Unpacked(_, cell) => {

@@ -190,9 +190,9 @@ impl<'a> VisibleKey<'a> {
     /// Returns a number that changes whenever the visible cells do.
     pub(in crate::protocol) fn version(&self) -> u64 {
         let Some(entry) = self.entry else { return 0 };
-        let add = |sum: u64, cell: CellView<'_>| sum.wrapping_add(cell.as_cell_ref().version());
+        let add = |sum: u64, cell: CellView<'_>| sum.wrapping_add(cell.as_cell_ref().watch_hash());
         match entry.fields() {
-            Some(fields) => entry.whole().into_iter().fold(fields.cells.version(), add),
+            Some(fields) => entry.whole().into_iter().fold(fields.cells.watch_hash(), add),
             None => entry.cells().fold(0, add),
         }
     }
@@ -324,7 +324,9 @@ impl<'a> VisibleKey<'a> {
     /// Whether the visible count of a dot's origin includes the increment with that dot.
     pub(in crate::protocol) fn has_counted(&self, dot: Dot) -> bool {
         let count = self.entry.and_then(|entry| entry.cell(&role::count_field(dot.origin)));
-        count.is_some_and(|cell| cell.is_live() && cell.unpack().latest_of(dot.origin) >= dot.seq)
+        count.is_some_and(|cell| {
+            cell.is_live() && cell.unpack().latest_seq_of(dot.origin) >= dot.seq
+        })
     }
 
     /// All live cells of a visible key, including its deadline and values that another type hides. Their order differs
@@ -365,7 +367,7 @@ impl<'a> VisibleKey<'a> {
 
     /// How many members a set has.
     pub(in crate::protocol) fn set_size(&self) -> usize {
-        self.entry.map_or(0, View::members)
+        self.entry.map_or(0, View::member_count)
     }
 
     /// The fields and dots of the live adds of the set member with this [prefix](role::set_prefix).
@@ -431,8 +433,9 @@ impl<'a> VisibleKey<'a> {
         &self,
     ) -> impl DoubleEndedIterator<Item = (ListPosition, &'a [u8])> + use<'a> {
         if let Some(View::Packed(record)) = self.entry {
-            let element = |it: PackedCell<'a>| (it.name().place(), it.value.unwrap_or_default());
-            return Left(Left(Decoded(record.live(Role::List), element)));
+            let element =
+                |it: PackedCell<'a>| (it.name().list_position(), it.value.unwrap_or_default());
+            return Left(Left(Decoded(record.iter_live(Role::List), element)));
         }
         let fields = self.entry.and_then(View::fields);
         // `Err` is a small key that has tombstones or other cells among its elements, which must be filtered out.

@@ -46,7 +46,7 @@ pub(in crate::protocol::store) struct Editor<'a> {
 
 /// `bytes` is the size of the names and values of the key's `cells`.
 #[inline]
-pub(in crate::protocol::store) fn is_small(cells: usize, bytes: usize) -> bool {
+pub(in crate::protocol::store) fn is_small_enough_to_pack(cells: usize, bytes: usize) -> bool {
     cells <= CELLS_MAX
         && bytes <= SHORT_BYTES_MAX + cells.saturating_sub(1) * CONTENT_BYTES_PER_CELL
 }
@@ -100,7 +100,7 @@ pub(in crate::protocol::store) fn pack(
     let cells = fields.cells.len() + usize::from(whole.is_some());
     let bytes =
         entry.key.len() + fields.bytes + whole.map_or(0, |it| it.as_cell_ref().value_bytes());
-    if fields.cells.is_large() || !is_small(cells, bytes) {
+    if fields.cells.is_large() || !is_small_enough_to_pack(cells, bytes) {
         return false;
     }
     let mut table = Editor::create(&entry.key, record, scratch);
@@ -114,7 +114,7 @@ pub(in crate::protocol::store) fn pack(
         table.prepare_for(name.role);
         table.put(Err(index.into()), &name, cell.as_cell_ref(), cell.context());
     }
-    table.set_sum(fields.sum);
+    table.set_sum(fields.hash_sum);
     if fields.is_fold_candidate {
         table.set_fold_candidate();
     }
@@ -269,10 +269,10 @@ impl<'a> Editor<'a> {
     }
 
     #[inline]
-    pub(in crate::protocol::store) fn set_sum(&mut self, sum: Fingerprint) {
+    pub(in crate::protocol::store) fn set_sum(&mut self, hash_sum: Fingerprint) {
         if self.header.has_sum {
             self.bytes[self.start - size_of::<u128>()..self.start]
-                .copy_from_slice(&sum.0.to_le_bytes());
+                .copy_from_slice(&hash_sum.0.to_le_bytes());
         }
     }
 
@@ -281,9 +281,9 @@ impl<'a> Editor<'a> {
     #[inline]
     pub(in crate::protocol::store) fn prepare_for(&mut self, role: Role) {
         if !self.header.has_sum && role != Role::Count {
-            let sum = self.record().compute_sum().0.to_le_bytes();
-            splice(self.bytes, self.start..self.start, &sum);
-            (self.start, self.header.has_sum) = (self.start + sum.len(), true);
+            let hash_sum = self.record().compute_sum().0.to_le_bytes();
+            splice(self.bytes, self.start..self.start, &hash_sum);
+            (self.start, self.header.has_sum) = (self.start + hash_sum.len(), true);
             self.write_header();
         }
     }

@@ -116,13 +116,13 @@ impl<'a> SplitField<'a> {
             Role::Sorted => role::sorted_field(self.stem),
             Role::Count => role::count_field(owner),
             Role::Set => role::set_field(self.stem, owner),
-            Role::List => role::list_field(self.place()),
+            Role::List => role::list_field(self.list_position()),
             Role::Deadline | Role::EndMarker | Role::Other => Field::new(self.stem),
         }
     }
 
     #[inline]
-    pub(in crate::protocol::store) fn place(&self) -> ListPosition {
+    pub(in crate::protocol::store) fn list_position(&self) -> ListPosition {
         // The number is stored with its sign bit flipped, so that the bytes sort numerically.
         let number = self.stem.first_chunk().map_or(0, |it| i64::from_be_bytes(*it) ^ i64::MIN);
         ListPosition { number, origin: self.owner.unwrap_or(Origin(0)), index: self.index }

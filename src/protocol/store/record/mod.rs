@@ -21,7 +21,9 @@ mod item;
 
 use std::ops::Range;
 
-pub(super) use edit::{Editor, SHORT_BYTES_MAX, capacity_for, is_small, pack, pack_single};
+pub(super) use edit::{
+    Editor, SHORT_BYTES_MAX, capacity_for, is_small_enough_to_pack, pack, pack_single,
+};
 pub(super) use item::{PackedCell, SplitField};
 
 use super::entry::{Entry, Fields};
@@ -64,7 +66,7 @@ pub(super) struct Record<'a> {
     pub(super) key: &'a [u8],
     pub(super) header: Header,
     /// The hash sum of the live cells, unless the record stores none.
-    sum: Option<&'a [u8; 16]>,
+    hash_sum: Option<&'a [u8; 16]>,
     cells: &'a [u8],
     writers: &'a [u8],
     directory: &'a [DirectoryEntry],
@@ -215,16 +217,16 @@ impl<'a> RawRecord<'a> {
         if rest[0] & TABLE == 0 {
             let (writers, cells) = rest[1..].split_at(rest[0].into());
             let header = Header { controls: 1, count: 1, ..Header::EMPTY };
-            return Record { key, header, sum: None, cells, writers, directory: &[[0; 3]] };
+            return Record { key, header, hash_sum: None, cells, writers, directory: &[[0; 3]] };
         }
         let (header, rest) = rest.split_first_chunk().expect(INTACT);
         let header = Header::read(*header);
-        let (sum, rest) = rest.split_at(header.sum_bytes());
+        let (hash_sum, rest) = rest.split_at(header.sum_bytes());
         let (cells, rest) = rest.split_at(header.cell_bytes.into());
         let (writers, rest) = rest.split_at(header.writer_bytes.into());
         let (directory, _) =
             rest[..size_of::<DirectoryEntry>() * usize::from(header.count)].as_chunks();
-        Record { key, header, sum: sum.first_chunk(), cells, writers, directory }
+        Record { key, header, hash_sum: hash_sum.first_chunk(), cells, writers, directory }
     }
 }
 
@@ -237,8 +239,8 @@ impl<'a> Record<'a> {
 
     /// Returns the hash sum of the live cells, if the record stores it.
     #[inline]
-    pub(super) fn sum(&self) -> Option<Fingerprint> {
-        self.sum.map(|it| Fingerprint(u128::from_le_bytes(*it)))
+    pub(super) fn hash_sum(&self) -> Option<Fingerprint> {
+        self.hash_sum.map(|it| Fingerprint(u128::from_le_bytes(*it)))
     }
 
     fn compute_sum(&self) -> Fingerprint {
@@ -290,7 +292,7 @@ impl<'a> Record<'a> {
 
     /// The live elements of a role.
     #[inline]
-    pub(super) fn live(&self, role: Role) -> LiveElements<'_, 'a> {
+    pub(super) fn iter_live(&self, role: Role) -> LiveElements<'_, 'a> {
         LiveElements { record: self, entries: self.directory[self.span(role)].iter() }
     }
 
@@ -374,8 +376,10 @@ impl<'a> Record<'a> {
             // The directory has the controls first, but by name a counter's cells come before them, so sort again.
             named.sort_by(|one, other| one.0.cmp(&other.0));
             let fields = entry.fields.insert(Box::new(Fields::sorted(named)));
-            (fields.sum, fields.is_fold_candidate) =
-                (self.sum().unwrap_or_else(|| self.compute_sum()), self.header.is_fold_candidate);
+            (fields.hash_sum, fields.is_fold_candidate) = (
+                self.hash_sum().unwrap_or_else(|| self.compute_sum()),
+                self.header.is_fold_candidate,
+            );
         }
         entry
     }
