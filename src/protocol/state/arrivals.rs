@@ -40,7 +40,7 @@ struct Arrival {
 
 impl Arrivals {
     /// Starts from `vector`, whose dots have no known arrival time.
-    pub(crate) fn of(vector: &VersionVector) -> Self {
+    pub(crate) fn starting_from(vector: &VersionVector) -> Self {
         let sampled_seqs = vector.iter().map(|(origin, held)| (origin, held.dense())).collect();
         Self { next_sample: Time::START, sampled_seqs, ring: VecDeque::new() }
     }
@@ -97,7 +97,7 @@ mod tests {
         let second = |number: u64| Time::from_nanos(number * 1_000_000_000);
         let mut vector = VersionVector::default();
         vector.insert_all(Origin(1), 1, 3);
-        let mut arrivals = Arrivals::of(&vector);
+        let mut arrivals = Arrivals::starting_from(&vector);
         arrivals.sample(second(1), &vector);
         vector.insert(dot(1, 4));
         assert_eq!(arrivals.ago(second(1), dot(1, 4)), Some(Duration::ZERO));
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn the_memory_is_bounded() {
         let mut vector = VersionVector::default();
-        let mut arrivals = Arrivals::of(&vector);
+        let mut arrivals = Arrivals::starting_from(&vector);
         for seq in 1..=5_000 {
             vector.insert(dot(1, seq));
             arrivals.sample(Time::from_nanos(seq * 1_000_000_000), &vector);

@@ -116,7 +116,7 @@ pub(crate) struct Durable {
 
 impl Durable {
     /// Starts from a recovered vector, all of which is durable.
-    pub(crate) fn of(vector: VersionVector) -> Self {
+    pub(crate) fn recovered(vector: VersionVector) -> Self {
         Self { vector, pending: None, last_token: 0 }
     }
 

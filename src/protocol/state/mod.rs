@@ -128,8 +128,8 @@ impl Replicated {
             fold: None,
             seq: vector.origin(config.origin).map_or(0, Intervals::last),
             rng: fastrand::Rng::with_seed(config.seed),
-            arrivals: Arrivals::of(&vector),
-            durable: Durable::of(vector.clone()),
+            arrivals: Arrivals::starting_from(&vector),
+            durable: Durable::recovered(vector.clone()),
             config,
             store,
             vector,
@@ -239,9 +239,9 @@ impl Replicated {
 
     /// Merges a peer's vector, once the peer has sent all the cells that this replica lacked, as at the end of a delta.
     /// Does nothing if that vector belongs to another fold than this replica's, as when a fold was applied meanwhile.
-    pub(crate) fn hold(&mut self, captured: &VersionVector, output: &mut Output) {
-        if captured.marker() == self.vector.marker() {
-            self.merge_into_vector(captured, output);
+    pub(crate) fn hold(&mut self, peer_vector: &VersionVector, output: &mut Output) {
+        if peer_vector.marker() == self.vector.marker() {
+            self.merge_into_vector(peer_vector, output);
         }
     }
 
