@@ -30,13 +30,13 @@ const PREFETCHED_WRITES: usize = 64;
 
 /// What `merge_cell` needs to know about the write that a cell belongs to.
 #[derive(Clone, Copy)]
-struct CellContext {
+struct CellDetails {
     stamp: Stamp,
     dot: Dot,
     /// How many dots directly before this one the write stands in for, because it has overwritten their cells.
     covers: u32,
     /// The writer's code for the keyspace notification, such as `rename_from`, if the cell alone does not imply it.
-    hint: Option<u64>,
+    event_code: Option<u64>,
     /// Whether this is the last cell of its key in a row, so that the store may pack the key afterwards.
     is_last: bool,
     /// Whether the cell comes from a peer's full copy, so that this replica may have seen it before.
@@ -86,7 +86,7 @@ impl WritePath<'_> {
         output.append.begin_unit();
         let mut cells = (0..).zip(cells).peekable();
         while let Some((offset, mut cell)) = cells.next() {
-            let hint = cell.seen.take_event();
+            let event_code = cell.seen.take_event();
             output.append.continue_unit();
             let dot = Dot { origin: stamp.origin, seq: first_seq + offset };
             if !self.state.hold_dot(dot) && !is_join {
@@ -102,8 +102,8 @@ impl WritePath<'_> {
                 continue;
             }
             let is_last = cells.peek().is_none_or(|(_, next)| next.key != cell.key);
-            let context = CellContext { stamp, dot, covers, hint, is_last, is_join };
-            all_won &= self.merge_cell(context, cell, output);
+            let details = CellDetails { stamp, dot, covers, event_code, is_last, is_join };
+            all_won &= self.merge_cell(details, cell, output);
         }
         output.append.end_unit();
         drop(atomic_write);
@@ -118,16 +118,16 @@ impl WritePath<'_> {
 
     /// Journals and stores one cell, and reports the change or conflict. Returns whether the cell won.
     #[inline]
-    fn merge_cell(&mut self, context: CellContext, cell: CellWrite, output: &mut Output) -> bool {
-        let CellContext { stamp, dot, hint, is_last, is_join, .. } = context;
+    fn merge_cell(&mut self, details: CellDetails, cell: CellWrite, output: &mut Output) -> bool {
+        let CellDetails { stamp, dot, event_code, is_last, is_join, .. } = details;
         // If the key has expired and may be purged, drop its old cells first.
         self.expiry.clear(self.state, self.gossip, &cell.key, output);
         let keeps_records = self.state.keeps_records();
         let record =
-            keeps_records.then(|| TentativeRecord::append(context, &cell, &mut output.append));
+            keeps_records.then(|| TentativeRecord::append(details, &cell, &mut output.append));
         let CellWrite { key, field, content, seen } = cell;
         let change = self.state.emits_changes().then(|| {
-            let change = Change::hinted(hint, &field, &content, is_last);
+            let change = Change::hinted(event_code, &field, &content, is_last);
             let existed = self.state.store().reader().has_stored_value(&key);
             (change, existed)
         });
@@ -140,7 +140,7 @@ impl WritePath<'_> {
         let new = NewCell { stamp, seq: dot.seq, content, seen };
         let merged = store.merge_cell(&key, &field, new, is_last);
         if let Some(record) = record {
-            record.correct(context, &key, &field, &merged, &mut output.append);
+            record.correct(details, &key, &field, &merged, &mut output.append);
         }
 
         let has_won = matches!(merged, Merged::Won { .. });
@@ -152,7 +152,7 @@ impl WritePath<'_> {
         }
         match merged {
             Merged::Won { lost } => {
-                self.report_losers(context, &key, &field, lost, output);
+                self.report_losers(details, &key, &field, lost, output);
                 if let Some((change, existed)) = change {
                     self.state.emit_change(stamp, &key, change, existed, output);
                 }
@@ -190,7 +190,7 @@ impl WritePath<'_> {
     #[inline]
     fn report_losers(
         &mut self,
-        CellContext { stamp, dot, .. }: CellContext,
+        CellDetails { stamp, dot, .. }: CellDetails,
         key: &Key,
         field: &Field,
         lost: Vec<Loser>,
@@ -308,13 +308,13 @@ impl WritePath<'_> {
         peer: NodeId,
         mut writes: Vec<Write>,
         relay: Option<Span>,
-        has_log: bool,
+        is_strong_mode: bool,
         output: &mut Output,
     ) {
         self.gossip.drop_fragmenting_writes(self.state, &mut writes);
         // The span shrinks with every hop, so a write cannot circulate.
         let relayed = relay.map(|span| (span, writes.clone()));
-        let may_forward = relay.is_none() && !has_log;
+        let may_forward = relay.is_none() && !is_strong_mode;
         let Some(merged) = self.receive(peer, Carrier::Push, writes, may_forward, output) else {
             return;
         };
@@ -326,9 +326,9 @@ impl WritePath<'_> {
 impl TentativeRecord {
     /// Journals the cell as if it had won.
     #[inline]
-    fn append(context: CellContext, cell: &CellWrite, append: &mut Append) -> Self {
+    fn append(details: CellDetails, cell: &CellWrite, append: &mut Append) -> Self {
         let record = Self { start: append.mark(), seen: cell.seen.clone() };
-        append.cell(context.stamp, context.dot.seq, context.covers, cell);
+        append.cell(details.stamp, details.dot.seq, details.covers, cell);
         record
     }
 
@@ -336,7 +336,7 @@ impl TentativeRecord {
     #[inline]
     fn correct(
         self,
-        CellContext { stamp, dot, covers, .. }: CellContext,
+        CellDetails { stamp, dot, covers, .. }: CellDetails,
         key: &Key,
         field: &Field,
         merged: &Merged,
