@@ -72,7 +72,7 @@ impl<'a> Ordered<'a> {
         match &self.0 {
             Form::Few(few) => {
                 let (sort_number, name) =
-                    point[prefix_bytes..].split_first_chunk().expect("a rank has a number");
+                    point[prefix_bytes..].split_first_chunk().expect("a sort key has a number");
                 let point = (u64::from_be_bytes(*sort_number), name);
                 few.iter().filter(|(sort_number, (name, _))| (*sort_number, *name) < point).count()
             }
