@@ -42,8 +42,8 @@ pub(crate) struct Applier<'a> {
 
 impl Applier<'_> {
     /// Raises the cutoffs that an entry's header lists, and returns the time from which the entry's relative TTLs
-    /// count. Returns `None` if the entry is void: its epoch or its proposer's term has ended, or it was timed before
-    /// the log's clock was rewound.
+    /// count. Returns `None` if the entry is void, because its epoch has ended. An entry with a header is also void if
+    /// its proposer's term has ended, or if the log's time was set back after it was proposed.
     pub(crate) fn admit_entry(
         &mut self,
         epoch: Epoch,
@@ -55,7 +55,7 @@ impl Applier<'_> {
             return None;
         }
         let Some(Header { proposer, cutoffs, ttl_start }) = header else {
-            // Entries below wire level 28 have no header. With a start of 0, their TTLs count from the log's time.
+            // Headers exist from wire level 28. A start of 0 makes the TTLs count from the log's time.
             return Some(WallTime(0));
         };
         if rewinds != ledger.rewinds || self.raise_cutoff_or_void(proposer).is_some() {
@@ -106,7 +106,7 @@ impl Applier<'_> {
     ) -> Vec<(Requester, Call)> {
         let is_own_entry = Some(proposer) == self.log.incarnation();
         let count = calls.len();
-        // An own entry has no requesters either, if this voter has given it up.
+        // Only this voter's own entries have requesters here, and only until it gives them up.
         let (requesters, lease) =
             if is_own_entry { self.requests.remove_proposed(number) } else { Default::default() };
         let (mut requesters, now) = (requesters.into_iter(), self.writer.state.now());
@@ -143,7 +143,7 @@ impl Applier<'_> {
                 self.apply_admitted(&call, action, ttl_start, needs_reply);
             match requester {
                 Some(requester) => {
-                    // A start before this entry's was chosen for an earlier copy of the call.
+                    // If the TTL started before this entry's TTLs, an earlier copy of the call has set it.
                     let lease = lease.zip(applied_ttl_start).map(|(entry_lease, start)| Lease {
                         start,
                         is_repeat: start < entry_lease.start,
@@ -238,9 +238,10 @@ impl Applier<'_> {
                 task.raise_level(opened.and_then(|opened| opened.extension.level));
                 let (outcome, cells) = self.log.execute(self.writer.state, task, origin, moment);
                 let sets_ttl = task.step.uses_ttl_start() && cells.iter().any(is_deadline);
-                // The reply waits until the voters' clocks confirm this start (`requests::leases`), so report the start
-                // that the proposer chose, even if the log's time is later. The log's time is only a lower bound. If
-                // the proposer was paused, it would hide most of the error, and the rest would pass as clock skew.
+                // Report the start that the proposer chose, even if the TTL counts from the log's time because that is
+                // later. `requests::leases` compares the reported start with the voters' clocks, to detect that the
+                // proposer was paused. The log's time is only a lower bound of the real time. Reporting it would hide
+                // most of such a pause, and the rest would pass as clock skew.
                 let proposed_start = Some(task.context.ttl_start).filter(|start| start.0 > 0);
                 let start = sets_ttl.then(|| proposed_start.unwrap_or(moment.wall));
                 (outcome.with(self.write_log(cells)), start)
@@ -256,8 +257,9 @@ impl Applier<'_> {
             return refusal;
         }
         std::mem::take(batch).merge(&mut self.writer, self.output);
-        // Use up one dot of the log for a cell without effect, and do not push it. Non-voters then get that dot only
-        // with a complete delta, so a member that holds all of the log's dots also holds the late writes.
+        // Late writes keep their own dots, so the log's dots would not show whether a member has them. Therefore use up
+        // one dot of the log for a cell without effect, and do not push it. Non-voters get that dot only with a
+        // complete delta, so a member that has all of the log's dots also has the late writes.
         let filler = CellWrite {
             field: role::filler_field(),
             ..CellWrite::whole_key("", Content::Tombstone)

@@ -3,7 +3,7 @@
 //! The library asks every voter to record each slot, and broadcasts each decision. With 3 voters that takes 6 packets
 //! and 3 syncs, although a write needs only 2 of each. So while slots run back to back:
 //! - The primary asks only the *quorum*: the backups whose replies decided the previous slot. It delays the other
-//!   requests, and drops them once the slot is decided.
+//!   requests, and drops them once the slot is decided. Every `PROBE_SLOTS` slots it asks all backups.
 //! - It sends a decision at once to backups with recently active clients. The others get it with their next message.
 //!
 //! Invariants:
@@ -50,7 +50,6 @@ pub(super) struct Batching {
     last_decided_at: Option<Time>,
     /// Whether the previous slot took `HELD_MAX` or longer.
     was_slow: bool,
-    /// The number of back-to-back slots.
     streak: u32,
     /// The backups of the latest slot, and briefly those of earlier slots.
     backups: BTreeMap<NodeId, Backup>,
@@ -61,7 +60,6 @@ pub(super) struct Batching {
 struct Backup {
     /// The last slot for which this backup's reply arrived before the decision.
     last_replied_slot: Option<u64>,
-    /// Until when this backup counts as having waiting clients.
     awaited_until: Time,
     /// The delayed request for the slot in flight, and when it is due.
     request: Option<(Time, StrongMessage)>,
@@ -108,7 +106,6 @@ impl Batching {
         self.backups.entry(backup).and_modify(|backup| backup.awaited_until = now + AWAITED_TIME);
     }
 
-    /// Records that clients wait at all backups.
     pub(super) fn mark_all_awaited(&mut self, now: Time) {
         for backup in self.backups.values_mut() {
             backup.awaited_until = now + AWAITED_TIME;
@@ -123,7 +120,7 @@ impl Batching {
         }
     }
 
-    /// Takes the decisions that were held back for a member.
+    /// Takes the decisions that were delayed for a member.
     pub(super) fn take_decisions(
         &mut self,
         to: NodeId,

@@ -1,8 +1,10 @@
-//! The interface through which the voter set, the mode switch and the late writes access the replica.
+//! The interface through which the parts of `Control` access the replica: the voter set, the mode switch, the
+//! generations and the late writes.
 //!
 //! Queries take a [`View`] and changes take a [`Context`]. A *step* is one call into one of those parts with a
-//! `Context`. A step cannot call into another part of strong mode, so it queues that work as a [`FollowUp`], which runs
-//! right after the step. Work for the shard is an [`Effect`], which runs after the whole input is handled.
+//! `Context`. A step can call the log and the requests directly. It queues other work of strong mode, such as entering
+//! an epoch, as a [`FollowUp`], which runs right after the step. Work for the shard is an [`Effect`], which runs after
+//! the whole input is handled.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,7 +84,7 @@ pub(crate) fn record_report(
     lamport: Lamport,
 ) {
     reports.insert(peer, (held, lamport));
-    // A vector's `floor` rises with each fold.
+    // A vector's *floor* is a number that identifies its latest fold, and rises with each fold.
     let latest_floor = reports.values().map(|(held, _)| held.floor()).max();
     reports.retain(|_, (held, _)| held.is_empty() || Some(held.floor()) == latest_floor);
 }
@@ -124,7 +126,7 @@ impl<'a> View<'a> {
         Tally::of(self.members_without(&[]), |node| self.roster.rests(node), is_in)
     }
 
-    /// Whether this node exchanges writes with `node` in both directions.
+    /// Whether `node` is this node, or exchanges writes with it in both directions.
     pub(crate) fn is_open_to(self, node: NodeId) -> bool {
         node == self.state.config().node
             || self
@@ -144,7 +146,7 @@ impl<'a> View<'a> {
         self.hard_state.ledger.voter_of(node).is_some()
     }
 
-    /// Whether this node has links to a majority of the voters.
+    /// Whether this node has links to a majority of the voters; see `Log::has_quorum`.
     pub(crate) fn has_quorum(self) -> bool {
         self.log.has_quorum(self.state, self.gossip.peers(), self.hard_state)
     }
@@ -160,12 +162,13 @@ impl<'a> View<'a> {
             .collect()
     }
 
-    /// Whether this member was the only voter, as far as it knows, and can no longer vote.
+    /// Whether this member is the only voter in its ledger, but has lost that voter id or no longer follows the log.
     pub(crate) fn has_lost_only_vote(self) -> bool {
         self.hard_state.has_lost_only_vote(self.state.config().node)
     }
 
-    /// The voter id under which the voter set lists this node, if the node has lost that voter's records.
+    /// The voter id under which the voter set lists this node, if the node no longer has that id, as after losing its
+    /// consensus records.
     pub(crate) fn lost_vote(self) -> Option<Voter> {
         let voter_id = self.hard_state.ledger.voter_of(self.state.config().node);
         voter_id.filter(|voter_id| Some(*voter_id) != self.hard_state.voter)
@@ -239,7 +242,8 @@ impl Context<'_> {
         }
     }
 
-    /// Opens rounds with those of these members that are up and are not sending a delta already.
+    /// Opens rounds with up to `FETCHED_FROM_MAX` of these members. It skips those that are down or are already sending
+    /// a delta.
     pub(crate) fn fetch_from(&mut self, mut members: Vec<NodeId>) {
         members.retain(|node| {
             self.gossip.peers().live(*node).is_some() && !self.gossip.is_receiving_from(*node)

@@ -1,5 +1,5 @@
-//! Owns the components that change the voter set, the mode and the generation, and passes messages and log entries to
-//! them.
+//! Owns the components that change the voter set, the mode and the generation, and the one that merges late writes.
+//! Passes messages and log entries to them.
 
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
@@ -14,7 +14,7 @@ use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
-/// The changes in progress. Their results are in the ledger.
+/// The changes in progress. Their results are in the hard state.
 #[derive(Debug, Default)]
 pub(crate) struct Control {
     pub(crate) voters: Voters,
@@ -24,7 +24,7 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    /// Whether a switch, a bootstrap or a recovery needs polling.
+    /// Whether any of the components has work that needs the poll timer.
     pub(crate) fn needs_poll(&self, view: View<'_>) -> bool {
         self.voters.is_bootstrapping()
             || self.voters.primary.is_pending()
@@ -119,7 +119,8 @@ impl Control {
         self.generations.reset_ledger(cx, wanted);
     }
 
-    /// Ends a recovery once the new log exists. The caller records the hard state.
+    /// Ends a running recovery, because its new log begins or a peer already has that log. This does not journal the
+    /// hard state.
     pub(crate) fn end_merging(&mut self, cx: &mut Context<'_>) {
         if cx.hard_state.end_merging() {
             // The operator has chosen the mode, so `--consistency` must not start another switch.

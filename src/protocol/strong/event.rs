@@ -67,11 +67,12 @@ pub(crate) enum StrongInput<'a> {
     Settle,
     /// The poll timer is due.
     Poll,
-    /// Makes the poll timer due now, because the members may have changed.
+    /// Makes the poll timer due now, if the cluster has voters. The shard sends this when a gossip round is due, and
+    /// when the set of members that should not vote has changed.
     PollSoon,
     /// Proposes or forwards the queued requests, just before the caller processes the output.
     Flush,
-    /// Sends the decisions that batching holds back.
+    /// Sends the decisions that batching has delayed.
     SendDecisions,
     /// The records up to this token are durable.
     Durable(u64),
@@ -85,8 +86,8 @@ pub(crate) enum StrongInput<'a> {
 
     /// The node's start-up flags are now known.
     Launched,
-    /// A new node has received the roster. This is the member that it replaces, if any, whose `--consistency` flag it
-    /// compares with its own.
+    /// Start-up has linked this node with its cluster. The value is the member that it replaces, if any. A new node
+    /// compares that member's `--consistency` flag with its own.
     Replaces(Option<NodeId>),
     /// The cells are about to be replaced, so this voter can no longer apply the log to them.
     StopFollowing,
@@ -154,7 +155,7 @@ pub(crate) struct Submission<'a> {
     pub(crate) accepts_stale: bool,
     /// Whether a read must follow the writes before it.
     pub(crate) in_order: bool,
-    /// Set by the router of another node, which may send the task to a second replica.
+    /// Set by a router that may send the task to a second replica as well.
     pub(crate) ticket: Option<Ticket>,
     /// The client's node and its term. Set by a router, which resubmits the task in a new term if the log ignores it
     /// because this term has ended.

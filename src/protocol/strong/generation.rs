@@ -51,7 +51,6 @@ pub(crate) struct Generations {
     peers: BTreeMap<NodeId, PeerGeneration>,
     /// Since when this process has been merging the survivors' data.
     merging_since: Option<Time>,
-    /// The last warning that was logged.
     warned: Option<String>,
 }
 
@@ -74,11 +73,11 @@ struct PeerGeneration {
 impl BackupSource {
     /// Appends the first journal records of a directory that is restored from the backup. They begin a new generation
     /// with the random id `id`. `epoch` is the latest epoch of any cell, the only sign of the mode in a 0.1.0 backup.
-    /// `held` is the backup's version vector.
+    /// `vector` is the backup's version vector.
     pub(crate) fn fork(&self, id: u64, epoch: Epoch, held: &VersionVector, append: &mut Append) {
         let epoch = epoch.max(self.epoch);
-        // A backup from eventual mode may *seed* a member of the cluster that it came from. Any other begins a separate
-        // cluster, in a later epoch.
+        // A backup from eventual mode is a *seed*: the restored node may rejoin the cluster that the backup came from.
+        // Any other backup begins a separate cluster, in a later epoch.
         let (kind, epoch) = if !epoch.is_strong() && !self.is_switching {
             (Kind::Seeded, epoch)
         } else {
@@ -161,8 +160,8 @@ impl Generations {
         }
     }
 
-    /// Whether a consensus message that a peer sent in `epoch` belongs to this generation. A peer that has sent no
-    /// handshake yet is trusted only in generation 0.
+    /// Whether a strong-mode message that a peer sent in `epoch` belongs to this generation. A peer that has sent no
+    /// handshake yet is trusted only in generation 0. This node's messages to itself always belong.
     pub(crate) fn shares_generation(&self, view: View<'_>, peer: NodeId, epoch: Epoch) -> bool {
         let generation = &view.hard_state.lineage.generation;
         match self.peers.get(&peer) {

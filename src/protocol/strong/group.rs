@@ -5,8 +5,10 @@
 //!
 //! Terms:
 //! - The library calls the primary its *leader*.
-//! - A *record* is a piece of the library's durable state. A voter has *recorded* a slot once it has stored a proposal
-//!   for it. Records are journalled in numbered *parts* of about 1 MiB.
+//! - The library's durable state is a sequence of *records*. A voter has *recorded* a slot once it has stored a
+//!   proposal for it.
+//! - Records are journalled in consecutively numbered *parts* of up to about 1 MiB. A record's *number* is that of its
+//!   part.
 //! - A *checkpoint* replaces all earlier records. The library writes one when the log is truncated.
 //! - A *configuration* is the voter set of a range of slots. A change takes effect some slots after it is decided.
 //! - The *window* is the number of slots that may be undecided at once. A *pipelined* log has a window above 1.
@@ -84,8 +86,8 @@ pub(crate) struct RecordBatch {
     pub(crate) number: u64,
     /// Whether they replace all earlier ones.
     pub(crate) replace: bool,
-    /// Whether to sync at once. Other batches also need a sync soon, because the library may hold back its next message
-    /// until they are durable, and does not say so.
+    /// False if the batch has only decisions, and no message waits for it. Such a batch still needs a sync soon,
+    /// because the library may delay its next message until the batch is durable, and does not say so.
     pub(crate) awaited: bool,
     /// The encoded consensus records.
     pub(crate) records: Vec<Bytes>,
@@ -269,7 +271,8 @@ impl Group {
         self.largest_record_bytes
     }
 
-    /// The number of decided slots that the library has delivered as `GroupOutput::Commit`.
+    /// The number of slots that the library has delivered as `GroupOutput::Commit`, or that a state transfer has
+    /// skipped.
     pub(crate) fn decided(&self) -> u64 {
         self.replica.emitted_index()
     }
@@ -453,11 +456,11 @@ impl Group {
     }
 
     /// Proposes copies of `entry` without the primary, one per slot. It fills the window, or stops at the slot at which
-    /// the next primary takes over. Returns whether it started any slots.
+    /// the next primary takes over. Returns false, and does nothing, if too few slots are free.
     ///
-    /// A backup waits for the primary for a *hedge* delay before it proposes an entry itself. Each entry gets its own
-    /// slot if these timers fire one by one. This method fires them without waiting, by advancing the library's clock.
-    /// That is safe, because the library's safety never depends on timing.
+    /// A backup waits for the primary for a *hedge* delay before it proposes an entry itself. Each entry has such a
+    /// timer, and gets a slot of its own if the timers fire one by one. This method fires them without waiting, by
+    /// advancing the library's clock. That is safe, because the library's safety never depends on timing.
     pub(crate) fn pad_slots(&mut self, now: Time, entry: &Bytes) -> bool {
         let (next_slot, window) = (self.committed(), u64::from(self.timing.slots_in_flight()));
         let next_configuration_start = parse_configurations(&self.core())

@@ -1,4 +1,4 @@
-//! Handles one `StrongInput`, by passing it between the parts of strong mode. The parts do not call each other.
+//! Handles one `StrongInput`, by passing it to the parts of strong mode and passing their results between them.
 //!
 //! This file dispatches the input. The longer cases are in `clients` (requests), `messages` (peers' messages and
 //! handshakes), `slots` (running and applying the log), `timers` (background work) and `recovery` (generations).
@@ -81,8 +81,8 @@ impl Strong {
         };
         handler.handle(input);
         if handler.effects.contains(&Effect::HandshakeAll) {
-            // These handshakes announce a new ledger. Voters learn of it only from the log, and refuse writes of an
-            // epoch that they do not know. So send them the decisions that batching has delayed.
+            // These handshakes may announce a new ledger. A following voter takes that ledger only from the log, and
+            // until then refuses the writes of a new epoch. So send the voters the decisions that batching has delayed.
             handler.log.send_decisions(handler.state, now, handler.output);
             handler.effects.dedup();
         }
@@ -97,13 +97,12 @@ impl InputHandler<'_> {
             In::Task(Submission { token, task, moment, in_order, ticket, author, age, .. }) => {
                 let arrived_at = self.now.before(age);
                 let requester = Requester::Client(token, arrived_at);
-                // Whether this node has reached its memory limit.
                 let is_full = self.state.is_full();
                 if is_full && task.step.may_grow() {
                     return self.requests.answer(requester, Outcome::failed(Refusal::OutOfMemory));
                 }
                 let operation = task.encode_at(self.state.level().get(), is_full);
-                // Only reads need the flag, because writes always keep their order.
+                // Only reads need `in_order`, because writes always keep their order.
                 let in_order = in_order && !task.step.is_write();
                 self.dispatch(
                     requester,
@@ -227,7 +226,7 @@ impl InputHandler<'_> {
         result
     }
 
-    /// Does one piece of the work that a step has queued.
+    /// Carries out one follow-up that a step has queued.
     fn follow_up(&mut self, next: FollowUp) {
         match next {
             FollowUp::SendDurably(to, message) if self.state.keeps_records() => {

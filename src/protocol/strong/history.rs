@@ -31,8 +31,8 @@ pub(crate) struct History<'a> {
     group: Option<&'a InitialConfig>,
     ledger: Option<&'a Ledger>,
     held: &'a VersionVector,
-    /// Whether this side has a later fold of the history that the other side holds. The fold may have dropped the
-    /// origins that would show them to be related.
+    /// If true, both sides come from the same cluster. Their vectors may not show that, because the fold may have
+    /// dropped their common origins.
     has_folded_other: bool,
 }
 
@@ -50,7 +50,7 @@ pub(crate) enum Relation {
     Pending,
     /// Another generation.
     Foreign,
-    /// The same generation, but another voter group, and both have been in use.
+    /// The same generation, but another voter group, and neither side can adopt the other's.
     Split,
 }
 
@@ -87,7 +87,7 @@ impl<'a> History<'a> {
             group: group_info.and_then(|info| info.initial_config.as_ref()),
             ledger: group_info.and_then(|info| info.ledger.as_ref()),
             held,
-            // This rank says that the receiver has missed a fold.
+            // The peer sends this special rank if this node has missed the peer's fold.
             has_folded_other: handshake.rank.members == Rank::SUCCESSOR,
         };
         (ours, theirs)
@@ -95,8 +95,8 @@ impl<'a> History<'a> {
 
     pub(crate) fn compare_generations(&self, theirs: &Self) -> Relation {
         if self.generation().id == theirs.generation().id {
-            // A superseded node accepts no new members. So it is foreign to a node that is not superseded and shares no
-            // writes with it.
+            // A superseded node accepts no new members. So if only one side is superseded, and the two share no writes,
+            // they stay apart.
             let agree_on_being_superseded =
                 self.lineage.superseded_by.is_some() == theirs.lineage.superseded_by.is_some();
             if agree_on_being_superseded || self.shares_writes_with(theirs) {
@@ -164,7 +164,8 @@ impl<'a> History<'a> {
     /// - a new node,
     /// - *seeded* (restored from a backup taken in eventual mode) from the other's cluster, which has been in eventual
     ///   mode ever since the backup, or
-    /// - restored from the same cluster as the other, and neither has voters yet. The lower kind and id wins then.
+    /// - restored from the same cluster as the other, and neither has voters yet. Of two such nodes, the one whose
+    ///   generation has the higher kind and id moves.
     fn moves_to(&self, other: &Self) -> bool {
         let (ours, theirs) = (self.generation(), other.generation());
         if let Some(merging) = &other.lineage.merging {
@@ -209,10 +210,10 @@ impl<'a> History<'a> {
     }
 }
 
-/// Decides which of two voter groups survives. Both sides reach matching results.
+/// Decides which of two voter groups adopts the other, or that they stay separate. Both sides reach matching results.
 ///
-/// A group that has been used since the fork wins. Among related groups the later epoch comes next, and then the longer
-/// chain of replacements. The lower id breaks a tie.
+/// A group that has been used since the fork wins over one that has not. Otherwise, among related groups, the later
+/// epoch wins, and then the longer chain of replacements. The lower id breaks a tie.
 fn pick_surviving_group(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> GroupAction {
     let fork = fork_epoch(ours, theirs);
     let was_used = |(_, ledger): GroupRef<'_>| {

@@ -1,11 +1,11 @@
-//! Late writes: the writes of a member that was left out of a switch to strong mode.
+//! Late writes: the writes of a member that missed a switch to strong mode.
 //!
 //! They lie outside the switch's *base*, the writes with which the strong epoch began. A late write keeps its dot and
 //! stamp, and merges like any other. But in strong mode all voters must merge it at the same slot, so it may not spread
 //! by gossip first:
 //!
-//! 1. The member finds its late writes as it enters the epoch ([`detect_late_writes`]). It then holds client requests,
-//!    sends no data to its peers and does not follow the log.
+//! 1. The member finds its late writes as it enters the epoch ([`detect_late_writes`]). It then makes client requests
+//!    wait, sends no data to its peers and does not follow the log.
 //! 2. It deletes the keys that have expired while it was away (`expired`), and catches up by gossip. Late writes that
 //!    conflict with newer ones lose here, by their stamps.
 //! 3. In strong mode it sends the rest through the log, one [`LateBatch`] at a time.
@@ -13,9 +13,11 @@
 //!
 //! Every step can be repeated, also by another member with the same writes, because a replica merges each dot once.
 //!
-//! Two flags of the hard state make this durable. `has_late_writes` is set from step 1 to step 4, through
-//! `HardState::set_has_late_writes`. `left_out` is set, through `HardState::require_resync`, if some of the data cannot
-//! merge as it is. The member then resyncs before step 2, which sets that data aside (`lifecycle::join::disposition`).
+//! Two flags of the hard state make this durable:
+//! - `has_late_writes` is set from step 1 to step 4.
+//! - `left_out` means that the member needs a resync, because some of its data cannot merge as it is. Not every member
+//!   that was left out needs one. The resync comes before step 2, and sets that data aside as orphans
+//!   (`lifecycle::join::disposition`).
 
 mod batch;
 mod expired;
@@ -43,13 +45,13 @@ pub(crate) use expired::delete_expired;
 /// The pause after a batch has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// The size of the first batch below wire level 25, where every vote and every retry of the log sends a whole batch
-/// again. A batch that is too large for the link would outlast the log's timers, and their retries would slow it
-/// further.
+/// The smallest size limit of a batch, with which a member starts below wire level 25. Those levels have no large-value
+/// transfers, so every vote and every retry of the log sends a whole batch again. A batch that is too large for the
+/// link would outlast the log's timers, and their retries would slow it further.
 const FIRST_BATCH_BYTES: usize = 2 << 10;
 
-/// Below wire level 25, the next batch is twice as large if the last one merged within this time, and else half as
-/// large.
+/// Without large-value transfers, the size limit doubles if the last batch merged within this time, and halves
+/// otherwise.
 const QUICK_MERGE: Duration = Duration::from_millis(25);
 
 /// The progress of steps 2 to 4. The late dots themselves are in the store.
@@ -68,7 +70,7 @@ pub(crate) struct LateWrites {
     bytes_max: usize,
     /// No batch is sent before this time.
     retry_at: Time,
-    /// The last dot of each origin that had late writes left in step 4. See `take_released`.
+    /// The last dot of each origin that still had late dots when this member resumed serving.
     released: Vec<Dot>,
 }
 
@@ -84,8 +86,9 @@ pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState)
     // again. A member that was fenced for this epoch has all its deletes in the base.
     let has_collected_late_deletes =
         hard_state.fenced < strong_epoch.epoch && !strong_epoch.base.0.covers(state.horizon());
-    // `legacy` is the last strong epoch below wire level 24. Release 0.4.0 wrote the writes that missed such an epoch
-    // again, under new dots. If another member had the same writes, merging ours would apply them twice.
+    // Late writes can merge only if the strong epoch began at wire level 24 or later. `legacy` is the last one that did
+    // not. Release 0.4.0 re-issued the writes that missed such an epoch, under new dots. Another member may have done
+    // that with the same writes, and merging ours would then apply them twice.
     let has_missed_legacy_epoch =
         Some(state.epoch()) < strong_epoch.extension.legacy && state.store().has_data();
     if hard_state.left_out
@@ -101,7 +104,7 @@ pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState)
     hard_state.set_has_late_writes(has_late_writes);
 }
 
-/// Starts a resync if this replica has cells that cannot merge, or a fold that the last strong epoch lacks.
+/// Starts a resync if this replica's data cannot merge as it is, or if its fold is invalid.
 pub(super) fn resync_if_needed(cx: &mut Context<'_>) {
     if !cx.hard_state.left_out && has_void_fold(cx) {
         request_resync(cx);
@@ -111,9 +114,11 @@ pub(super) fn resync_if_needed(cx: &mut Context<'_>) {
     }
 }
 
-/// Whether this replica applied a fold before the last strong epoch that the epoch's base lacks. A strong epoch begins
-/// with one fold at all members, so such a fold is void. A vector shows its fold by a *marker* dot, and its *floor*
-/// rises with each fold.
+/// Whether this replica applied a fold before the last strong epoch, and that epoch's base has neither this fold nor a
+/// later one. All members must begin a strong epoch with the same fold, so this one is invalid.
+///
+/// A vector names its latest fold by a special dot, the fold's *marker*. The marker's sequence number is the fold's
+/// *floor*, which is higher for each later fold.
 fn has_void_fold(cx: &Context<'_>) -> bool {
     let (Some(fold), Some(opened)) = (cx.state.fold(), &cx.hard_state.ledger.opened) else {
         return false;
@@ -164,8 +169,8 @@ impl LateWrites {
         self.has_checked_streams = true;
     }
 
-    /// Handles the handshake of a peer with the same epoch and fold. The peer's vector may reveal new late writes, show
-    /// that others have merged some already, or become the target of step 2.
+    /// Handles the handshake of a peer in the same epoch. The peer's vector may reveal new late writes, show that
+    /// others have merged some already, or become the target of step 2.
     pub(crate) fn on_handshake(
         &mut self,
         cx: &mut Context<'_>,
@@ -244,14 +249,14 @@ impl LateWrites {
         None
     }
 
-    /// Takes the last dot of each origin that had late writes left in step 4. Another replica must hold these dots
-    /// before it serves this node's clients, or they would miss their own writes.
+    /// Takes `resumed_late_dots`. Another replica must have these dots before it serves this node's clients, or the
+    /// clients would miss their own writes.
     pub(crate) fn take_released(&mut self) -> Vec<Dot> {
         std::mem::take(&mut self.released)
     }
 
-    /// Whether step 2 is done: no resync is pending, and this member holds the cluster's writes. In strong mode those
-    /// are `catch_up_to`. In eventual mode they are all writes of the last strong epoch.
+    /// Whether step 2 is done: no resync is pending, and this member has the cluster's writes. In strong mode those are
+    /// `catch_up_to`. In eventual mode they are all writes of the last strong epoch.
     fn has_caught_up(&mut self, cx: &Context<'_>) -> bool {
         // A peer that can no longer deliver its writes is no target. The next handshake sets another.
         self.catch_up_to.take_if(|(peer, _)| !accepts_writes_from(cx, *peer));
@@ -265,7 +270,7 @@ impl LateWrites {
             && (!cx.hard_state.is_strong_mode() || has_reached_target())
     }
 
-    /// Step 4: stops withholding data, and tells all peers by a handshake.
+    /// Step 4: serves clients and sends data to peers again, and tells all peers so by a handshake.
     fn resume_serving(&mut self, cx: &mut Context<'_>) {
         let origins = cx.state.store().late().into_iter().flat_map(VersionVector::iter);
         let last_dot =
@@ -295,8 +300,9 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
     let dots_peer_lacks = beyond_base(cx.state, ledger).without(theirs);
     let peer_has_our_log_writes =
         || cx.state.vector().without(theirs).origin(opened.origin).is_none();
-    // This member may know of the slot that merged the late writes only from the ledger, without holding that slot's
-    // dots. So the peer must also have reached the ledger's count of the log's writes.
+    // The peer must also have as many of the log's cells as the ledger counts. This member may know of the slot that
+    // merged the late writes only from the ledger, and lack that slot's dots. A peer that is still before that slot
+    // would then pass the check above.
     let peer_has_reached_ledger =
         || theirs.origin(opened.origin).map_or(0, |held| held.last()) >= opened.count;
     cx.hard_state.is_strong_mode()
@@ -311,9 +317,9 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
             .any(|(stamp, cell)| is_late(ledger, stamp, &cell))
 }
 
-/// Whether the voter `peer` lacks deletes whose tombstones this member has collected. The voter would wait for a full
-/// copy, which a member with late writes does not give. So this member must resync, which writes those deletes again as
-/// late writes.
+/// Whether the voter `peer` lacks deletes whose tombstones this member has collected. The voter would wait for this
+/// member's full copy, but a member with late writes sends no data. So this member must resync instead, which writes
+/// those deletes again as late writes.
 fn needs_our_copy(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
     cx.hard_state.is_strong_mode()
         && !cx.hard_state.left_out

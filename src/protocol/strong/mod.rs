@@ -15,10 +15,11 @@
 //! - `event`, `status`, `service`: inputs and effects, read-only queries, and the service state.
 //! - `handler`: routes one input between the parts below.
 //! - `requests`: proposing, forwarding and holding requests; reads.
-//! - `recall`: fetches the replies to a voter's own entries in slots that it skips.
+//! - `recall`: when a state transfer skips slots, fetches the replies to this voter's requests in them from the other
+//!   voters.
 //! - `log`, `group`, `batching`: the log, the consensus library's wrapper, and how a busy primary sends fewer messages.
 //! - `applier`, `restoring`: turning decided calls and backups into writes.
-//! - `control`, `context`: the owner of `mode`, `voters`, `generation` and `late`, and their access to the replica.
+//! - `control` owns `mode`, `voters`, `generation` and `late`. `context` is what those four borrow from the replica.
 //! - `mode`, `voters`: the mode switch; bootstrapping, changing and recovering the voter set.
 //! - `generation`, `history`: quorum-loss recovery, and comparing forked histories.
 //! - `late`, `orphans`: writes that missed a switch, and writes that cannot merge.
@@ -68,6 +69,8 @@ use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::outcome::Answered;
 use requests::Requests;
 
+// Among the released names, `Knows` is the strong-mode part of a handshake, and `Start` the mode in which a new cluster
+// should start. `Posture` is the service state without its reason.
 pub use crate::protocol::wire::ledger::Call;
 pub use crate::protocol::wire::ledger::Voter;
 pub use crate::protocol::wire::ledger::{InitialConfig, VOTERS_MAX};
@@ -104,8 +107,7 @@ pub(crate) struct Strong {
 }
 
 impl Strong {
-    /// Restores the state that was recovered from the journal. `records` has the number of the last consensus record,
-    /// and the records.
+    /// Restores the state that was recovered from the journal.
     pub(crate) fn new(
         state: &mut Replicated,
         hard_state: HardState,
@@ -144,8 +146,8 @@ impl Strong {
         self.requests.end_run();
     }
 
-    /// Takes the last dots of the late writes that this member has just stopped withholding. The router sends this
-    /// node's clients only to replicas that hold them.
+    /// Once this member has resumed serving after late writes, takes the last dot of each origin of those writes. The
+    /// router then sends this node's clients only to replicas that have these dots.
     pub(crate) fn take_released(&mut self) -> Vec<Dot> {
         self.control.late.take_released()
     }

@@ -143,7 +143,7 @@ impl Orphans {
         }
     }
 
-    /// Stores and journals an orphan. A join may produce very many, so the journal may split them into several pieces.
+    /// A join may produce very many orphans, so the journal may split their records into several frames.
     fn record(&mut self, state: &mut Replicated, orphan: Orphan, output: &mut Output) {
         if state.keeps_records() {
             output.append.continue_unit();

@@ -1,4 +1,5 @@
-//! Lets a voter fetch the replies to its own entries when it will not apply them itself. Wire level 26.
+//! Lets a voter fetch the replies to its own entries when it will not apply them itself. The messages for this exist
+//! from wire level 26.
 //!
 //! A slow voter stops applying the log (it no longer *follows*) once the others have truncated the slots that it lacks.
 //! Its own undecided entries may be in those slots, and its clients wait for their outcomes. Every voter computes the
@@ -39,7 +40,8 @@ pub(super) enum Recall {
     Answer { by: u64, entries: Vec<(u64, Vec<Relayed>)> },
 }
 
-/// Whether a message between voters is sent again if it is lost. That holds for all of them except a `Recall`.
+/// Whether this is a `Core` message other than a `Recall`. The voters recover from the loss of such a message, so a
+/// node whose disk is behind may drop it.
 pub(crate) fn is_consensus(message: &Message) -> bool {
     let Message::Strong(message) = message else { return false };
     matches!(&**message, StrongMessage::Core { bytes, .. } if !bytes.starts_with(PREFIX))
@@ -52,15 +54,13 @@ pub(crate) struct OutcomeCache(Vec<ProposerCache>);
 /// The outcomes of one proposer's latest entries, oldest first, each with the entry's number.
 #[derive(Debug, Default)]
 struct ProposerCache {
-    /// The proposer's incarnation.
     by: u64,
     entries: VecDeque<(u64, Vec<Outcome>)>,
     bytes: usize,
 }
 
 impl OutcomeCache {
-    /// Caches the outcomes of all calls of entry `number` of the proposer `by`, and evicts the oldest beyond the
-    /// limits.
+    /// Caches the outcomes of all calls of one entry, and evicts the oldest entries beyond the limits.
     pub(super) fn keep(&mut self, by: u64, number: u64, outcomes: Vec<Outcome>) {
         let bytes = memory_bytes(&outcomes);
         if bytes > BYTES_MAX {
@@ -130,21 +130,21 @@ impl Recall {
                     let (requesters, lease) = requests.remove_proposed(number);
                     for (requester, outcome) in requesters.into_iter().zip(outcomes) {
                         let outcome = outcome.into_outcome(cx.state.config().shard);
-                        // The client's next write may run locally, and needs a later stamp. So raise the Lamport
-                        // counter, unless the stamp is implausibly far ahead.
+                        // After a switch to eventual mode, the client's next write runs locally, and needs a later
+                        // stamp. So raise the Lamport counter, unless the stamp is implausibly far ahead.
                         if let Some((stamp, _)) = outcome.last_write()
                             && !cx.state.is_runaway(stamp.lamport)
                         {
                             cx.state.raise_lamport(stamp.lamport);
                         }
-                        // An outcome does not tell whether its write has set a TTL, so every write waits for the clocks
-                        // to confirm the entry's TTL start.
+                        // An outcome does not tell whether its write has set a TTL. So if the entry has a TTL start for
+                        // the clocks to confirm, each of its writes waits for that.
                         let lease = lease.filter(|_| outcome.may_have_written());
                         requests.answer_applied(cx.state.now(), requester, outcome, lease);
                     }
                 }
             }
-            // An answer for an earlier run of this voter.
+            // An answer for an earlier incarnation of this voter.
             Self::Answer { .. } => {}
         }
     }

@@ -2,19 +2,20 @@
 //!
 //! Here a request is a *call*, an encoded task, together with its `Requester`. `Requests::enqueue` picks its way:
 //! - **A voter proposes a write** (`proposing`). Unless the voter is the primary, the consensus library forwards the
-//!   entry there. The writes of one `Output` share a log entry, and the reads share one query to a majority (`reads`).
+//!   entry there. The writes of one `Output` are batched into entries, and its reads share one query to a majority
+//!   (`reads`).
 //! - **A non-voter forwards a request** to any voter (`forwarding`, `in_flight`, `replies`). A receiver that cannot
 //!   take it *returns* it unexecuted, and then returns that sender's later requests too, so that none overtakes it.
 //! - **A request is held** while the replica does not serve, as during a switch or while links come up (`linking`). It
 //!   then runs in the mode that follows. So does a request that the log decides after its epoch has ended.
 //!
 //! A *run* is the requests that one client has submitted together, which must keep their order. Small runs pass other
-//! clients' large ones (`queue`), and a large entry travels before it is proposed (`staging`). If a batch times out,
-//! the requests that did not fit into it are refused without effect.
+//! clients' large ones (`queue`). An entry that the links cannot take at once travels to the voters before it is
+//! proposed (`staging`). If a batch times out, the requests that did not fit into it are refused without effect.
 //!
-//! A write is *in doubt* once it is proposed or forwarded. If it is *given up*, its client gets `UNKNOWN`, and it
-//! cannot take effect after a later request of its node (`terms`). The reply to a write that sets a TTL waits for the
-//! voters' clocks (`leases`).
+//! A write is *in doubt* once it is proposed or forwarded. If it is *given up*, its client gets `UNKNOWN`. From wire
+//! level 28, it then cannot take effect after a later request of its node (`terms`). From level 29, the reply to a
+//! write that sets a relative TTL waits for the voters' clocks (`leases`).
 //!
 //! The queues are bounded in count, bytes and time. Only work that a request waits for extends its deadline: its own
 //! bytes, earlier slots (`log_wait`) or a long command.
@@ -68,14 +69,14 @@ mod terms;
 #[cfg(test)]
 mod tests;
 
-/// The timeout after which a request fails with an unknown outcome or no quorum. It outlasts any minority failure.
-/// A client's write in doubt is answered sooner (`model::doubt`).
+/// The timeout after which a request fails with an unknown outcome or no quorum. It leaves the voters time to get past
+/// the failure of a minority. A client's write in doubt is answered sooner (`model::doubt`).
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The round trips added to timeouts on slow links: for forwarding, a takeover and a contested slot.
 pub(crate) const ROUND_TRIPS_MAX: u32 = 10;
 
-/// How long a request waits for the end of a switch.
+/// How long a request is held while a switch is running or a quorum is reachable; see `fail_overdue_held`.
 pub(crate) const HELD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The most requests that wait at one member.
@@ -113,9 +114,10 @@ impl Requester {
     /// Returns when to reply `UNKNOWN` to a client whose write has been in doubt since `sent`. This is sooner than the
     /// ordinary timeout, so that the reply comes before the client repeats the write by itself.
     ///
-    /// Returns `None` if the ordinary timeout applies. It does if the write spent over half of that timeout held behind
-    /// a transfer that was making progress, last at `held_progress_at`. Too little time would remain for its own
-    /// attempt.
+    /// Returns `None` if the ordinary timeout applies instead: for any other requester, and for a write that was held
+    /// too long (`doubt::deadline`). It also applies if the write was held for a transfer that last made progress, at
+    /// `held_progress_at`, over half of the timeout after the write arrived. Too little time would remain for the
+    /// write's own attempt.
     fn doubt_deadline(self, sent: Time, held_progress_at: Option<Time>) -> Option<Time> {
         let Self::Client(_, arrived_at) = self else { return None };
         let halfway = arrived_at + REQUEST_TIMEOUT / 2;
@@ -158,9 +160,9 @@ pub(crate) struct Requests {
     held_progress_at: Option<Time>,
     /// This voter's undecided entries, by their number.
     proposed: BTreeMap<u64, Proposed>,
-    /// The large entries among `proposed` that are still being transferred to the voters.
+    /// The entries among `proposed` that are still being transferred to the voters, and that the library has not seen.
     staged: BTreeMap<u64, (Staging, EntryDraft)>,
-    /// The voters that large entries no longer wait for.
+    /// The voters that staged entries no longer wait for.
     stragglers: Stragglers,
     /// The read query that is in flight to a majority.
     read_query: Option<ReadQuery>,
@@ -345,8 +347,8 @@ impl Requests {
                 self.answer(requester, Outcome::failed(Failure::Waited(Refusal::NoQuorum, wait)));
             }
             ServiceState::Halted => self.answer(requester, Outcome::failed(Refusal::NoQuorum)),
-            // Only this member's own clients wait for its late writes. Their batches must reach a voter, and a peer's
-            // requests go back to that peer.
+            // Only this member's own clients wait for its late writes. The batches of those writes must reach a voter,
+            // and a peer's requests go back to that peer.
             ServiceState::Wait(Wait::LateWrites)
                 if cx.hard_state.is_strong_mode()
                     && matches!(requester, Requester::Peer(..) | Requester::Late) =>
@@ -361,7 +363,7 @@ impl Requests {
             {
                 self.writes.push((requester, call))
             }
-            // A batch of late writes is never held, because its sender retries by itself.
+            // This member's own batch of late writes need not wait, because `LateWrites` sends it again.
             ServiceState::Wait(_) if matches!(requester, Requester::Late) => {
                 self.answer(requester, Outcome::failed(Refusal::Switching))
             }
@@ -382,7 +384,8 @@ impl Requests {
         None
     }
 
-    /// Recounts the waiting requests, because replies do not decrement the counters.
+    /// Recounts the waiting requests, because replies do not decrement the counters. The bytes of proposed entries are
+    /// not counted.
     fn count_waiting(&mut self, now: Time) {
         self.counted_at = Some(now);
         #[cfg(test)]
@@ -454,8 +457,9 @@ impl Requests {
         }
     }
 
-    /// Fails the requests that have timed out, wherever they wait. `awaits_strong_start` says that strong mode is
-    /// requested and its switch has not begun.
+    /// Fails the requests that have timed out, wherever they wait. It also repeats forwarded requests at other voters,
+    /// and tells peers which of theirs still wait here. `awaits_strong_start` says that strong mode is requested and
+    /// its switch has not begun.
     pub(crate) fn fail_overdue(
         &mut self,
         cx: &mut RequestContext<'_>,

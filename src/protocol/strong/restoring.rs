@@ -77,8 +77,8 @@ impl Batch {
         live.dedup_by(|(_, a), (_, b)| (&a.key, &a.field) == (&b.key, &b.field));
         let (mut parts, mut part, mut bytes) = (Vec::new(), Self::default(), 0);
         for cell in live {
-            // A part ends only beyond `BATCH_BYTES`, so it has more than just a TTL, and the key exists after the first
-            // part.
+            // A part ends only beyond `BATCH_BYTES`. So the first part has more than just the key's TTL, and creates
+            // the key, which the later parts require.
             if bytes > BATCH_BYTES && bytes + size(&cell) > PART_BYTES {
                 parts.push(std::mem::take(&mut part));
                 bytes = 0;

@@ -58,8 +58,9 @@ pub(super) fn state(view: View<'_>, switch: &Switch) -> ServiceState {
     ServiceState::Wait(wait)
 }
 
-/// A voter proposes while it *follows* the log, which means that it applies each decided slot. Otherwise a member
-/// forwards, unless it is about to vote again or has nobody to forward to.
+/// A voter proposes while it *follows* the log, which means that it applies each decided slot, and is neither joining
+/// nor leaving. Otherwise a member forwards, unless it is about to vote again or has nobody to forward to. The voters
+/// of a data shard wait while there are too few of them.
 fn in_strong_mode(View { hard_state, log, .. }: View<'_>) -> ServiceState {
     let is_voter = hard_state.is_voter_in(&hard_state.ledger);
     let is_only_voter = is_voter && hard_state.ledger.voter_set.len() == 1;
@@ -77,10 +78,12 @@ fn in_strong_mode(View { hard_state, log, .. }: View<'_>) -> ServiceState {
     }
 }
 
-/// A member serves locally, unless it lacks writes of the last strong epoch or strong mode may have begun again.
+/// A member serves locally, unless it lacks writes of the last strong epoch, strong mode may have begun again, or it
+/// waits for strong mode to start.
 fn in_eventual_mode(view: View<'_>, switch: &Switch) -> ServiceState {
     let View { state, hard_state, log, .. } = view;
-    // Wait for all of the log's writes. They include the deletes that finish a flush, which could undo a new write.
+    // Wait for all of the log's writes. They include the deletes that finish a flush. If such a delete arrived after a
+    // new write to its key, it could undo that write.
     if !hard_state.ledger.is_ready(state.vector()) || state.store().is_flushing() {
         ServiceState::Wait(Wait::StrongWrites)
     } else if state.integrity().is_damaged()

@@ -3,12 +3,12 @@
 //!
 //! 1. The node that is asked, the *coordinator*, starts a new generation and names the peers that it
 //!    reaches as *survivors*. Each of them drops the old log and holds client requests.
-//! 2. The coordinator fetches whatever any survivor holds, so it does not matter which one was asked.
-//! 3. It starts a new log as the only voter and retires all other members. Voters are then added as
-//!    in any cluster.
+//! 2. The coordinator fetches the survivors' writes, so it does not matter which one was asked.
+//! 3. It retires the members that are not linked to it in the new generation, and starts a new log as the only voter.
+//!    Voters are then added as in any cluster.
 //!
-//! Both transitions are recorded, so a restart resumes. If the coordinator is lost, the operator asks
-//! another survivor. Log entries that no survivor had applied are lost.
+//! Steps 1 and 3 are journalled, so the recovery continues after a restart. If the coordinator is lost, the operator
+//! asks another survivor. Log entries that no survivor had applied are lost.
 
 use std::time::Duration;
 
@@ -161,12 +161,12 @@ impl Generations {
     }
 
     /// Step 2, at the coordinator: fetches the survivors' writes. Returns the mode to continue in, once this node has
-    /// all of them. A survivor that has sent no version vector is skipped after `SURVIVOR_TIMEOUT`.
+    /// all of them. A survivor that is resyncing is skipped. So is one without a link or a handshake, after
+    /// `SURVIVOR_TIMEOUT`.
     pub(crate) fn merge_survivors(&mut self, cx: &mut Context<'_>) -> Option<Mode> {
         let merging = cx.hard_state.lineage.merging.clone();
         let merging = merging.filter(|it| it.coordinator == cx.state.config().node)?;
         let since = *self.merging_since.get_or_insert(cx.now);
-        // `silent` survivors have not reported their vector, and those `ahead` have writes that this node lacks.
         let (mut silent, mut ahead) = (Vec::new(), Vec::new());
         for node in merging.survivors.iter().copied().filter(|node| *node != cx.state.config().node)
         {

@@ -162,7 +162,8 @@ pub(super) fn unabridge(record: &Bytes, before: &[Bytes]) -> Bytes {
     slot_of(record, AS_RECORDED).and_then(full_decision).unwrap_or_else(|| record.clone())
 }
 
-/// The proposal for `slot` in the last few records. If the slot had several, the result is not a valid proposal.
+/// The proposal for `slot` in the last few records. If the slot's record has several proposals, the result is not a
+/// valid one.
 fn proposal_recorded(slot: u64, records: &[Bytes]) -> Option<&[u8]> {
     let mut last = records.iter().rev().take(LOOK_BACK_RECORDS);
     let record = last.find(|record| slot_of(record, RECORDED) == Some(slot))?;

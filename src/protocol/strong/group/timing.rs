@@ -4,8 +4,8 @@
 //! follow a round trip that changes. But it fires a timer only when it is woken. So it always gets the timers of a LAN,
 //! and on slower links it is woken late, by a [lag](Timing::lag) that follows the round trip up and down.
 //!
-//! The library's *window* is the number of slots that may be undecided at once. The log is *pipelined* if that is above
-//! 1. A *takeover* replaces a dead primary, by filling a number of slots without it.
+//! The library's *window* is the number of slots that may be undecided at once. A *pipelined* log has a window of
+//! several slots. A *takeover* replaces a dead primary, by filling a number of slots without it.
 
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ pub(super) const HEDGE_MAX: Duration = Duration::from_millis(200);
 /// hedge delays suffice.
 pub(super) const JOINING_VOTER_DELAY: Duration = HEDGE_MAX.saturating_mul(5);
 
-/// How many round trips the timers lag. A write at a backup takes up to three if it waits for a slot, and more must
-/// pass before a takeover.
+/// By how many round trips the timers lag. A write at a backup takes up to three if it has to wait for a slot, and a
+/// timer must not fire during such a normal write.
 const LAG_ROUND_TRIPS: u32 = 4;
 
 /// From this round trip on, slots are pipelined. On a wired LAN, pipelining is no faster and takes a third more CPU.
@@ -37,10 +37,12 @@ const PIPELINE_FROM: Duration = Duration::from_millis(2);
 /// group would cost too much.
 const WAVES_BELOW: Duration = Duration::from_millis(50);
 
-/// The round-trip time per pipelined slot. A deeper pipeline would only make batches smaller.
+/// A voter of a pipelined log may have one undecided entry for each such interval in the round trip. More would only
+/// make the batches smaller.
 const SLOT_INTERVAL: Duration = Duration::from_millis(3);
 
-/// The smallest window of a pipelined log. The 72 slots of a takeover then take three windows.
+/// The smallest window of a pipelined log. A takeover must fill 72 slots (`log::takeover`), which then takes three
+/// windows.
 const PIPELINE_SLOTS_MIN: u32 = 32;
 
 /// The deepest pipeline that the library allows.
@@ -63,16 +65,17 @@ const STORE_TIME_PER_BYTE: Duration = Duration::from_nanos(100);
 /// The time allowed for a byte without such transfers, which includes sending it.
 const SEND_TIME_PER_BYTE: Duration = Duration::from_nanos(400);
 
-/// The most that large proposals delay a timer, as the primary may have died. It is below the clients' timeout.
+/// The most that large proposals delay a timer. It is below the clients' timeout, because the primary may have died and
+/// must then be replaced.
 pub(super) const BUSY_MAX: Duration = Duration::from_secs(3);
 
-/// Returns the extra timer delay after retries have decided nothing for the duration `retrying`. Without it, the
-/// retries of all voters and shards could saturate a slow medium by themselves.
+/// Returns the extra timer delay while retries decide nothing. Without it, the retries of all voters and shards could
+/// saturate a slow medium by themselves.
 pub(super) fn backoff(retrying: Duration) -> Duration {
     retrying.saturating_sub(RETRANSMIT).min(2 * RETRANSMIT)
 }
 
-/// The most that congestion delays a timer, as the primary may have died.
+/// The most that congestion delays a timer, so that a dead primary is still replaced.
 const CONGESTION_LAG_MAX: Duration = Duration::from_secs(1);
 
 /// How long a measurement of congestion stays valid, counted from its request. A later reply indicates an outage, not a
@@ -165,7 +168,7 @@ impl Timing {
         4 * u64::from(self.slots_in_flight())
     }
 
-    /// The library's window. Only a takeover fills it, because `entries_in_flight` limits clients' writes.
+    /// The library's window. In a pipelined log it has room for a takeover, even if `entries_in_flight` is low.
     pub(crate) fn slots_in_flight(self) -> u32 {
         if self.round_trip < PIPELINE_FROM {
             1
@@ -178,7 +181,7 @@ impl Timing {
         self.round_trip < WAVES_BELOW
     }
 
-    /// The most small entries that one voter may have undecided. In a pipelined log, each takes a slot of its own.
+    /// The most small entries that one voter of a pipelined log may have undecided. Each takes a slot of its own.
     pub(crate) fn entries_in_flight(self) -> u32 {
         let slots = self.round_trip.div_duration_f32(SLOT_INTERVAL) as u32;
         if self.round_trip < PIPELINE_FROM { 1 } else { slots.clamp(2, PIPELINE_SLOTS_MAX) }

@@ -2,9 +2,8 @@
 //!
 //! Such a log lets many slots be undecided at once (a wide *window*), so that a dead primary is replaced quickly. But
 //! the library batches only when its window is full, and would give each write a slot with messages and syncs of its
-//! own. So the primary starts slots in *waves*: new entries
-//! wait until the slots of the last wave are decided, and then start together. The messages of a wave to one voter
-//! travel as one [`Bundle`].
+//! own. So the primary starts slots in *waves*: new entries wait until the slots of the last wave are decided, and then
+//! start together. The short messages of a wave to one voter travel as one [`Bundle`].
 //!
 //! The library sees only a network that delays some messages.
 
@@ -37,7 +36,8 @@ pub(super) struct Waves {
     waiting: Vec<Bytes>,
 }
 
-/// Several short messages of the library in one, each after its length in 2 bytes. Used from wire level 26.
+/// Several short payloads of `Core` messages in one, each after its length in 2 bytes. Bundles exist from wire level
+/// 26.
 pub(crate) struct Bundle;
 
 impl Waves {
@@ -108,6 +108,8 @@ impl Bundle {
 mod tests {
     use super::*;
 
+    /// A wave of slots 4 to 6 begins at 10 ms. Slot 7 is requested too late to join it, so the wave ends once 7 slots
+    /// are decided. If none is decided, it ends after `WAIT_MAX`, however often slot 4 is requested again.
     #[test]
     fn a_wave_ends_when_decided_or_timed_out_despite_retransmissions() {
         let (mut waves, at) = (Waves::default(), |ms| Time::START + Duration::from_millis(ms));
@@ -125,6 +127,8 @@ mod tests {
         }
     }
 
+    /// A bundle that is cut short yields only its complete messages. A message of 1,000 bytes is too long to be
+    /// bundled.
     #[test]
     fn a_bundle_returns_its_whole_messages_in_order() {
         let messages = [&b"QP one"[..], b"QP", b"QP three"].map(Bytes::from_static);

@@ -1,5 +1,5 @@
-//! Enters a new generation, either by a quorum-loss recovery on this node or on a handshake from a peer that has run
-//! one. A *generation* is the cluster's history between two such recoveries, like a Postgres timeline.
+//! Enters a new generation, either by a quorum-loss recovery on this node or on the handshake of a peer that is in that
+//! generation already.
 //!
 //! The node that runs the recovery is its *coordinator*, and the nodes that continue are the *survivors*. In step 1
 //! each survivor leaves the old log. In step 2 the coordinator merges their data, and in step 3 it begins a new log.
@@ -101,13 +101,15 @@ impl InputHandler<'_> {
         self.output.append.end_unit();
     }
 
-    /// Step 2, at the coordinator: merges the survivors' data, and then retires the other members.
+    /// Step 2, at the coordinator: merges the survivors' data. Once that is done, it begins step 3 by retiring the
+    /// members that did not survive.
     pub(super) fn poll_recovery(&mut self) {
         let Some(mode) = self.step(|control, cx| control.generations.merge_survivors(cx)) else {
             return;
         };
         self.output.append.begin_unit();
-        // Delete the keys of an unfinished flush now. Once clients write again, only a log could do that safely.
+        // Delete the keys of an unfinished flush now. Once clients write again in eventual mode, such a delete could
+        // undo a new write to its key.
         let now = self.now;
         for cells in flush::remainder(self.state.store(), self.hard_state.ledger.wall) {
             for slice in cells.chunks(flush::AT_ONCE_MAX) {
@@ -120,7 +122,7 @@ impl InputHandler<'_> {
         self.effects.push(Effect::Resume(RecoveryStep::BeginLog(mode)));
     }
 
-    /// Step 3: begins the new log.
+    /// The rest of step 3: begins the new log.
     pub(super) fn begin_recovered_log(&mut self, mode: Mode) {
         self.step(Control::end_merging);
         self.step(|_, cx| voters::begin_recovered_log(cx, mode));

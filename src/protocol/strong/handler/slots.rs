@@ -88,7 +88,7 @@ impl InputHandler<'_> {
             }
             GroupOutput::Reconfigured(voters) => {
                 let nodes = voters.iter().filter_map(|voter| self.hard_state.node_of(*voter));
-                // Announce the new voter set, and ask its new members for any read that is waiting.
+                // Announce the new voter set, and send any read query in flight to the new voters too.
                 self.output.emit_strong(StrongEvent::Seated { nodes: nodes.collect() });
                 self.with_requests(|requests, cx| requests.send_read_query(cx));
             }
@@ -172,8 +172,8 @@ impl InputHandler<'_> {
             self.log.stop_following(self.state, self.hard_state, self.output);
         }
         self.enter_epoch();
-        // `enter_epoch` has compared the data with the base. `hard_state.left_out` means that some of it cannot merge,
-        // and a resync is already requested.
+        // `enter_epoch` has compared the data with the base. It has set `hard_state.left_out` if some of the data
+        // cannot merge, and has then requested a resync already.
         let has_extra_writes = self.hard_state.has_late_writes || self.hard_state.left_out;
         if has_extra_writes {
             self.log.stop_following(self.state, self.hard_state, self.output);
@@ -236,10 +236,9 @@ impl InputHandler<'_> {
         }
     }
 
-    /// Applies the slots that were buffered during a state transfer.
+    /// Applies the slots that were buffered while this voter did not follow the log.
     pub(super) fn resume_following(&mut self) {
-        // The skipped slots may have held the outcome of a switch request, so pending requests must check the mode
-        // again.
+        // The skipped slots may have decided a requested switch, so pending switch requests must check the mode again.
         self.control.switch.reset_mode_checks();
 
         while let Some((slot, entries)) =

@@ -1,5 +1,5 @@
-//! Strong mode's background work: `settle` runs after every input, and `poll` runs on a timer while any work is
-//! pending.
+//! Strong mode's background work: `settle` runs after every input or batch of requests, and `poll` runs on a timer
+//! while any work is pending.
 
 use super::InputHandler;
 #[cfg(test)]
@@ -25,7 +25,8 @@ impl InputHandler<'_> {
         self.step(|_, cx| late::resync_if_needed(cx));
         let entropy = self.view().launched().map(|launch| launch.entropy).unwrap_or_default();
         self.log.begin_voting(self.state, self.gossip.peers(), self.hard_state, self.now, entropy);
-        // A voter that has restarted has missed the ends of links, so it must find out which members are down.
+        // A voter that has restarted got no `LinkDown` for the members that went down meanwhile. So it counts all
+        // members without a link as down.
         if self.requests.terms.has_restarted() && self.log.group().is_some() {
             let members = Vec::from_iter(self.roster.actives().map(|(node, _)| node));
             self.with_requests(|requests, cx| requests.terms.mark_unlinked_as_down(cx, members));
@@ -36,7 +37,7 @@ impl InputHandler<'_> {
             self.step(|control, cx| control.voters.primary.review(cx));
         }
         self.advance_log();
-        // Deltas are paused while this voter fetches many missed slots.
+        // A voter pauses gossip deltas while it fetches many missed slots. Resume them once that is over.
         if !self.log.is_replaying(self.hard_state, self.now) {
             self.gossip.resume_deltas(self.state, self.now, self.output);
         }
@@ -119,7 +120,8 @@ impl InputHandler<'_> {
         if let Some(clocks_time) =
             self.log.poll_rewind(self.state, self.roster, self.hard_state, self.now, service)
         {
-            // The log's time is ahead of the clocks. An empty call makes the voters report their clocks again.
+            // The log's time seems to be ahead of the clocks. Check that with an empty call: it takes a slot, so the
+            // voters send progress reports, which carry their clocks.
             self.dispatch(Requester::Internal, Call::tick(clocks_time));
         }
 

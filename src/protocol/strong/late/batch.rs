@@ -3,9 +3,10 @@
 //! A write is *late* if it precedes the last strong epoch and is not in that epoch's *base*, the writes that it began
 //! with. Its member, the *sender*, submits such writes in batches, and every voter merges a batch at the same slot.
 //!
-//! All voters must reach the same data, although they collect tombstones at different times. There are two cases. A
-//! tombstone that the sender lacks is still at every voter, because collection waits for the sender. A tombstone that
-//! the sender has collected may remain at some voters, so they collect it before the merge.
+//! All voters must reach the same data, although they collect tombstones at different times. Consider a tombstone that
+//! would supersede a late write:
+//! - If the sender lacks it, every voter still has it, because collection waits for the sender.
+//! - If the sender has collected it, some voters may still have it. They collect it before the merge.
 
 use std::collections::BTreeSet;
 
@@ -30,11 +31,12 @@ use crate::protocol::write::WritePath;
 /// Starts an encoded batch: MessagePack's `true`, which starts no other call.
 const TAG: u8 = 0xc3;
 
-/// The size limit of a batch, because clients' writes wait behind it. A lower limit would more often separate a
-/// transaction from a later write that has replaced one of its cells.
+/// The size limit of a batch, because clients' writes wait behind it. It is no lower because a transaction is sent
+/// without the cells that later writes have replaced. It appears whole only if those writes are in the same batch.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 
-/// A batch ends within a single write only beyond this size, so that each batch fits into a log entry.
+/// A batch keeps the cells of one write together up to this size. Beyond it the write is split, so that each batch fits
+/// into a log entry.
 const WRITE_BYTES_MAX: usize = 4 << 20;
 
 /// The answer to a batch that would delete a stream's older entries and leave its newer ones.

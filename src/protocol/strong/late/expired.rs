@@ -20,8 +20,8 @@ use crate::protocol::write::WritePath;
 
 /// Writes an end marker for each such key, as one more late write. It must run before any cell of a peer is merged.
 ///
-/// `seen` has the dots that a peer has seen. They do not count as late: another member may have delivered the key, and
-/// the cluster may have extended its TTL.
+/// The dots in `seen_by_peer` do not count as late: another member may have delivered the key, and the cluster may have
+/// extended its TTL.
 pub(crate) fn delete_expired(
     writer: &mut WritePath<'_>,
     ledger: &Ledger,

@@ -338,8 +338,8 @@ impl Log {
         self.role.voting().map(|it| it.incarnation)
     }
 
-    /// Gives calls the log's time if that time was set back after they were proposed. `rewinds` is how many such
-    /// *rewinds* their proposer had applied. Their own time would undo the rewind.
+    /// Gives calls the log's present time if a *rewind* has set that time back since they were proposed. Their own,
+    /// later time would undo the rewind. `rewinds` is how many rewinds their proposer had applied.
     pub(crate) fn retime_calls_after_rewind(
         hard_state: &HardState,
         rewinds: u32,
@@ -351,7 +351,8 @@ impl Log {
         }
     }
 
-    /// Advances the log's time for a call. Returns the origin and the moment with which it runs, if an epoch is open.
+    /// Advances the log's time for a call. Returns the origin and the moment with which it runs, or `None` if the
+    /// cluster was never in strong mode.
     pub(crate) fn begin_call(
         &mut self,
         state: &Replicated,

@@ -1,15 +1,15 @@
 //! State transfer to a voter that lacks part of the log, like Raft's InstallSnapshot.
 //!
 //! Such a voter stops *following* the log, and gets the log's writes by gossip like a non-voter. Once it lacks little,
-//! it sends `Catch` to another voter. That voter replies with `Install`: the remaining cells, the ledger and the
-//! consensus state of one instant, in one message. The receiver then holds exactly the sender's state, and follows
-//! again.
+//! it sends `Catch`, short for "catch up", to another voter. That voter replies with `Install`: the remaining cells,
+//! the ledger and the consensus state of one instant, in one message. The receiver then holds exactly the sender's
+//! state, and follows again.
 //!
 //! If no voter follows, as after all have resynced at once, there is no sender. After a timeout, a voter whose cells
 //! exactly match its ledger's slot resumes from its own state, and then helps the others.
 //!
 //! Invariants:
-//! - A voter that does not follow applies no entry and executes no request.
+//! - A voter that does not follow applies no entry, and answers no quorum read from its own data.
 //! - The sender holds at least the receiver's log writes. Otherwise the receiver's cells would be ahead of the slot at
 //!   which it resumes.
 //! - A following voter ignores the log's writes and dots in gossip.
@@ -87,8 +87,8 @@ impl Log {
     }
 
     /// Removes the writes that this replica must not accept by gossip, and returns their dots. A following voter
-    /// accepts the log's writes and late writes only from the log. Below wire level 24, no member accepts late writes
-    /// in strong mode.
+    /// accepts the log's writes and late writes only from the log. If the strong epoch began below wire level 24, late
+    /// writes cannot merge, and no member accepts them during that epoch.
     pub(crate) fn filter_gossiped_writes(
         hard_state: &HardState,
         writes: &mut Vec<Write>,
@@ -113,8 +113,9 @@ impl Log {
         refused
     }
 
-    /// The log's dots in a peer's vector, if this voter follows the log and has yet to apply some of them. The caller
-    /// must not count these dots as held.
+    /// If this voter follows the log, and a peer's vector has dots of the log that it has yet to apply, returns all of
+    /// the log's dots up to the peer's last. Otherwise the result is empty. The caller must not merge the peer's vector
+    /// until the log has brought these dots.
     pub(crate) fn missing_writes(
         state: &Replicated,
         hard_state: &HardState,
@@ -158,13 +159,14 @@ impl Log {
             return false;
         }
         let lags_since = *catch_up.lags_since.get_or_insert(now);
-        // `slack` is the extra time per round trip on slow links.
+        // On slow links, allow for two more round trips.
         let timeout = STATE_TRANSFER_TIMEOUT + gossip.peers().slack.times(2, now);
         if now.since(lags_since) >= timeout && matches_ledger_slot {
             catch_up.lags_since = None;
             self.follow_again(state, hard_state, output);
             return true;
         }
+        // This node must accept the donor's writes, and the donor must be willing to send its data.
         let voters = hard_state.ledger.voter_set.values().copied();
         let donors: Vec<_> = voters
             .filter(|node| *node != state.config().node)
@@ -187,7 +189,8 @@ impl Log {
         if !gossip.is_receiving_from(donor) {
             gossip.open_round(state, now, donor, output);
         }
-        // Delay the request while gossip rounds are fetching the same cells.
+        // Let gossip rounds fetch the missing cells first, or they would be sent twice. The request waits while they
+        // make progress, and for the first half of the timeout, unless nothing is missing.
         let is_fetching = gossip.progress().is_some() || now.since(lags_since) < timeout / 2;
         if !is_fetching || gossip.missing_dots(state) == 0 {
             let held = Digest(state.vector().to_send());
@@ -210,8 +213,9 @@ impl Log {
                 && last == opened.count
                 && state.vector().covers_across_folds(&opened.base.0)
         });
-        // A joining voter has its ledger from a handshake, and its library may know none of the current voters and
-        // ignore them. So it resumes only if the library has been in a configuration or has reached the slot.
+        // A new voter gets its ledger from a handshake, before its library knows the current voters. Until then the
+        // library may ignore their messages. So the voter resumes only if the library already counts it as a voter
+        // (`is_needed`), or has delivered all slots up to the ledger's.
         let is_library_current =
             self.group().is_some_and(|group| group.is_needed() || group.decided() >= *slot);
         holds_exactly_the_logs_writes && is_library_current && self.can_resume_at(*slot)
@@ -240,7 +244,6 @@ impl Log {
     }
 
     /// Answers a request for a state transfer, if this voter is up to date and the missing cells fit into one message.
-    /// `held` is the requester's version vector.
     pub(crate) fn receive_state_request(
         &mut self,
         state: &mut Replicated,
@@ -286,8 +289,8 @@ impl Log {
                 captured: Some(captured),
             }),
         };
-        // Only a delta's last chunk has `captured`. If the gap needs several chunks, send nothing: gossip rounds narrow
-        // it first.
+        // `captured` has the sender's vector, and only a delta's last chunk has it. If the gap needs several chunks,
+        // send nothing: gossip rounds narrow it first.
         let Some(chunk) = chunk.filter(|chunk| chunk.captured.is_some()) else { return };
         let fingerprint =
             self.applied_state(state, hard_state).map(|(_, _, fingerprint)| fingerprint);
@@ -326,7 +329,7 @@ impl Log {
         !is_ahead_of_sender && !has_extra_writes && self.can_resume_at(ledger.slot)
     }
 
-    /// Takes over another voter's ledger and consensus state, once its cells have been merged.
+    /// Adopts another voter's ledger and consensus state, once its cells have been merged.
     pub(crate) fn install(
         &mut self,
         state: &Replicated,

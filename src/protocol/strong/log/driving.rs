@@ -60,9 +60,10 @@ impl Log {
         }
     }
 
-    /// The most small entries that this voter may have undecided, if its log is pipelined. That was fixed when the
-    /// voter started. The depth follows the present links, so it is 1 if they only seemed slow then, and writes are
-    /// still batched.
+    /// The most small entries that this voter may have undecided, or `None` if its log is not pipelined.
+    ///
+    /// Whether it is pipelined was fixed when the voter started, but the depth follows the present links. If they only
+    /// seemed slow at the start, the depth is 1, so that writes are still batched.
     pub(crate) fn pipeline_depth(&self, peers: &Peers, hard_state: &HardState) -> Option<usize> {
         let is_pipelined = self.group()?.is_pipelined();
         is_pipelined.then(|| Self::link_timing(peers, hard_state).entries_in_flight() as usize)
@@ -74,8 +75,8 @@ impl Log {
         self.role.group_mut().is_some_and(|group| group.start_wave(now))
     }
 
-    /// At a member that does not follow the log, makes the next poll sync the log's writes that arrived by gossip. They
-    /// are then durable as soon as a following voter's decisions.
+    /// In strong mode, at a member that does not follow the log, makes the next poll sync the records in `output`. The
+    /// log's writes reach such a member by gossip, and this makes them durable as quickly as at a following voter.
     pub(crate) fn on_gossiped_writes(&mut self, hard_state: &HardState, output: &Output) {
         let is_unsynced = !output.append.records.is_empty() && !output.append.urgent;
         self.syncs.needs_sync |=

@@ -20,7 +20,7 @@ use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::message::{Message, RoundId};
 use crate::protocol::wire::strong_message::StrongMessage;
 
-/// The most messages that wait for a sync. Further ones are dropped, and peers ask again.
+/// The most messages that wait for a sync. Further ones are dropped, as the network might drop them.
 const GATED_MAX: usize = 1_024;
 
 impl Log {
@@ -33,7 +33,8 @@ impl Log {
         output: &mut Output,
     ) {
         let probes = self.take_probes(state, to, &strong_message);
-        // Bundles exist from wire level 26. Probes wait for a consensus message only at levels that have them.
+        // Bundles exist from wire level 26. Clock probes are delayed only from level 29, so a delayed probe also shows
+        // that the peer can read a bundle.
         let may_bundle = probes.iter().any(Option::is_some)
             || state.level().get() >= LEVEL_26 && self.group().is_some_and(Group::is_pipelined);
         let delayed = probes.into_iter().flatten().chain(self.batching.take_decisions(to));
@@ -52,8 +53,8 @@ impl Log {
         }
     }
 
-    /// If `next` is a `Core` message, takes the clock probes that have waited to travel with one, each in the same
-    /// envelope.
+    /// If `next` is a `Core` message, takes the clock probes that have waited to travel with one. Each gets a copy of
+    /// the envelope of `next`.
     fn take_probes(
         &mut self,
         state: &Replicated,
@@ -270,8 +271,8 @@ fn encode_side_message(prefix: &[u8], message: &impl serde::Serialize) -> Bytes 
     bytes.into()
 }
 
-/// Appends a consensus message to the last message for `peer` in `output`, if that is also a consensus message and both
-/// are short. Returns `Some` if it did.
+/// Appends a `Core` message to the last message for `peer` in `output`, if that is also a `Core` message and both are
+/// short. Returns `Some` if it did.
 fn append_to_bundle(
     state: &Replicated,
     peer: NodeId,

@@ -7,7 +7,7 @@
 //! *configuration*, catches up with it some slots later. The library's *records* are its durable state, and are
 //! numbered.
 //!
-//! `Log` also keeps the *poll* timer, which drives all retries and timeouts of strong mode.
+//! `Log` also keeps the *poll* timer, which drives strong mode's retries and timeouts outside the library.
 //!
 //! - `role`, `restart`, `halt`: whether this member votes.
 //! - `driving`, `recording`, `tail`: timers, syncs and truncation.
@@ -113,14 +113,14 @@ impl Log {
         self.role.records().0
     }
 
-    /// Returns the number of the last record that `peer` can know of, unless this voter has lost records. Call it for
-    /// each handshake. A peer that knows of a later record proves such a loss.
+    /// Returns the highest number of this voter's records that `peer` should have seen. If the peer's handshake names a
+    /// higher one, this voter has lost records. Call it for each handshake.
     pub(crate) fn last_record_known_to(&mut self, peer: NodeId) -> u64 {
         self.restart_check.take_unchecked_record(peer).unwrap_or_else(|| self.last_record())
     }
 
-    /// Returns this voter's id and last durable record number, for a message to `to`. Until that peer's handshake it
-    /// reports the number from the restart, so that new records cannot hide a loss that the handshake would reveal.
+    /// Returns this voter's id and last durable record number, for a message to `to`. After a restart, until that
+    /// peer's handshake arrives, it returns the number from the restart instead (see `restart`).
     pub(crate) fn sender_info(&self, to: NodeId) -> Option<(Voter, u64)> {
         let group = self.group()?;
         let record = self.restart_check.unchecked_record(to).unwrap_or_else(|| group.durable());
@@ -155,7 +155,8 @@ impl Log {
         [hard_state.ledger.voter_set.values().copied().collect()].into_iter().chain(known)
     }
 
-    /// Whether this node has links to a majority of the voters.
+    /// Whether this node has links to a majority of the voters. Always false if it is superseded, or is a sole voter
+    /// that has lost its vote.
     pub(crate) fn has_quorum(
         &self,
         state: &Replicated,
@@ -196,8 +197,8 @@ impl Log {
     }
 
     /// The number of voters for a cluster of `members`, at most `wanted`. It is rounded down to an odd number, because
-    /// an even one tolerates no more failures. But an even number makes one more copy of each write, so it stays if it
-    /// is the number of copies that a data shard promises.
+    /// an even one tolerates no more failures. But an even number has a larger majority, and so makes one more copy of
+    /// each write. It is therefore kept if it is the number that a data shard needs, `voters_min`.
     pub(crate) fn voters_among(&self, wanted: usize, members: usize) -> usize {
         let count = wanted.min(members).clamp(1, VOTERS_MAX);
         let rounded_down_to_odd = (count - 1) | 1;
@@ -349,7 +350,7 @@ impl Log {
         }
     }
 
-    /// The peers that get the log's writes by push: members that do not vote.
+    /// The peers that do not vote, and so get the log's writes by push.
     pub(crate) fn learners(peers: &Peers, hard_state: &HardState) -> Arc<[NodeId]> {
         let voter_set = &hard_state.ledger.voter_set;
         let votes = |peer: &NodeId| voter_set.values().any(|node| node == peer);
@@ -396,7 +397,7 @@ impl Log {
         self.next_poll_at = None;
     }
 
-    /// When a consensus timer, a held-back message or a poll is due.
+    /// When a consensus timer, a delayed message or a poll is due.
     pub(crate) fn deadline(&self) -> Option<Time> {
         [self.group().and_then(Group::deadline), self.batching.deadline(), self.next_poll_at]
             .into_iter()

@@ -1,7 +1,8 @@
 //! Tracks how many slots each voter has applied.
 //!
-//! Voters report their progress periodically and with every consensus message. Non-voters get the periodic reports for
-//! their status. A voter that does not *follow* the log, which means that it applies no slots, reports 0.
+//! Voters report their progress with every consensus message. When it has changed, they also send a report to all
+//! peers, which non-voters use for their status. A voter that does not *follow* the log applies no slots, and reports
+//! 0.
 //!
 //! The reports have two more uses. A voter that missed the last slots would not learn them until the next write, so it
 //! proposes an empty entry when it sees that others are ahead. And a gossip round sends no delta to a following voter
@@ -21,14 +22,14 @@ use crate::protocol::strong::{StrongMessage, Voter};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::hard_state::HardState;
 
-/// The interval of progress reports, for the status and for voters that missed the last slots.
+/// The least time between two progress reports to all peers.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a lagging voter waits without progress before it proposes an empty entry.
 const STUCK_MAX: Duration = Duration::from_millis(100);
 
-/// How long rounds withhold deltas from a lagging voter that has stopped reporting. After that they send them, because
-/// the voter may have stopped following unnoticed.
+/// How long gossip rounds skip the deltas for a lagging voter that has stopped reporting. After that they send them,
+/// because the voter may have stopped following unnoticed.
 const SKIP_MAX: Duration = REPORT_INTERVAL.saturating_mul(2);
 
 /// The most voters whose reports are kept: far more than any voter set has.
@@ -42,12 +43,12 @@ pub(super) struct Progress {
     /// Each voter's last record number and count of applied slots.
     pub(super) reported: BTreeMap<Voter, (u64, u64)>,
     /// The voters that followed the log at their last report. Each maps to the time at which a gossip round first
-    /// withheld a delta from it after that report.
+    /// skipped a delta for it after that report.
     followers: BTreeMap<Voter, Option<Time>>,
     /// The count of applied slots that this voter last reported, and when.
     pub(super) last_sent: (u64, Option<Time>),
     pub(super) primary: Option<Voter>,
-    /// The most slots that another voter is known to have applied.
+    /// The most slots that another voter is known to have applied, or has recorded according to a read query.
     pub(super) ahead: u64,
     /// The slot at which this voter lags behind the others, and since when.
     stuck: Option<(u64, Time)>,
@@ -79,7 +80,7 @@ impl Log {
         self.progress.primary
     }
 
-    /// Whether other voters have applied more slots than this one.
+    /// Whether another voter is known to be further in the log than this one.
     pub(crate) fn is_behind(&self, hard_state: &HardState) -> bool {
         self.progress.ahead > hard_state.ledger.slot
     }
@@ -104,7 +105,7 @@ impl Log {
         hard_state.following && self.progress.latest_epoch.is_some_and(is_later)
     }
 
-    /// Records that another voter has applied `slots` slots.
+    /// Records that another voter has applied or recorded `slots` slots. Ignored unless this voter follows the log.
     pub(crate) fn record_peer_slots(&mut self, hard_state: &HardState, slots: u64) {
         if self.follows(hard_state) {
             self.progress.ahead = self.progress.ahead.max(slots);
@@ -199,8 +200,9 @@ impl Log {
         self.send_message(state, node, report, output);
     }
 
-    /// Whether this voter lags and has made no progress for a while, so that it should propose an empty entry. A true
-    /// result resets the state. `has_no_proposals` says whether this voter has no proposal in flight.
+    /// Whether this voter lags and has made no progress for a while, so that it should propose an empty entry. If so,
+    /// it also forgets that others are ahead, until their next report. `has_no_proposals` says whether this voter has
+    /// no proposal in flight.
     pub(crate) fn is_stuck(
         &mut self,
         peers: &Peers,

@@ -1,8 +1,8 @@
 //! Writes the log's and the mode's state to the journal.
 //!
-//! The whole hard state is recorded when it changes, which is rare. Other slots record only an *applied marker*, the
-//! log's new position. A slot's cells and its marker are durable atomically, or a restart would apply an operation
-//! twice.
+//! Most slots record only an *applied marker*, with the log's new position. The rare slot that changes more, such as
+//! the epoch, records the whole hard state. A slot's cells and its marker become durable atomically, or a restart would
+//! apply an operation twice.
 //!
 //! The consensus library's own records are journalled in consecutively numbered *parts*, each written by
 //! `Append::group`. A part either adds to the earlier records, or replaces all of them.
@@ -76,7 +76,7 @@ impl Log {
 
     /// Journals consensus records atomically, as parts that end with `number`. With `replace` they are a checkpoint,
     /// which replaces all earlier records. A checkpoint includes all open slots and may span journal frames, so without
-    /// atomicity a crash could leave only a piece of it.
+    /// atomicity a crash could leave it incomplete.
     pub(super) fn record_group(number: u64, replace: bool, records: &[Bytes], output: &mut Output) {
         let parts = parts(records);
         let previous_number = number - parts.len() as u64;

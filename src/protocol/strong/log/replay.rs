@@ -17,8 +17,8 @@ use crate::protocol::model::time::Time;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
 
-/// How many slots or written cells count as far behind: twice the deepest pipeline. Under load, few slots hold many
-/// cells.
+/// How many slots or written cells count as far behind: twice the deepest pipeline. Cells count too, because under load
+/// a few slots can write many.
 const BEHIND_MIN: u64 = 128;
 
 /// How long a replay relies on one voter, on a LAN. After that all are asked, because that voter may have failed.
@@ -93,7 +93,7 @@ impl Log {
             return true;
         };
         let admits = match &replay.last_request {
-            // Send the chosen voter no request twice.
+            // Do not repeat the last request to the chosen voter.
             Some((source, last)) if *source == to => last != request,
             // Ask no other voter until the replay is done.
             Some(_) => is_replay_done,

@@ -32,7 +32,8 @@ pub(super) struct Voting {
     pub(super) unanswered: Option<Unanswered>,
 }
 
-/// This voter's first request to the primary since the primary last sent anything.
+/// The first slow-path request that this voter has sent to the primary since it last had a `Core` message or a progress
+/// report from it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Unanswered {
     pub(super) primary: Voter,

@@ -87,7 +87,8 @@ impl Log {
     /// Whether `count` voters whose cells differ from this member's prove that this member is the damaged one.
     ///
     /// A majority always suffices. A voter that awaits a state transfer cannot get one while its cells differ, so for
-    /// it all other voters suffice too. Once it can store no more consensus records, all reachable ones do.
+    /// it all other voters suffice too. If it also has no room for more consensus records, all reachable voters
+    /// suffice.
     pub(crate) fn is_outvoted(
         &self,
         state: &Replicated,
@@ -154,7 +155,7 @@ impl Log {
         let Some(opened) = &hard_state.ledger.opened else { return (0, 0) };
         let cells = state.vector().origin(opened.origin);
         let (last, held) = cells.map_or((0, 0), |cells| (cells.last(), cells.dense()));
-        // A non-voter receives the writes before the ledger with their count, so its last dot may be higher.
+        // A non-voter may receive the log's writes before a ledger that counts them, so its last dot may be higher.
         (opened.count.max(last), held)
     }
 }

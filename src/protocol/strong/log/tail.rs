@@ -21,7 +21,7 @@ use crate::protocol::strong::group::Group;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Voter;
 
-/// The slots of a long tail, and so the most that a voter can miss while it is down without needing a state transfer.
+/// The slots of a long tail. A voter that misses more while it is down may need a state transfer.
 const LONG_TAIL_SLOTS: u64 = 4_096;
 
 /// The bytes of records of a long tail.
@@ -45,8 +45,8 @@ const LONG_TAIL_BYTES_MIN: usize = 16 << 10;
 /// The full share grows to make room for this many records of the largest present size. A slot has two records.
 const KEPT_RECORDS_MIN: usize = 8;
 
-/// A tail is also long once it has had [`AGED_BYTES_MIN`] for this time, so that a burst's values do not stay in
-/// memory.
+/// A tail is also long once its size has been at least [`AGED_BYTES_MIN`] for this time, so that a burst's values do
+/// not stay in memory.
 const AGE_MAX: Duration = Duration::from_secs(10);
 const AGED_BYTES_MIN: usize = 256 << 10;
 

@@ -1,8 +1,8 @@
-//! Replacing a primary that is down or silent, whatever the write rate.
+//! Replaces a primary that is down or silent, even if clients write too little to make the library replace it.
 //!
-//! The library demotes a primary after 8 slots without it, with effect 64 slots later. Until then every write waits for
-//! that primary in vain, and so does a change of the voters, in either mode. One backup therefore fills those slots
-//! with empty entries, a whole pipeline at a time. That is a *takeover*.
+//! The library demotes a primary once 8 slots were decided without it, and the demotion takes effect 64 slots later.
+//! Until then every write first waits for that primary in vain. So does a change of the voters, also in eventual mode.
+//! One backup therefore fills those slots with empty entries, a whole window at a time. That is a *takeover*.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use crate::protocol::state::Replicated;
 use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Entry;
 
-/// The slots of one attempt. Demoting one primary takes under 80, so this passes over four voters that are down.
+/// The most slots that one attempt fills. Demoting one primary takes under 80. Its successors may be down too, so this
+/// is enough for four demotions in a row.
 const SLOTS_MAX: u64 = 4 * 80;
 
 /// The pause after an attempt that found no primary, as when each voter misses a different link.
@@ -66,7 +67,7 @@ impl Log {
     }
 
     /// Fills slots if the primary is silent, or if it is down and this is the first voter that is up. Returns whether
-    /// it started any.
+    /// it proposed any entries.
     pub(crate) fn take_over(
         &mut self,
         state: &Replicated,
@@ -114,7 +115,8 @@ impl Log {
         {
             return false;
         }
-        // `by` names the proposer. The inverted incarnation keeps this entry from matching a waiting request.
+        // `by` names the proposer, and must differ from this voter's incarnation. Otherwise this voter would mistake
+        // the entry for its own entry number 0, which clients may be waiting for.
         let (by, epoch, rewinds) = (!voting.incarnation, ledger.epoch, ledger.rewinds);
         let entry = Entry::Calls { by, number: 0, epoch, calls: Vec::new(), rewinds, header: None };
         voting.group.pad_slots(now, &entry.encode().into())

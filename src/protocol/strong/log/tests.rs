@@ -42,6 +42,8 @@ fn a_proposed_entry_is_committed() {
     assert_eq!(committed, Some(vec![Bytes::from("entry")]));
 }
 
+/// Slots 0 and 2 are decided while the voter does not follow the log. Once it follows, it gets slot 0, and then stops
+/// following because slot 1 is missing.
 #[test]
 fn slots_wait_for_a_lagging_voter_and_a_gap_ends_following() {
     let (mut log, state, mut hard_state) = start_sole_voter((0, Vec::new()));
@@ -58,6 +60,7 @@ fn slots_wait_for_a_lagging_voter_and_a_gap_ends_following() {
     assert!(!hard_state.following);
 }
 
+/// A halted log keeps its records and refuses proposals. It stays halted even after it gives up its voter id.
 #[test]
 fn unreadable_records_halt_the_log_for_good() {
     let records = (1, vec![Bytes::from("unreadable")]);

@@ -36,8 +36,8 @@ impl AvoidedVoters {
         self.out_of_space.get(&voter).is_some_and(|until| now < *until)
     }
 
-    /// Whether returned requests should wait before they go to this voter. They need not wait for a voter that only
-    /// lacks space: it accepts reads and deletes at once, and has returned them only to keep them behind a write.
+    /// Whether returned requests should wait before they go to this voter. They need not wait for a voter that lacks
+    /// space: it accepts reads and deletes at once, and has returned them only to keep them behind a write.
     pub(super) fn needs_backoff(&self, voter: NodeId, now: Time) -> bool {
         self.contains(voter, now) && !self.lacks_space(voter, now)
     }

@@ -1,4 +1,5 @@
-//! Forwards requests from a non-voter to a voter, and carries the replies back.
+//! Forwards requests to a voter from a member that cannot propose them, usually a non-voter, and carries the replies
+//! back.
 //!
 //! A member that cannot take a forwarded request, as when it no longer votes, *returns* it unexecuted. It then returns
 //! all later requests of that sender, so that none overtakes the first. The sender waits until it has nothing in
@@ -47,8 +48,8 @@ impl Requests {
     /// a forwarded request to its sender.
     pub(super) fn forward_or_return(&mut self, requester: Requester, call: Call) {
         match requester {
-            // The ticket is a router's, so tell the router that it is unused. The router retries without one, unless a
-            // lost replica may have applied the write.
+            // The ticket is a router's, so tell the router that this copy has not used it. The router retries without a
+            // ticket, unless a lost replica may have applied the write.
             Requester::Client(token, _) if call.ticket.is_some() => {
                 self.answered.push((token, Outcome::failed(Failure::TicketUnused)))
             }
@@ -179,8 +180,8 @@ impl Requests {
         true
     }
 
-    /// Forwards the queued requests to the best voter. If this member no longer forwards, returns them instead, and the
-    /// caller dispatches them again.
+    /// Forwards the queued requests to the best voter. If this member no longer forwards, it gives them to the caller
+    /// instead, which dispatches them again.
     pub(crate) fn forward_queued(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -235,12 +236,13 @@ impl Requests {
                 cx.log.poll_now(cx.now);
             }
         }
-        // `settled` is the request, if it now waits for no other voter.
+        // This is `None` while the request still waits for another voter.
         let settled = self.forwarded.receive(cx.now, peer, number, &outcome);
         if let Relayed::Executed { written: Some((stamp, _)), .. } = &outcome
             && !cx.state.is_runaway(stamp.lamport)
         {
-            // The client's next write may run locally, and needs a later stamp. An implausibly high stamp is ignored.
+            // After a switch to eventual mode, the client's next write runs locally, and needs a later stamp. An
+            // implausibly high stamp is ignored.
             cx.state.raise_lamport(stamp.lamport);
         }
         // A call that comes back with another term was void. It is sent again in that term, by its router if it has
@@ -257,7 +259,7 @@ impl Requests {
             return false;
         }
         let is_returned = matches!(outcome, Relayed::Returned(_));
-        // `slack` is the extra time per round trip on slow links.
+        // On slow links, allow for one more round trip.
         let avoid_until = cx.now + AVOID_TIME + cx.peers.slack.times(1, cx.now);
         if is_returned || matches!(outcome, Relayed::Refused(Refusal::Busy | Refusal::NoQuorum)) {
             self.avoided.record_refusal(peer, avoid_until);
@@ -273,7 +275,7 @@ impl Requests {
             // Avoid this voter until the write has tried all the others, however long it takes to send.
             let time_to_try_all = cx.now.since(request.sent) * voters.len() as u32;
             self.avoided.record_lack_of_space(peer, avoid_until + time_to_try_all);
-            // If even the best voter has refused, no other is left to try.
+            // Voters that are not avoided rank first. So if the best one is avoided, no other is left to try.
             if voters.first().is_none_or(|best| self.avoided.contains(*best, cx.now)) {
                 self.returned_since = None;
                 self.answer(
@@ -378,8 +380,8 @@ impl Requests {
         // it.
         while std::mem::take(&mut is_resend_due) || self.forwarded.has_stranded() {
             let mut voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
-            // Each voter gets a request only once. So one that would drop it, for lack of a handshake, is asked only as
-            // a last resort.
+            // Each voter gets a request only once. A voter that lacks this node's handshake would drop it, and so is
+            // asked only as a last resort.
             let is_urgent = self.forwarded.has_stranded();
             voters.retain(|voter| is_urgent || cx.peers.knows(*voter, cx.state.config().origin));
             voters.sort_by_key(|voter| Some(*voter) == silent_voter);

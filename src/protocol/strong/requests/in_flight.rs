@@ -5,9 +5,9 @@
 //! only if every voter that was asked has refused it, because any other may still commit it.
 //!
 //! A *run* is the requests that one client has submitted together, and its reads must not see the data go back in time.
-//! But long replies travel in several messages, so two voters could each answer a part of one run, from different
-//! states. So once one read of a run has a reply, the replies to the others count only from the same voter. Later reads
-//! may also go to a voter that is asked after that reply.
+//! But long replies travel in several messages, so two voters could each answer some reads of one run, from different
+//! states. So once one read of a run has a reply, the other voters that were asked so far no longer count for that run.
+//! The reads after the answered one may still go to a further voter, whose state is then at least as new.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,8 +49,7 @@ pub(super) struct Forwarded {
     /// Whether the request came from the router of a partitioned cluster, which then retries it in a new term.
     pub(super) is_routed: bool,
     is_write: bool,
-    /// The number of the first request in its message, which identifies that message. Requests keep their order only
-    /// within one message.
+    /// The number of the first request in its message. Requests keep their order only within one message.
     pub(super) message: u64,
     /// Whether its message is large.
     is_large: bool,
@@ -181,7 +180,7 @@ impl InFlight {
     }
 
     /// Registers requests as sent to `voter`, and returns the numbered calls for one message. It gives them tickets as
-    /// needed, and `author`, this node with its current term, unless they have a router's.
+    /// needed. Calls without a router's author get `author`, which is this node with its current term.
     pub(super) fn send(
         &mut self,
         state: &mut Replicated,
@@ -206,7 +205,8 @@ impl InFlight {
         let has_tickets = state.level().get() >= LEVEL_24 && state.epoch().is_strong();
         let numbered = (message..).zip(requests).map(|(number, (requester, mut call))| {
             let is_write = may_write(&call);
-            // A read between two writes needs a ticket too, because it must not run again after the second write.
+            // A read that follows a write needs a ticket too. Otherwise a second copy could run after a later write of
+            // the same client.
             let needs_ticket =
                 has_tickets && (is_write || call.in_order) && !matches!(requester, Requester::Late);
             call.ticket = needs_ticket.then(&mut next_ticket);

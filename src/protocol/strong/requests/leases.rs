@@ -1,5 +1,5 @@
-//! Holds the reply to a write that has set a relative TTL, until the voters' clocks confirm the TTL's *start*, the time
-//! from which it counts. Wire level 29.
+//! Delays the reply to a write that has set a relative TTL, until the voters' clocks confirm the TTL's *start*, the
+//! time from which it counts. This is done from wire level 29.
 //!
 //! The proposer chooses the start from earlier readings of the voters' clocks. If its machine was paused since, that
 //! start is too early, and a lock could expire while its holder relies on it.
@@ -48,8 +48,8 @@ impl Requests {
         outcome: Outcome,
         lease: Option<Lease>,
     ) {
-        // A reply that publishes messages waits behind earlier unconfirmed ones, so that they keep the order of the
-        // log.
+        // A reply that publishes pub/sub messages waits behind earlier unconfirmed replies, so that the messages keep
+        // the order of the log.
         if lease.is_some() || outcome.effects.is_some() && !self.unconfirmed.is_empty() {
             self.unconfirmed.push_back(Reply { requester, outcome, lease, applied: now });
         } else {
@@ -77,8 +77,9 @@ impl Requests {
                     cx.log.time.majority_time_after(cx.state, cx.peers, cx.hard_state, entry_times),
                 )
             });
-            // A first copy's age counts from its proposal. If it counted from its arrival, a wait in the queue would
-            // hide most of a pause, and the rest would pass as clock skew.
+            // The start of a first copy was chosen at its proposal, so its age counts from then. Counting from its
+            // arrival would add its time in the queue to the allowed error. That would hide most of a pause, and the
+            // rest would pass as clock skew.
             let is_confirmed = voters_time.is_some_and(|time| {
                 if lease.is_repeat {
                     time.confirms_repeat(lease.start, now.since(arrived_at))

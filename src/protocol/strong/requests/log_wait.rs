@@ -2,8 +2,8 @@
 //!
 //! A slot with a large value can take longer than the usual timeout, and later requests wait behind it. So the transfer
 //! of a slot's bytes extends a request's deadline, if that slot was started before the request's usual timeout. The
-//! bytes of later slots do not, or a steady stream of them would hide a lost request. Neither do transfers between
-//! other nodes while those are ahead of this one.
+//! bytes of later slots do not, or a steady stream of them would hide a lost request. And once another voter has
+//! applied more slots than this one, only the bytes that this node is fetching count.
 
 use super::proposing::LARGE_ENTRIES_MAX;
 use super::{REQUEST_TIMEOUT, ROUND_TRIPS_MAX, RequestContext};
@@ -23,7 +23,7 @@ pub(super) struct LogWait {
 pub(super) struct LogDelay {
     /// One past the last slot that a new request could have to follow.
     end: u64,
-    /// When moving bytes or a long command last held up the next slot.
+    /// When a transfer or a long command last delayed the next slot.
     held_up_at: Option<Time>,
 }
 

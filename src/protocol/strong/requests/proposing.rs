@@ -3,9 +3,12 @@
 //! This is where writes are routed through the primary: [`Requests::send_to_primary`]. Every voter calls it for its own
 //! clients, and replies to them when it applies the decided entry.
 //!
-//! Small and large entries have separate limits, so that small writes do not wait behind large ones. A large entry is
-//! first *staged*: its bytes travel to the voters before the log sees it. The writes that did not fit into a large
-//! entry are its *overflow*. They wait for its outcome, and fail with it, so that they cannot overtake it.
+//! Small and large entries have separate limits, so that small writes do not wait behind large ones. The writes that
+//! did not fit into a large entry are its *overflow*. They wait for its outcome, and are refused if it is given up, so
+//! that they cannot overtake it.
+//!
+//! An entry of either class is first *staged* if the links to a majority cannot take it at once: its bytes travel to
+//! the voters before the log sees it (`staging`).
 
 use bytes::Bytes;
 
@@ -43,7 +46,7 @@ enum SizeClass {
 pub(super) struct Proposed {
     /// The entry's deadline.
     wait: LogWait,
-    /// This node with its term when it made the entry. `None` below wire level 28.
+    /// This node with its term when it made the entry. `None` if terms were not in use (`Terms::author`).
     proposer: Option<Author>,
     /// The library's number for the entry, once the library has it.
     proposal: Option<u64>,
@@ -94,6 +97,7 @@ impl Requests {
             || cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now).is_none();
         // A program may drive a shard without giving it a clock.
         let has_clock = cx.state.wall().0 > 0;
+        // Requests for clock readings exist from wire level 28.
         let needs_readings = !self.writes.is_empty()
             && cx.state.level().get() >= LEVEL_28
             && cx.log.group().is_some()
@@ -129,7 +133,7 @@ impl Requests {
         } else {
             LARGE_ENTRIES_MAX
         };
-        // A primary may hold new entries until its last group of slots, a *wave*, is decided.
+        // A primary may delay new entries until its last group of slots, a *wave*, is decided.
         if small_count < small_max
             && !cx.log.group().is_some_and(|group| group.awaits_wave(cx.now))
             && let Some(batch) = self.writes.take_small()
@@ -281,8 +285,8 @@ impl Requests {
         self.propose_entry(cx, batch, size_class, Vec::new());
     }
 
-    /// Encodes a batch of calls and any `cutoffs` as this voter's next entry. Stages the entry if it is large, and
-    /// otherwise gives it to the library.
+    /// Encodes a batch of calls and any `cutoffs` as this voter's next entry. Stages the entry if `Staging::begin`
+    /// requires that, and otherwise gives it to the library.
     fn propose_entry(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -300,12 +304,13 @@ impl Requests {
         let number = self.next_entry;
         self.next_entry += 1;
         let proposer = self.terms.author(cx);
-        // Only entries from wire level 28 on have a header. A `ttl_start` of 0 leaves TTLs to the log's time.
+        // An entry has a header only if terms are in use. A `ttl_start` of 0 leaves TTLs to the log's time.
         let header = proposer.map(|proposer| {
             let start =
                 self.has_ttls.then(|| cx.log.time.ttl_start(cx.state, cx.peers, cx.hard_state));
             Header { proposer, cutoffs, ttl_start: start.flatten().unwrap_or_default() }
         });
+        // From wire level 29, the voters' clocks must confirm the start before the replies (`leases`).
         let lease = header
             .as_ref()
             .filter(|header| header.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_29)
@@ -364,7 +369,8 @@ impl Requests {
         };
         let (requesters, _) = self.remove_proposed(number);
         if why == Refused::Stopped {
-            // This member no longer votes, so another voter must propose the calls and their overflow.
+            // This member no longer votes, or votes under a new incarnation. So forward the calls and their overflow to
+            // another voter, or return them to their senders.
             let requests =
                 requesters.into_iter().zip(calls).chain(self.writes.take_overflow(number));
             return requests.for_each(|(requester, call)| self.forward_or_return(requester, call));
@@ -408,8 +414,8 @@ impl EntryDraft {
         header: Option<Header>,
     ) -> Self {
         let (incarnation, ledger) = (cx.log.incarnation(), &cx.hard_state.ledger);
-        // All calls get the time that a majority of the clocks has reached. Below wire level 28, too few clocks may be
-        // known. Each call then keeps the time of its client's node.
+        // All calls get the time that a majority of the clocks has reached. Below wire level 28, a proposer cannot
+        // request clock readings, and may know too few clocks. Each call then keeps the time of its client's node.
         if let Some(wall) = cx.log.time.proposal_time(cx.state, cx.hard_state, cx.now) {
             calls.iter_mut().for_each(|call| call.moment.wall = wall);
         }

@@ -94,7 +94,7 @@ impl Queue {
     }
 
     /// Takes the next batch from the large queue, which the caller sends under `number`. Returns `None` while the queue
-    /// holds the overflow of an earlier batch, and `is_open` says that this batch has no outcome yet.
+    /// has the overflow of an earlier batch, and `awaits_outcome` is true for that batch.
     pub(super) fn take_large(
         &mut self,
         number: u64,

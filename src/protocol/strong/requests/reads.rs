@@ -6,12 +6,13 @@
 //! recorded slots that are not being decided.
 //!
 //! During a reconfiguration, the reader needs a majority of each *configuration*, the voter set of a range of slots,
-//! that has unapplied slots. It cannot miss a configuration that it does not know yet: a known one decided the change,
-//! so that slot is below a mark too.
+//! that has unapplied slots. There may also be a later configuration that the reader does not know yet. But a known one
+//! has decided that change, so the change's slot is below a mark too. The reader applies that slot first, and then
+//! knows the new configuration.
 //!
-//! A read needs a log entry instead if it follows a write of its connection, or depends on the time: the log's clock
-//! advances only with entries. **The other reads of its run then go with it**, or they would overtake it. A *run* is
-//! the requests that one client has submitted together.
+//! A read needs a log entry instead if it follows a write of its connection. So does a read that depends on the time,
+//! because the log's clock advances only with entries. **The other reads of its run then go with it**, or they would
+//! overtake it. A *run* is the requests that one client has submitted together.
 //!
 //! The library's own reads are not used. It numbers them like entries and remembers undecided numbers forever, so its
 //! state would grow with every write after the first read.

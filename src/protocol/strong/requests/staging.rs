@@ -1,4 +1,5 @@
-//! *Stages* a large entry: sends it to the voters' memory before it is proposed, so that no slot waits for its bytes.
+//! *Stages* an entry that the links cannot take at once: sends it to the voters' memory before it is proposed, so that
+//! no slot waits for its bytes.
 //!
 //! The entry travels by large-value transfers. Its *outline* lists the parts that they carry. Each offer of it to a
 //! voter has a *receipt*, which is open while the transfer runs, and confirmed once the voter has all parts.
@@ -17,8 +18,8 @@ use crate::protocol::transfer::{Kind, Outline, Receipt, VALUE_BYTES_MIN};
 /// The pause before an unconfirmed entry is offered again while nothing moves.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The voters that had not confirmed an entry when it was proposed. Later entries do not wait for them until they
-/// confirm it.
+/// The voters that had not confirmed an entry when it was proposed. Later entries do not wait for them while that
+/// transfer runs.
 pub(super) type Stragglers = BTreeMap<NodeId, Receipt>;
 
 /// An entry on its way to the voters.
@@ -35,9 +36,9 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Starts staging an entry. Returns `None` if that is unnecessary: the entry is small, or the links to a majority
-    /// can take it at once. They can if it fits into half of their window, together with the `inline_bytes` of this
-    /// voter's undecided entries that were not staged.
+    /// Starts staging an entry. Returns `None` if transfers are not in use, the entry is below `VALUE_BYTES_MIN`, or
+    /// the links to a majority can take it at once. A link can if the entry and this voter's undecided small entries
+    /// together fit into half of its transfer window.
     pub(super) fn begin(
         cx: &RequestContext<'_>,
         entry: &Bytes,
@@ -87,7 +88,7 @@ impl Staging {
         let is_stalled =
             self.retry_at <= cx.now && !cx.state.transfers().is_sending(Kind::Stage, cx.now);
         if self.retry_at <= cx.now {
-            // `slack` is the extra time per round trip on slow links.
+            // On slow links, allow for two more round trips.
             self.retry_at = cx.now + RETRY_INTERVAL + cx.peers.slack.times(2, cx.now);
         }
         let voters = Vec::from_iter(linked_voters(cx.peers, cx.hard_state));

@@ -1,4 +1,4 @@
-//! This node's term, and the cutoffs that it must propose as a voter.
+//! This node's term, and the cutoffs that it must propose as a voter. Both exist from wire level 28.
 //!
 //! The consensus library cannot withdraw an entry, so a write could take effect long after its client was told
 //! `UNKNOWN`. To prevent that, each request carries its *author*: the client's node, with that node's *term*. The
@@ -29,8 +29,8 @@ use crate::protocol::wire::hard_state::HardState;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::ticket::Ticket;
 
-/// How long this voter waits for its other links after it has restarted or was itself cut off, before it proposes to
-/// cut off their nodes as down.
+/// How long this voter waits for its links after it has restarted, or has learned that it was counted as down itself.
+/// Only then does it propose cutoffs for the nodes that still have no link.
 const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 
 /// The most nodes that a member remembers as down. A non-voter never proposes their cutoffs, so its list could
@@ -46,8 +46,8 @@ const PREFIX: &[u8] = b"QC\x01";
 /// A node's id in 64 bits, as `Ticket::sender_of` computes it.
 type SenderId = u64;
 
-/// Asks a voter to propose the cutoffs that the sender's reads wait for. It is repeated until they are applied. Level
-/// 29.
+/// Asks a voter to propose the cutoffs that the sender's reads wait for. It is repeated until they are applied. This
+/// message exists from wire level 29.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CutoffRequest(Vec<Author>);
 
@@ -145,7 +145,7 @@ impl Terms {
             return;
         }
         let since = self.awaited_since.get_or_insert(cx.now);
-        // `slack` is the extra time per round trip on slow links.
+        // On slow links, allow for two more round trips.
         if cx.now.since(*since) >= REQUEST_INTERVAL + cx.peers.slack.times(2, cx.now) {
             *since = cx.now;
             let request = CutoffRequest(to_authors(self.awaited.iter()));

@@ -10,6 +10,7 @@ fn call(bytes: usize) -> Call {
     Call::new(vec![0; bytes], Moment::default())
 }
 
+/// A second request arrives just as the first has waited for `REQUEST_TIMEOUT`. Only the first one fails.
 #[test]
 fn held_requests_time_out_in_order() {
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
@@ -44,6 +45,7 @@ fn held_requests_time_out_in_order() {
     assert!(!requests.needs_poll());
 }
 
+/// Request 1 is returned, so request 2 is too. Request 3 comes after the acknowledgement, and is admitted.
 #[test]
 fn a_peers_requests_are_returned_until_it_acknowledges_the_return() {
     let (mut requests, peer) = (Requests::default(), NodeId(2));
@@ -76,6 +78,7 @@ fn requests_go_to_the_voter_whose_handshake_is_complete() {
     }
 }
 
+/// A message with a large and a small write goes to one voter, and a separate small write to another.
 #[test]
 fn a_large_message_goes_to_the_next_voter_whole() {
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
@@ -138,6 +141,8 @@ fn two_voters_never_share_a_run_of_reads() {
     assert!(forwarded.receive(now, voters[0], first, &reply).is_some());
 }
 
+/// A write in doubt gets `UNKNOWN` 4.5 s after it arrived, even if it was sent late. The exception is a write that
+/// waited for a transfer for over half of `REQUEST_TIMEOUT`.
 #[test]
 fn only_a_long_wait_for_moving_bytes_lifts_the_deadline_of_a_write_in_doubt() {
     let at_ms = |ms| Time::START + Duration::from_millis(ms);

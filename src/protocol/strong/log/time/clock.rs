@@ -1,11 +1,12 @@
 //! The log's time, by which keys expire in strong mode.
 //!
 //! The log's time is the latest time of any entry (but see `rewind`). No single clock may set it, because a clock that
-//! is years ahead would expire every key with a TTL. So voters exchange clock readings, and a proposer uses the latest
-//! time that a majority has reached. One wrong clock among three has no effect.
+//! is years ahead would expire every key with a TTL. So voters report their clocks to each other, and a proposer uses
+//! the latest time that a majority has reached. One wrong clock among three has no effect.
 //!
-//! Between readings, a node extrapolates with its monotonic clock. A reading is dated by its arrival, so a delayed one
-//! makes this time lag. That is harmless for expiry, but not for the start of a TTL, which `lease` therefore chooses.
+//! Between reports, a node extrapolates with its monotonic clock. It assumes that a report took no time to arrive, so a
+//! delayed one makes this time lag. That is harmless for expiry, but not for the start of a TTL, which `lease`
+//! therefore chooses.
 //!
 //! A wall time of 0 means that a node has no clock.
 
@@ -28,12 +29,12 @@ pub(super) fn extrapolate((wall, at): (WallTime, Time), now: Time) -> WallTime {
     WallTime(wall.0.saturating_add(since))
 }
 
-/// The other members' last clock readings, and when each arrived.
+/// The times that other members last reported, and when each report arrived.
 #[derive(Debug, Default)]
 pub(super) struct Clocks(BTreeMap<NodeId, (WallTime, Time)>);
 
 impl Clocks {
-    /// Stores a member's clock reading. Zero means unknown.
+    /// Stores the time that a member has reported. Zero means unknown.
     pub(super) fn record(&mut self, now: Time, node: NodeId, wall: WallTime) {
         if wall > WallTime(0) && (self.0.len() < TRACKED_VOTERS_MAX || self.0.contains_key(&node)) {
             self.0.insert(node, (wall, now));
@@ -45,7 +46,8 @@ impl Clocks {
         self.0.get(&node).map(|reading| extrapolate(*reading, now))
     }
 
-    /// Lowers the readings that are ahead of `wall` to it, because they may be from before the clocks were set back.
+    /// Lowers the reported times that are ahead of `wall` to it, because they may be from before the clocks were set
+    /// back.
     pub(super) fn cap(&mut self, now: Time, wall: WallTime) {
         for reading in self.0.values_mut() {
             *reading = (extrapolate(*reading, now).min(wall), now);
@@ -107,8 +109,8 @@ impl Timekeeper {
         now: Time,
     ) -> Option<WallTime> {
         let majority_time = self.voters_time(state, hard_state, now)?;
-        // While the clocks are well behind the log, their time would stop all TTLs. So the log's own time keeps running
-        // until a rewind.
+        // Entries never move the log's time back. If the clocks are well behind it, proposing their time would leave it
+        // standing still, and no TTL would run out. So until a rewind, extrapolate the log's own time instead.
         let behind_below = hard_state.ledger.wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
         let are_clocks_behind = majority_time.0 < behind_below;
         Some(self.log_time.extrapolated(now).filter(|_| are_clocks_behind).unwrap_or(majority_time))
@@ -140,10 +142,11 @@ impl Log {
         (majority_time < behind_below).then_some(majority_time.max(own))
     }
 
-    /// Handles a step of this node's clock: schedules a report to the voters and a reading of their clocks, even if the
+    /// Handles a jump of this node's clock: schedules a report to the voters and a reading of their clocks, even if the
     /// log is idle.
     pub(crate) fn on_clock_set(&mut self, now: Time) {
-        // No voter has applied this many slots, so the next poll sends a progress report, which carries the time.
+        // Pretend that the last progress report had an impossible slot count. The next poll then sees a change and
+        // sends a new report, which carries the time.
         self.progress.last_sent = (u64::MAX, None);
         if self.group().is_some() {
             self.time.readings.schedule_recheck(now);

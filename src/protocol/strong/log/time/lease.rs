@@ -1,16 +1,18 @@
-//! Chooses the *start* of a relative TTL, the time from which it counts. Wire level 28.
+//! Chooses the *start* of a relative TTL, the time from which it counts. Entries carry a start from wire level 28.
 //!
 //! Keys expire by lower bounds of the voters' clocks (`clock`). That time lags when a reading was delayed, or a slow
 //! clock is needed for a majority, and later jumps forward. A TTL that counted from it would end early, and a lock
 //! could be taken twice.
 //!
-//! So a TTL counts from the earliest time that a majority's *upper* bounds do not exceed. Any majority includes a
-//! correct clock, so that time is not too early. A *reading*, a voter's reply with its clock, is an upper bound if it
-//! is dated by its request (`readings`). For a voter without a current reading, an *estimate* from its last known
-//! offset may be used. Clocks that differ by at most the allowed *skew* count as equal.
+//! So a TTL counts from the earliest time that a majority's *upper* bounds do not exceed: with three voters, from the
+//! second lowest bound. If most clocks are correct, any majority includes a correct one, so that time is not too early.
+//!
+//! The upper bounds come from *readings*, the voters' replies to requests for their clocks (`readings`). For a voter
+//! without a current reading, an *estimate* from its last known offset may be used. Clocks that differ by at most the
+//! allowed *skew* count as equal.
 //!
 //! The proposer extrapolates earlier readings, which makes them too low if its virtual machine was paused since. From
-//! level 29, before it replies, it therefore *confirms* the start against readings from after the command arrived.
+//! wire level 29, before it replies, it therefore *confirms* the start against readings from after the command arrived.
 
 use std::time::Duration;
 
@@ -58,9 +60,11 @@ impl MajorityTime {
         self.wall.0.saturating_sub(start.0) <= age.as_millis() as u64 + SKEW_MILLISECONDS_MAX
     }
 
-    /// Like [`Self::confirms`], for a repeated request whose start another voter chose. The request may have reached
-    /// that voter at any point of a pause, so even a tiny error can be real. So this does not allow the usual skew, but
-    /// only the difference that the clocks really show.
+    /// Like [`Self::confirms`], for a repeated request whose start another voter chose.
+    ///
+    /// If that voter was paused, its start is the time at which the pause began. The request may have been sent at any
+    /// point of the pause, so the start can be too early by even a tiny amount. So this does not allow the usual skew.
+    /// If the clocks agree, it uses the slowest, and so allows only the difference that they really show.
     pub(crate) fn confirms_repeat(&self, start: WallTime, age: Duration) -> bool {
         let clocks_agree = self.wall.0.saturating_sub(self.earliest.0) <= SKEW_MILLISECONDS_MAX;
         let now = if clocks_agree { self.earliest } else { self.wall };
@@ -98,8 +102,8 @@ impl Timekeeper {
         Some(start.min(limit))
     }
 
-    /// Returns the majority's time for confirming an entry that was `proposed` and `applied` at these times. It uses
-    /// the lower bounds of the readings that were requested since the proposal.
+    /// Returns the majority's time for confirming an entry, given when it was proposed and applied. It uses the lower
+    /// bounds of the readings that were requested since the proposal.
     pub(crate) fn majority_time_after(
         &self,
         state: &Replicated,
@@ -110,8 +114,9 @@ impl Timekeeper {
         let (now, delay) = (state.now(), state.transfers().queue_delay(state.now()));
         let bound = |node, reading: &Reading| {
             let round_trip = peers.live(node).map(|link| link.round_trip).unwrap_or_default();
-            // A reading that was requested with the entry counts only if it shows the usual offset. A reply that took
-            // unusually long could hide a pause, so a second reading is required then.
+            // A reading that was requested with the entry counts only if it shows the voter's usual offset. A larger
+            // offset may come from a slow network or from a pause of this node. In that case only a second reading
+            // counts, which was requested after the entry was applied.
             let is_usable = reading.requested_at >= applied
                 || reading.requested_at >= proposed && reading.keeps_offset(round_trip + delay);
             is_usable.then(|| reading.lower_bound(now))
@@ -188,7 +193,7 @@ impl Log {
         is_known
     }
 
-    /// Requests readings from all voters, because those requested with an entry were not enough when it was `applied`.
+    /// Requests readings from all voters, because those requested with an entry were not enough when it was applied.
     /// The first such request goes out at once, and repeats at `RETRY_INTERVAL`.
     pub(crate) fn repeat_reading_requests(
         &mut self,

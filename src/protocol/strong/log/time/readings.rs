@@ -1,4 +1,5 @@
-//! Reads the other voters' clocks by request and reply, which gives a lower and an upper bound for each. Wire level 28.
+//! Reads the other voters' clocks by request and reply, which gives a lower and an upper bound for each. These messages
+//! exist from wire level 28.
 //!
 //! The request and the reply are *probes*, and the result is a *reading*. The voter read its clock at some time between
 //! the two. So dating the reading by the request gives an upper bound, and dating it by the reply a lower one. A
@@ -42,7 +43,8 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The allowed skew: the most by which two clocks may differ and still count as equal.
 pub(super) const SKEW_MILLISECONDS_MAX: u64 = 50;
 
-/// A request for a voter's clock, which the reply repeats. It is sent again if either is lost.
+/// A request for a voter's clock, or the reply, which repeats the request's fields. The request is sent again if either
+/// is lost.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ClockProbe {
     /// The requesting voter's incarnation.
@@ -52,8 +54,8 @@ pub(crate) struct ClockProbe {
     requester_wall: WallTime,
     /// The replying voter's wall clock. `None` in a request.
     reading: Option<WallTime>,
-    /// Present if the reply may wait for a consensus message. In the reply, it says how long the reply has waited.
-    /// Level 29.
+    /// Present if the reply may wait for a consensus message, which is possible from wire level 29. In the reply, it
+    /// says how long the reply has waited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     held: Option<Duration>,
 }
@@ -101,8 +103,8 @@ impl ClockProbe {
 }
 
 impl Reading {
-    /// Returns the latest time that the voter's clock can show now. Returns `None` if the reading is old, or if this
-    /// node's clock was set since.
+    /// Returns the latest time that the voter's clock can show now. Returns `None` if the reading is old or no longer
+    /// current, or if this node's clock was set since.
     pub(super) fn upper_bound(&self, state: &Replicated, peers: &Peers) -> Option<WallTime> {
         let (now, own) = (state.now(), state.wall());
         let extrapolated = |wall| extrapolate((wall, self.requested_at), now);
@@ -263,8 +265,8 @@ impl Log {
         if further_voters_needed == 0 || self.is_primary(hard_state) {
             return;
         }
-        // A backup exchanges consensus messages only with the primary, so it also queries the voters with the most
-        // recent and fastest replies.
+        // A backup normally exchanges consensus messages only with the primary. So it sends separate requests to
+        // complete the majority, choosing the voters with the most recent and fastest replies.
         let primary = self.primary().and_then(|voter| hard_state.node_of(voter));
         let mut others: SmallVec<[NodeId; 8]> =
             linked_voters(peers, hard_state).filter(|node| Some(*node) != primary).collect();
@@ -321,7 +323,7 @@ impl Log {
                 }
             };
         };
-        // Ignore a reply to an earlier run of this node, and one from a voter without a clock.
+        // Ignore a reply to an earlier incarnation of this voter, and one from a voter without a clock.
         let elapsed = now.since(Time::START).checked_sub(probe.requested_at);
         if let Some(elapsed) = elapsed
             && Some(probe.by) == self.incarnation()

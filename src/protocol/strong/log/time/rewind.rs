@@ -7,8 +7,8 @@
 //! - moves back the deadlines that were set by the wrong time, so their TTLs keep running. These are the ones written
 //!   since the proposer saw the time jump forward, or since it started.
 //!
-//! A rewind waits until no member allows purging keys that expire after the new time (`lifecycle::expiry`). Otherwise
-//! one voter could hold a key that another has purged, and they would delete different keys.
+//! A rewind waits while any member has declared keys purgeable that expire after the new time (`lifecycle::expiry`).
+//! Otherwise one voter could still store a key that another has purged, and they would delete different keys.
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ use crate::protocol::wire::notice::Notice;
 const CONFIRMATION_MIN: Duration = Duration::from_secs(2);
 
 /// Before a rewind, the clocks must keep their new time for as long as they kept the old one, but at most for this
-/// time. Following a brief step back would expire live keys when the clocks are corrected.
+/// time. If the log followed a brief error, it would move deadlines back, and those keys would expire early when the
+/// clocks are corrected.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(600);
 
 /// One voter's observations of the log's time.
@@ -80,7 +81,8 @@ impl Timekeeper {
             time.jumped_at = Some(now);
             time.counter_at_jump = Lamport(opened.lamport.0.saturating_add(opened.count));
         }
-        // While the log is ahead, its times come from `anchor`. Moving that would slow them by each commit's latency.
+        // While the log is ahead, proposers extrapolate its time from `anchor`. An entry's time is already old when the
+        // entry is applied, so moving the anchor to it would lose the latency of each commit.
         if jumped || !time.is_ahead() {
             time.anchor = Some((ledger.wall, now));
         }
@@ -146,8 +148,8 @@ impl Log {
         self.mark_hard_state_changed();
         self.time.reset_log_time();
         self.time.clocks.cap(now, new_time);
-        // Returns the cell that deletes an expired key, or that moves a deadline from the wrong time. A `Slot` is a
-        // key's index in the store.
+        // Returns the cell that deletes an expired key, or that moves back a deadline which was computed from the wrong
+        // time. A `Slot` is a key's index in the store.
         let adjust = |(deadline, slot): (u64, Slot)| {
             let key = state.store().key_at(slot)?;
             let stamp = state.store().deadline_stamp(&key)?;
