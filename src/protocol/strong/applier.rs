@@ -85,9 +85,9 @@ impl Applier<'_> {
     /// Whether the call's ticket can no longer be used: a copy of the call was applied earlier, its sender has given it
     /// up, or the ticket belongs to another epoch.
     fn is_ticket_spent(&self, call: &CallRef<'_>) -> bool {
-        let opened = self.hard_state.ledger.opened.as_ref();
-        call.ticket.zip(opened).is_some_and(|(ticket, opened)| {
-            ticket.epoch != opened.epoch || !opened.extension.sessions.is_unused(ticket)
+        let strong_epoch = self.hard_state.ledger.opened.as_ref();
+        call.ticket.zip(strong_epoch).is_some_and(|(ticket, strong_epoch)| {
+            ticket.epoch != strong_epoch.epoch || !strong_epoch.extension.sessions.is_unused(ticket)
         })
     }
 
@@ -204,10 +204,10 @@ impl Applier<'_> {
         moment: Moment,
     ) -> (Outcome, Option<WallTime>) {
         let Ledger { opened, slot, .. } = &mut self.hard_state.ledger;
-        let Some(opened) = opened.as_mut().filter(|it| it.epoch == ticket.epoch) else {
+        let Some(strong_epoch) = strong_epoch.as_mut().filter(|it| it.epoch == ticket.epoch) else {
             return (Outcome::failed(Refusal::Busy), None);
         };
-        if !opened.extension.sessions.redeem(ticket, *slot) {
+        if !strong_epoch.extension.sessions.redeem(ticket, *slot) {
             return self.requests.replies.cached_reply(ticket);
         }
         let needs_reply = true;
@@ -234,8 +234,10 @@ impl Applier<'_> {
             Action::Merge(batch) => (Outcome::answered(self.apply_late(batch)), None),
             Action::Operate(task) if needs_reply || task.step.is_write() => {
                 // The task runs with the wire level at which this strong epoch began.
-                let opened = self.hard_state.ledger.opened.as_ref();
-                task.raise_level(opened.and_then(|opened| opened.extension.level));
+                let strong_epoch = self.hard_state.ledger.opened.as_ref();
+                task.raise_level(
+                    strong_epoch.and_then(|strong_epoch| strong_epoch.extension.level),
+                );
                 let (outcome, cells) = self.log.execute(self.writer.state, task, origin, moment);
                 let sets_ttl = task.step.uses_ttl_start() && cells.iter().any(is_deadline);
                 // Report the start that the proposer chose, even if the TTL counts from the log's time because that is
@@ -349,7 +351,7 @@ impl Applier<'_> {
         if !is_pushed || !self.log.is_primary(self.hard_state) {
             return;
         }
-        let to = Log::learners(self.writer.gossip.peers(), self.hard_state);
+        let to = Log::non_voters(self.writer.gossip.peers(), self.hard_state);
         if !to.is_empty() {
             self.writer.gossip.push_to(self.writer.state, &to, write, self.output);
         }

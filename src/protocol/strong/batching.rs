@@ -27,7 +27,7 @@ use crate::protocol::model::time::Time;
 pub(super) const HELD_MAX: Duration = Duration::from_millis(5);
 
 /// The most bytes of delayed decisions per backup. Beyond this, an extra packet costs comparatively little.
-const HELD_BYTES_MAX: usize = 16 << 10;
+const DELAYED_BYTES_MAX: usize = 16 << 10;
 
 /// The longest gap between back-to-back slots: time for a LAN client to get its reply and write again.
 const PAUSE_MAX: Duration = Duration::from_millis(1);
@@ -39,7 +39,7 @@ pub(super) const BUSY_SLOTS: u32 = 16;
 pub(super) const PROBE_SLOTS: u64 = 128;
 
 /// How long a backup counts as having waiting clients, after it last forwarded a write or asked for a read.
-const AWAITED_TIME: Duration = Duration::from_millis(100);
+const CLIENT_WAIT_TIME: Duration = Duration::from_millis(100);
 
 /// The primary's delayed messages, and the timing of recent slots.
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ pub(super) struct Batching {
     last_decided_at: Option<Time>,
     /// Whether the previous slot took `HELD_MAX` or longer.
     was_slow: bool,
-    streak: u32,
+    back_to_back_slots: u32,
     /// The backups of the latest slot, and briefly those of earlier slots.
     backups: BTreeMap<NodeId, Backup>,
 }
@@ -60,7 +60,7 @@ pub(super) struct Batching {
 struct Backup {
     /// The last slot for which this backup's reply arrived before the decision.
     last_replied_slot: Option<u64>,
-    awaited_until: Time,
+    clients_wait_until: Time,
     /// The delayed request for the slot in flight, and when it is due.
     request: Option<(Time, StrongMessage)>,
     /// The delayed decisions, and when each is due.
@@ -80,12 +80,12 @@ impl Backup {
 
     /// Whether clients of this backup may be waiting for delayed decisions.
     fn has_waiting_clients(&self, now: Time) -> bool {
-        now < self.awaited_until
+        now < self.clients_wait_until
     }
 
     fn has_room(&self, decision: &StrongMessage) -> bool {
         let delayed_bytes: usize = self.decisions.iter().map(|(_, message)| message.bytes()).sum();
-        delayed_bytes + decision.bytes() <= HELD_BYTES_MAX
+        delayed_bytes + decision.bytes() <= DELAYED_BYTES_MAX
     }
 }
 
@@ -96,19 +96,21 @@ impl Batching {
             Purpose::Reply(slot) if self.is_in_flight(slot) => {
                 self.backups.entry(from).and_modify(|backup| backup.last_replied_slot = Some(slot));
             }
-            Purpose::Forward => self.mark_awaited(now, from),
+            Purpose::Forward => self.record_waiting_client(now, from),
             _ => {}
         }
     }
 
     /// Records that a client waits for this backup to apply decisions.
-    pub(super) fn mark_awaited(&mut self, now: Time, backup: NodeId) {
-        self.backups.entry(backup).and_modify(|backup| backup.awaited_until = now + AWAITED_TIME);
+    pub(super) fn record_waiting_client(&mut self, now: Time, backup: NodeId) {
+        self.backups
+            .entry(backup)
+            .and_modify(|backup| backup.clients_wait_until = now + CLIENT_WAIT_TIME);
     }
 
-    pub(super) fn mark_all_awaited(&mut self, now: Time) {
+    pub(super) fn record_waiting_clients_everywhere(&mut self, now: Time) {
         for backup in self.backups.values_mut() {
-            backup.awaited_until = now + AWAITED_TIME;
+            backup.clients_wait_until = now + CLIENT_WAIT_TIME;
         }
     }
 
@@ -140,7 +142,7 @@ impl Batching {
     /// The request overtakes the latest decision so that the backup applies that decision while its disk syncs the
     /// request. If the request overtook more decisions, the library would consider the backup behind, and fetch
     /// decisions that are already in transit.
-    pub(super) fn request(
+    pub(super) fn delay_or_send_request(
         &mut self,
         now: Time,
         to: NodeId,
@@ -160,7 +162,7 @@ impl Batching {
     }
 
     /// Delays a decision, or returns it to be sent now.
-    pub(super) fn decision(
+    pub(super) fn delay_or_send_decision(
         &mut self,
         now: Time,
         to: NodeId,
@@ -182,24 +184,27 @@ impl Batching {
             .last_decided_at
             .take()
             .is_some_and(|decided_at| now.since(decided_at) <= PAUSE_MAX);
-        self.streak = if is_back_to_back { self.streak.saturating_add(1) } else { 0 };
+        self.back_to_back_slots =
+            if is_back_to_back { self.back_to_back_slots.saturating_add(1) } else { 0 };
         self.slot = Some((slot, now));
         self.backups.retain(|_, backup| {
-            backup.is_in_quorum(slot) || backup.deadline().is_some() || now < backup.awaited_until
+            backup.is_in_quorum(slot)
+                || backup.deadline().is_some()
+                || now < backup.clients_wait_until
         });
     }
 
     /// Takes the due requests, and the decisions of each backup that has a due message or waiting clients.
-    pub(super) fn release(&mut self, now: Time) -> Vec<(NodeId, StrongMessage)> {
-        let mut released = Vec::new();
+    pub(super) fn take_due_messages(&mut self, now: Time) -> Vec<(NodeId, StrongMessage)> {
+        let mut due_messages = Vec::new();
         for (to, backup) in &mut self.backups {
             if backup.deadline().is_some_and(|due| due <= now || backup.has_waiting_clients(now)) {
                 let request = backup.request.take_if(|(due, _)| *due <= now);
                 let messages = backup.decisions.drain(..).chain(request);
-                released.extend(messages.map(|(_, message)| (*to, message)));
+                due_messages.extend(messages.map(|(_, message)| (*to, message)));
             }
         }
-        released
+        due_messages
     }
 
     fn is_in_flight(&self, slot: u64) -> bool {
@@ -210,7 +215,7 @@ impl Batching {
     /// slow.
     fn may_delay_messages(&self, now: Time, slot: u64) -> bool {
         let is_quick = |(in_flight, began)| in_flight == slot && now.since(began) < HELD_MAX;
-        let is_busy = self.streak >= BUSY_SLOTS;
+        let is_busy = self.back_to_back_slots >= BUSY_SLOTS;
         is_busy && !self.was_slow && self.slot.is_some_and(is_quick)
     }
 }

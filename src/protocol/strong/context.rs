@@ -80,21 +80,21 @@ pub(crate) type VectorReports = BTreeMap<NodeId, (VersionVector, Lamport)>;
 pub(crate) fn record_report(
     reports: &mut VectorReports,
     peer: NodeId,
-    held: VersionVector,
+    vector: VersionVector,
     lamport: Lamport,
 ) {
-    reports.insert(peer, (held, lamport));
+    reports.insert(peer, (vector, lamport));
     // A vector's *floor* is a number that identifies its latest fold, and rises with each fold.
-    let latest_floor = reports.values().map(|(held, _)| held.floor()).max();
-    reports.retain(|_, (held, _)| held.is_empty() || Some(held.floor()) == latest_floor);
+    let latest_floor = reports.values().map(|(vector, _)| vector.floor()).max();
+    reports.retain(|_, (vector, _)| vector.is_empty() || Some(vector.floor()) == latest_floor);
 }
 
 /// The union of the reported vectors, and the greatest counter.
 pub(crate) fn merge_reports(reports: &VectorReports) -> (VersionVector, Lamport) {
     let (mut base, mut lamport) = (VersionVector::default(), Lamport(0));
-    for (held, theirs) in reports.values() {
-        base.merge(held);
-        lamport = lamport.max(*theirs);
+    for (vector, reported_lamport) in reports.values() {
+        base.merge(vector);
+        lamport = lamport.max(*reported_lamport);
     }
     (base, lamport)
 }
@@ -191,7 +191,7 @@ impl<'a> View<'a> {
 
     /// The last epoch in which strong mode began.
     pub(crate) fn last_strong_epoch(self) -> Option<Epoch> {
-        self.hard_state.ledger.opened.as_ref().map(|opened| opened.epoch)
+        self.hard_state.ledger.opened.as_ref().map(|strong_epoch| strong_epoch.epoch)
     }
 }
 

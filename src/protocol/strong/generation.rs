@@ -51,7 +51,7 @@ pub(crate) struct Generations {
     peers: BTreeMap<NodeId, PeerGeneration>,
     /// Since when this process has been merging the survivors' data.
     merging_since: Option<Time>,
-    warned: Option<String>,
+    last_warning: Option<String>,
 }
 
 /// What a peer's last handshake said about its history.
@@ -67,14 +67,14 @@ struct PeerGeneration {
     /// The peer's voter id, if it has lost that voter's records.
     lost_vote: Option<Voter>,
     /// The peer's version vector after it joined the running recovery.
-    held: Option<VersionVector>,
+    vector: Option<VersionVector>,
 }
 
 impl BackupSource {
     /// Appends the first journal records of a directory that is restored from the backup. They begin a new generation
     /// with the random id `id`. `epoch` is the latest epoch of any cell, the only sign of the mode in a 0.1.0 backup.
     /// `vector` is the backup's version vector.
-    pub(crate) fn fork(&self, id: u64, epoch: Epoch, held: &VersionVector, append: &mut Append) {
+    pub(crate) fn fork(&self, id: u64, epoch: Epoch, vector: &VersionVector, append: &mut Append) {
         let epoch = epoch.max(self.epoch);
         // A backup from eventual mode is a *seed*: the restored node may rejoin the cluster that the backup came from.
         // Any other backup begins a separate cluster, in a later epoch.
@@ -83,7 +83,7 @@ impl BackupSource {
         } else {
             (Kind::Restored, epoch_after(epoch))
         };
-        let mut generation = Generation { kind, ..self.generation.recovered(id, epoch, held) };
+        let mut generation = Generation { kind, ..self.generation.recovered(id, epoch, vector) };
         if !self.has_lost_quorum {
             // Starting a copy of a healthy cluster must not stop the original, so do not list its generation as
             // replaced.
@@ -181,9 +181,9 @@ impl Generations {
         peers.insert(peer, peer_state);
         if may_warn
             && let Some(warning) = self.generation_warning(cx.view())
-            && self.warned.as_ref() != Some(&warning)
+            && self.last_warning.as_ref() != Some(&warning)
         {
-            self.warned = Some(warning.clone());
+            self.last_warning = Some(warning.clone());
             cx.state.notify(Notice::Warning(warning));
         }
     }
@@ -213,17 +213,17 @@ impl Generations {
                 .map_or(Generation::default().number, |info| info.lineage.generation.number),
             epoch,
             lost_vote: group_info.and_then(|info| info.lost_vote),
-            held: (is_same && cx.view().is_recovering()).then(|| handshake.digest.0.clone()),
+            vector: (is_same && cx.view().is_recovering()).then(|| handshake.digest.0.clone()),
         };
         self.record_peer(cx, peer, peer_state);
     }
 
     /// Moves this node to another generation. Every link needs a new handshake.
-    pub(crate) fn join(&mut self, cx: &mut Context<'_>, lineage: Lineage) {
+    pub(crate) fn move_to_generation(&mut self, cx: &mut Context<'_>, lineage: Lineage) {
         cx.state.notify(Notice::Info(format!("joined generation {}", lineage.generation.number)));
         cx.hard_state.join_generation(lineage);
         for peer_state in self.peers.values_mut() {
-            peer_state.held = None;
+            peer_state.vector = None;
             if peer_state.relation == Relation::Same {
                 peer_state.relation = Relation::Pending;
             }

@@ -88,7 +88,7 @@ pub(crate) struct RecordBatch {
     pub(crate) replace: bool,
     /// False if the batch has only decisions, and no message waits for it. Such a batch still needs a sync soon,
     /// because the library may delay its next message until the batch is durable, and does not say so.
-    pub(crate) awaited: bool,
+    pub(crate) needs_sync_now: bool,
     /// The encoded consensus records.
     pub(crate) records: Vec<Bytes>,
 }
@@ -273,7 +273,7 @@ impl Group {
 
     /// The number of slots that the library has delivered as `GroupOutput::Commit`, or that a state transfer has
     /// skipped.
-    pub(crate) fn decided(&self) -> u64 {
+    pub(crate) fn slots_delivered(&self) -> u64 {
         self.replica.emitted_index()
     }
 
@@ -325,7 +325,7 @@ impl Group {
         let purpose = Purpose::of(&bytes);
         if purpose == Purpose::Forward && self.awaits_wave(now) {
             // A backup's entries wait for the next wave, unless too many are waiting.
-            if let Some(overflow) = self.waves.hold(bytes) {
+            if let Some(overflow) = self.waves.queue_for_next_wave(bytes) {
                 self.feed(now, Input::Message(overflow));
             }
             return;
@@ -365,7 +365,7 @@ impl Group {
     }
 
     pub(crate) fn is_pipelined(&self) -> bool {
-        self.timing.slots_in_flight() > 1
+        self.timing.window_slots() > 1
     }
 
     /// Whether this primary's new entries must wait until its current wave of slots is decided (see `waves`).
@@ -422,7 +422,7 @@ impl Group {
         };
         let open_slots = u32::try_from(self.recorded_end() - self.committed())
             .unwrap_or(u32::MAX)
-            .min(self.timing.slots_in_flight());
+            .min(self.timing.window_slots());
         let backoff = self.retrying.map(|(_, backoff)| backoff).unwrap_or_default();
         Some(
             self.postpone_deadline(due + joining_delay + backoff)
@@ -462,7 +462,7 @@ impl Group {
     /// timer, and gets a slot of its own if the timers fire one by one. This method fires them without waiting, by
     /// advancing the library's clock. That is safe, because the library's safety never depends on timing.
     pub(crate) fn pad_slots(&mut self, now: Time, entry: &Bytes) -> bool {
-        let (next_slot, window) = (self.committed(), u64::from(self.timing.slots_in_flight()));
+        let (next_slot, window) = (self.committed(), u64::from(self.timing.window_slots()));
         let next_configuration_start = parse_configurations(&self.core())
             .into_iter()
             .flatten()
@@ -546,8 +546,8 @@ impl Group {
     /// that their effects precede the checkpoint in the journal.
     pub(crate) fn truncate(&mut self, now: Time, all_delivered: bool) {
         let planned = self.next_truncation.take().filter(|_| !all_delivered);
-        let (end, core) = planned.unwrap_or_else(|| (self.decided(), self.core()));
-        self.tail_slots = self.decided() - end;
+        let (end, core) = planned.unwrap_or_else(|| (self.slots_delivered(), self.core()));
+        self.tail_slots = self.slots_delivered() - end;
         if let Some(through) = end.checked_sub(1) {
             let library_now = self.library_time(now);
             let result = self.replica.compact(library_now, Slot(through), core);
@@ -575,7 +575,7 @@ impl Group {
         let (_, voters) = configurations
             .into_iter()
             .rev()
-            .find(|(first_slot, _)| *first_slot <= self.decided())?;
+            .find(|(first_slot, _)| *first_slot <= self.slots_delivered())?;
         voters.first().copied()
     }
 
@@ -650,7 +650,8 @@ impl Group {
                     .push(GroupOutput::Send(Packet { to: Voter(out.to.0), bytes: out.bytes })),
                 Action::Persist { id, records, then: gated_messages, replace } => {
                     // Decisions alone need no sync at once, because a voter that loses one learns it again.
-                    let awaited = replace || !gated_messages.is_empty() || !are_decisions(&records);
+                    let needs_sync_now =
+                        replace || !gated_messages.is_empty() || !are_decisions(&records);
                     let gated_messages = gated_messages
                         .into_iter()
                         .map(|out| (Voter(out.to.0), out.bytes))
@@ -661,7 +662,7 @@ impl Group {
                     outputs.push(GroupOutput::Persist(RecordBatch {
                         number,
                         replace,
-                        awaited,
+                        needs_sync_now,
                         records,
                     }));
                 }
@@ -746,7 +747,10 @@ mod tests {
         primary.propose(Time::START, Bytes::from("entry")).unwrap();
         deliver(&mut primary, &mut disks[0], &mut backup);
         flush_actions(&mut backup, &mut disks[1]);
-        assert_eq!((backup.decided(), backup.committed(), backup.recorded_end()), (0, 0, 1));
+        assert_eq!(
+            (backup.slots_delivered(), backup.committed(), backup.recorded_end()),
+            (0, 0, 1)
+        );
         assert_eq!(start_voter(2, &mut disks[1]).recorded_end(), 1);
         assert_eq!(backup.latest_slots(8), [(0, vec![b"entry".as_slice()])].into());
     }

@@ -97,11 +97,11 @@ impl InputHandler<'_> {
             In::Task(Submission { token, task, moment, in_order, ticket, author, age, .. }) => {
                 let arrived_at = self.now.before(age);
                 let requester = Requester::Client(token, arrived_at);
-                let is_full = self.state.is_full();
-                if is_full && task.step.may_grow() {
+                let is_memory_full = self.state.is_full();
+                if is_memory_full && task.step.may_grow() {
                     return self.requests.answer(requester, Outcome::failed(Refusal::OutOfMemory));
                 }
-                let operation = task.encode_at(self.state.level().get(), is_full);
+                let operation = task.encode_at(self.state.level().get(), is_memory_full);
                 // Only reads need `in_order`, because writes always keep their order.
                 let in_order = in_order && !task.step.is_write();
                 self.dispatch(

@@ -30,10 +30,10 @@ pub(crate) struct History<'a> {
     /// The group that the node has consented to. `ledger` is present once that group's log has begun.
     group: Option<&'a InitialConfig>,
     ledger: Option<&'a Ledger>,
-    held: &'a VersionVector,
+    vector: &'a VersionVector,
     /// If true, both sides come from the same cluster. Their vectors may not show that, because the fold may have
     /// dropped their common origins.
-    has_folded_other: bool,
+    has_fold_that_other_missed: bool,
 }
 
 /// A voter group by its id and ledger.
@@ -72,23 +72,26 @@ impl<'a> History<'a> {
     pub(crate) fn pair(view: View<'a>, peer: NodeId, handshake: &'a Handshake) -> (Self, Self) {
         static ORIGINAL: LazyLock<Lineage> = LazyLock::new(Lineage::default);
         // `knows` is the peer's view of the voters and of its generation.
-        let (group_info, held) = (handshake.knows.as_deref(), &handshake.digest.0);
+        let (group_info, vector) = (handshake.knows.as_deref(), &handshake.digest.0);
         let ours = Self {
             node: view.state.config().node,
             lineage: &view.hard_state.lineage,
             group: view.hard_state.initial_config.as_ref(),
             ledger: view.hard_state.has_group().then_some(&view.hard_state.ledger),
-            held: view.state.vector(),
-            has_folded_other: view.state.fold().is_some_and(|it| it.is_successor_of(held)),
+            vector: view.state.vector(),
+            has_fold_that_other_missed: view
+                .state
+                .fold()
+                .is_some_and(|it| it.is_successor_of(vector)),
         };
         let theirs = Self {
             node: peer,
             lineage: group_info.map_or(&ORIGINAL, |info| &info.lineage),
             group: group_info.and_then(|info| info.initial_config.as_ref()),
             ledger: group_info.and_then(|info| info.ledger.as_ref()),
-            held,
+            vector,
             // The peer sends this special rank if this node has missed the peer's fold.
-            has_folded_other: handshake.rank.members == Rank::SUCCESSOR,
+            has_fold_that_other_missed: handshake.rank.members == Rank::SUCCESSOR,
         };
         (ours, theirs)
     }
@@ -146,7 +149,7 @@ impl<'a> History<'a> {
 
     /// Whether this node holds writes from before the generation `fork` began.
     fn has_writes_from_before(&self, fork: &Generation) -> bool {
-        fork.origins.iter().any(|origin| self.held.origin(*origin).is_some())
+        fork.origins.iter().any(|origin| self.vector.origin(*origin).is_some())
     }
 
     /// Whether this node is new to the other's cluster, and may join it: it has never forked, been in strong mode or
@@ -155,7 +158,7 @@ impl<'a> History<'a> {
         *self.lineage == Lineage::default()
             && self.last_strong_epoch().is_none()
             && !self.has_writes_from_before(other.generation())
-            && self.held.marker().is_none()
+            && self.vector.marker().is_none()
             && other.lineage.superseded_by.is_none()
     }
 
@@ -181,7 +184,8 @@ impl<'a> History<'a> {
         if ours.kind == Kind::Seeded && ours.parent == theirs.id {
             let is_eventual =
                 |ledger: &Ledger| ledger.mode() == Mode::Eventual && ledger.phase == Phase::Settled;
-            let is_backups_cluster = other.has_writes_from_before(ours) || other.has_folded_other;
+            let is_backups_cluster =
+                other.has_writes_from_before(ours) || other.has_fold_that_other_missed;
             return is_backups_cluster
                 && other.ledger.is_none_or(is_eventual)
                 && other.last_strong_epoch() < Some(ours.epoch);
@@ -194,7 +198,7 @@ impl<'a> History<'a> {
 
     /// Whether the two version vectors have an origin in common.
     fn shares_writes_with(&self, other: &Self) -> bool {
-        self.held.iter().any(|(origin, _)| other.held.origin(origin).is_some())
+        self.vector.iter().any(|(origin, _)| other.vector.origin(origin).is_some())
     }
 
     /// The number of the generation that replaced this node's, if the other knows of one.
@@ -217,7 +221,7 @@ impl<'a> History<'a> {
 fn pick_surviving_group(ours: GroupRef<'_>, theirs: GroupRef<'_>) -> GroupAction {
     let fork = fork_epoch(ours, theirs);
     let was_used = |(_, ledger): GroupRef<'_>| {
-        ledger.opened.as_ref().is_some_and(|opened| Some(opened.epoch) > fork)
+        ledger.opened.as_ref().is_some_and(|strong_epoch| Some(strong_epoch.epoch) > fork)
     };
     let rank = |group @ (id, ledger): GroupRef<'_>| {
         (was_used(group), fork.map(|_| (ledger.epoch, ledger.replaced.len())), Reverse(id))

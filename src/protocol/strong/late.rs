@@ -48,11 +48,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The smallest size limit of a batch, with which a member starts below wire level 25. Those levels have no large-value
 /// transfers, so every vote and every retry of the log sends a whole batch again. A batch that is too large for the
 /// link would outlast the log's timers, and their retries would slow it further.
-const FIRST_BATCH_BYTES: usize = 2 << 10;
+const BATCH_BYTES_MIN: usize = 2 << 10;
 
 /// Without large-value transfers, the size limit doubles if the last batch merged within this time, and halves
 /// otherwise.
-const QUICK_MERGE: Duration = Duration::from_millis(25);
+const QUICK_MERGE_TIME: Duration = Duration::from_millis(25);
 
 /// The progress of steps 2 to 4. The late dots themselves are in the store.
 #[derive(Debug, Default)]
@@ -71,14 +71,15 @@ pub(crate) struct LateWrites {
     /// No batch is sent before this time.
     retry_at: Time,
     /// The last dot of each origin that still had late dots when this member resumed serving.
-    released: Vec<Dot>,
+    resumed_late_dots: Vec<Dot>,
 }
 
 /// Step 1: checks this replica's data against the base of a strong epoch that is new to it. Records in the hard state
 /// whether the replica has late writes or needs a resync.
 pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState) {
     let ledger = &hard_state.ledger;
-    let Some(strong_epoch) = ledger.opened.as_ref().filter(|opened| opened.epoch > state.epoch())
+    let Some(strong_epoch) =
+        ledger.opened.as_ref().filter(|strong_epoch| strong_epoch.epoch > state.epoch())
     else {
         return;
     };
@@ -106,7 +107,7 @@ pub(crate) fn detect_late_writes(state: &Replicated, hard_state: &mut HardState)
 
 /// Starts a resync if this replica's data cannot merge as it is, or if its fold is invalid.
 pub(super) fn resync_if_needed(cx: &mut Context<'_>) {
-    if !cx.hard_state.left_out && has_void_fold(cx) {
+    if !cx.hard_state.left_out && has_invalid_fold(cx) {
         request_resync(cx);
     }
     if cx.hard_state.left_out {
@@ -119,13 +120,13 @@ pub(super) fn resync_if_needed(cx: &mut Context<'_>) {
 ///
 /// A vector names its latest fold by a special dot, the fold's *marker*. The marker's sequence number is the fold's
 /// *floor*, which is higher for each later fold.
-fn has_void_fold(cx: &Context<'_>) -> bool {
-    let (Some(fold), Some(opened)) = (cx.state.fold(), &cx.hard_state.ledger.opened) else {
+fn has_invalid_fold(cx: &Context<'_>) -> bool {
+    let (Some(fold), Some(strong_epoch)) = (cx.state.fold(), &cx.hard_state.ledger.opened) else {
         return false;
     };
-    let base = &opened.base.0;
+    let base = &strong_epoch.base.0;
     let base_has_later_fold = base.floor() > fold.floor().0;
-    fold.parameters.epoch < opened.epoch
+    fold.parameters.epoch < strong_epoch.epoch
         && !base_has_later_fold
         && !base.contains(fold.parameters.marker)
 }
@@ -140,9 +141,10 @@ pub(crate) fn holds_orphans(state: &Replicated, ledger: &Ledger) -> bool {
 /// This replica's dots that are in neither the last strong epoch's base, nor its log, nor this replica's fold. They
 /// include all late writes, but also roster entries and writes of later epochs.
 pub(super) fn beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector {
-    let Some(opened) = &ledger.opened else { return VersionVector::default() };
-    let (mut dots, mut folded) = (state.vector().without(&opened.base.0), VersionVector::default());
-    dots.forget(opened.origin);
+    let Some(strong_epoch) = &ledger.opened else { return VersionVector::default() };
+    let (mut dots, mut folded) =
+        (state.vector().without(&strong_epoch.base.0), VersionVector::default());
+    dots.forget(strong_epoch.origin);
     if let Some(fold) = state.fold() {
         dots.iter().for_each(|(origin, _)| folded.merge(&fold.held(origin)));
     }
@@ -188,7 +190,7 @@ impl LateWrites {
             cx.gossip.stop_sending();
             cx.record_hard_state();
         }
-        if cx.hard_state.has_late_writes && needs_our_copy(cx, peer, theirs) {
+        if cx.hard_state.has_late_writes && voter_lacks_collected_deletes(cx, peer, theirs) {
             return request_resync(cx);
         }
         if !cx.hard_state.has_late_writes || !handshake.shares_writes() {
@@ -235,10 +237,10 @@ impl LateWrites {
         }
         let bytes_max = match cx.now.since(self.sent_at) {
             _ if cx.state.level().get() >= LEVEL_25 => BATCH_BYTES,
-            took if took < QUICK_MERGE => self.bytes_max * 2,
+            took if took < QUICK_MERGE_TIME => self.bytes_max * 2,
             _ => self.bytes_max / 2,
         };
-        self.bytes_max = bytes_max.clamp(FIRST_BATCH_BYTES, BATCH_BYTES);
+        self.bytes_max = bytes_max.clamp(BATCH_BYTES_MIN, BATCH_BYTES);
         if cx.hard_state.is_strong_mode()
             && let Some((batch, dots)) = LateBatch::oldest(cx.state, ledger, self.bytes_max)
         {
@@ -252,7 +254,7 @@ impl LateWrites {
     /// Takes `resumed_late_dots`. Another replica must have these dots before it serves this node's clients, or the
     /// clients would miss their own writes.
     pub(crate) fn take_released(&mut self) -> Vec<Dot> {
-        std::mem::take(&mut self.released)
+        std::mem::take(&mut self.resumed_late_dots)
     }
 
     /// Whether step 2 is done: no resync is pending, and this member has the cluster's writes. In strong mode those are
@@ -275,7 +277,7 @@ impl LateWrites {
         let origins = cx.state.store().late().into_iter().flat_map(VersionVector::iter);
         let last_dot =
             |(origin, _)| Some(Dot { origin, seq: cx.state.vector().origin(origin)?.dense() });
-        self.released = origins.filter_map(last_dot).collect();
+        self.resumed_late_dots = origins.filter_map(last_dot).collect();
         let has_late_writes = false;
         cx.hard_state.set_has_late_writes(has_late_writes);
         // In strong mode the log has merged the late writes. In eventual mode they are left to gossip.
@@ -294,17 +296,17 @@ impl LateWrites {
 /// `peer`, whose vector is `theirs`, lacks them although it is not behind in the log.
 fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
     let ledger = &cx.hard_state.ledger;
-    let Some(opened) = ledger.opened.as_ref().filter(|_| ledger.merges_late_writes()) else {
+    let Some(strong_epoch) = ledger.opened.as_ref().filter(|_| ledger.merges_late_writes()) else {
         return false;
     };
     let dots_peer_lacks = beyond_base(cx.state, ledger).without(theirs);
     let peer_has_our_log_writes =
-        || cx.state.vector().without(theirs).origin(opened.origin).is_none();
+        || cx.state.vector().without(theirs).origin(strong_epoch.origin).is_none();
     // The peer must also have as many of the log's cells as the ledger counts. This member may know of the slot that
     // merged the late writes only from the ledger, and lack that slot's dots. A peer that is still before that slot
     // would then pass the check above.
     let peer_has_reached_ledger =
-        || theirs.origin(opened.origin).map_or(0, |held| held.last()) >= opened.count;
+        || theirs.origin(strong_epoch.origin).map_or(0, |held| held.last()) >= strong_epoch.count;
     cx.hard_state.is_strong_mode()
         && !cx.hard_state.following
         && cx.view().votes(peer)
@@ -320,7 +322,7 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
 /// Whether the voter `peer` lacks deletes whose tombstones this member has collected. The voter would wait for this
 /// member's full copy, but a member with late writes sends no data. So this member must resync instead, which writes
 /// those deletes again as late writes.
-fn needs_our_copy(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
+fn voter_lacks_collected_deletes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
     cx.hard_state.is_strong_mode()
         && !cx.hard_state.left_out
         && cx.view().votes(peer)

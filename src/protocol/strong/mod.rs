@@ -133,10 +133,10 @@ impl Strong {
     pub(crate) fn set_unsynced(
         &mut self,
         state: &Replicated,
-        is_unsynced: bool,
+        is_far_behind: bool,
         output: &mut Output,
     ) {
-        if self.hard_state.set_unsynced(is_unsynced) {
+        if self.hard_state.set_unsynced(is_far_behind) {
             state.record_hard_state(&self.hard_state, output);
         }
     }

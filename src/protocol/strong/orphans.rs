@@ -135,7 +135,7 @@ impl Orphans {
     ) {
         let count = orphans.len();
         for (stamp, dot, cell) in orphans {
-            self.record(state, Orphan { stamp, dot, cell, adopted: false }, output);
+            self.store_and_journal(state, Orphan { stamp, dot, cell, adopted: false }, output);
         }
         state.counters_mut().orphans += count as u64;
         if count > 0 {
@@ -144,7 +144,7 @@ impl Orphans {
     }
 
     /// A join may produce very many orphans, so the journal may split their records into several frames.
-    fn record(&mut self, state: &mut Replicated, orphan: Orphan, output: &mut Output) {
+    fn store_and_journal(&mut self, state: &mut Replicated, orphan: Orphan, output: &mut Output) {
         if state.keeps_records() {
             output.append.continue_unit();
             output.append.orphan(&orphan);
@@ -157,7 +157,7 @@ impl Orphans {
     /// Records that an operator has applied the orphan at `dot`.
     pub(crate) fn mark_adopted(&mut self, state: &mut Replicated, dot: Dot, output: &mut Output) {
         if let Some(orphan) = self.by_dot.get(&dot).filter(|it| !it.adopted) {
-            self.record(state, Orphan { adopted: true, ..orphan.clone() }, output);
+            self.store_and_journal(state, Orphan { adopted: true, ..orphan.clone() }, output);
         }
     }
 

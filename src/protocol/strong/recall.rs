@@ -54,21 +54,25 @@ pub(crate) struct OutcomeCache(Vec<ProposerCache>);
 /// The outcomes of one proposer's latest entries, oldest first, each with the entry's number.
 #[derive(Debug, Default)]
 struct ProposerCache {
-    by: u64,
+    incarnation: u64,
     entries: VecDeque<(u64, Vec<Outcome>)>,
     bytes: usize,
 }
 
 impl OutcomeCache {
     /// Caches the outcomes of all calls of one entry, and evicts the oldest entries beyond the limits.
-    pub(super) fn keep(&mut self, by: u64, number: u64, outcomes: Vec<Outcome>) {
+    pub(super) fn keep(&mut self, incarnation: u64, number: u64, outcomes: Vec<Outcome>) {
         let bytes = memory_bytes(&outcomes);
         if bytes > BYTES_MAX {
             return;
         }
-        let known = self.0.iter().position(|it| it.by == by).map(|index| self.0.remove(index));
+        let existing = self
+            .0
+            .iter()
+            .position(|it| it.incarnation == incarnation)
+            .map(|index| self.0.remove(index));
         let mut proposer =
-            known.unwrap_or_else(|| ProposerCache { by, ..ProposerCache::default() });
+            existing.unwrap_or_else(|| ProposerCache { incarnation, ..ProposerCache::default() });
         proposer.bytes += bytes;
         while (proposer.entries.len() >= ENTRIES_MAX || proposer.bytes > BYTES_MAX)
             && let Some((_, oldest)) = proposer.entries.pop_front()
@@ -83,8 +87,10 @@ impl OutcomeCache {
     }
 
     /// Removes and returns the cached outcomes of these entries.
-    fn take(&mut self, by: u64, numbers: &[u64]) -> Vec<(u64, Vec<Relayed>)> {
-        let Some(proposer) = self.0.iter_mut().find(|it| it.by == by) else { return Vec::new() };
+    fn take(&mut self, incarnation: u64, numbers: &[u64]) -> Vec<(u64, Vec<Relayed>)> {
+        let Some(proposer) = self.0.iter_mut().find(|it| it.incarnation == incarnation) else {
+            return Vec::new();
+        };
         let (wanted, rest): (VecDeque<_>, _) =
             proposer.entries.drain(..).partition(|(number, _)| numbers.contains(number));
         proposer.entries = rest;
@@ -175,17 +181,17 @@ mod tests {
 
     #[test]
     fn a_busy_proposer_displaces_only_its_own_outcomes() {
-        let (mut kept, all) = (OutcomeCache::default(), Vec::from_iter(0..200));
+        let (mut cache, all) = (OutcomeCache::default(), Vec::from_iter(0..200));
         let reply = |bytes| vec![Outcome::answered(Answer::Bulk(vec![0; bytes]))];
-        kept.keep(1, 0, reply(1));
+        cache.keep(1, 0, reply(1));
         for number in 0..200 {
-            kept.keep(2, number, reply(1));
-            kept.keep(3, number, reply(BYTES_MAX / 3));
+            cache.keep(2, number, reply(1));
+            cache.keep(3, number, reply(BYTES_MAX / 3));
         }
-        kept.keep(1, 1, reply(BYTES_MAX));
+        cache.keep(1, 1, reply(BYTES_MAX));
         // Proposer 1 keeps its small entry, 2 is limited by count and 3 by bytes. A second request finds nothing.
-        assert_eq!([1, 2, 3, 3].map(|by| kept.take(by, &all).len()), [1, ENTRIES_MAX, 2, 0]);
-        (0..100).for_each(|by| kept.keep(by, 0, reply(1)));
-        assert_eq!(kept.0.len(), PROPOSERS_MAX);
+        assert_eq!([1, 2, 3, 3].map(|by| cache.take(by, &all).len()), [1, ENTRIES_MAX, 2, 0]);
+        (0..100).for_each(|by| cache.keep(by, 0, reply(1)));
+        assert_eq!(cache.0.len(), PROPOSERS_MAX);
     }
 }

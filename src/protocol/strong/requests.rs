@@ -396,8 +396,8 @@ impl Requests {
         let queried = self.read_query.as_ref().map_or(&[][..], |read_query| &read_query.reads);
         let (forwarded, forwarded_bytes) = self.forwarded.size();
         let queued = self.writes.len() + self.reads.len() + self.to_forward.len();
-        let parked = self.held.len() + self.returned.len() + self.unconfirmed.len();
-        self.waiting = proposed + queried.len() + forwarded + queued + parked;
+        let deferred = self.held.len() + self.returned.len() + self.unconfirmed.len();
+        self.waiting = proposed + queried.len() + forwarded + queued + deferred;
 
         let queued_calls =
             self.writes.iter().chain(&self.reads).chain(self.to_forward.iter()).chain(queried);
@@ -481,7 +481,7 @@ impl Requests {
             refused.extend(queued.map(|(requester, _)| (requester, Refusal::NoQuorum)));
         }
         self.fail_overdue_held(cx, service, awaits_strong_start, has_quorum, slack);
-        let delay = LogDelay::of(cx);
+        let delay = LogDelay::current(cx);
         self.give_up_entries(cx, &delay, &mut refused);
         let read_query =
             self.read_query.take_if(|read_query| read_query.wait.has_timed_out(cx, &delay));

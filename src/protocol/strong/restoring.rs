@@ -52,23 +52,25 @@ impl Batch {
         let (mut live, mut taken, mut bytes) = (Vec::new(), 0, 0);
         while let Some(BackedUp(first)) = cells.get(taken) {
             let key = &first.cell.key;
-            let of_key = cells.range(taken..).take_while(|BackedUp(kept)| kept.cell.key == *key);
+            let of_key =
+                cells.range(taken..).take_while(|BackedUp(backed_up)| backed_up.cell.key == *key);
             bytes += of_key.clone().map(|cell| cell.bytes() + CELL_BYTES_EXTRA).sum::<usize>();
             if taken > 0 && bytes > BATCH_BYTES {
                 break;
             }
             taken += of_key.clone().count();
-            for BackedUp(kept) in of_key.filter(|_| !key.is_internal()) {
+            for BackedUp(backed_up) in of_key.filter(|_| !key.is_internal()) {
                 // The log writes the cell anew, so drop what refers to its old history: the dots that its writer had
                 // seen, and the stamp at which a counter began.
-                let mut cell = CellWrite { seen: Seen::default(), ..kept.cell.clone() };
+                let mut cell = CellWrite { seen: Seen::default(), ..backed_up.cell.clone() };
                 role::restart_count(&mut cell);
                 match cell.content.value() {
                     None => counts.deleted += 1,
                     Some(value) if value.len() > value_bytes_max || !cell.is_within_limits() => {
                         return Err(RestoreRefused::TooLarge { key: key.clone() });
                     }
-                    Some(_) => live.push((Dot { origin: kept.stamp.origin, seq: kept.seq }, cell)),
+                    Some(_) => live
+                        .push((Dot { origin: backed_up.stamp.origin, seq: backed_up.seq }, cell)),
                 }
             }
         }
@@ -115,23 +117,24 @@ impl Batch {
         ledger: &Ledger,
         counts: &mut Restored,
     ) -> Option<Vec<CellWrite>> {
-        let opened = ledger.opened.as_ref()?;
-        let is_known = |dot: Dot| dot.origin == opened.origin || opened.base.0.contains(dot);
-        let missing = cells.iter().filter(|(dot, _)| !is_known(*dot));
-        let missing: Vec<_> = missing.map(|(_, cell)| cell.clone()).collect();
-        counts.known += (cells.len() - missing.len()) as u64;
-        let first = missing.first()?;
+        let strong_epoch = ledger.opened.as_ref()?;
+        let is_in_history =
+            |dot: Dot| dot.origin == strong_epoch.origin || strong_epoch.base.0.contains(dot);
+        let new_cells = cells.iter().filter(|(dot, _)| !is_in_history(*dot));
+        let new_cells: Vec<_> = new_cells.map(|(_, cell)| cell.clone()).collect();
+        counts.known += (cells.len() - new_cells.len()) as u64;
+        let first = new_cells.first()?;
         // A key's first part needs the key to be absent, and a later part needs it to be there.
         if store.reader().contains(&first.key, ledger.wall) != self.continues {
-            counts.older += missing.len() as u64;
+            counts.older += new_cells.len() as u64;
             return None;
         }
-        counts.restored += missing.len() as u64;
+        counts.restored += new_cells.len() as u64;
         // Begin a collection with a tombstone for the whole key. It supersedes the remains of an expired key, which
         // only some voters may still store.
         let reset = (!self.continues && !first.field.is_whole_key())
             .then(|| CellWrite::whole_key(first.key.clone(), Content::Tombstone));
-        Some(reset.into_iter().chain(missing).collect())
+        Some(reset.into_iter().chain(new_cells).collect())
     }
 
     /// Encodes a batch's counts as its answer. [`Self::outcome`] decodes it.

@@ -167,23 +167,26 @@ impl Generations {
         let merging = cx.hard_state.lineage.merging.clone();
         let merging = merging.filter(|it| it.coordinator == cx.state.config().node)?;
         let since = *self.merging_since.get_or_insert(cx.now);
-        let (mut silent, mut ahead) = (Vec::new(), Vec::new());
+        let (mut silent_survivors, mut survivors_ahead) = (Vec::new(), Vec::new());
         for node in merging.survivors.iter().copied().filter(|node| *node != cx.state.config().node)
         {
             let peer_state = cx.gossip.peers().live(node).and(self.peers.get(&node));
-            match peer_state.and_then(|peer_state| peer_state.held.as_ref()) {
-                None => silent.push(node),
-                Some(held) if cx.view().is_peer_resyncing(node) || cx.state.has_all(held) => {}
-                Some(_) => ahead.push(node),
+            match peer_state.and_then(|peer_state| peer_state.vector.as_ref()) {
+                None => silent_survivors.push(node),
+                Some(vector) if cx.view().is_peer_resyncing(node) || cx.state.has_all(vector) => {}
+                Some(_) => survivors_ahead.push(node),
             }
         }
-        silent.iter().chain(&ahead).for_each(|node| cx.emit(Effect::RequestHandshake(*node)));
+        silent_survivors
+            .iter()
+            .chain(&survivors_ahead)
+            .for_each(|node| cx.emit(Effect::RequestHandshake(*node)));
         if !cx.state.may(Duty::Consensus) {
             return None;
         }
-        let is_done =
-            ahead.is_empty() && (silent.is_empty() || cx.now.since(since) >= SURVIVOR_TIMEOUT);
-        cx.defer(FollowUp::Fetch(ahead));
+        let is_done = survivors_ahead.is_empty()
+            && (silent_survivors.is_empty() || cx.now.since(since) >= SURVIVOR_TIMEOUT);
+        cx.defer(FollowUp::Fetch(survivors_ahead));
         is_done.then_some(merging.mode)
     }
 

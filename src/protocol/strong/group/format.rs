@@ -110,7 +110,7 @@ impl Head {
         let from = rest.get(CLUSTER_ID_BYTES + CONFIG_EPOCH_BYTES..)?.first_chunk()?;
         let slot = message.get(HEAD_BYTES..)?.first_chunk().copied().map(u64::from_le_bytes);
         let purpose = match (*kind, slot) {
-            (KIND_REQUEST, Some(slot)) if is_fast(message) => Purpose::Request(slot),
+            (KIND_REQUEST, Some(slot)) if is_fast_path(message) => Purpose::Request(slot),
             (KIND_REQUEST, Some(slot)) => Purpose::SlowRequest(slot),
             (KIND_REPLY, Some(slot)) => Purpose::Reply(slot),
             (KIND_DECISION, Some(slot)) => Purpose::Decision(slot),
@@ -124,7 +124,7 @@ impl Head {
 }
 
 /// Whether a request is for the first step, with the primary's priority.
-fn is_fast(request: &[u8]) -> bool {
+fn is_fast_path(request: &[u8]) -> bool {
     let proposal =
         request.get(HEAD_BYTES + SLOT_BYTES..).and_then(|rest| rest.strip_prefix(FIRST_STEP));
     proposal.is_some_and(|proposal| proposal.starts_with(PRIMARY_PRIORITY))
@@ -210,11 +210,11 @@ pub(super) fn entries_of(record: &[u8]) -> Option<(u64, Vec<&[u8]>)> {
     Some((slot, entries_in(batch).collect()))
 }
 
-/// Passes the batches in a message to `found`, in order. Returns `None` if the message is malformed.
-pub(crate) fn batches_in<'a>(message: &'a [u8], mut found: impl FnMut(&'a [u8])) -> Option<()> {
+/// Passes the batches in a message to `on_batch`, in order. Returns `None` if the message is malformed.
+pub(crate) fn batches_in<'a>(message: &'a [u8], mut on_batch: impl FnMut(&'a [u8])) -> Option<()> {
     let rest = &mut message.get(HEAD_BYTES..)?;
     let (bytes_to_skip, proposal_count) = match Purpose::of(message) {
-        Purpose::Forward => return read_batch(rest).map(&mut found),
+        Purpose::Forward => return read_batch(rest).map(&mut on_batch),
         Purpose::Request(_) | Purpose::SlowRequest(_) => (SLOT_BYTES + STEP_BYTES, 1),
         Purpose::Decision(_) => (SLOT_BYTES, 1),
         Purpose::Decisions => (SLOT_BYTES + COUNT_BYTES, read_count(&mut rest.get(SLOT_BYTES..)?)?),
@@ -224,7 +224,7 @@ pub(crate) fn batches_in<'a>(message: &'a [u8], mut found: impl FnMut(&'a [u8]))
             return (0..2).try_for_each(|_| {
                 let tag = *rest.split_off_first()?;
                 rest.split_off(..if tag == PROPOSAL_ABSENT { 0 } else { PROPOSAL_HEAD_BYTES })?;
-                if tag == PROPOSAL_WHOLE { read_batch(rest).map(&mut found) } else { Some(()) }
+                if tag == PROPOSAL_WHOLE { read_batch(rest).map(&mut on_batch) } else { Some(()) }
             });
         }
         Purpose::CatchUp | Purpose::Other => (0, 0),
@@ -232,7 +232,7 @@ pub(crate) fn batches_in<'a>(message: &'a [u8], mut found: impl FnMut(&'a [u8]))
     rest.split_off(..bytes_to_skip)?;
     (0..proposal_count).try_for_each(|_| {
         rest.split_off(..PROPOSAL_HEAD_BYTES)?;
-        read_batch(rest).map(&mut found)
+        read_batch(rest).map(&mut on_batch)
     })
 }
 
@@ -241,9 +241,10 @@ pub(crate) fn entries_in(batch: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = batch.get(COUNT_BYTES..).unwrap_or_default();
     let all = std::iter::from_fn(move || {
         // An entry has its key, a tag with its kind, its length and its payload.
-        let is_ours = rest.split_off(..KEY_BYTES + TAG_BYTES)?.ends_with(&[APPLICATION_ENTRY]);
+        let is_application_entry =
+            rest.split_off(..KEY_BYTES + TAG_BYTES)?.ends_with(&[APPLICATION_ENTRY]);
         let bytes = read_count(&mut rest)?;
-        Some(is_ours.then_some(rest.split_off(..bytes)?))
+        Some(is_application_entry.then_some(rest.split_off(..bytes)?))
     });
     all.flatten()
 }

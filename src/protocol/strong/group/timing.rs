@@ -71,8 +71,8 @@ pub(super) const BUSY_MAX: Duration = Duration::from_secs(3);
 
 /// Returns the extra timer delay while retries decide nothing. Without it, the retries of all voters and shards could
 /// saturate a slow medium by themselves.
-pub(super) fn backoff(retrying: Duration) -> Duration {
-    retrying.saturating_sub(RETRANSMIT).min(2 * RETRANSMIT)
+pub(super) fn backoff(stalled_for: Duration) -> Duration {
+    stalled_for.saturating_sub(RETRANSMIT).min(2 * RETRANSMIT)
 }
 
 /// The most that congestion delays a timer, so that a dead primary is still replaced.
@@ -158,18 +158,18 @@ impl Timing {
 
     pub(super) fn configure(self, config: &mut quepaxa::Config) {
         let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        config.max_in_flight_slots = self.slots_in_flight();
+        config.max_in_flight_slots = self.window_slots();
         config.retransmit_interval = nanoseconds(RETRANSMIT);
         (config.hedge_min, config.hedge_max) = (nanoseconds(HEDGE_MIN), nanoseconds(HEDGE_MAX));
     }
 
     /// Returns for how many slots beyond the decided ones the library accepts requests: four windows.
     pub(super) fn slots_accepted_ahead(self) -> u64 {
-        4 * u64::from(self.slots_in_flight())
+        4 * u64::from(self.window_slots())
     }
 
     /// The library's window. In a pipelined log it has room for a takeover, even if `entries_in_flight` is low.
-    pub(crate) fn slots_in_flight(self) -> u32 {
+    pub(crate) fn window_slots(self) -> u32 {
         if self.round_trip < PIPELINE_FROM {
             1
         } else {

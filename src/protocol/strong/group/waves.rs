@@ -56,7 +56,7 @@ impl Waves {
     }
 
     /// Keeps a backup's message with entries for the next wave. Gives it back if too many are waiting.
-    pub(super) fn hold(&mut self, message: Bytes) -> Option<Bytes> {
+    pub(super) fn queue_for_next_wave(&mut self, message: Bytes) -> Option<Bytes> {
         if self.waiting.len() >= WAITING_MAX {
             return Some(message);
         }

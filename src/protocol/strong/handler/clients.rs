@@ -81,9 +81,9 @@ impl InputHandler<'_> {
     /// Fails the requests that have timed out.
     pub(super) fn time_out_requests(&mut self) {
         // Whether strong mode is requested, but its switch has not begun.
-        let awaits_strong = self.control.switch.awaits_strong(self.view())
+        let awaits_strong_start = self.control.switch.awaits_strong(self.view())
             && !mode::is_switching(self.view(), &self.control.voters);
         let service = self.service();
-        self.with_requests(|requests, cx| requests.fail_overdue(cx, service, awaits_strong));
+        self.with_requests(|requests, cx| requests.fail_overdue(cx, service, awaits_strong_start));
     }
 }

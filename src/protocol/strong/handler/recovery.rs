@@ -71,7 +71,7 @@ impl InputHandler<'_> {
     /// Moves this node to the generation in `lineage`. If its recovery is still running, this is step 1: the node
     /// leaves the old log.
     pub(super) fn join_generation(&mut self, lineage: Lineage) {
-        self.step(|control, cx| control.generations.join(cx, lineage));
+        self.step(|control, cx| control.generations.move_to_generation(cx, lineage));
         let Some(merging) = self.hard_state.lineage.merging.clone() else {
             return self.announce_hard_state();
         };

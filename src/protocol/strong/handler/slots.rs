@@ -163,12 +163,12 @@ impl InputHandler<'_> {
     ///
     /// This voter keeps following the log only if it holds exactly the *base*, the writes with which the epoch begins.
     pub(super) fn apply_open(&mut self, entry: Entry<'_>) {
-        let Some((base, left_out)) =
+        let Some((base_status, left_out)) =
             self.log.open_strong_epoch(self.state, self.roster, self.hard_state, entry)
         else {
             return;
         };
-        if base != BaseStatus::Held {
+        if base_status != BaseStatus::Held {
             self.log.stop_following(self.state, self.hard_state, self.output);
         }
         self.enter_epoch();
@@ -178,7 +178,7 @@ impl InputHandler<'_> {
         if has_extra_writes {
             self.log.stop_following(self.state, self.hard_state, self.output);
         }
-        if base == BaseStatus::Differs && !has_extra_writes {
+        if base_status == BaseStatus::Differs && !has_extra_writes {
             self.effects.push(Effect::Resync(Distrust::Differs, None));
         }
         // Every voter retires the left-out members, since any voter may fail. A member that has restarted since the
@@ -227,11 +227,11 @@ impl InputHandler<'_> {
         let installed =
             self.log.install(self.state, self.hard_state, self.now, install, self.output);
         self.output.append.end_unit();
-        if installed == Installed::Differs {
+        if installed == Installed::Diverged {
             return self.effects.push(Effect::DiffersFrom(peer));
         }
         self.gossip.forget_difference(peer);
-        if installed == Installed::Follows {
+        if installed == Installed::Resumed {
             self.resume_following();
         }
     }

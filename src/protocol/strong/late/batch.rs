@@ -77,7 +77,7 @@ impl LateBatch {
         };
         let mut cells_by_origin: Vec<_> = late.iter().map(late_cells_of).collect();
         let mut batch = Self { seen: state.vector().to_send(), ..Self::default() };
-        let mut settled = VersionVector::default();
+        let mut covered_dots = VersionVector::default();
         let mut sent_end_markers = BTreeSet::new();
         let mut bytes = 0;
         loop {
@@ -107,10 +107,10 @@ impl LateBatch {
             {
                 batch.push((marker_stamp, marker_dot, marker));
             }
-            settled.insert_all(dot.origin, 1, dot.seq);
+            covered_dots.insert_all(dot.origin, 1, dot.seq);
             batch.push((stamp, dot, cell));
         }
-        (!batch.writes.is_empty()).then_some((batch, settled))
+        (!batch.writes.is_empty()).then_some((batch, covered_dots))
     }
 
     /// Appends a cell, as part of the last write if it continues that write.
@@ -204,7 +204,7 @@ impl LateBatch {
 /// Whether a cell is late, given that it is not in the base: it is a client's, and precedes the last strong epoch.
 pub(super) fn is_late(ledger: &Ledger, stamp: Stamp, cell: &CellWrite) -> bool {
     !cell.key.is_reserved()
-        && ledger.opened.as_ref().is_some_and(|opened| stamp.epoch < opened.epoch)
+        && ledger.opened.as_ref().is_some_and(|strong_epoch| stamp.epoch < strong_epoch.epoch)
 }
 
 /// Whether a cell would delete a stream's older entries and leave its newer ones.

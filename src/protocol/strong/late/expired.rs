@@ -25,7 +25,7 @@ use crate::protocol::write::WritePath;
 pub(crate) fn delete_expired(
     writer: &mut WritePath<'_>,
     ledger: &Ledger,
-    seen: Context<'_>,
+    seen_by_peer: Context<'_>,
     output: &mut Output,
 ) {
     let (state, store) = (&*writer.state, writer.state.store());
@@ -36,7 +36,7 @@ pub(crate) fn delete_expired(
     keys.sort_unstable();
     let end_markers = keys
         .into_iter()
-        .filter_map(|key| end_marker_for(state, ledger, &late, seen, key))
+        .filter_map(|key| end_marker_for(state, ledger, &late, seen_by_peer, key))
         .collect();
     // Stamp each marker just above the key's last write, so that it loses to anything that others wrote later.
     for (stamp, dot, cell) in backdate(state, end_markers) {
@@ -52,11 +52,15 @@ fn end_marker_for(
     state: &Replicated,
     ledger: &Ledger,
     late: &VersionVector,
-    seen: Context<'_>,
+    seen_by_peer: Context<'_>,
     key: Key,
 ) -> Option<(Stamp, CellWrite)> {
     let (store, now) = (state.store(), state.wall());
-    if !store.live_dots(&key).into_iter().all(|dot| late.contains(dot) && !seen.contains(dot)) {
+    if !store
+        .live_dots(&key)
+        .into_iter()
+        .all(|dot| late.contains(dot) && !seen_by_peer.contains(dot))
+    {
         return None;
     }
     let last_stamp = store.dots_at(&key).into_iter().filter_map(|dot| store.stamp(dot)).max()?;

@@ -161,20 +161,20 @@ impl Log {
     ) -> Option<Write> {
         let epoch = hard_state.ledger.epoch;
         cells.peek()?;
-        let (mut chunk, mut bytes) = (Cells::with_capacity(cells.size_hint().0), 0);
+        let (mut write_cells, mut bytes) = (Cells::with_capacity(cells.size_hint().0), 0);
         while let Some(cell) =
             cells.next_if(|cell| bytes == 0 || bytes + cell.bytes() <= VALUE_BYTES_MAX)
         {
             bytes += cell.bytes();
-            chunk.push(cell);
+            write_cells.push(cell);
         }
         self.current_slot.written_bytes += bytes;
-        let opened = hard_state.ledger.opened.as_mut()?;
-        let seq = opened.count + 1;
-        opened.count += chunk.len() as u64;
-        let lamport = Lamport(opened.lamport.0.saturating_add(opened.count));
-        let stamp = Stamp { epoch, lamport, origin: opened.origin };
-        let write = Write::new(stamp, seq, chunk);
+        let strong_epoch = hard_state.ledger.opened.as_mut()?;
+        let seq = strong_epoch.count + 1;
+        strong_epoch.count += write_cells.len() as u64;
+        let lamport = Lamport(strong_epoch.lamport.0.saturating_add(strong_epoch.count));
+        let stamp = Stamp { epoch, lamport, origin: strong_epoch.origin };
+        let write = Write::new(stamp, seq, write_cells);
         debug_assert!(write.is_well_formed(), "a write of the log is not well formed");
         state.raise_lamport(lamport);
         state.counters_mut().writes_log += 1;
@@ -219,7 +219,7 @@ impl Log {
         let origin = log_origin(&initial_config.id, epoch);
         let has_base = state.vector().covers(&base.0) && state.may(Duty::Consensus);
         let extension = Extension::new(level, ledger);
-        let opened = StrongEpoch { epoch, base, lamport, origin, count: 0, extension };
+        let strong_epoch = StrongEpoch { epoch, base, lamport, origin, count: 0, extension };
         let base_status = if !has_base {
             BaseStatus::Missing
         } else if state.store().clients_fingerprint() != fingerprint {
@@ -230,7 +230,7 @@ impl Log {
         state.raise_lamport(lamport);
         let ledger = &mut hard_state.ledger;
         (ledger.epoch, ledger.phase) = (epoch, Phase::Settled);
-        ledger.opened = Some(opened);
+        ledger.opened = Some(strong_epoch);
         // Some voters may have purged expired keys. So start the log's time where all of those count as expired. The
         // time of the last strong epoch does not carry over, because the clocks may have been set back.
         hard_state.ledger.wall = roster.purgeable_until(state);
@@ -265,10 +265,12 @@ impl Log {
         cell: &CellWrite,
     ) -> bool {
         let ledger = &hard_state.ledger;
-        let (Mode::Strong, Some(opened)) = (ledger.mode(), &ledger.opened) else { return false };
+        let (Mode::Strong, Some(strong_epoch)) = (ledger.mode(), &ledger.opened) else {
+            return false;
+        };
         let replaces_whole_key = cell.field.is_whole_key() && !cell.key.is_reserved();
         let is_orphan =
-            replaces_whole_key && !ledger.admits(stamp, dot) && stamp.epoch < opened.epoch;
+            replaces_whole_key && !ledger.admits(stamp, dot) && stamp.epoch < strong_epoch.epoch;
         let live = state.store().live_dots(&cell.key);
         let was_seen = |live_dot: &Dot| {
             live_dot.origin == dot.origin && live_dot.seq < dot.seq || cell.seen.contains(*live_dot)

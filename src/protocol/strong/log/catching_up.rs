@@ -49,9 +49,9 @@ const STATE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Installed {
     /// This voter follows the log again.
-    Follows,
+    Resumed,
     /// The two voters hold different cells under the same dots.
-    Differs,
+    Diverged,
     /// Some of the log's cells are still missing, or the library has rejected the state.
     Refused,
 }
@@ -68,7 +68,7 @@ pub(super) struct CatchUp {
 impl Log {
     /// The log's origin in the current or last strong epoch.
     pub(super) fn origin(hard_state: &HardState) -> Option<Origin> {
-        hard_state.ledger.opened.as_ref().map(|opened| opened.origin)
+        hard_state.ledger.opened.as_ref().map(|strong_epoch| strong_epoch.origin)
     }
 
     /// Stops applying the log until a state transfer.
@@ -121,17 +121,17 @@ impl Log {
         hard_state: &HardState,
         theirs: &VersionVector,
     ) -> VersionVector {
-        let mut missing = VersionVector::default();
+        let mut log_dots = VersionVector::default();
         if let Some(log_origin) =
             Self::origin(hard_state).filter(|_| Self::takes_writes_from_log_only(hard_state))
         {
             let last_seq =
-                |vector: &VersionVector| vector.origin(log_origin).map_or(0, |held| held.last());
+                |vector: &VersionVector| vector.origin(log_origin).map_or(0, |dots| dots.last());
             if last_seq(theirs) > last_seq(state.vector()) {
-                missing.insert_all(log_origin, 1, last_seq(theirs));
+                log_dots.insert_all(log_origin, 1, last_seq(theirs));
             }
         }
-        missing
+        log_dots
     }
 
     /// Requests a state transfer if this voter needs one. Returns true if it resumes from its own state instead.
@@ -202,31 +202,31 @@ impl Log {
     /// Whether the cells exactly match the log at the ledger's slot, and no later slot has been missed.
     fn matches_ledger_slot(&self, state: &Replicated, hard_state: &HardState) -> bool {
         let Ledger { opened, slot, .. } = &hard_state.ledger;
-        let holds_exactly_the_logs_writes = opened.as_ref().is_none_or(|opened| {
-            let log_dots = state.vector().origin(opened.origin);
+        let holds_exactly_the_logs_writes = strong_epoch.as_ref().is_none_or(|strong_epoch| {
+            let log_dots = state.vector().origin(strong_epoch.origin);
             let (last_without_gap, last) =
                 log_dots.map_or((0, 0), |dots| (dots.dense(), dots.last()));
             // Slot 0 means that the ledger's position was forgotten after damage to the journal.
             let is_position_known = *slot > 0;
             is_position_known
-                && last_without_gap == opened.count
-                && last == opened.count
-                && state.vector().covers_across_folds(&opened.base.0)
+                && last_without_gap == strong_epoch.count
+                && last == strong_epoch.count
+                && state.vector().covers_across_folds(&strong_epoch.base.0)
         });
         // A new voter gets its ledger from a handshake, before its library knows the current voters. Until then the
         // library may ignore their messages. So the voter resumes only if the library already counts it as a voter
         // (`is_needed`), or has delivered all slots up to the ledger's.
         let is_library_current =
-            self.group().is_some_and(|group| group.is_needed() || group.decided() >= *slot);
+            self.group().is_some_and(|group| group.is_needed() || group.slots_delivered() >= *slot);
         holds_exactly_the_logs_writes && is_library_current && self.can_resume_at(*slot)
     }
 
     /// Whether this voter can still get the entries of `slot`: they are buffered, or the library has yet to deliver
     /// them.
     fn can_resume_at(&self, slot: u64) -> bool {
-        let decided = self.group().map(|group| group.decided());
+        let slots_delivered = self.group().map(|group| group.slots_delivered());
         let next = self.pending.first_from(slot);
-        decided.is_some_and(|decided| decided <= slot) || next == Some(slot)
+        slots_delivered.is_some_and(|slots_delivered| slots_delivered <= slot) || next == Some(slot)
     }
 
     /// Resumes following the log at the ledger's slot.
@@ -250,39 +250,40 @@ impl Log {
         peers: &Peers,
         hard_state: &HardState,
         Remote { peer, epoch, .. }: Remote,
-        held: &VersionVector,
+        requester_vector: &VersionVector,
         output: &mut Output,
     ) {
-        let may_send = peers.live(peer).is_some_and(|link| link.sends_writes);
+        let sends_writes_to_peer = peers.live(peer).is_some_and(|link| link.sends_writes);
         let ledger = &hard_state.ledger;
         if !self.follows(hard_state)
-            || !may_send
+            || !sends_writes_to_peer
             || epoch != ledger.epoch
             || !self.pending.is_empty()
         {
             return;
         }
         let Some(group) = self.group() else { return };
-        if group.decided() != ledger.slot {
+        if group.slots_delivered() != ledger.slot {
             return;
         }
         let log_cells_in = |vector: &VersionVector| {
             let log_origin = Self::origin(hard_state);
             log_origin.and_then(|origin| vector.origin(origin)).map_or(0, |dots| dots.last())
         };
-        if log_cells_in(held) > log_cells_in(state.vector()) {
+        if log_cells_in(requester_vector) > log_cells_in(state.vector()) {
             return;
         }
         // Collect the missing cells as a gossip delta would. `Outgoing::new` returns `None` if none are missing.
         let with_horizon = false;
         let captured = state.capture(with_horizon);
         let id = ExchangeId(0);
-        let exchange = Outgoing::new(RoundId(0), id, captured.clone(), held, Time::START);
+        let exchange =
+            Outgoing::new(RoundId(0), id, captured.clone(), requester_vector, Time::START);
         let chunk = match exchange {
             Some(mut exchange) => exchange.next_chunk(state.store(), INSTALL_BYTES_MAX),
             None => Some(Chunk {
                 exchange: id,
-                against: DigestHash::of(held),
+                against: DigestHash::of(requester_vector),
                 number: 0,
                 writes: Vec::new(),
                 load: None,
@@ -319,8 +320,11 @@ impl Log {
         {
             return false;
         }
-        let is_ahead_of_sender = ledger.opened.as_ref().is_some_and(|opened| {
-            state.vector().origin(opened.origin).is_some_and(|held| held.last() > opened.count)
+        let is_ahead_of_sender = ledger.opened.as_ref().is_some_and(|strong_epoch| {
+            state
+                .vector()
+                .origin(strong_epoch.origin)
+                .is_some_and(|dots| dots.last() > strong_epoch.count)
         });
         // Gossip may have brought late writes of a later slot. With them this voter would differ from the sender.
         let extra_dots = state.vector().without(theirs);
@@ -344,10 +348,11 @@ impl Log {
             if let Some(voting) = self.role.voting_mut() {
                 voting.catch_up.lags_since = None;
             }
-            return Installed::Differs;
+            return Installed::Diverged;
         }
-        let is_complete = ledger.opened.as_ref().is_none_or(|opened| {
-            state.vector().origin(opened.origin).map_or(0, |held| held.dense()) == opened.count
+        let is_complete = ledger.opened.as_ref().is_none_or(|strong_epoch| {
+            state.vector().origin(strong_epoch.origin).map_or(0, |dots| dots.dense())
+                == strong_epoch.count
         });
         let group = self.role.group_mut().filter(|_| is_complete);
         if group.is_none_or(|group| group.install(now, ledger.slot, core).is_err()) {
@@ -355,7 +360,7 @@ impl Log {
         }
         hard_state.ledger = ledger;
         self.follow_again(state, hard_state, output);
-        Installed::Follows
+        Installed::Resumed
     }
 
     /// Begins the epoch that the ledger names in the replica's state, and emits the event for it.

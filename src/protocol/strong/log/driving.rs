@@ -25,11 +25,11 @@ use crate::protocol::wire::strong_message::StrongMessage;
 #[derive(Debug, Default)]
 pub(super) struct Syncs {
     /// For each batch of records that waits for a sync: its sync token, and the number of its last record.
-    pub(super) persisting: VecDeque<(u64, u64)>,
+    pub(super) waiting_records: VecDeque<(u64, u64)>,
     /// Whether the latest records still need a sync to be requested.
     pub(super) needs_sync: bool,
     /// The messages that wait for a sync, each with its sync token and receiver.
-    pub(super) gated: VecDeque<(u64, NodeId, StrongMessage)>,
+    pub(super) waiting_messages: VecDeque<(u64, NodeId, StrongMessage)>,
 }
 
 impl Log {
@@ -128,23 +128,23 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        RecordBatch { number, replace, awaited, records }: RecordBatch,
+        RecordBatch { number, replace, needs_sync_now, records }: RecordBatch,
         output: &mut Output,
     ) -> Vec<GroupOutput> {
         if !state.keeps_records() {
             return self.report_durable(now, number);
         }
-        Self::record_group(number, replace, &records, output);
+        Self::journal_consensus_records(number, replace, &records, output);
         #[cfg(test)]
         if state.has_injected_bug(InjectedBug::SyncsLate) {
             return self.report_durable(now, number);
         }
         // A decision does not force a sync. But `quorumor recover` keeps only synced decisions, so the next poll
         // requests one at the latest.
-        output.append.urgent |= awaited;
+        output.append.urgent |= needs_sync_now;
         self.syncs.needs_sync = !output.append.urgent;
         let token = state.request_sync_token(output);
-        self.syncs.persisting.push_back((token, number));
+        self.syncs.waiting_records.push_back((token, number));
         Vec::new()
     }
 
@@ -155,11 +155,11 @@ impl Log {
 
     /// Takes the next message whose sync is complete, given that the journal is durable up to `token`.
     pub(crate) fn take_synced_message(&mut self, token: u64) -> Option<(NodeId, StrongMessage)> {
-        let (awaited_token, ..) = self.syncs.gated.front()?;
+        let (awaited_token, ..) = self.syncs.waiting_messages.front()?;
         if *awaited_token > token {
             return None;
         }
-        self.syncs.gated.pop_front().map(|(_, to, message)| (to, message))
+        self.syncs.waiting_messages.pop_front().map(|(_, to, message)| (to, message))
     }
 
     /// Handles the sync of the records up to `token`, and returns the actions that waited for them.
@@ -167,11 +167,11 @@ impl Log {
         let mut last_durable_record = None;
         while self
             .syncs
-            .persisting
+            .waiting_records
             .front()
             .is_some_and(|(awaited_token, _)| *awaited_token <= token)
         {
-            last_durable_record = self.syncs.persisting.pop_front().map(|(_, number)| number);
+            last_durable_record = self.syncs.waiting_records.pop_front().map(|(_, number)| number);
         }
         last_durable_record.map(|number| self.report_durable(now, number)).unwrap_or_default()
     }

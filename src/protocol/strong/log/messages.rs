@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::role::Unanswered;
+use super::role::UnansweredRequest;
 use super::{Log, time};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_26;
@@ -21,7 +21,7 @@ use crate::protocol::wire::message::{Message, RoundId};
 use crate::protocol::wire::strong_message::StrongMessage;
 
 /// The most messages that wait for a sync. Further ones are dropped, as the network might drop them.
-const GATED_MAX: usize = 1_024;
+const WAITING_MESSAGES_MAX: usize = 1_024;
 
 impl Log {
     /// Sends a message to a member, after the clock probes and decisions that were delayed for it.
@@ -100,12 +100,12 @@ impl Log {
         if !state.keeps_records() {
             return self.send_message(state, to, strong_message, output);
         }
-        if self.syncs.gated.len() >= GATED_MAX {
+        if self.syncs.waiting_messages.len() >= WAITING_MESSAGES_MAX {
             return;
         }
         output.append.urgent = true;
         let token = state.request_sync_token(output);
-        self.syncs.gated.push_back((token, to, strong_message));
+        self.syncs.waiting_messages.push_back((token, to, strong_message));
     }
 
     /// Checks the sender of a `Core` message and records its progress. Returns false if the voter id `from` is not the
@@ -177,7 +177,7 @@ impl Log {
         now: Time,
         output: &mut Output,
     ) {
-        self.batching.mark_all_awaited(now);
+        self.batching.record_waiting_clients_everywhere(now);
         self.send_due_messages(state, now, output);
     }
 
@@ -207,7 +207,7 @@ impl Log {
             voting.group.on_slow_request_sent(now, slot);
             if self.progress.primary == Some(to) {
                 let first_undecided_slot = voting.group.committed();
-                voting.unanswered.get_or_insert(Unanswered {
+                voting.unanswered.get_or_insert(UnansweredRequest {
                     primary: to,
                     since: now,
                     first_undecided_slot,
@@ -223,9 +223,11 @@ impl Log {
         let strong_message =
             StrongMessage::Core { to, from, applied: self.slots_applied(hard_state), bytes };
         let due_messages = match purpose {
-            Purpose::Request(slot) => self.batching.request(now, node, slot, strong_message),
+            Purpose::Request(slot) => {
+                self.batching.delay_or_send_request(now, node, slot, strong_message)
+            }
             Purpose::Decision(slot) => {
-                [self.batching.decision(now, node, slot, strong_message), None]
+                [self.batching.delay_or_send_decision(now, node, slot, strong_message), None]
             }
             _ => [Some(strong_message), None],
         };
@@ -242,7 +244,7 @@ impl Log {
         now: Time,
         output: &mut Output,
     ) {
-        for (to, strong_message) in self.batching.release(now) {
+        for (to, strong_message) in self.batching.take_due_messages(now) {
             self.send_message(state, to, strong_message, output);
         }
     }
@@ -259,7 +261,7 @@ impl Log {
     ) {
         if let Some(group) = self.group().filter(|group| group.voter() == to) {
             let mark = group.recorded_end();
-            self.batching.mark_awaited(now, peer);
+            self.batching.record_waiting_client(now, peer);
             self.send_message(state, peer, StrongMessage::Mark { from: to, number, mark }, output);
         }
     }

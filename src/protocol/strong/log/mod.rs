@@ -150,9 +150,9 @@ impl Log {
     pub(crate) fn voter_sets(&self, hard_state: &HardState) -> impl Iterator<Item = Vec<NodeId>> {
         let configurations =
             self.group().into_iter().flat_map(|group| group.configurations(hard_state.ledger.slot));
-        let known = configurations
+        let library_sets = configurations
             .filter_map(|voters| voters.iter().map(|voter| hard_state.node_of(*voter)).collect());
-        [hard_state.ledger.voter_set.values().copied().collect()].into_iter().chain(known)
+        [hard_state.ledger.voter_set.values().copied().collect()].into_iter().chain(library_sets)
     }
 
     /// Whether this node has links to a majority of the voters. Always false if it is superseded, or is a sole voter
@@ -165,7 +165,7 @@ impl Log {
     ) -> bool {
         let ledger = &hard_state.ledger;
         let is_up = |node: NodeId| node == state.config().node || peers.live(node).is_some();
-        let up = ledger.voter_set.values().filter(|node| is_up(**node)).count();
+        let up_count = ledger.voter_set.values().filter(|node| is_up(**node)).count();
         // During a reconfiguration the library's configurations differ from the ledger's voter set, so each needs a
         // majority too. A voter whose node is unknown counts as up.
         let may_vote = |voter: &&Voter| hard_state.node_of(**voter).is_none_or(is_up);
@@ -173,7 +173,7 @@ impl Log {
             |voters: &[Voter]| voters.iter().filter(may_vote).count() >= majority_of(voters.len());
         let mut configurations =
             self.group().into_iter().flat_map(|group| group.configurations(ledger.slot));
-        up >= ledger.majority()
+        up_count >= ledger.majority()
             && configurations.all(has_majority)
             && !hard_state.has_lost_only_vote(state.config().node)
             && !hard_state.is_superseded()
@@ -255,7 +255,7 @@ impl Log {
         let number = self.last_record();
         self.role.stop((number + 1, Vec::new()));
         self.pending.clear();
-        self.syncs.persisting.clear();
+        self.syncs.waiting_records.clear();
         if state.keeps_records() {
             let replaces_earlier_records = true;
             output.append.group(number + 1, replaces_earlier_records, &[]);
@@ -269,7 +269,7 @@ impl Log {
         self.progress.forget_voters();
         self.replay = None;
         self.restart_check.forget_handshakes();
-        self.syncs.gated.clear();
+        self.syncs.waiting_messages.clear();
         self.batching = Default::default();
     }
 
@@ -351,7 +351,7 @@ impl Log {
     }
 
     /// The peers that do not vote, and so get the log's writes by push.
-    pub(crate) fn learners(peers: &Peers, hard_state: &HardState) -> Arc<[NodeId]> {
+    pub(crate) fn non_voters(peers: &Peers, hard_state: &HardState) -> Arc<[NodeId]> {
         let voter_set = &hard_state.ledger.voter_set;
         let votes = |peer: &NodeId| voter_set.values().any(|node| node == peer);
         peers.receivers().filter(|peer| !votes(peer)).collect()

@@ -30,7 +30,7 @@ const STUCK_MAX: Duration = Duration::from_millis(100);
 
 /// How long gossip rounds skip the deltas for a lagging voter that has stopped reporting. After that they send them,
 /// because the voter may have stopped following unnoticed.
-const SKIP_MAX: Duration = REPORT_INTERVAL.saturating_mul(2);
+const DELTA_SKIP_MAX: Duration = REPORT_INTERVAL.saturating_mul(2);
 
 /// The most voters whose reports are kept: far more than any voter set has.
 pub(super) const TRACKED_VOTERS_MAX: usize = 256;
@@ -49,7 +49,7 @@ pub(super) struct Progress {
     pub(super) last_sent: (u64, Option<Time>),
     pub(super) primary: Option<Voter>,
     /// The most slots that another voter is known to have applied, or has recorded according to a read query.
-    pub(super) ahead: u64,
+    pub(super) peer_slots_max: u64,
     /// The slot at which this voter lags behind the others, and since when.
     stuck: Option<(u64, Time)>,
 }
@@ -57,7 +57,7 @@ pub(super) struct Progress {
 impl Progress {
     /// Forgets the primary and what the other voters have reported.
     pub(super) fn forget_voters(&mut self) {
-        (self.primary, self.ahead, self.stuck) = (None, 0, None);
+        (self.primary, self.peer_slots_max, self.stuck) = (None, 0, None);
         self.reported.clear();
         self.followers.clear();
     }
@@ -82,7 +82,7 @@ impl Log {
 
     /// Whether another voter is known to be further in the log than this one.
     pub(crate) fn is_behind(&self, hard_state: &HardState) -> bool {
-        self.progress.ahead > hard_state.ledger.slot
+        self.progress.peer_slots_max > hard_state.ledger.slot
     }
 
     /// Records the primary that a voter reports. A non-voter has no other source.
@@ -108,7 +108,7 @@ impl Log {
     /// Records that another voter has applied or recorded `slots` slots. Ignored unless this voter follows the log.
     pub(crate) fn record_peer_slots(&mut self, hard_state: &HardState, slots: u64) {
         if self.follows(hard_state) {
-            self.progress.ahead = self.progress.ahead.max(slots);
+            self.progress.peer_slots_max = self.progress.peer_slots_max.max(slots);
         }
     }
 
@@ -117,7 +117,7 @@ impl Log {
         &mut self,
         hard_state: &HardState,
         voter: Voter,
-        records: u64,
+        last_record: u64,
         applied: u64,
     ) {
         if let Some(voting) = self.role.voting_mut() {
@@ -130,8 +130,8 @@ impl Log {
             reported.retain(|voter, _| hard_state.ledger.voter_set.contains_key(voter));
         }
         if reported.len() < TRACKED_VOTERS_MAX || reported.contains_key(&voter) {
-            let (known_records, known_applied) = reported.entry(voter).or_default();
-            *known_records = records.max(*known_records);
+            let (known_last_record, known_applied) = reported.entry(voter).or_default();
+            *known_last_record = last_record.max(*known_last_record);
             *known_applied = applied.max(*known_applied);
         }
         let followers = &mut self.progress.followers;
@@ -157,7 +157,7 @@ impl Log {
         let follower =
             hard_state.ledger.voter_of(peer).and_then(|voter| self.progress.followers.get(&voter));
         let is_following = follower.is_some_and(|skipped_since| {
-            skipped_since.is_none_or(|since| now.since(since) < SKIP_MAX)
+            skipped_since.is_none_or(|since| now.since(since) < DELTA_SKIP_MAX)
         });
         let lacks_only_log_writes = || match state.vector().minus(theirs)[..] {
             [(origin, _)] => Some(origin) == Self::origin(hard_state),
@@ -220,7 +220,7 @@ impl Log {
                 // A proposal in flight would already bring the missing slots, so no other is needed then.
                 let stuck_max = STUCK_MAX + peers.slack.times(1, now);
                 if now.since(since) >= stuck_max && has_no_proposals {
-                    (self.progress.ahead, self.progress.stuck) = (0, None);
+                    (self.progress.peer_slots_max, self.progress.stuck) = (0, None);
                     return true;
                 }
             }
@@ -258,7 +258,7 @@ impl Log {
         let voter_set = hard_state.ledger.voter_set.values().copied();
         let voters = voter_set.filter(|node| *node != state.config().node);
         let others: Vec<_> =
-            voters.chain(Self::learners(peers, hard_state).iter().copied()).collect();
+            voters.chain(Self::non_voters(peers, hard_state).iter().copied()).collect();
         for node in others {
             self.report_to(state, hard_state, node, output);
         }

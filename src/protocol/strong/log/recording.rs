@@ -77,7 +77,12 @@ impl Log {
     /// Journals consensus records atomically, as parts that end with `number`. With `replace` they are a checkpoint,
     /// which replaces all earlier records. A checkpoint includes all open slots and may span journal frames, so without
     /// atomicity a crash could leave it incomplete.
-    pub(super) fn record_group(number: u64, replace: bool, records: &[Bytes], output: &mut Output) {
+    pub(super) fn journal_consensus_records(
+        number: u64,
+        replace: bool,
+        records: &[Bytes],
+        output: &mut Output,
+    ) {
         let parts = parts(records);
         let previous_number = number - parts.len() as u64;
         output.append.begin_unit();

@@ -29,13 +29,13 @@ pub(super) struct Voting {
     pub(super) catch_up: CatchUp,
     /// This voter's attempt to replace the primary, if one is running.
     pub(super) takeover: Option<Takeover>,
-    pub(super) unanswered: Option<Unanswered>,
+    pub(super) unanswered: Option<UnansweredRequest>,
 }
 
 /// The first slow-path request that this voter has sent to the primary since it last had a `Core` message or a progress
 /// report from it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Unanswered {
+pub(super) struct UnansweredRequest {
     pub(super) primary: Voter,
     pub(super) since: Time,
     /// The log's position when the request was sent.

@@ -152,10 +152,10 @@ impl Log {
 
     /// How many cells the log has written, and how many of them are held here without a gap.
     pub(crate) fn cell_counts(state: &Replicated, hard_state: &HardState) -> (u64, u64) {
-        let Some(opened) = &hard_state.ledger.opened else { return (0, 0) };
-        let cells = state.vector().origin(opened.origin);
+        let Some(strong_epoch) = &hard_state.ledger.opened else { return (0, 0) };
+        let cells = state.vector().origin(strong_epoch.origin);
         let (last, held) = cells.map_or((0, 0), |cells| (cells.last(), cells.dense()));
         // A non-voter may receive the log's writes before a ledger that counts them, so its last dot may be higher.
-        (opened.count.max(last), held)
+        (strong_epoch.count.max(last), held)
     }
 }

@@ -81,7 +81,7 @@ impl Log {
         let Some(group) = self.role.group_mut() else { return false };
         if !is_up_to_date
             || !group.is_tail_at_least(LONG_TAIL_SLOTS, bytes_max)
-            || group.decided() != slot
+            || group.slots_delivered() != slot
         {
             return false;
         }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::Log;
-use super::role::Unanswered;
+use super::role::UnansweredRequest;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
@@ -39,7 +39,7 @@ impl Log {
     fn is_primary_silent(&mut self, now: Time) -> bool {
         let Some(voting) = self.role.voting_mut() else { return false };
         voting.unanswered.take_if(|request| Some(request.primary) != self.progress.primary);
-        let Some(Unanswered { since, first_undecided_slot, .. }) = voting.unanswered else {
+        let Some(UnansweredRequest { since, first_undecided_slot, .. }) = voting.unanswered else {
             return false;
         };
         // Until the others have decided a slot without the primary, the network may merely be slow.

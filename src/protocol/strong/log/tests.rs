@@ -45,7 +45,7 @@ fn a_proposed_entry_is_committed() {
 /// Slots 0 and 2 are decided while the voter does not follow the log. Once it follows, it gets slot 0, and then stops
 /// following because slot 1 is missing.
 #[test]
-fn slots_wait_for_a_lagging_voter_and_a_gap_ends_following() {
+fn buffered_slots_apply_once_the_voter_follows_and_a_gap_stops_it() {
     let (mut log, state, mut hard_state) = start_sole_voter((0, Vec::new()));
     let mut output = Output::default();
     hard_state.following = false;

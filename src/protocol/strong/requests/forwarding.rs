@@ -237,7 +237,7 @@ impl Requests {
             }
         }
         // This is `None` while the request still waits for another voter.
-        let settled = self.forwarded.receive(cx.now, peer, number, &outcome);
+        let finished_request = self.forwarded.receive(cx.now, peer, number, &outcome);
         if let Relayed::Executed { written: Some((stamp, _)), .. } = &outcome
             && !cx.state.is_runaway(stamp.lamport)
         {
@@ -247,7 +247,7 @@ impl Requests {
         }
         // A call that comes back with another term was void. It is sent again in that term, by its router if it has
         // one.
-        if let (Some(request), Relayed::Returned(call)) = (&settled, &outcome)
+        if let (Some(request), Relayed::Returned(call)) = (&finished_request, &outcome)
             && let Some(current) = call.author.filter(|author| Some(*author) != request.author())
         {
             if request.is_routed {
@@ -268,12 +268,12 @@ impl Requests {
             self.returned_since = None;
         }
         let is_first_return = is_returned && self.returned_by.insert(peer);
-        let Some(request) = settled else { return is_first_return };
+        let Some(request) = finished_request else { return is_first_return };
         // The voter has no disk space for this write.
         if matches!(&outcome, Relayed::Returned(call) if call.lacks_space) {
             let voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
             // Avoid this voter until the write has tried all the others, however long it takes to send.
-            let time_to_try_all = cx.now.since(request.sent) * voters.len() as u32;
+            let time_to_try_all = cx.now.since(request.sent_at) * voters.len() as u32;
             self.avoided.record_lack_of_space(peer, avoid_until + time_to_try_all);
             // Voters that are not avoided rank first. So if the best one is avoided, no other is left to try.
             if voters.first().is_none_or(|best| self.avoided.contains(*best, cx.now)) {
@@ -305,7 +305,7 @@ impl Requests {
     fn keep_returned(&mut self, number: u64, request: &Forwarded, call: Call) {
         let author = request.author().filter(|_| request.is_routed);
         let call = Call { ticket: None, author, lacks_space: false, ..call };
-        self.returned.insert(number, (request.sent, (request.requester, call)));
+        self.returned.insert(number, (request.sent_at, (request.requester, call)));
     }
 
     /// Sends the outcomes of forwarded requests to their senders.
@@ -382,8 +382,9 @@ impl Requests {
             let mut voters = self.ranked_voters(cx.state, cx.peers, cx.hard_state, cx.log);
             // Each voter gets a request only once. A voter that lacks this node's handshake would drop it, and so is
             // asked only as a last resort.
-            let is_urgent = self.forwarded.has_stranded();
-            voters.retain(|voter| is_urgent || cx.peers.knows(*voter, cx.state.config().origin));
+            let is_last_resort = self.forwarded.has_stranded();
+            voters
+                .retain(|voter| is_last_resort || cx.peers.knows(*voter, cx.state.config().origin));
             voters.sort_by_key(|voter| Some(*voter) == silent_voter);
             let Some((to, messages)) = self.forwarded.resend(cx, &voters) else { break };
             if let Some(voter) = silent_voter {
@@ -398,11 +399,12 @@ impl Requests {
         // A write in doubt may still be applied, and the rest of its pipeline must not overtake it. So refuse the
         // requests that were returned from the same message, or did not fit into it.
         let in_doubt = failed.iter().filter(|request| request.may_have_written());
-        let messages = BTreeSet::from_iter(in_doubt.map(|request| (request.message, request.sent)));
-        for (message, sent) in messages {
+        let messages =
+            BTreeSet::from_iter(in_doubt.map(|request| (request.message_id, request.sent_at)));
+        for (message_id, sent) in messages {
             let returned = self.returned.extract_if(.., |_, (sent_at, _)| *sent_at == sent);
             let mut behind: Waiting = returned.map(|(_, (_, request))| request).collect();
-            behind.extend(self.to_forward.take_overflow(message));
+            behind.extend(self.to_forward.take_overflow(message_id));
             self.refuse_all(behind, Refusal::Busy);
         }
         for request in failed {

@@ -50,13 +50,13 @@ pub(super) struct Forwarded {
     pub(super) is_routed: bool,
     is_write: bool,
     /// The number of the first request in its message. Requests keep their order only within one message.
-    pub(super) message: u64,
+    pub(super) message_id: u64,
     /// Whether its message is large.
     is_large: bool,
     /// Whether a later read of its run has been answered. This read is then not repeated, because it could see a newer
     /// state than that later one.
     is_overtaken: bool,
-    pub(super) sent: Time,
+    pub(super) sent_at: Time,
     /// The voters that got this request, and the state of each attempt.
     attempts: SmallVec<[(NodeId, Attempt); 1]>,
 }
@@ -131,7 +131,7 @@ impl Forwarded {
         let is_in_transit = || {
             self.is_large
                 && self.has_attempt(Attempt::Open)
-                && cx.state.transfers().is_likely_in_transit(self.sent, cx.now)
+                && cx.state.transfers().is_likely_in_transit(self.sent_at, cx.now)
         };
         self.can_repeat_at(voter) && !is_in_transit()
     }
@@ -170,8 +170,8 @@ impl InFlight {
     }
 
     /// Whether any request of this message is unanswered.
-    pub(super) fn has_message(&self, message: u64) -> bool {
-        self.requests.range(message..).next().is_some_and(|(_, it)| it.message == message)
+    pub(super) fn has_message(&self, message_id: u64) -> bool {
+        self.requests.range(message_id..).next().is_some_and(|(_, it)| it.message_id == message_id)
     }
 
     /// Restarts the wait for the target.
@@ -189,7 +189,7 @@ impl InFlight {
         author: Option<Author>,
         requests: Vec<(Requester, Call)>,
     ) -> Vec<(u64, Call)> {
-        let message = self.next_number(state);
+        let message_id = self.next_number(state);
         let is_large = requests.iter().map(size).sum::<usize>() > LARGE_BYTES;
         if self.target() != Some(voter) {
             self.target = Some((voter, now));
@@ -203,7 +203,7 @@ impl InFlight {
         );
         // Tickets exist from wire level 24.
         let has_tickets = state.level().get() >= LEVEL_24 && state.epoch().is_strong();
-        let numbered = (message..).zip(requests).map(|(number, (requester, mut call))| {
+        let numbered = (message_id..).zip(requests).map(|(number, (requester, mut call))| {
             let is_write = may_write(&call);
             // A read that follows a write needs a ticket too. Otherwise a second copy could run after a later write of
             // the same client.
@@ -215,7 +215,7 @@ impl InFlight {
             call.author = call.author.or(author.filter(|_| !matches!(requester, Requester::Late)));
             self.last_number = number;
             self.bytes += call.operation.len();
-            let (sent, attempts) = (now, smallvec![(voter, Attempt::Open)]);
+            let (sent_at, attempts) = (now, smallvec![(voter, Attempt::Open)]);
             self.requests.insert(
                 number,
                 Forwarded {
@@ -223,10 +223,10 @@ impl InFlight {
                     call: call.clone(),
                     is_routed,
                     is_write,
-                    message,
+                    message_id,
                     is_large,
                     is_overtaken: false,
-                    sent,
+                    sent_at,
                     attempts,
                 },
             );
@@ -262,12 +262,12 @@ impl InFlight {
         // All open requests of a message go together, or later ones would overtake.
         let due_requests =
             self.requests.values().filter(|request| request.can_repeat_now_at(cx, voter));
-        let due_messages = BTreeSet::from_iter(due_requests.map(|request| request.message));
+        let due_messages = BTreeSet::from_iter(due_requests.map(|request| request.message_id));
         let mut messages = BTreeMap::<_, Vec<_>>::new();
         let has_ages = cx.state.level().get() >= LEVEL_29;
         let round_trip = cx.peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
         for (number, request) in self.requests.iter_mut().filter(|(_, request)| {
-            due_messages.contains(&request.message) && request.can_repeat_at(voter)
+            due_messages.contains(&request.message_id) && request.can_repeat_at(voter)
         }) {
             request.attempts.push((voter, Attempt::Open));
             // The voter may answer from its reply cache, and must then check that a TTL which the first copy has set
@@ -276,7 +276,7 @@ impl InFlight {
                 request.requester.arrived_at().filter(|_| has_ages && request.is_write);
             let age = arrived_at.map(|at| cx.now.since(at) + round_trip);
             let call = Call { age, ..request.call.clone() };
-            messages.entry(request.message).or_default().push((*number, call));
+            messages.entry(request.message_id).or_default().push((*number, call));
         }
         Some((voter, messages.into_values()))
     }
@@ -291,7 +291,7 @@ impl InFlight {
         voters: &[NodeId],
     ) -> bool {
         self.requests.get_mut(&number).is_some_and(|request| {
-            !request.is_overdue(cx, number, request.sent + REQUEST_TIMEOUT / 2)
+            !request.is_overdue(cx, number, request.sent_at + REQUEST_TIMEOUT / 2)
                 && voters.iter().any(|other| request.can_repeat_at(*other))
                 && request.end_attempt(voter, Attempt::Refused)
         })
@@ -332,7 +332,7 @@ impl InFlight {
             // A reply from the first voter shows that it was merely slow, so the whole wait counts.
             let was_slow =
                 matches!(request.attempts[..], [(first_voter, _), _, ..] if first_voter == voter);
-            let waited = if was_slow { now.since(request.sent) } else { now.since(*since) };
+            let waited = if was_slow { now.since(request.sent_at) } else { now.since(*since) };
             self.reply_time.observe(waited);
             *since = now;
         }
@@ -348,7 +348,7 @@ impl InFlight {
     /// Both loops stop at requests that an earlier reply has already pinned.
     fn pin_run(&mut self, voter: NodeId, number: u64, read: &Forwarded) {
         let is_of_run = |request: &Forwarded| {
-            (request.message, request.call.run) == (read.message, read.call.run)
+            (request.message_id, request.call.run) == (read.message_id, read.call.run)
         };
         let earlier = self.requests.range_mut(..number).rev().map(|(_, request)| request);
         for request in earlier.take_while(|request| is_of_run(request) && !request.is_overtaken) {
@@ -379,7 +379,8 @@ impl InFlight {
         for (_, mut request) in Vec::from_iter(self.requests.extract_if(.., end_attempt_and_select))
         {
             self.last_number += 1;
-            request.message = *new_messages.entry(request.message).or_insert(self.last_number);
+            request.message_id =
+                *new_messages.entry(request.message_id).or_insert(self.last_number);
             // Forget the refusals, so that those voters can be asked again.
             request.attempts.retain(|(_, attempt)| *attempt == Attempt::Lost);
             self.requests.insert(self.last_number, request);
@@ -393,7 +394,7 @@ impl InFlight {
             .requests
             .values()
             .next()
-            .filter(|request| request.sent + HEDGE_DELAY_MIN <= cx.now);
+            .filter(|request| request.sent_at + HEDGE_DELAY_MIN <= cx.now);
         oldest
             .zip(self.target())
             .is_some_and(|(request, target)| request.can_repeat_now_at(cx, target))
@@ -419,9 +420,9 @@ impl InFlight {
             // of its pipeline.
             let doubt_deadline = request
                 .requester
-                .doubt_deadline(request.sent, held_progress_at)
+                .doubt_deadline(request.sent_at, held_progress_at)
                 .filter(|_| !request.is_query());
-            let deadline = doubt_deadline.unwrap_or(request.sent + REQUEST_TIMEOUT) + slack;
+            let deadline = doubt_deadline.unwrap_or(request.sent_at + REQUEST_TIMEOUT) + slack;
             !request.has_attempt(Attempt::Open) || request.is_overdue(cx, *number, deadline)
         });
         failed

@@ -22,21 +22,21 @@ use crate::protocol::wire::outcome::{Outcome, Refusal};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lease {
     pub(crate) start: WallTime,
-    pub(crate) proposed: Time,
+    pub(crate) proposed_at: Time,
     /// Whether an earlier copy of the call has set the TTL.
     pub(crate) is_repeat: bool,
 }
 
 /// The replies that wait, in the order of the log.
-pub(super) type UnconfirmedReplies = VecDeque<Reply>;
+pub(super) type UnconfirmedReplies = VecDeque<UnconfirmedReply>;
 
 /// An outcome that waits for its own lease, or behind one.
 #[derive(Debug)]
-pub(super) struct Reply {
+pub(super) struct UnconfirmedReply {
     requester: Requester,
     outcome: Outcome,
     lease: Option<Lease>,
-    applied: Time,
+    applied_at: Time,
 }
 
 impl Requests {
@@ -51,7 +51,12 @@ impl Requests {
         // A reply that publishes pub/sub messages waits behind earlier unconfirmed replies, so that the messages keep
         // the order of the log.
         if lease.is_some() || outcome.effects.is_some() && !self.unconfirmed.is_empty() {
-            self.unconfirmed.push_back(Reply { requester, outcome, lease, applied: now });
+            self.unconfirmed.push_back(UnconfirmedReply {
+                requester,
+                outcome,
+                lease,
+                applied_at: now,
+            });
         } else {
             self.answer(requester, outcome);
         }
@@ -63,13 +68,13 @@ impl Requests {
         let now = cx.state.now();
         let mut cached: Option<((Time, Time), _)> = None;
         while let Some(reply) = self.unconfirmed.pop_front() {
-            let Reply { requester, lease, applied, .. } = reply;
+            let UnconfirmedReply { requester, lease, applied_at, .. } = reply;
             let Some((lease, arrived_at)) = lease.zip(requester.arrived_at()) else {
                 self.answer(requester, reply.outcome);
                 continue;
             };
             // The calls of one entry share the readings, so compute the voters' time once per entry.
-            let entry_times = (lease.proposed, applied);
+            let entry_times = (lease.proposed_at, applied_at);
             cached.take_if(|(cached_times, _)| *cached_times != entry_times);
             let (_, voters_time) = *cached.get_or_insert_with(|| {
                 (
@@ -84,15 +89,15 @@ impl Requests {
                 if lease.is_repeat {
                     time.confirms_repeat(lease.start, now.since(arrived_at))
                 } else {
-                    time.confirms(lease.start, now.since(lease.proposed))
+                    time.confirms(lease.start, now.since(lease.proposed_at))
                 }
             });
             if is_confirmed {
                 self.answer(requester, reply.outcome);
                 continue;
             }
-            let deadline = doubt::deadline(arrived_at, applied)
-                .unwrap_or(applied + REQUEST_TIMEOUT)
+            let deadline = doubt::deadline(arrived_at, applied_at)
+                .unwrap_or(applied_at + REQUEST_TIMEOUT)
                 + cx.peers.slack.times(ROUND_TRIPS_MAX, now);
             let may_get_more_readings = voters_time.is_none_or(|time| time.expects_more);
             if may_get_more_readings && now < deadline {
@@ -101,7 +106,7 @@ impl Requests {
                     cx.state,
                     cx.peers,
                     cx.hard_state,
-                    applied,
+                    applied_at,
                     cx.output,
                 );
             }

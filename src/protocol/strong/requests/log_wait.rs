@@ -22,13 +22,13 @@ pub(super) struct LogWait {
 /// The work that currently delays this voter's log.
 pub(super) struct LogDelay {
     /// One past the last slot that a new request could have to follow.
-    end: u64,
+    end_slot: u64,
     /// When a transfer or a long command last delayed the next slot.
-    held_up_at: Option<Time>,
+    delayed_at: Option<Time>,
 }
 
 impl LogDelay {
-    pub(super) fn of(cx: &RequestContext<'_>) -> Self {
+    pub(super) fn current(cx: &RequestContext<'_>) -> Self {
         let (transfers, ledger) = (cx.state.transfers(), &cx.hard_state.ledger);
         let reports = ledger.voter_set.keys().filter_map(|voter| cx.log.progress_of(*voter));
         let most_applied = reports.map(|(_, slots)| slots).max().unwrap_or(0);
@@ -46,8 +46,8 @@ impl LogDelay {
         // Each voter may have large entries that have no slot yet.
         let queued_slots = LARGE_ENTRIES_MAX * ledger.voter_set.len();
         Self {
-            end: started_slots.saturating_add(queued_slots as u64),
-            held_up_at: bytes_moved_at.max(long_command_at),
+            end_slot: started_slots.saturating_add(queued_slots as u64),
+            delayed_at: bytes_moved_at.max(long_command_at),
         }
     }
 }
@@ -66,10 +66,10 @@ impl LogWait {
     pub(super) fn has_timed_out(&mut self, cx: &RequestContext<'_>, delay: &LogDelay) -> bool {
         let usual_deadline = self.began + REQUEST_TIMEOUT;
         if cx.now < usual_deadline || self.last_slot == 0 {
-            self.last_slot = delay.end;
+            self.last_slot = delay.end_slot;
         }
         if cx.hard_state.ledger.slot < self.last_slot {
-            self.progress_at = self.progress_at.max(delay.held_up_at);
+            self.progress_at = self.progress_at.max(delay.delayed_at);
         }
         self.has_passed(cx, usual_deadline)
     }

@@ -104,10 +104,10 @@ impl Requests {
             && has_clock
             && (self.has_ttls || lacks_proposal_time());
         let since = self.awaits_clocks_since.unwrap_or(cx.now);
-        let is_known = !needs_readings
+        let may_propose = !needs_readings
             || cx.log.read_clocks(cx.state, cx.peers, cx.hard_state, since, cx.output);
-        self.awaits_clocks_since = (!is_known).then_some(since);
-        is_known
+        self.awaits_clocks_since = (!may_propose).then_some(since);
+        may_propose
     }
 
     /// Proposes an entry without calls that raises the cutoffs that are due (`terms`), unless one is still undecided.
@@ -316,7 +316,7 @@ impl Requests {
             .filter(|header| header.ttl_start.0 > 0 && cx.state.level().get() >= LEVEL_29)
             .map(|header| Lease {
                 start: header.ttl_start,
-                proposed: cx.state.now(),
+                proposed_at: cx.state.now(),
                 is_repeat: false,
             });
         #[cfg(test)]

@@ -98,9 +98,9 @@ impl Queue {
     pub(super) fn take_large(
         &mut self,
         number: u64,
-        is_open: impl Fn(u64) -> bool,
+        awaits_outcome: impl Fn(u64) -> bool,
     ) -> Option<Waiting> {
-        if self.large.is_empty() || self.overflowed_batch.is_some_and(is_open) {
+        if self.large.is_empty() || self.overflowed_batch.is_some_and(awaits_outcome) {
             return None;
         }
         let batch = self.large.drain(..count_fitting(self.large.iter().map(size))).collect();

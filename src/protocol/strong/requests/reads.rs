@@ -95,13 +95,13 @@ impl Requests {
             let last_of_other_run = self.reads.iter().rposition(|(_, call)| call.run != self.run);
             let run = self.reads.split_off(last_of_other_run.map_or(0, |index| index + 1));
             self.is_run_logged = true;
-            self.log_reads(run);
+            self.move_reads_to_log(run);
         }
     }
 
     /// Moves reads to the log permanently, by marking them `in_order`. If the log ignores their entry and they are
     /// dispatched again, they must not return to a query, which could reorder them.
-    fn log_reads(&mut self, reads: impl IntoIterator<Item = (Requester, Call)>) {
+    fn move_reads_to_log(&mut self, reads: impl IntoIterator<Item = (Requester, Call)>) {
         for (requester, call) in reads {
             match Task::decode(&call.operation) {
                 Ok(task) => {
@@ -194,7 +194,7 @@ impl Requests {
             return;
         };
         // The library's configurations match the applied state only if every delivered slot is applied.
-        let is_fully_applied = group.decided() == applied;
+        let is_fully_applied = group.slots_delivered() == applied;
         if !is_fully_applied
             || !cx.log.follows(cx.hard_state)
             || self.terms.are_reads_blocked(cx.hard_state)
@@ -225,14 +225,14 @@ impl Requests {
             let run_tasks = &tasks[run_start..run_start + run.len()];
             // Check again: time has passed since the run arrived, and a slot may have given one of its keys a TTL.
             if run_tasks.iter().flatten().any(|task| depends_on_time(cx, task, &safe_after)) {
-                self.log_reads(run.iter().cloned());
+                self.move_reads_to_log(run.iter().cloned());
             } else {
                 for (index, ((requester, call), task)) in
                     (run_start..).zip(run.iter().zip(run_tasks))
                 {
                     if index >= prefetched_end {
-                        let group = tasks[index..].iter().take(GROUP).flatten();
-                        store.prefetch_keys(group.filter_map(Task::first_key));
+                        let next_tasks = tasks[index..].iter().take(GROUP).flatten();
+                        store.prefetch_keys(next_tasks.filter_map(Task::first_key));
                         prefetched_end = index + GROUP;
                     }
                     let outcome = match task {

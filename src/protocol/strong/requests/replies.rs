@@ -13,7 +13,7 @@ const BYTES_MAX: usize = 32 << 20;
 /// relative TTL is stored with that TTL's start.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
-    kept: BTreeMap<(u64, u64, u64), (Outcome, Option<WallTime>)>,
+    by_ticket: BTreeMap<(u64, u64, u64), (Outcome, Option<WallTime>)>,
     bytes: usize,
 }
 
@@ -23,11 +23,11 @@ impl Replies {
         let Ticket { sender, incarnation, number, oldest, .. } = ticket;
         // These are from the sender's earlier incarnations, or below the oldest ticket that it still waits for.
         let obsolete =
-            self.kept.extract_if((sender, 0, 0)..(sender, incarnation, oldest), |_, _| true);
+            self.by_ticket.extract_if((sender, 0, 0)..(sender, incarnation, oldest), |_, _| true);
         self.bytes -= obsolete.map(|(_, (outcome, _))| memory_bytes(&outcome)).sum::<usize>();
         self.bytes += memory_bytes(outcome);
         if self.bytes <= BYTES_MAX {
-            self.kept.insert((sender, incarnation, number), (outcome.clone(), ttl_start));
+            self.by_ticket.insert((sender, incarnation, number), (outcome.clone(), ttl_start));
         } else {
             *self = Self::default();
         }

@@ -42,15 +42,16 @@ impl Staging {
     pub(super) fn begin(
         cx: &RequestContext<'_>,
         entry: &Bytes,
-        inline_bytes: usize,
+        undecided_small_bytes: usize,
     ) -> Option<Self> {
         if entry.len() < VALUE_BYTES_MIN || !cx.state.uses_transfers() {
             return None;
         }
         let (transfers, voters) =
             (cx.state.transfers(), Vec::from_iter(linked_voters(cx.peers, cx.hard_state)));
-        let fits =
-            |voter: &&NodeId| inline_bytes + entry.len() <= transfers.window_bytes(**voter) / 2;
+        let fits = |voter: &&NodeId| {
+            undecided_small_bytes + entry.len() <= transfers.window_bytes(**voter) / 2
+        };
         // This voter counts towards the majority too.
         if 1 + voters.iter().filter(fits).count() >= cx.hard_state.ledger.majority() {
             return None;

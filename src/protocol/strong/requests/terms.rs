@@ -61,17 +61,17 @@ impl CutoffRequest {
 #[derive(Debug, Default)]
 pub(crate) struct Terms {
     /// The term of the requests that this node sends now.
-    own: Term,
+    own_term: Term,
     /// The terms of the reads that wait at this voter, where they are above their node's cutoff.
-    awaited: BTreeMap<SenderId, Term>,
+    awaited_by_reads: BTreeMap<SenderId, Term>,
     /// When those reads began to wait, or when their cutoffs were last requested from the other voters.
     awaited_since: Option<Time>,
     /// The terms that other voters' reads wait for.
-    requested: BTreeMap<SenderId, Term>,
+    requested_by_voters: BTreeMap<SenderId, Term>,
     /// The nodes that are down, each with the term that cuts it off.
     down: BTreeMap<SenderId, Term>,
     /// When this node last restarted, or learned that the voters had counted it as down.
-    returned_at: Option<Time>,
+    reconnected_at: Option<Time>,
     /// Whether this voter has restarted, and has yet to find out who is down.
     has_restarted: bool,
     /// This voter's number for the last entry with cutoffs that it has proposed.
@@ -86,8 +86,8 @@ impl Terms {
     /// reached the level.
     pub(super) fn author(&mut self, cx: &RequestContext<'_>) -> Option<Author> {
         self.adopt_cutoff(cx.state, &cx.hard_state.ledger);
-        let uses_terms = cx.state.level().get() >= LEVEL_28 || !self.awaited.is_empty();
-        uses_terms.then(|| Author::new(cx.state.config().node, self.own))
+        let uses_terms = cx.state.level().get() >= LEVEL_28 || !self.awaited_by_reads.is_empty();
+        uses_terms.then(|| Author::new(cx.state.config().node, self.own_term))
     }
 
     /// Raises this node's term to its cutoff in a ledger, which is its own or a peer's. The log would ignore requests
@@ -99,17 +99,17 @@ impl Terms {
     /// Raises this node's term to at least `term`. `term.down` is the position in the log at which the voters last
     /// counted this node as down, so a later one shows that it has been away.
     pub(super) fn raise_own_term(&mut self, state: &Replicated, term: Term) {
-        if term.down > self.own.down {
-            self.returned_at = Some(state.now());
+        if term.down > self.own_term.down {
+            self.reconnected_at = Some(state.now());
         }
-        self.own.advance_to(term);
+        self.own_term.advance_to(term);
     }
 
     /// Moves this node's term past that of a write that was answered with `UNKNOWN`. `author` is the write's, if it had
     /// one.
     pub(super) fn give_up(&mut self, author: Option<Author>) {
         if let Some(author) = author {
-            self.own.give_up(author.term);
+            self.own_term.give_up(author.term);
         }
     }
 
@@ -122,20 +122,20 @@ impl Terms {
         author: Option<Author>,
     ) -> bool {
         let Author { node, term } =
-            author.unwrap_or_else(|| Author::new(cx.state.config().node, self.own));
+            author.unwrap_or_else(|| Author::new(cx.state.config().node, self.own_term));
         // A term without give-ups came from the log, so a quorum read already reflects it and need not wait.
         let is_ahead = term.give_ups > 0 && term > cx.hard_state.ledger.cutoff(node);
         if is_ahead {
-            self.awaited.entry(node).or_default().advance_to(term);
+            self.awaited_by_reads.entry(node).or_default().advance_to(term);
         }
         is_ahead
     }
 
     /// Whether reads must still wait for a cutoff. Forgets the terms that the cutoffs have reached.
     pub(super) fn are_reads_blocked(&mut self, hard_state: &HardState) -> bool {
-        drop_reached(&mut self.awaited, hard_state);
-        self.awaited_since.take_if(|_| self.awaited.is_empty());
-        !self.awaited.is_empty()
+        drop_reached(&mut self.awaited_by_reads, hard_state);
+        self.awaited_since.take_if(|_| self.awaited_by_reads.is_empty());
+        !self.awaited_by_reads.is_empty()
     }
 
     /// Asks the other voters to propose the cutoffs that reads have waited for too long. The message exists from wire
@@ -148,7 +148,7 @@ impl Terms {
         // On slow links, allow for two more round trips.
         if cx.now.since(*since) >= REQUEST_INTERVAL + cx.peers.slack.times(2, cx.now) {
             *since = cx.now;
-            let request = CutoffRequest(to_authors(self.awaited.iter()));
+            let request = CutoffRequest(to_authors(self.awaited_by_reads.iter()));
             for node in linked_voters(cx.peers, cx.hard_state) {
                 cx.log.send_side_message(
                     cx.state,
@@ -163,9 +163,9 @@ impl Terms {
 
     /// Notes the cutoffs that another voter has asked for, as far as they fit into one entry.
     pub(crate) fn receive(&mut self, CutoffRequest(authors): CutoffRequest) {
-        let room = CUTOFFS_MAX.saturating_sub(self.requested.len());
+        let room = CUTOFFS_MAX.saturating_sub(self.requested_by_voters.len());
         for Author { node, term } in authors.into_iter().take(room) {
-            self.requested.entry(node).or_default().advance_to(term);
+            self.requested_by_voters.entry(node).or_default().advance_to(term);
         }
     }
 
@@ -201,7 +201,7 @@ impl Terms {
     /// After a restart, counts the members without a link as down. That includes this node, which has no link to
     /// itself, and so cuts off the writes from before its restart.
     pub(crate) fn mark_unlinked_as_down(&mut self, cx: &RequestContext<'_>, members: Vec<NodeId>) {
-        (self.has_restarted, self.returned_at) = (false, Some(cx.now));
+        (self.has_restarted, self.reconnected_at) = (false, Some(cx.now));
         members
             .into_iter()
             .filter(|member| cx.peers.live(*member).is_none())
@@ -211,10 +211,11 @@ impl Terms {
     /// Whether this voter has cutoffs to propose, now or after `RECONNECT_GRACE`, and is able to propose them.
     pub(crate) fn has_cutoffs_to_propose(&mut self, cx: &RequestContext<'_>) -> bool {
         drop_reached(&mut self.down, cx.hard_state);
-        drop_reached(&mut self.requested, cx.hard_state);
+        drop_reached(&mut self.requested_by_voters, cx.hard_state);
         let has_down_nodes = !self.down.is_empty() && cx.state.level().get() >= LEVEL_28;
-        let has_cutoffs =
-            self.are_reads_blocked(cx.hard_state) || !self.requested.is_empty() || has_down_nodes;
+        let has_cutoffs = self.are_reads_blocked(cx.hard_state)
+            || !self.requested_by_voters.is_empty()
+            || has_down_nodes;
         has_cutoffs
             && cx.log.follows(cx.hard_state)
             && cx.log.learns_own_outcomes(cx.hard_state)
@@ -229,9 +230,9 @@ impl Terms {
         }
         self.adopt_cutoff(cx.state, &cx.hard_state.ledger);
         let has_grace_elapsed =
-            self.returned_at.is_none_or(|at| cx.now.since(at) >= RECONNECT_GRACE);
+            self.reconnected_at.is_none_or(|at| cx.now.since(at) >= RECONNECT_GRACE);
         let down = self.down.iter().filter(|_| has_grace_elapsed);
-        to_authors(self.awaited.iter().chain(&self.requested).chain(down))
+        to_authors(self.awaited_by_reads.iter().chain(&self.requested_by_voters).chain(down))
     }
 }
 

@@ -80,7 +80,7 @@ fn requests_go_to_the_voter_whose_handshake_is_complete() {
 
 /// A message with a large and a small write goes to one voter, and a separate small write to another.
 #[test]
-fn a_large_message_goes_to_the_next_voter_whole() {
+fn all_requests_of_a_large_message_are_resent_together() {
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
     state.raise_level(crate::protocol::model::level::LEVEL_MAX);
     state.begin_epoch(crate::protocol::model::stamp::Epoch(1));
@@ -115,7 +115,7 @@ fn a_large_message_goes_to_the_next_voter_whole() {
 /// Two voters have both received one run of three reads and another client's read, and each replies to only some of
 /// them.
 #[test]
-fn two_voters_never_share_a_run_of_reads() {
+fn replies_to_one_run_of_reads_count_from_one_voter() {
     use crate::protocol::command::operation::{Answer, Keys, Operation};
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
     let (mut forwarded, voters) = (in_flight::InFlight::default(), [2, 3, 4].map(NodeId));
@@ -144,7 +144,7 @@ fn two_voters_never_share_a_run_of_reads() {
 /// A write in doubt gets `UNKNOWN` 4.5 s after it arrived, even if it was sent late. The exception is a write that
 /// waited for a transfer for over half of `REQUEST_TIMEOUT`.
 #[test]
-fn only_a_long_wait_for_moving_bytes_lifts_the_deadline_of_a_write_in_doubt() {
+fn a_write_that_waited_long_for_a_transfer_gets_no_early_deadline() {
     let at_ms = |ms| Time::START + Duration::from_millis(ms);
     let client = Requester::Client(Token(0), Time::START);
     // The arguments are when the write was sent, and when the bytes that it was held for last moved.

@@ -43,14 +43,14 @@ impl Clocks {
 
     /// A member's clock, extrapolated to `now`.
     fn estimate(&self, now: Time, node: NodeId) -> Option<WallTime> {
-        self.0.get(&node).map(|reading| extrapolate(*reading, now))
+        self.0.get(&node).map(|report| extrapolate(*report, now))
     }
 
     /// Lowers the reported times that are ahead of `wall` to it, because they may be from before the clocks were set
     /// back.
     pub(super) fn cap(&mut self, now: Time, wall: WallTime) {
-        for reading in self.0.values_mut() {
-            *reading = (extrapolate(*reading, now).min(wall), now);
+        for report in self.0.values_mut() {
+            *report = (extrapolate(*report, now).min(wall), now);
         }
     }
 }
@@ -111,8 +111,8 @@ impl Timekeeper {
         let majority_time = self.voters_time(state, hard_state, now)?;
         // Entries never move the log's time back. If the clocks are well behind it, proposing their time would leave it
         // standing still, and no TTL would run out. So until a rewind, extrapolate the log's own time instead.
-        let behind_below = hard_state.ledger.wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
-        let are_clocks_behind = majority_time.0 < behind_below;
+        let behind_threshold = hard_state.ledger.wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
+        let are_clocks_behind = majority_time.0 < behind_threshold;
         Some(self.log_time.extrapolated(now).filter(|_| are_clocks_behind).unwrap_or(majority_time))
     }
 }
@@ -131,15 +131,16 @@ impl Log {
         hard_state: &HardState,
         now: Time,
     ) -> Option<WallTime> {
-        let behind_below = WallTime(self.wall(hard_state)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
-        let own = Some(state.wall()).filter(|own| WallTime(0) < *own && *own < behind_below)?;
+        let behind_threshold =
+            WallTime(self.wall(hard_state)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
+        let own = Some(state.wall()).filter(|own| WallTime(0) < *own && *own < behind_threshold)?;
         // The earliest time that a majority of the clocks does not exceed.
         let majority_time = self
             .time
             .voters_clocks(state, hard_state, now)
             .into_iter()
             .nth_back(hard_state.ledger.majority() - 1)?;
-        (majority_time < behind_below).then_some(majority_time.max(own))
+        (majority_time < behind_threshold).then_some(majority_time.max(own))
     }
 
     /// Handles a jump of this node's clock: schedules a report to the voters and a reading of their clocks, even if the

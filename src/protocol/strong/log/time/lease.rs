@@ -109,7 +109,7 @@ impl Timekeeper {
         state: &Replicated,
         peers: &Peers,
         hard_state: &HardState,
-        (proposed, applied): (Time, Time),
+        (proposed_at, applied_at): (Time, Time),
     ) -> Option<MajorityTime> {
         let (now, delay) = (state.now(), state.transfers().queue_delay(state.now()));
         let bound = |node, reading: &Reading| {
@@ -117,11 +117,11 @@ impl Timekeeper {
             // A reading that was requested with the entry counts only if it shows the voter's usual offset. A larger
             // offset may come from a slow network or from a pause of this node. In that case only a second reading
             // counts, which was requested after the entry was applied.
-            let is_usable = reading.requested_at >= applied
-                || reading.requested_at >= proposed && reading.keeps_offset(round_trip + delay);
+            let is_usable = reading.requested_at >= applied_at
+                || reading.requested_at >= proposed_at && reading.keeps_offset(round_trip + delay);
             is_usable.then(|| reading.lower_bound(now))
         };
-        let time = self.majority_time(state, peers, hard_state, applied, bound)?;
+        let time = self.majority_time(state, peers, hard_state, applied_at, bound)?;
         let limit = self.latest_allowed_start(state, hard_state).unwrap_or(time.wall);
         Some(MajorityTime { wall: time.wall.min(limit), ..time })
     }
@@ -185,12 +185,12 @@ impl Log {
         let upper_bound = |_, reading: &Reading| reading.upper_bound(state, peers);
         let time = self.time.majority_time(state, peers, hard_state, since, upper_bound);
         // If the clocks disagree, wait for the remaining voters, which may outvote a fast one.
-        let is_known = time.is_some_and(|time| {
+        let has_enough_readings = time.is_some_and(|time| {
             !time.expects_more || time.wall.0 - time.earliest.0 <= SKEW_MILLISECONDS_MAX
         });
-        let interval = if is_known { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+        let interval = if has_enough_readings { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         self.request_readings(state, peers, hard_state, interval, output);
-        is_known
+        has_enough_readings
     }
 
     /// Requests readings from all voters, because those requested with an entry were not enough when it was applied.
@@ -200,10 +200,10 @@ impl Log {
         state: &mut Replicated,
         peers: &Peers,
         hard_state: &HardState,
-        applied: Time,
+        applied_at: Time,
         output: &mut Output,
     ) {
-        let has_requested = self.time.readings.requested_at >= Some(applied);
+        let has_requested = self.time.readings.requested_at >= Some(applied_at);
         let interval = if has_requested { RETRY_INTERVAL } else { Duration::ZERO };
         self.request_readings(state, peers, hard_state, interval, output);
     }

@@ -158,10 +158,10 @@ impl Readings {
     pub(super) fn check_reported_time(&mut self, state: &Replicated, node: NodeId, wall: WallTime) {
         let reading = self.of(node);
         let (offset, delay) = reading.map(|it| (it.offset, it.round_trip)).unwrap_or_default();
-        let is_off = difference(wall, state.wall()).abs_diff(offset)
+        let has_other_offset = difference(wall, state.wall()).abs_diff(offset)
             > STEP_MILLISECONDS_MIN + delay.as_millis() as u64;
         let is_outdated = reading.map(|it| it.requested_at) < self.steady_since;
-        if is_off || is_outdated {
+        if has_other_offset || is_outdated {
             self.schedule_recheck(state.now());
         }
     }

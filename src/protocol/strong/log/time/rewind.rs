@@ -77,9 +77,10 @@ impl Timekeeper {
         let is_steady =
             |expected: WallTime| ledger.wall.0.saturating_sub(expected.0) <= STEP_MILLISECONDS_MIN;
         let jumped = !time.extrapolated(now).is_some_and(is_steady);
-        if jumped && let Some(opened) = &ledger.opened {
+        if jumped && let Some(strong_epoch) = &ledger.opened {
             time.jumped_at = Some(now);
-            time.counter_at_jump = Lamport(opened.lamport.0.saturating_add(opened.count));
+            time.counter_at_jump =
+                Lamport(strong_epoch.lamport.0.saturating_add(strong_epoch.count));
         }
         // While the log is ahead, proposers extrapolate its time from `anchor`. An entry's time is already old when the
         // entry is applied, so moving the anchor to it would lose the latency of each commit.
@@ -141,9 +142,9 @@ impl Log {
         {
             return None;
         }
-        let step = rewind.from.0.saturating_sub(rewind.to.0);
+        let step_milliseconds = rewind.from.0.saturating_sub(rewind.to.0);
         let old_time = ledger.wall.max(rewind.from);
-        let new_time = WallTime(old_time.0 - step);
+        let new_time = WallTime(old_time.0 - step_milliseconds);
         (ledger.wall, ledger.rewinds) = (new_time, ledger.rewinds.wrapping_add(1));
         self.mark_hard_state_changed();
         self.time.reset_log_time();
@@ -156,7 +157,10 @@ impl Log {
             let (field, content) = if deadline <= old_time.0 || state.store().is_flushed(&key) {
                 (Field::whole_key(), Content::Tombstone)
             } else if (stamp.epoch, stamp.lamport) > (rewind.epoch, rewind.since) {
-                (role::deadline_field(), Content::from(&role::deadline_value(deadline - step)[..]))
+                (
+                    role::deadline_field(),
+                    Content::from(&role::deadline_value(deadline - step_milliseconds)[..]),
+                )
             } else {
                 return None;
             };
@@ -171,7 +175,7 @@ impl Log {
         let notice = Notice::Warning(format!(
             "the clocks of most voters were set back by {:.1} s: the replicated log follows them, \
              and keys that had expired stay deleted",
-            Duration::from_millis(step).as_secs_f64()
+            Duration::from_millis(step_milliseconds).as_secs_f64()
         ));
         Some((cells, notice))
     }
