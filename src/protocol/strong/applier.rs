@@ -203,7 +203,7 @@ impl Applier<'_> {
         action: &mut Action<'_>,
         moment: Moment,
     ) -> (Outcome, Option<WallTime>) {
-        let Ledger { opened, slot, .. } = &mut self.hard_state.ledger;
+        let Ledger { opened: strong_epoch, slot, .. } = &mut self.hard_state.ledger;
         let Some(strong_epoch) = strong_epoch.as_mut().filter(|it| it.epoch == ticket.epoch) else {
             return (Outcome::failed(Refusal::Busy), None);
         };

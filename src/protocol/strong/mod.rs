@@ -111,7 +111,7 @@ impl Strong {
     pub(crate) fn new(
         state: &mut Replicated,
         hard_state: HardState,
-        records: (u64, Vec<Bytes>),
+        (last_record_number, consensus_records): (u64, Vec<Bytes>),
         orphans: Orphans,
     ) -> Self {
         let mut control =
@@ -121,7 +121,13 @@ impl Strong {
         if hard_state.is_strong_mode() && hard_state.voter.is_some() {
             requests.terms.record_restart();
         }
-        Self { hard_state, log: log::Log::of(records), requests, orphans, control }
+        Self {
+            hard_state,
+            log: log::Log::of((last_record_number, consensus_records)),
+            requests,
+            orphans,
+            control,
+        }
     }
 
     /// The outcomes that the shard's caller has yet to take.

@@ -201,7 +201,7 @@ impl Log {
 
     /// Whether the cells exactly match the log at the ledger's slot, and no later slot has been missed.
     fn matches_ledger_slot(&self, state: &Replicated, hard_state: &HardState) -> bool {
-        let Ledger { opened, slot, .. } = &hard_state.ledger;
+        let Ledger { opened: strong_epoch, slot, .. } = &hard_state.ledger;
         let holds_exactly_the_logs_writes = strong_epoch.as_ref().is_none_or(|strong_epoch| {
             let log_dots = state.vector().origin(strong_epoch.origin);
             let (last_without_gap, last) =

@@ -36,8 +36,8 @@ impl Replies {
     /// The reply to a write that was applied before, with its TTL's start. It is `UNKNOWN` if the cache has lost it,
     /// after a restart, a state transfer or an overflow.
     pub(crate) fn cached_reply(&self, ticket: Ticket) -> (Outcome, Option<WallTime>) {
-        let kept = self.kept.get(&(ticket.sender, ticket.incarnation, ticket.number));
-        kept.cloned().unwrap_or_else(|| (Outcome::failed(Refusal::Unknown), None))
+        let cached = self.by_ticket.get(&(ticket.sender, ticket.incarnation, ticket.number));
+        cached.cloned().unwrap_or_else(|| (Outcome::failed(Refusal::Unknown), None))
     }
 }
 
