@@ -143,7 +143,7 @@ impl Orphans {
         }
     }
 
-    /// A join may produce very many orphans, so the journal may split their records into several frames.
+    /// A join may produce very many orphans, so their records may be split over several atomic journal writes.
     fn store_and_journal(&mut self, state: &mut Replicated, orphan: Orphan, output: &mut Output) {
         if state.keeps_records() {
             output.append.continue_unit();
