@@ -1,8 +1,8 @@
 //! Wraps the standard library's `Mutex` and `Condvar` so that a panicking thread does not poison the lock.
 //!
-//! `parking_lot`, which is used for the cells and for lists with many readers, yields the CPU while it waits for a
-//! lock. With more runnable threads than CPUs, the scheduler then runs other threads for about 10 ms, although the lock
-//! is held for 10 µs. The standard mutex instead sleeps until the lock is free.
+//! Prefer this to `parking_lot`'s mutex, which yields the CPU while it waits. With more runnable threads than CPUs, the
+//! scheduler then runs other threads for about 10 ms, even if the lock is held for only 10 µs. The standard mutex
+//! instead sleeps until the lock is free.
 
 use std::sync::{self, MutexGuard, PoisonError, TryLockError};
 use std::time::Instant;
