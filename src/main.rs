@@ -1,10 +1,12 @@
 //! The `quorumor` program: hands the command line to [`quorumor::cli`].
 
-/// Lua frees thousands of small objects at a time. That fragments the C library's heap, and slows every allocation.
+/// Replaces the C library's allocator. Lua frees thousands of small objects at a time, which fragments that allocator's
+/// heap and slows every later allocation.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How long freed memory stays resident. With mimalloc's 1 s, the buffers of a burst stay until the next one.
+/// How long freed memory stays resident before mimalloc *purges* it, that is, returns it to the system. With the
+/// default of 1 s, the buffers of one burst of traffic are still resident when the next begins.
 const PURGE_DELAY_MILLISECONDS: std::ffi::c_long = 30;
 
 /// How often a purge is forced. mimalloc applies the purge delay late, and never in an idle node. With large values, an
