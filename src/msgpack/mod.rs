@@ -1,7 +1,8 @@
 //! MessagePack with structs as arrays, as in messages, log entries and journal records.
 //!
-//! Serde compiles a type's code once for each serializer and deserializer, so the crate uses one of each. Formats
-//! that name their fields use `rmp_serde`, through [`decode_named`] if they are a single value.
+//! Serde compiles a type's code once for each serializer and deserializer that it is used with. To keep the program
+//! small, these formats share one serializer and one deserializer (`reader.rs`). That deserializer cannot read structs
+//! with named fields, so formats that name their fields use `rmp_serde`'s, as in [`decode_named`].
 
 mod reader;
 #[cfg(test)]
@@ -52,8 +53,8 @@ pub(crate) fn decode_named<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result
 
 /// Fails unless the first value is nested less than `depth_max` deep.
 ///
-/// The depth limit of `rmp_serde` does not count enums. This check therefore reads the value without a type, so that
-/// each variant appears as a map and is counted.
+/// The depth limit of `rmp_serde` does not count enum variants when it decodes a typed value. This check therefore
+/// reads the value without a type first. A variant with content then appears as a map, and is counted.
 pub(crate) fn check_depth(bytes: &[u8], depth_max: usize) -> Result<(), Error> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     reader.set_max_depth(depth_max);

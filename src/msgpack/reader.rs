@@ -33,7 +33,6 @@ fn truncated() -> Error {
     fail(Cause::InvalidDataRead(ErrorKind::UnexpectedEof.into()))
 }
 
-/// The deserializer.
 pub(super) struct Reader<'de> {
     /// The input that has not been read yet.
     pub(super) rest: &'de [u8],

@@ -73,6 +73,7 @@ proptest! {
         prop_assert_eq!([rest, skipped], [[7]; 2]);
     }
 
+    /// Changes one byte. Either decoder may reject the result, but if both accept it, they must read the same value.
     #[test]
     fn corrupted_input_decodes_as_in_rmp_serde(shape in shapes(), position: prop::sample::Index, byte: u8) {
         let mut bytes = encode(&shape);
