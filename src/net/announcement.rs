@@ -1,8 +1,8 @@
 //! Warns a peer of the latency that an injected link fault (`faults.rs`) is about to add.
 //!
-//! A round-trip measurement would detect such a jump too late for the peer to raise its timeouts. So the node with the
-//! fault first sends an *announcement* of the added delay, and repeats it while the fault lasts. An announcement is a
-//! one-byte datagram, which older versions ignore.
+//! Measurements of the round trip show such a jump only after the peer's timeouts have already fired. So the node with
+//! the fault first sends an *announcement* of the added delay, and repeats it while the fault lasts. An announcement is
+//! a one-byte datagram, which older versions ignore.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ const ANNOUNCEMENT_UNIT: Duration = Duration::from_millis(40);
 pub(super) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a received announcement stays valid.
 const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(10);
-/// How many packets announce a change, in case the link loses some.
+/// How many times a change is announced, each in its own packet, in case the link loses some.
 const ANNOUNCEMENT_COPIES: usize = 3;
 /// How long a change of latency waits for those packets to be sent. That normally takes well under 1 ms.
 const ANNOUNCEMENT_WAIT_MAX: Duration = Duration::from_millis(100);
@@ -55,7 +55,8 @@ impl AnnouncedDelays {
     }
 
     /// Announces that a local fault is about to add `delay` to the round trip. Blocks until the announcement has been
-    /// sent, so that the fault does not delay it. Must not be called on the QUIC thread.
+    /// sent, so that the fault does not delay it, but for at most `ANNOUNCEMENT_WAIT_MAX`. Must not be called on the
+    /// QUIC thread, which does the sending.
     pub(super) fn announce_change(&self, connection: &Connection, delay: Duration) {
         let deadline = Instant::now() + ANNOUNCEMENT_WAIT_MAX;
         let datagrams_sent = || connection.stats().frame_tx.datagram;
@@ -104,6 +105,7 @@ mod tests {
     fn an_announcement_holds_until_it_is_withdrawn_or_expires() {
         let (now, announced) = (Instant::now(), AnnouncedDelays::default());
         announced.receive(now, encode_delay(SLOW));
+        // The other one-byte datagram, a probe from `outage.rs`, must not replace the announcement.
         announced.receive(now, b'?');
         assert_eq!(announced.delay(now), SLOW);
         assert_eq!(announced.delay(now + ANNOUNCEMENT_LIFETIME), Duration::ZERO);

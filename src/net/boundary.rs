@@ -1,6 +1,6 @@
 //! The types that `net` shares with the layers above: configuration, events, statistics and errors.
 //!
-//! All of them are plain values, and every bound in [`Limits`] has a default that suits a LAN of ordinary machines.
+//! Every bound in [`Limits`] has a default that suits a LAN of ordinary machines.
 //!
 //! A *link* is the QUIC connection to one peer, and a *frame* is one message on a link. Each frame travels on a *lane*
 //! (`Lane`): a *push* carries a live write, an *exchange* is a sequence of related frames, and *talk* is pub/sub.
@@ -40,7 +40,7 @@ pub struct NetConfig {
     /// The node's human-readable name. Up to 128 bytes.
     pub name: String,
     /// The highest wire level (protocol version) that this node speaks. A peer with no level in common is refused.
-    /// Through the public API, `Net::bind` and `Net::bind_with`, it is also the lowest.
+    /// With `Net::bind` and `Net::bind_with` it is also the lowest level, so the node links only at this one.
     pub version: u8,
     /// Opaque data of the layers above, sent to each peer in the handshake. Up to 4 KiB.
     pub hello: Vec<u8>,
@@ -55,14 +55,14 @@ pub struct NetConfig {
 pub struct Limits {
     /// The maximum number of linked peers.
     pub peers_max: usize,
-    /// The maximum size of a pushed frame, in bytes. A larger write is sent in an exchange.
+    /// The maximum size of a pushed frame or a pub/sub frame, in bytes. A larger write is sent in an exchange.
     pub push_frame_bytes_max: usize,
     /// The maximum size of an exchange's frame, in bytes: the largest value that may be written, plus a margin.
     pub exchange_frame_bytes_max: usize,
     /// The capacity of one peer's push queue, in bytes. A push that does not fit is dropped, and the next anti-entropy
     /// round delivers its write.
     pub push_queue_bytes_max: usize,
-    /// The total capacity of all exchange queues to one peer, in bytes.
+    /// The total capacity of all exchange queues to one peer, including the pub/sub queue, in bytes.
     pub exchange_queue_bytes_max: usize,
     /// The capacity of one peer's pub/sub queue, in bytes. Messages that do not fit are lost.
     pub talk_queue_bytes_max: usize,
@@ -101,9 +101,9 @@ pub enum Lane {
     /// One stream in each direction for pub/sub messages, with the lowest priority. Frames arrive in order, and are
     /// dropped when the queue is full. The receiver sees them as an exchange.
     Talk,
-    /// A single packet: sent at once or dropped, unordered, and never retransmitted. The minimum size is 2 bytes,
-    /// because the link uses one-byte datagrams as probes. The maximum depends on the path, and is at least
-    /// [`DATAGRAM_BYTES_MAX`]. Any other size is refused as if the queue were full.
+    /// A single packet, which is unordered and never retransmitted. It is refused if a small send buffer is full. The
+    /// minimum size is 2 bytes, because the link uses one-byte datagrams itself. The maximum depends on the path, and
+    /// is at least [`DATAGRAM_BYTES_MAX`]. Any other size is refused as if the queue were full.
     Datagram,
 }
 
@@ -164,7 +164,8 @@ pub enum NetEvent {
         /// A human-readable explanation that names the other node.
         why: String,
     },
-    /// This node refused a connection, or a peer refused this node.
+    /// This node refused a new connection, or a peer refused this node's. If a link that was already up is closed for
+    /// such a reason, the event is `Down` instead.
     Refused {
         /// The remote address.
         address: SocketAddr,
@@ -213,7 +214,7 @@ pub struct NetStats {
     pub received: DatagramCount,
     /// Frames queued for peers.
     pub frames_sent: u64,
-    /// Frames dropped because their queue was full or they were too long for their lane.
+    /// Frames that were refused with `Sent::QueueFull`.
     pub frames_dropped: u64,
     /// Links that came up.
     pub links_up: u64,

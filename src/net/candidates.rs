@@ -1,20 +1,21 @@
 //! The table of *candidates*: the addresses that a node dials, with their lifetimes and rate limits. Each entry is
 //! owned by one *dial task* (`dial.rs`), which asks this table before every attempt.
 //!
-//! Addresses have three levels of trust. A *seed* is configured by the operator, and is kept for ever, or while its
-//! host name resolves to it. Addresses reported by a member, and addresses discovered on the LAN, where any host can
-//! announce them, are *hints*. Hints are dialled at a bounded rate and expire if unanswered. Each source has its own
-//! quota, so hints cannot displace seeds, and LAN announcements cannot displace members' reports.
+//! A *seed* is an address that the operator configured. It is kept for ever, or while its host name resolves to it. All
+//! other addresses are *hints*: those that a member reported, those discovered on the LAN, where any host can announce
+//! them, and those *remembered* in the data directory. A hint is dialled at a bounded rate, and expires if it stays
+//! unanswered. Seeds and discovered addresses have separate quotas from the rest, so hints cannot displace seeds, and
+//! LAN announcements cannot displace members' reports.
 //!
-//! A hint that has led to a link is *confirmed*. After the link is lost, the hint is redialled for a day. The last few
-//! confirmed hints are redialled for ever, so that an isolated node reconnects even without a seed. A member's address
-//! that is *remembered* from an earlier run starts as confirmed.
+//! A hint that has led to a link is *confirmed*, and a remembered one is confirmed from the start. The rate limits do
+//! not apply to it. After its link is lost, it is redialled for a day. The last few confirmed hints are redialled for
+//! ever, so that an isolated node reconnects even without a seed.
 //!
 //! Invariant: however many hints arrive, the table size, the tasks (one per entry) and the dials per second are
 //! bounded. Time is passed in as a value, so that tests can show this.
 //!
-//! Hints are not authenticated. A flood can crowd out honest hints while it lasts, but that takes many senders, because
-//! each sender has a quota. Seeds are unaffected.
+//! LAN announcements are not authenticated. A flood of them can crowd out honest ones while it lasts, but that takes
+//! many source addresses, because each has a quota. Seeds are unaffected.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -24,7 +25,7 @@ use crate::protocol::id::NodeId;
 
 /// The maximum number of seeds. Each has a dial task of about 2 kB.
 const SEEDS_MAX: usize = 1024;
-/// The maximum number of addresses reported by members: as many as one member's report may hold.
+/// The maximum number of reported and remembered addresses together: as many as one member's report may hold.
 const REPORTED_MAX: usize = 1024;
 /// The maximum number of addresses discovered on the LAN: 64 nodes with 4 addresses each. In a larger cluster, the
 /// first linked members report the rest.
@@ -107,7 +108,8 @@ struct Candidate {
     /// The node that was reported to be running at this address and has not linked since, with the time of the report.
     /// While a node is expected, an unanswered dial is worth reporting to the operator.
     expected_node: Option<(NodeId, Instant)>,
-    /// A seed's reference count, since several host names may resolve to one address. It is 0 for a hint.
+    /// A seed's reference count, since the same address may be configured directly and through several host names. It
+    /// is 0 for a hint.
     pins: usize,
 }
 
@@ -134,6 +136,7 @@ pub(super) struct Candidates {
 
 impl Candidates {
     /// Adds an address. An existing entry takes the new source if that is more trusted and has room in its quota.
+    /// Adding a seed also adds a reference to it.
     pub(super) fn add(&mut self, address: SocketAddr, source: Source, now: Instant) -> AddOutcome {
         if let Some(known) = self.entries.get(&address) {
             // From the most trusted to the least: `Seed`, `Reported`, `Discovered`, `Remembered`.
@@ -210,13 +213,13 @@ impl Candidates {
         }
     }
 
-    /// Whether another address from `source` fits. Removes expired hints, but only if the quota is used up.
+    /// Whether another address from `source` fits. If the quota is used up, first removes the unconfirmed hints that
+    /// have expired.
     fn has_room(&mut self, source: Source, now: Instant) -> bool {
         if self.is_below_quota(source) {
             return true;
         }
-        // Sweep only if an unconfirmed hint has expired, so at most once per expired entry. The sweep is linear, and
-        // the table is small.
+        // Both scans are linear, which is acceptable because the table is small.
         let is_expired_hint = |candidate: &Candidate| {
             candidate.confirmed_peer.is_none()
                 && candidate.expires_at().is_some_and(|end| end <= now)
@@ -487,6 +490,7 @@ mod tests {
             expect_new(table.add(address(100_000 + number), Source::Seed, now));
         }
         assert_eq!(table.add(address(200_000), Source::Seed, now), AddOutcome::Full);
+        // The quota for reports is full, so a report cannot upgrade this address. It expires like any hint.
         let discovered = expect_new(table.add(address(300_000), Source::Discovered(FLOODER), now));
         assert_eq!(table.add(address(300_000), Source::Reported, now), AddOutcome::Known);
         assert_eq!(
@@ -494,6 +498,7 @@ mod tests {
             DialAction::Stop
         );
 
+        // A discovered address that is also configured becomes a seed, and keeps its dial task.
         let mut table = Candidates::default();
         let task_id = expect_new(table.add(address(1), Source::Discovered(FLOODER), now));
         assert_eq!(table.add(address(1), Source::Seed, now), AddOutcome::Known);

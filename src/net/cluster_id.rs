@@ -4,11 +4,12 @@
 //! `home` fields) is the one under which its data was first stored. A node is *changed* if its configuration gives
 //! another ID, as when its directory is started with another cluster's secret. A changed node links only with peers
 //! that have the same original cluster ID or a member in common. The rule is permanent, so nodes that were reconfigured
-//! together link with each other and with no others.
+//! together link with each other and with no others. There are two exceptions: the check passes if either node runs
+//! with `--merge`, or is empty.
 //!
-//! An *empty* node has no data and knows no other member. It links with any peer, and adopts the original cluster ID of
-//! the first peer that is not empty. An empty node can therefore join a cluster whose secret has changed, but cannot
-//! connect two clusters afterwards.
+//! An *empty* node has no data, and started without knowing another member. It adopts the original cluster ID of the
+//! first peer that is not empty, and is then no longer empty itself. It can therefore join a cluster whose secret has
+//! changed, but cannot connect two clusters afterwards.
 //!
 //! Both ends decide from the same two [`ClusterInfo`]s, which are appended to the hellos (the first messages on a
 //! connection). The check guards against mistakes, not against an attacker who holds the secret.
@@ -27,7 +28,8 @@ use crate::protocol::id::NodeId;
 /// release 0.2.0 prints the message only for a code that it knows.
 pub(super) const FOREIGN_DATA_PREFIX: &str = "foreign data directory";
 
-/// The maximum number of member ids in a `ClusterInfo`. Both ends send their lowest ids, so that similar rosters overlap.
+/// The maximum number of member ids in a `ClusterInfo`. Both ends send their lowest ids, so that two similar rosters
+/// give overlapping lists even if they are longer than this.
 const LISTED_MEMBERS_MAX: usize = 16;
 
 /// The cluster membership recorded in a node's data directory.
@@ -114,7 +116,7 @@ impl ClusterIdCheck {
     ) -> Result<(), CloseReason> {
         let (ours, theirs) = (self.cluster_info(), hello.cluster_info.clone().unwrap_or_default());
         let is_our_member = |id: &NodeId| *id == self.id || ours.members.contains(id);
-        // Clusters without a secret share their (public) ID by accident, so such an ID proves nothing.
+        // All clusters without a secret and with the same name have the same ID, so such a match proves nothing.
         let has_same_id = theirs.home == Some(self.original_id) && !self.original_id.is_public;
         let is_related = has_same_id || theirs.members.iter().chain([&peer]).any(is_our_member);
         let accepts_any_cluster = [&ours, &theirs].iter().any(|info| info.empty || info.merges);
@@ -131,8 +133,8 @@ impl ClusterIdCheck {
         Err(CloseReason::new(CloseCode::Cluster, reason))
     }
 
-    /// Joins the cluster of an accepted peer, if this node is empty and the peer is not. Returns whether the original
-    /// cluster ID changed.
+    /// If this node is empty and the accepted peer is not, takes over the peer's original cluster ID and members.
+    /// Returns whether this node's original cluster ID changed.
     fn adopt_cluster_id(&mut self, peer: NodeId, theirs: &ClusterInfo) -> bool {
         if !self.is_empty || theirs.empty {
             return false;
@@ -150,7 +152,8 @@ impl ClusterIdCheck {
     }
 }
 
-/// The [`ClusterIdCheck`] of a running node, which its handshakes and its write path share.
+/// The [`ClusterIdCheck`] of a running node. Handshakes consult it, and the server keeps its members and `is_empty` up
+/// to date.
 pub(super) struct SharedClusterIdCheck {
     state: Mutex<ClusterIdCheck>,
     /// Set once `record_has_data` has updated `state`, so that later calls skip the lock.
@@ -209,14 +212,14 @@ impl Net {
         self.inner.cluster_check.update_membership(roster, has_data)
     }
 
-    /// Marks the node as no longer empty if `has_data` returns true, so that it stops linking with arbitrary clusters.
-    /// Once that has happened, a call costs one atomic load.
+    /// Marks the node as no longer empty if `has_data` returns true, so that the cluster ID check applies to it from
+    /// now on. Once that has happened, a call costs one atomic load.
     #[inline]
     pub(crate) fn record_has_data(&self, has_data: impl FnOnce() -> bool) {
         self.inner.cluster_check.record_has_data(has_data);
     }
 
-    /// Whether this node would still link with any cluster that has its secret and name.
+    /// Whether this node is still empty, so that the cluster ID check accepts any peer.
     pub(crate) fn is_empty(&self) -> bool {
         self.inner.cluster_check.is_empty()
     }

@@ -7,9 +7,11 @@
 //! - keeps the window at or above [`WINDOW_BYTES_MIN`], unless queueing delay shows that the loss is due to congestion;
 //! - treats persistent congestion as an ordinary loss;
 //! - adds a *probe allowance* to the window. While a link is silent, `outage.rs` probes it with tiny datagrams. Each
-//!   probe raises the allowance by 2 packets, so that the probe can be sent, and a response resets the allowance.
+//!   probe raises the allowance by 2 packets, so that it can be sent even if the window is full. A response resets the
+//!   allowance.
 //!
-//! Invariant: on a link that merely has little bandwidth this behaves as Cubic, down to the minimum window.
+//! Invariant: on a link that merely has little bandwidth, queueing delay builds up, and Cubic can then shrink the
+//! window as usual, down to `QUEUED_PACKETS_MIN`.
 //!
 //! Source: RFC 9002, section 7.6 (persistent congestion), which is designed for the internet.
 
@@ -185,6 +187,7 @@ mod tests {
 
     use super::*;
 
+    /// Every loss is reported as persistent congestion. The first must shrink the window only as an ordinary loss does.
     #[test]
     fn losses_shrink_the_window_to_its_minimum_and_probes_extend_it() {
         let start = Instant::now();

@@ -3,9 +3,9 @@
 //! datagram.
 //!
 //! A reply must come from the address that was dialled, or QUIC discards it. So a socket that is bound to all addresses
-//! has to set each reply's source. On macOS, quinn-udp sets an IPv4 source in a way that the kernel ignores. Wherever
-//! there is no GSO, as on macOS, such a datagram is therefore sent by [`system::send_from`]. It then has no congestion
-//! mark (ECN).
+//! has to set each reply's source. On macOS, quinn-udp sets an IPv4 source in a way that the kernel ignores. On a Unix
+//! system without GSO, such as macOS, such a datagram is therefore sent by [`system::send_from`]. It then has no
+//! congestion mark (ECN).
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::IpAddr;
@@ -45,7 +45,7 @@ impl Datagrams {
         let Transmit { destination, contents, segment_size, src_ip, .. } = *transmit;
         let sent = match self {
             Self::Batched { state, is_wildcard } => {
-                // Set an IPv4 source ourselves where quinn-udp may fail to: on a system without GSO.
+                // Set an IPv4 source ourselves if there is no GSO, as on macOS. On Windows, `send_from` declines.
                 if *is_wildcard
                     && state.max_gso_segments() == 1
                     && segment_size.is_none()

@@ -57,9 +57,11 @@ impl DialBackoff {
         Self { current: BACKOFF_MIN }
     }
 
-    /// Returns how long an attempt stays open beyond [`CONNECT_TIMEOUT`], in case the link is just slow. That is the
-    /// shortest backoff that could follow the attempt or, once the backoff is at its maximum, enough time for the
-    /// slowest supported link.
+    /// Returns how long an unanswered attempt stays open beyond [`CONNECT_TIMEOUT`], in case the link is just slow.
+    ///
+    /// While the backoff is still growing, this is the shortest pause that jitter could choose after the attempt. The
+    /// time is deducted from that pause, so it does not delay the next attempt. Once the backoff is at its maximum, the
+    /// attempt instead gets enough time for the slowest supported link.
     fn extra_timeout(&self) -> Duration {
         if self.current < BACKOFF_MAX {
             self.current.mul_f64(JITTER_FACTOR_MIN)
@@ -91,7 +93,6 @@ struct DialTask<'a> {
     members_only: bool,
     /// The peer that was last found at the address.
     known_peer: Option<NodeId>,
-    /// Whether this task dialled the current link.
     was_dialled: bool,
     backoff: DialBackoff,
 }
@@ -117,7 +118,8 @@ impl<'a> DialTask<'a> {
             // An incoming link from this address also confirms the candidate.
             self.known_peer = self.known_peer.or_else(|| net.peer_linked_at(address));
             if self.current_link().is_some() {
-                // Confirming restarts the address's lifetime in the table, which thus counts from the loss of the link.
+                // Confirming restarts the address's lifetime in the table. It is repeated after the wait, so that the
+                // lifetime counts from the loss of the link.
                 self.confirm_peer();
                 let linked_since = net.now();
                 let should_replace = self.wait_while_linked().await;
@@ -209,8 +211,9 @@ impl<'a> DialTask<'a> {
         ControlFlow::Continue(())
     }
 
-    /// Waits while the candidate's peer is linked. Returns true as soon as this address should replace that link: the
-    /// link takes another path, and either has stalled or is beaten by probes to this address.
+    /// Waits while the candidate's peer is linked, and then returns false. Returns true as soon as a direct link at
+    /// this address should replace the current link. That requires the current link to use a relay or another address,
+    /// and either to have stalled or to be clearly worse than this path (`paths.rs`).
     async fn wait_while_linked(&self) -> bool {
         let (net, address) = (self.net, self.address);
         let current_link = || self.current_link().filter(|_| self.owns_candidate());
@@ -278,8 +281,8 @@ impl Net {
     }
 
     /// Reports an unanswered dial to the operator if a node is expected at `address`: the address is a seed that never
-    /// linked, or a node was recently reported to run there. A known peer that is silent is merely down, and is
-    /// reported only if this machine refuses to send to it.
+    /// linked, or a node was recently reported to run there. Otherwise, a peer that was once found there is taken to be
+    /// down, and is reported only if this machine refuses to send to it.
     fn report_unanswered(&self, address: SocketAddr, known_peer: Option<NodeId>) {
         let expected_node = self.inner.candidates.lock().expected_node(address, self.now());
         let is_expected =
@@ -293,8 +296,8 @@ impl Net {
         }
     }
 
-    /// Completes when an injected fault that drops all packets to `address` is lifted after this call. Never completes
-    /// on a node that allows no faults.
+    /// Completes when packets can pass to `address` again, after an injected fault or offline mode (`faults.rs`) has
+    /// dropped all of them. Never completes on a node that allows no faults.
     fn wait_for_heal(&self, address: SocketAddr) -> impl Future<Output = ()> {
         let listener = self.inner.faults.as_ref().map(|faults| faults.listen_for_healing(address));
         async move {
@@ -334,7 +337,7 @@ impl Net {
                 return Some(ConnectOutcome::Lost(error.to_string()));
             }
         };
-        // Slack is the part of a round trip that fixed timeouts do not cover. Allow it for two round trips.
+        // A slow link gets extra time for two round trips. Only emulated latency is known before connecting.
         let timeout =
             CONNECT_TIMEOUT + extra_timeout + 2 * slack::of(self.emulated_round_trip(address));
         let connected = cancel_on(healed, cancel_on(self.pause(timeout), connecting)).await?;

@@ -1,19 +1,23 @@
 //! The QUIC thread: a small event loop for the sockets, timers and async tasks of all nodes in this process.
 //!
-//! The general executor, on async-io, is too slow for this. There one packet takes six reactor waits, each of which
-//! sets a timer and reads a notification, and two hand-offs to async-io's own thread, which takes over the sockets
-//! whenever the executor has waited for 0.5 ms. Here one iteration polls the sockets once, and then runs ready tasks
-//! until none is left. Waking a task from this thread costs no system call. Waking it from another thread costs one,
+//! The general executor, on async-io, is too slow for this. With it, one packet takes six waits of the reactor, each of
+//! which sets a timer and reads a notification. It also takes two hand-offs to async-io's own thread, which takes over
+//! the sockets whenever the executor has waited for 0.5 ms.
+//!
+//! Here one iteration polls the sockets once, and then runs the ready tasks until none is left, for at most
+//! `PASSES_MAX` passes. Waking a task from this thread costs no system call. Waking it from another thread costs one,
 //! and only if this thread is *parked*, that is, waiting in the poll.
 //!
 //! Even that wake-up would delay the messages that a client's write waits for. So a thread may send while it holds a
-//! [`Cork`], a guard that defers wake-ups. When it drops the guard, it runs the transmitting tasks itself (*inline*).
+//! [`Cork`], a guard that defers wake-ups. When it drops the guard and the QUIC thread is parked, it runs the
+//! transmitting tasks itself (*inline*).
 //!
 //! Invariants:
 //! - Only this thread runs a task, unless the task is marked *portable*, which lets any thread run it inline. A task
 //!   never runs on two threads at once, and each poll must be short.
-//! - Work of unknown length, such as anything under a shard's lock, is a *job*. Jobs run between tasks, so they hold no
-//!   link's lock. While a job takes long, `watchdog.rs` can therefore move the event loop to a new thread.
+//! - Work of unknown length, such as handling a peer's message under a shard's lock, is a *job*. Jobs run between
+//!   tasks, so a job never starts while its thread holds a link's lock. If a job takes long, `watchdog.rs` can
+//!   therefore move the event loop to a new thread, which the job will not block.
 //! - No wake-up is lost between the last check for work and parking. This thread sets `is_parked` and then checks the
 //!   queues, while a waking thread fills a queue and then checks `is_parked`, in one total order (`SeqCst`).
 //! - A panic ends only the task that panicked.
@@ -80,7 +84,8 @@ thread_local! {
 }
 
 /// A guard that defers wake-ups: while a thread holds one, its sends wake no other thread. When the thread drops its
-/// last cork, it transmits urgent frames inline and wakes the QUIC thread for the rest.
+/// last cork, it runs the portable tasks inline, which transmits urgent frames, and wakes the QUIC thread for the rest.
+/// If the QUIC thread is awake anyway, it does all of the work.
 ///
 /// Use it when sending under a lock, and drop it after the lock. A woken thread often preempts the thread that woke it,
 /// and would then find the lock still held.
@@ -92,7 +97,8 @@ impl Cork {
         Self(PhantomData)
     }
 
-    /// Calls `waker` after this thread's sends have been flushed, or at once if the thread holds no cork.
+    /// Calls `waker` when this thread drops its last cork, after the inline tasks, or at once if it holds no cork. The
+    /// QUIC thread never drops its cork, and calls the waker before it parks, or after `DEFERRED_PASSES_MAX` passes.
     pub(crate) fn defer_wake(waker: &Waker) {
         if CORKS.get() == 0 {
             return waker.wake_by_ref();
@@ -108,7 +114,8 @@ impl Cork {
 impl Drop for Cork {
     fn drop(&mut self) {
         let remaining = CORKS.get() - 1;
-        // Run tasks before decrementing the count, so that they wake each other without waking the QUIC thread.
+        // Run the tasks while the cork still counts. A task that wakes another then only queues it for this loop,
+        // instead of waking the QUIC thread.
         if remaining == 0
             && HAS_ENQUEUED.get()
             && let Ok(driver) = driver()
@@ -205,7 +212,7 @@ pub(crate) fn stalled_for() -> Option<Duration> {
     Some(earliest_wake.elapsed()).filter(|overdue| *overdue >= STALL_TIME)
 }
 
-/// Runs `job` on the event loop's thread after the tasks that are ready. It may take any time.
+/// Runs `job` on the event loop's thread at the start of the next pass, outside any task. The job may take any time.
 pub(crate) fn spawn_job(job: impl FnOnce() + Send + 'static) {
     if let Ok(driver) = driver() {
         driver.jobs.lock().push_back(Box::new(job));

@@ -2,20 +2,20 @@
 //! with the longer uptime stays, and the younger one shuts down.
 //!
 //! Any node that sees both decides: a peer that is linked to one when the other connects, or the two themselves when
-//! they connect. The younger node receives a dedicated close code, and tells the layers above to shut it down, by the
-//! event [`NetEvent::GivesWay`](super::NetEvent). Every node tries to link to every other, so one common peer is enough
-//! to detect a duplicate quickly.
+//! they connect. The younger node learns the result from a dedicated close code, unless it made the decision itself. It
+//! then tells the layers above to shut it down, by the event [`NetEvent::GivesWay`](super::NetEvent). Every node tries
+//! to link to every other, so one common peer is enough to detect a duplicate quickly.
 //!
-//! Invariant: a node that has crashed and restarted is never treated as a duplicate, although a peer may still hold the
-//! link to its previous *run* (the process from one start to its end). Both connections must therefore answer two
-//! probes before a decision. A dead node's last packets may arrive late and pass for the first answer, but not for the
-//! answer to a later probe. A link that does not answer is replaced as usual.
+//! Invariant: a node that has crashed and restarted is never treated as a duplicate, although a peer may still have the
+//! link to its previous *run* (the process from one start to its end). The peer therefore probes both connections, and
+//! decides only if each answers twice. Once would not be enough, because a dead node's last packets may arrive late and
+//! pass for an answer. If the old link does not answer, the new one replaces it as usual.
 //!
-//! If the two nodes started within [`UPTIME_TOLERANCE`] of each other, their random run ids decide instead, because
-//! each peer measures uptimes slightly differently and all must reach the same decision.
+//! If the two nodes started within `UPTIME_TOLERANCE` of each other, their random run ids decide instead, because each
+//! peer measures uptimes slightly differently and all must reach the same decision.
 //!
-//! Duplicates that never have a peer in common are not detected. Each writes under its own origin
-//! (`protocol/shard/recovery.rs`), so no data is lost or mixed up in the meantime.
+//! Duplicates that neither connect to each other nor have a peer in common are not detected. Each writes under its own
+//! origin (`protocol/shard/recovery.rs`), so no data is lost or mixed up in the meantime.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -122,7 +122,8 @@ impl Net {
         }
         let (ours, theirs) = (self.run_info(), hello.run_info());
         let peer_address = super::emulation::canonical(connection.remote_address());
-        // `DuplicateIdentity` tells the other node that this one yields. `YoungerDuplicate` tells it to shut down.
+        // `DuplicateIdentity` tells the other node that this one shuts down. `YoungerDuplicate` tells the other node to
+        // shut down.
         let (code, older, uptime) = if ours.yields_to(theirs) {
             (
                 CloseCode::DuplicateIdentity,
@@ -210,8 +211,8 @@ mod tests {
     }
 
     proptest! {
-        /// Of two runs exactly one yields. A peer that measures both uptimes later, or over slower links, reaches the
-        /// same decision, except at the very edge of the tolerance.
+        /// Of two runs exactly one yields. A peer that compares them later, when both uptimes have grown by the same
+        /// amount, reaches the same decision.
         #[test]
         fn exactly_one_node_yields(
             (one_uptime, other_uptime) in (0u64..10_000, 0u64..10_000),

@@ -41,7 +41,8 @@ use crate::text;
 
 /// The maximum total size of one node's delayed packets: 0.5 s at 1 Gbit/s.
 const DELAYED_BYTES_MAX: usize = 64 << 20;
-/// The maximum number of addresses with their own link state. Further addresses share one.
+/// The maximum number of addresses with their own link state, and of addresses with a node number. Further addresses
+/// share one link state.
 const LINKS_MAX: usize = 4096;
 /// The size limit of a profile's file: enough for a generated profile with the maximum number of tables and addresses.
 const PROFILE_BYTES_MAX: u64 = 4 << 20;
@@ -63,7 +64,7 @@ pub struct EmulationCount {
     pub lost: u64,
     /// Dropped by a partition.
     pub cut: u64,
-    /// Dropped because a bandwidth-limited link's queue or the emulation's buffer was full.
+    /// Dropped because a bandwidth-limited link's queue, the emulation's buffer or the kernel's send buffer was full.
     pub queue_full: u64,
     /// Delivered a second time.
     pub duplicated: u64,
@@ -311,7 +312,8 @@ impl State {
             let mut bottlenecks = self.medium.bottlenecks.lock();
             let [medium, downlink] =
                 bottlenecks.hops(self.me, node_number, self.medium.start.elapsed());
-            // A bottleneck is its rate limiter, the time on its clock, and how often the packet crosses it.
+            // Each bottleneck is a tuple: its rate limiter, the time on its clock, and how many times the packet
+            // crosses it.
             let uplink = (self.uplink.as_mut(), now.saturating_duration_since(shared.created), 1);
             link.fate_via([uplink, medium, downlink], schedule_time, contents.len(), &mut self.rng)
         };
@@ -438,6 +440,8 @@ mod tests {
         assert_eq!(state.delayed_bytes, 0);
     }
 
+    /// Packets that are due after 1 minute are released 3 minutes late. The samples must show both delays, be limited
+    /// in number, and be cleared by `begin`.
     #[test]
     fn a_late_timer_shows_in_the_delays() {
         let (slow, minute) = (emulation("[default]\nlatency = '60s'"), Duration::from_secs(60));

@@ -1,9 +1,10 @@
-//! Detects that a direct link's *sideband* (plain UDP packets sent beside QUIC) is blocked. A node that relays for
-//! others normally uses the sideband. While that is blocked, `relay.rs` falls back to a QUIC stream.
+//! Detects that a direct link's *sideband* (plain UDP packets sent beside QUIC) is blocked. Relayed packets normally
+//! cross a link in its sideband. While that is blocked, `relay.rs` falls back to a QUIC stream.
 //!
 //! QUIC may pass where the sideband does not: an MTU can be too small for the sideband's overhead, and a firewall can
 //! admit only QUIC. So while a link carries relayed packets, it *checks* its sideband with probes that the peer echoes.
-//! The probes have full size if the relayed packets do. Other links send no probes.
+//! The probes have full size if the relayed packets are large or the sideband is blocked. A link that carries no
+//! relayed packets makes no checks.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,12 +40,14 @@ struct State {
 /// Whether `link` should send a relayed packet of this size in its sideband. Starts a check in the background, unless
 /// one is running or a recent one used probes that were large enough.
 pub(super) fn sideband_carries(link: &Arc<Link>, bytes: usize) -> bool {
+    // A link that is itself relayed has no UDP path to its peer, and one below wire level 24 has no sideband.
     if link.hops() > 1 || !link.has_sideband() {
         return false;
     }
     let mut state = link.fallback.0.lock();
     let is_blocked = state.is_blocked;
-    // The smallest probe is enough for a packet that fits every MTU, but only a full one lifts a block.
+    // A packet that fits every MTU needs only the smallest probe. But a block is lifted only by a full probe, because
+    // small ones would also pass a path whose MTU caused the block.
     let needs_full_probe = is_blocked || bytes + OVERHEAD_BYTES > FULL_PROBE_BYTES;
     let probe_bytes = if needs_full_probe { FULL_PROBE_BYTES } else { 0 };
     let has_valid_check = state.last_check.is_some_and(|(checked_bytes, checked_at)| {

@@ -268,8 +268,8 @@ impl Net {
         self.inner.faults.as_ref().is_some_and(|faults| faults.is_offline())
     }
 
-    /// Adds the selected peers' addresses as dial candidates, even for peers that normally dial this node. Those peers
-    /// do not know that the fault has changed, and may be in a long backoff.
+    /// Adds the selected peers' addresses as dial candidates, even for peers that normally dial this node. Such a peer
+    /// does not know that the fault has changed, and may be in a long backoff, so this node dials it instead.
     fn redial(&self, faults: &Faults, is_wanted: impl Fn(NodeId) -> bool) {
         for address in faults.addresses_of(is_wanted) {
             self.hint(address);

@@ -3,7 +3,7 @@
 //! A stream is either a link's *push* stream, for live writes, or carries one *exchange*, a sequence of related frames.
 //! It begins with one byte for its type and, for an exchange, the exchange's id. Frames follow. Each has a 4-byte
 //! big-endian header and then its payload. The header's top bit marks the last frame of an exchange, and the other bits
-//! are the payload's length.
+//! are the payload's length. A *chunk* is a buffer that quinn reads or writes, regardless of where frames end.
 //!
 //! Invariants:
 //! - A length is checked before anything is allocated. Memory grows with the bytes received, never with the declared

@@ -9,10 +9,12 @@
 //!
 //! **One link per pair.** Two nodes may dial each other at the same time, and must then keep the same connection. So
 //! the node with the larger id sends its hello first. The other node checks for an existing link, and answers only on
-//! the connection that it keeps. One side thus decides, and links do not flap. A connection becomes a link only with
-//! that answer. The deciding node keeps its existing link, unless the peer has restarted (another `run_id`), or reports
-//! no link although the existing one is older than a handshake takes. In both cases the existing link is dead and is
-//! replaced. `paths.rs` has the other reasons for a replacement.
+//! the connection that it keeps. A connection becomes a link only with that answer, so one side decides, and links do
+//! not flap.
+//!
+//! The deciding node keeps its existing link unless that is dead. It is dead if the peer has restarted (its hello has
+//! another `run_id`). It is also dead if the peer reports no link, although the link is old enough for our answer to
+//! have arrived. `paths.rs` has the other reasons for a replacement.
 //!
 //! **One process per identity.** `duplicate_identity.rs` decides between two nodes with the same key. For that, the
 //! hello carries the sender's uptime.
@@ -121,7 +123,8 @@ pub(super) enum CloseCode {
     AlreadyLinked = 2,
     /// The node has dialled itself.
     SelfConnection = 3,
-    /// Another node has the identity of the node that sends this code.
+    /// The node that sends this code has the receiver's identity. Unlike `YoungerDuplicate`, it does not tell the
+    /// receiver to shut down.
     DuplicateIdentity = 4,
     /// No common wire level.
     Version = 5,
@@ -133,11 +136,14 @@ pub(super) enum CloseCode {
     HelloTimeout = 8,
     /// The peer is temporarily banned.
     Quarantined = 9,
-    /// Too many peers.
+    /// The sender has as many linked peers as it allows.
     Busy = 10,
-    /// A newer link replaces this one, as after the peer has restarted.
+    /// A newer link replaces this one, as after the peer has restarted. Also asks the peer to reconnect after the
+    /// sender has adopted a cluster ID (`cluster_id.rs`).
     Replaced = 11,
-    /// The peer has not answered for a while and is presumed dead. It may reconnect.
+    /// The sender ends the connection without refusing the peer, which may reconnect. Usually the peer has not answered
+    /// for a while. Other causes are an injected cut, the loss of the link's relay, a non-member at a remembered
+    /// address, and the end of a trial handshake (`trial.rs`).
     Unanswered = 12,
     /// Another node has the receiver's identity and has been running longer, so the receiver must shut down.
     YoungerDuplicate = 13,
@@ -576,7 +582,7 @@ mod tests {
         assert_eq!(agreed(24, 25), Err(CloseReason::level_too_low(24, 23)));
     }
 
-    /// The advice is logged whichever end sends its hello first.
+    /// The advice must appear both when this node refuses the old peer's hello, and when the old peer refuses ours.
     #[test]
     fn a_peer_of_0_1_0_calls_for_a_restart_of_all_nodes() {
         // The hello of 0.1.0, with wire level 20 (0x14).

@@ -8,10 +8,11 @@
 //!
 //! While the secret is being rotated, a node holds the old and the new secret. It trusts both authorities, and issues
 //! its certificate from a random intermediate key that both have signed, so two nodes link if they share any secret.
-//! One authority must never sign the other, because holders of the old secret could reuse that certificate.
+//! One authority must never sign the other. Anyone who has only the old secret could present that certificate, and
+//! would be accepted by nodes that trust only the new one.
 //!
 //! Invariants:
-//! - A secret appears only in its own file, and never in `Debug` output, logs or errors.
+//! - A secret never appears in `Debug` output, logs or errors.
 //! - A secret file that others can read is refused rather than repaired, because the secret may already have leaked and
 //!   the owner should know.
 //! - Certificates are valid from 1970 and never expire. A small computer without a clock battery starts in 1970, and an
@@ -176,7 +177,7 @@ impl Secret {
         })
     }
 
-    /// The secret as text, for its file only. There is no `Display` on purpose.
+    /// The secret as text, for its file or an invitation's encrypted payload. There is no `Display` on purpose.
     pub fn to_text(&self) -> String {
         let mut bytes = self.0.to_vec();
         bytes.extend_from_slice(&checksum(&self.0));
@@ -188,8 +189,8 @@ impl Secret {
         format!("# A Quorumor cluster secret: whoever holds it is a member.\n{}\n", self.to_text())
     }
 
-    /// Returns the tag that identifies the cluster in LAN announcements. It is derived from the secret and the
-    /// cluster's name, and reveals neither.
+    /// Returns the tag that identifies the cluster in LAN announcements, and serves as its ID in `cluster_id.rs`. It is
+    /// derived from the secret and the cluster's name, and reveals neither.
     pub(crate) fn discovery_tag(&self, cluster: &str) -> [u8; 8] {
         let purpose = format!("quorumor discovery tag, version 1: {cluster}");
         let [a, b, c, d, e, f, g, h, ..] = derive_key(&self.0, purpose.as_bytes());

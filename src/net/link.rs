@@ -13,8 +13,8 @@
 //! - For each link the handler receives `Up` once, then frames, then `Down` once, in this order and never concurrently
 //!   ([`LinkPhase`]).
 //! - A full queue refuses the newest frame. A slow peer blocks only its own writer tasks.
-//! - One-byte datagrams are probes (`outage.rs`) or announcements of a fault's delay (`announcement.rs`). Longer ones
-//!   are frames, or packet counts (`loss.rs`).
+//! - One-byte datagrams are probes that only elicit an acknowledgement (`outage.rs`), or announcements of a fault's
+//!   delay (`announcement.rs`). Longer ones are frames, or packet counts (`loss.rs`).
 //! - A peer's input is bounded before it is buffered: each frame by its size limit, and all incomplete frames together
 //!   by [`Limits::receive_bytes_max`](super::Limits).
 
@@ -76,7 +76,8 @@ const TALK_PRIORITY: i32 = -1;
 /// The id of the exchange that carries [`Lane::Talk`]. No other exchange has this id.
 const TALK_EXCHANGE: u64 = u64::MAX;
 
-/// The id of the exchange that `relay.rs` uses, from wire level 23. The server uses the two ids above it.
+/// The id of the exchange that carries the messages of `relay.rs`, from wire level 23. The server uses the two ids
+/// between this and `URGENT_EXCHANGE`.
 const RELAY_EXCHANGE: u64 = URGENT_EXCHANGE - 3;
 /// The queue capacity of the relay exchange: 80 ms at 50 Mbit/s. Relayed connections treat a dropped packet as
 /// congestion.
@@ -105,7 +106,7 @@ pub(super) struct Link {
     pub(super) address: SocketAddr,
     /// The route through a relay; `None` for a direct link.
     pub(super) route: Option<Route>,
-    /// The connection's addresses, as the socket reports them. Sideband packets are sent with these.
+    /// The connection's remote and local address, as the socket reports them.
     pub(super) addresses: Addresses,
     /// The keys that authenticate sideband packets; `None` below wire level 24.
     sideband_keys: Option<Keys>,
@@ -131,7 +132,7 @@ pub(super) struct Link {
     frames_received: AtomicU64,
     /// When something was last read from the peer, in nanoseconds since the link came up.
     last_received_nanos: AtomicU64,
-    /// Whether the link has stalled, that is, the peer has not responded for more than a second.
+    /// Whether the link has stalled: the peer has not responded for more than a second plus two round trips.
     pub(super) outage: Outage,
     /// The delays that injected faults at either end add to the round trip.
     pub(super) fault_delays: AnnouncedDelays,
@@ -519,8 +520,8 @@ impl Link {
         Sent::Queued
     }
 
-    /// Queues a frame in the relay exchange, and returns whether there was room. Only that exchange's own limit
-    /// applies.
+    /// Queues a frame in the relay exchange, and returns whether there was room. Only `RELAY_QUEUE_BYTES_MAX` applies,
+    /// and not the limit for all exchanges together.
     pub(super) fn send_relayed(self: &Arc<Self>, bytes: Bytes) -> bool {
         self.enqueue_within_limits(
             usize::MAX,
@@ -539,7 +540,8 @@ impl Link {
     }
 
     /// Queues a frame within two limits: `all_bytes_max` for all exchanges together, and `bytes_max` for this one.
-    /// Returns whether the frame was queued.
+    /// Neither limit applies while nothing is queued under it, so a single larger frame passes. Returns whether the
+    /// frame was queued.
     fn enqueue_within_limits(
         self: &Arc<Self>,
         all_bytes_max: usize,
@@ -843,7 +845,7 @@ impl Link {
         }
     }
 
-    /// Returns a snapshot of the link's statistics.
+    /// Returns the link's current statistics.
     pub(super) fn info(&self) -> PeerInfo {
         let stats = self.connection.stats();
         PeerInfo {

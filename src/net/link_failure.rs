@@ -21,8 +21,8 @@ use crate::system::advice::{LAN_DENIED_CAUSE, LAN_DENIED_REMEDY, is_lan_denial};
 
 /// How long a diagnosis waits for an ICMP error. Linux gives up on ARP after 3 seconds.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the TCP probe's result is delayed, so that a result of the UDP probes comes first. To TCP, a firewall's
-/// rejection looks like a missing host.
+/// How long the TCP probe's result is held back. To TCP, a firewall's rejection looks like a missing host. The UDP
+/// probes recognize the rejection, and this delay lets their result come first.
 const TCP_RESULT_DELAY: Duration = Duration::from_secs(2);
 
 /// Why a peer is not linked, and the remedy. The cause may quote the peer, without control characters.
@@ -178,8 +178,8 @@ async fn await_udp_error(local: IpAddr, address: SocketAddr, interval: Duration)
     }
 }
 
-/// Completes only if no host has the address. It tries TCP, because Linux reports that error to TCP sockets but not to
-/// UDP sockets.
+/// Completes only if a TCP connection fails with "host unreachable", which is taken to mean that no host has the
+/// address. Linux reports a missing host to TCP sockets but not to UDP sockets.
 async fn await_missing_host(address: SocketAddr) -> LinkFailure {
     let connected = async { Async::<TcpStream>::connect(address).await.map(drop) };
     let (result, ()) = future::zip(connected, pause(TCP_RESULT_DELAY)).await;

@@ -38,13 +38,14 @@ impl Net {
         let links = self.inner.links.write();
         if let Some(old) = links.get(&link.peer) {
             let is_alive = old.connection.close_reason().is_none() && old.run_id == link.run_id;
-            // The peer may not have received our hello on the old link yet, and would then report no link.
+            // The peer counts the old link as up only once our answering hello has arrived. Until then, its report of
+            // no link does not mean that the old link is dead.
             let hello_in_flight = old.since.elapsed() < hello_timeout(old.round_trip());
             let old_works =
                 is_alive && (peer_reports_link || hello_in_flight) && !old.outage.is_stalled();
             let is_other_path = old.address != link.address || old.relay() != link.relay();
-            // Hop counts can always be compared. Round trips are compared only once the old link is past its handshake,
-            // because a link's first round trips measure the handshake's work more than its path.
+            // Hop counts can always be compared. Round trips are compared only if the paths differ and the old link is
+            // past its handshake. A link's first round trips measure the handshake's work more than its path.
             let is_comparable = old.hops() != link.hops() || (!hello_in_flight && is_other_path);
             if old_works && !(is_comparable && link.path_cost().beats(old.path_cost())) {
                 return Ok(false);

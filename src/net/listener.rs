@@ -6,8 +6,9 @@
 //! connection that it keeps. `hello.rs` has the details of this rule, "one link per pair".
 //!
 //! Invariant: unauthenticated hosts cost little. Incoming handshakes are bounded in number, bytes and time. When many
-//! are pending, a new client must first validate its address (QUIC retry). Every refusal is counted and reported to the
-//! handler (the callback of the layers above), but an address is logged only once a minute.
+//! are pending, a new client must first validate its address (QUIC retry). Every refused handshake is counted and
+//! reported to the handler (the callback of the layers above), but warnings in the log are rate-limited (`refusals.rs`,
+//! `unlinked.rs`).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -68,15 +69,15 @@ pub(super) enum ConnectOutcome {
     Linked(NodeId),
     /// Another link to this peer exists, or is about to come up.
     AlreadyLinked(NodeId),
-    /// The node connected to itself.
+    /// The node connected to itself, or began to shut down during the handshake.
     SelfConnection,
     /// One side refused the other. The refusal has been counted and reported.
     Refused,
     /// The address did not answer.
     Unanswered,
-    /// A node that is not a member has taken over a member's former address.
+    /// The address was remembered as a member's, but the node that answered is not a member.
     NotAMember,
-    /// The connection was lost during the handshake, for this reason.
+    /// The attempt failed for this reason, which is not a refusal. For example, the connection was lost.
     Lost(String),
 }
 
@@ -371,7 +372,8 @@ impl Net {
         why: &str,
     ) {
         let (address, failure) = (self.real_address(address), LinkFailure::refusal(reason, why));
-        // A full handshake queue is transient, so it gets no entry in the table of unlinked peers.
+        // `Busy` without a peer id means too many pending handshakes. That is transient, so it gets no entry in the
+        // table of unlinked peers.
         let is_lasting = reason != RefusedReason::Busy || peer.is_some();
         // Omit a duplicate's id, because the original node with that id may well be linked.
         let peer = peer.filter(|_| reason != RefusedReason::Clone);

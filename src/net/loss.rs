@@ -16,9 +16,11 @@ use bytes::Bytes;
 /// byte.
 const PREFIX: [u8; 4] = *b"\xc1CNT";
 
-/// The largest difference between suspects and missing packets that is carried over to the next answer. Packets that
-/// are reordered around a query cause a difference that the next answer cancels. Duplicates cause a difference that
-/// only grows and would hide later losses, hence the limit.
+/// The largest difference between suspects and missing packets that is carried over to the next answer.
+///
+/// If a query overtakes some packets, the peer reports them as missing, and its next answer is lower by as many.
+/// Carrying the difference lets the two errors cancel. But duplicates lower the peer's count for good. Carried without
+/// a limit, that surplus would hide later losses.
 const CARRY_PACKETS_MAX: i64 = 32;
 
 /// A datagram with a query or an answer about the packets of one direction. If it is lost, the next reading asks again.
@@ -148,6 +150,8 @@ mod tests {
         }
     }
 
+    /// 10% of a burst is lost, and the peer's answer is used only at the next reading, in which nothing is sent. The
+    /// loss must still be measured against the packets of the burst.
     #[test]
     fn a_loss_counts_against_the_burst_in_which_it_happened() {
         let mut sender = Sender::default();
@@ -156,6 +160,7 @@ mod tests {
         assert!((0.04..=0.1).contains(&loss), "{loss}");
     }
 
+    /// The peer has counted 100,000 duplicates, and then 15% of the packets are lost. The estimate must show that loss.
     #[test]
     fn old_duplicates_hide_no_later_loss() {
         let mut sender = Sender { missing: -100_000, ..Sender::default() };

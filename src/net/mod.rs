@@ -16,6 +16,10 @@
 //! each other. *Talk* is a stream for pub/sub, with the lowest priority. A *datagram* is a single packet that is never
 //! retransmitted, for data that is useless when late.
 //!
+//! In this module, the *handshake* of a connection is the TLS handshake followed by one *hello* message from each end.
+//! It precedes the gossip handshake of the layers above. A *task* is an async task. A link's *sideband* consists of
+//! authenticated UDP packets that the two peers exchange beside QUIC.
+//!
 //! The files:
 //! - `identity`: the secret, keys, certificates and ids; `tuning`: QUIC's settings and their reasons.
 //! - `driver`, `watchdog`: the QUIC thread; `socket`: UDP under quinn; `datagrams`: the socket's system calls.
@@ -30,14 +34,14 @@
 //! - `candidates`: the table of addresses to dial; `dial`: dials and redials them; `discovery`: finds them on the LAN;
 //!   `outage` and `congestion`: let a link survive a network cut and resume as soon as it heals.
 //! - `relay`, `tunnels`: links through a third node; `paths`, `probes`: which path a link takes; `sideband`: the
-//!   non-QUIC packets for relaying and probing; `fallback`: detects that those packets are blocked.
+//!   packets for relaying and for measuring paths; `fallback`: detects that those packets are blocked.
 //! - `resolve`: peers given by host name.
 //! - `boundary`: the types shared with the layers above; `links`: the table of linked peers.
 //! - `frame`: frames on a stream; `link`: one connection with its queues and tasks.
 //! - `wait`: waiting for a condition, or until an interruption.
 //!
-//! Invariants: no input from a peer or an unauthenticated host can panic or block a node, or exhaust its memory. Node
-//! ids come from certificates. Secrets never leave `identity`.
+//! Invariants: no input from a peer or an unauthenticated host can panic or block a node, or exhaust its memory. A
+//! link's node id comes from the peer's certificate. Secrets never appear in logs or errors.
 //!
 //! Hole punching and multiple sockets are not supported, because the module targets a LAN.
 
@@ -155,7 +159,7 @@ struct Inner {
     layout: Option<Layout>,
     /// The opaque data that the layers above add to this node's hello, its handshake message.
     hello_extra: Vec<u8>,
-    /// The random id and the time of this start of the node.
+    /// The random id and the time of this start of the node, which tell it from other processes with the same identity.
     run: Run,
     limits: Limits,
     local_address: SocketAddr,
@@ -166,7 +170,8 @@ struct Inner {
     /// Cleared when the node closes, which breaks the reference cycle if the handler holds a `Net`.
     handler: RwLock<Option<Handler>>,
     links: RwLock<HashMap<NodeId, Arc<Link>>>,
-    /// Notified whenever a link goes up or down, stalls or recovers, and when the node closes.
+    /// Notified when a link goes up or down, stalls or recovers, or becomes slow enough for another path to be worth
+    /// probing. Also notified when a host name's addresses change, and when the node closes.
     links_changed: Event,
     /// The addresses to dial.
     candidates: Mutex<Candidates>,
@@ -328,14 +333,14 @@ impl Net {
 
     /// Adds `address` as a permanent seed. It is dialled until a link is up, and again whenever the link is lost. An
     /// address of this node itself, or a second address of a peer, is detected and does no harm. Returns `false`, and
-    /// changes nothing, if there are too many seeds already.
+    /// changes nothing, if there are too many seeds already or the node is closing.
     pub fn dial(&self, address: SocketAddr) -> bool {
         self.add_candidate(address, Source::Seed)
     }
 
     /// Dials a *hint*: an address learned from a member. The address is forgotten if it stays unanswered for a while.
     /// Hints are limited in number and in dials per second, and never displace or delay the seeds of [`Net::dial`].
-    /// Returns `false`, and changes nothing, if there are too many hints already.
+    /// Returns `false`, and changes nothing, if there are too many hints already or the node is closing.
     pub fn hint(&self, address: SocketAddr) -> bool {
         self.add_candidate(address, Source::Reported)
     }
@@ -345,7 +350,7 @@ impl Net {
         self.add_node_candidate(node, address, Source::Reported);
     }
 
-    /// Dials the address that `member` had in an earlier run. Only a member is accepted there.
+    /// Dials the address that `member` had before this node restarted. Only a member is accepted there.
     pub(crate) fn dial_remembered(&self, member: NodeId, address: SocketAddr) {
         self.add_candidate(address, Source::Remembered(member));
     }
@@ -570,8 +575,8 @@ impl Net {
         self.inner.links.read().values().find(|it| it.address == address && it.hops() == 1).cloned()
     }
 
-    /// Returns the address of the node behind a connection's address. For a relayed connection, the latter is only the
-    /// alias of its tunnel.
+    /// Returns the peer's own address, given a connection's remote address. The two differ for a relayed connection,
+    /// whose remote address is made up (`tunnels.rs`).
     fn real_address(&self, address: SocketAddr) -> SocketAddr {
         self.inner.tunnels.route(address).map_or(emulation::canonical(address), |it| it.to.address)
     }

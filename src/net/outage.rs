@@ -5,8 +5,8 @@
 //! peer must acknowledge) get no response, the link sends a *probe*, a one-byte datagram, every `OUTAGE_POLL_INTERVAL`.
 //! The first probe that gets through is acknowledged, from which QUIC learns what was lost and retransmits it at once.
 //!
-//! Invariant: a healthy link is not probed. ACK-only packets are never answered, so only silence after ack-eliciting
-//! frames counts. An answer takes a round trip, so probing starts only after two round trips.
+//! Invariant: this file does not probe a healthy link. ACK-only packets are never answered, so only silence after
+//! ack-eliciting frames counts. An answer takes a round trip, so probing starts only after two round trips.
 //!
 //! A link that stays silent has *stalled*, and `paths.rs` may replace it. A healthy link has no timer: it is checked
 //! when it sends, which includes QUIC's retransmissions.
@@ -108,6 +108,7 @@ fn count_ack_eliciting(stats: &ConnectionStats) -> u64 {
 mod tests {
     use super::*;
 
+    /// Each row is one poll: the two counters, and the expected silence in poll intervals.
     #[test]
     fn silence_counts_only_while_an_ack_is_outstanding() {
         let mut silence = Silence { received: 10, ack_eliciting: 5, polls: 0 };

@@ -1,10 +1,11 @@
 //! Chooses among the network paths to a peer. A peer may be reachable at several addresses, such as on a LAN and a VPN,
 //! and through other members that relay packets.
 //!
-//! There is one rule: a link is replaced when it has *stalled* (gone silent; see `outage.rs`), or by a path that
+//! A link to a running peer is replaced when it has *stalled* (gone silent; see `outage.rs`), or by a path that
 //! [beats](PathCost::beats) it. While a link could be beaten, small probes go to the peer's other addresses (`dial.rs`)
 //! and through other relays (`relay.rs`), and the peer echoes them. A path is dialled only if a whole *series* of
-//! probes beats the link.
+//! probes beats the link. A peer below wire level 24 cannot be probed, so for it a direct path is simply preferred to a
+//! relayed one.
 //!
 //! Probes travel in the link's *sideband*: authenticated UDP packets beside QUIC. This file also dispatches the
 //! sideband packets that arrive.
@@ -41,7 +42,8 @@ pub(super) struct PathCost {
 }
 
 impl PathCost {
-    /// Whether this path has fewer hops than `other`, or as many and clearly less than half its round trip.
+    /// Whether this path has fewer hops than `other`. With equal hops, whether twice its round trip plus `MARGIN` is
+    /// still below that of `other`.
     pub(super) fn beats(self, other: Self) -> bool {
         (self.hops, 2 * self.round_trip + MARGIN) < (other.hops, other.round_trip)
     }
@@ -55,7 +57,8 @@ impl PathCost {
 impl Net {
     /// Stores each link's estimated round trip, by which paths are compared.
     pub(crate) fn record_round_trips(&self, estimate: impl Fn(NodeId) -> Option<Duration>) {
-        // Skip links with injected latency. A fault is set per peer, so no other path would avoid it.
+        // A link with injected latency keeps its old estimate. The fault is set per peer, so a link at another of the
+        // peer's addresses would be just as slow.
         for link in self.links().iter().filter(|it| it.fault_delays.delay(self.now()).is_zero()) {
             let (could_be_beaten, round_trip) =
                 (link.path_cost().can_be_beaten(), estimate(link.peer));
@@ -126,8 +129,8 @@ impl Net {
             {
                 return false;
             }
-            // An idle link may have become faster too. Elicit an acknowledgement, which lowers its estimate in that
-            // case.
+            // The current link's estimate may be outdated if the link is idle. Elicit an acknowledgement, which lowers
+            // the estimate if that link has become faster too.
             outage::elicit_ack(link);
             self.pause(PROBE_GAP).await;
         }

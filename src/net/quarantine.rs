@@ -1,4 +1,5 @@
-//! The peers that [`Net::disconnect`](super::Net::disconnect) has banned for a time. The handshake refuses them.
+//! The peers that [`Net::disconnect`](super::Net::disconnect) has banned for a time. New connections with them are
+//! refused.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use super::hello::RefusedReason;
 
-/// The minimum interval between warnings about refusals of one address.
+/// The minimum interval between warnings about refusals with the same IP address and reason.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum number of addresses tracked for that interval. Refusals of further addresses are logged at debug level
-/// only.
+/// The maximum number of (address, reason) pairs tracked for that interval. For further pairs, `record` asks for no
+/// warning.
 const REFUSAL_LOG_ADDRESSES_MAX: usize = 256;
 
 /// The refusals since the node started, by either end of a connection.

@@ -5,13 +5,15 @@
 //! packets travel in B's links: in the *sideband* (UDP packets beside QUIC) where possible, and otherwise in a stream,
 //! the *relay exchange*.
 //!
-//! After its links have changed, a node queries its peers, one by one, for their peer lists. It dials each listed node
-//! to which it has no link, first directly and then through that peer (`tunnels.rs`). The layers above therefore see a
-//! full mesh on any connected network. A link that has stalled (gone silent) counts as missing.
+//! After its links have changed, a node queries its peers, one by one, for their peer lists. If a list has a node to
+//! which it has no link, it dials that node through the peer (`tunnels.rs`), after trying a new member's direct
+//! address. The layers above therefore see a full mesh on any connected network whose paths have at most `HOPS_MAX`
+//! hops. A link that has stalled (gone silent) counts as missing.
 //!
 //! A relayed link is replaced by a route that *beats* it: one with fewer hops, or with a much shorter round trip
-//! (`paths.rs`). From wire level 25, a node probes the route through each peer that is close enough to offer that. No
-//! probes are sent if there is only one relay, or all relays are about equally far.
+//! (`paths.rs`). To find one, a node probes the routes through other relays, which needs wire level 25. A route's round
+//! trip is at least that to its relay, so a route is probed only if it would win with that round trip. No probes are
+//! sent if there is only one relay, or all relays are about equally far.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -44,12 +46,13 @@ const HOP_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after an attempt that failed, and after one that was refused.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
-/// The maximum length of a route, in direct links. It is limited because each relay adds a layer of QUIC.
+/// The maximum length of a route, in direct links. It is limited because each further relay nests the route in another
+/// QUIC connection.
 const HOPS_MAX: u8 = 8;
 /// The limit on concurrent dial attempts, and separately on concurrent route comparisons: enough for a classroom.
 const CONCURRENT_TASKS_MAX: usize = 64;
-/// How many series of probes a route gets for each peer list that offers it. There are several, because the relay's
-/// next query has to queue behind those of all other peers.
+/// How many series of probes a route gets each time that its relay's peer list offers it. There are several, because
+/// probing then resumes only with the relay's next list, and that query waits behind those of all other peers.
 const SERIES_PER_ANSWER: usize = 3;
 /// A sum of ids that matches no node's, which forces an answer to a `Frame::Ask`.
 const FORCE_ANSWER_SUM: u128 = 0;
@@ -81,8 +84,8 @@ pub(super) struct Relays {
     attempts: Mutex<BTreeSet<(NodeId, u8)>>,
     /// The routes that are being probed, as (linked node, relay). They do not count against the limit on attempts.
     comparisons: Mutex<BTreeSet<(NodeId, NodeId)>>,
-    /// The peers whose link recently closed because the link to their relay did, and when. They are redialled sooner
-    /// than new members.
+    /// The peers whose relayed link recently closed because the link to its relay ended, and when. They are redialled
+    /// sooner than new members.
     recently_cut_off: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
@@ -235,9 +238,11 @@ impl Net {
         }
     }
 
-    /// Asks the first reachable peer in the queue for its peer list, and queues it again if the query cannot be sent. A
-    /// peer answers only if its own sum differs from the one sent. The lists of the `promising` relays are needed in
-    /// any case, so those are sent [`FORCE_ANSWER_SUM`].
+    /// Asks the first reachable peer in the queue for its peer list, and queues it again if the query cannot be sent.
+    ///
+    /// A peer answers only if its own sum of ids differs from the one sent, that is, if it has other peers. But routes
+    /// through the `promising` relays are compared only when their lists arrive, so those relays are sent
+    /// [`FORCE_ANSWER_SUM`].
     fn query_one_peer(&self, id_sum: u128, promising: &BTreeSet<NodeId>) {
         let relays = &self.inner.relays;
         let mut queued = std::iter::from_fn(|| relays.query_queue.lock().pop_front());
@@ -323,7 +328,8 @@ impl Net {
         }
         let net = self.unguarded();
         driver::spawn(async move {
-            // Wait one hop less for a known peer. Only a new member needs time to set up its direct links.
+            // A new member may still be setting up its direct links, so it gets one `HOP_PAUSE` more than a peer whose
+            // link has stalled or has just lost its relay.
             let is_new = !net.is_linked(node)
                 && !net.inner.relays.recently_cut_off.lock().contains_key(&node);
             let relay_count = u32::from(hops - 1);
@@ -368,8 +374,8 @@ impl Net {
         self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into())
     }
 
-    /// Returns the links that can carry relayed packets at present: those of wire level 23 or later that have not
-    /// stalled.
+    /// Returns the links that can carry relayed packets at present: those that support relaying (wire level 23) and
+    /// have not stalled.
     fn usable_relay_links(&self) -> impl Iterator<Item = Arc<Link>> {
         self.links().into_iter().filter(|link| link.level >= LEVEL_23 && !link.outage.is_stalled())
     }
@@ -386,7 +392,7 @@ impl Net {
     }
 }
 
-/// Whether a link is relayed, and its peer answers probes through a relay.
+/// Whether a link is relayed, and its peer answers probes through a relay, as it does from wire level 25.
 fn can_change_relay(link: &Link) -> bool {
     link.hops() > 1 && link.level >= LEVEL_25
 }

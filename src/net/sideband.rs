@@ -4,7 +4,7 @@
 //! These packets bypass the link's queues and congestion control, and are never acknowledged. A packet consists of a
 //! byte for its kind, [`SIDEBAND_VERSION`], a node id, a body, and an HMAC tag under a key from the link's TLS session.
 //! These 29 bytes of overhead and QUIC's smallest full packet fit an IPv6 MTU of 1280. A replay does no harm: QUIC
-//! drops duplicates, and a probe's nonce is accepted only once.
+//! drops a duplicate of a relayed packet, a replayed probe only causes another echo, and an echo counts only once.
 
 use std::io::IoSliceMut;
 use std::net::{IpAddr, SocketAddr};

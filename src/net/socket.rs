@@ -1,6 +1,6 @@
 //! The UDP socket and the runtime that quinn runs on.
 //!
-//! This socket replaces quinn's own socket for async-std. It adds four things under QUIC:
+//! This socket replaces quinn's own socket for async-std. Under QUIC, it adds:
 //! - an emulated network ([`Emulation`]), and injected link faults (`faults.rs`), which drop or delay packets;
 //! - *tunnels*, which carry a connection's packets through another member (`tunnels.rs`);
 //! - the *sideband*, non-QUIC packets that share the port (`sideband.rs`).
@@ -42,9 +42,9 @@ use crate::task;
 /// that a burst to many peers is not dropped on this machine.
 const KERNEL_BUFFER_BYTES: usize = 2 << 20;
 
-/// The most bytes that the kernel coalesces into one buffer (GRO). quinn allocates many such buffers, each for
-/// `max_receive_segments` packets of the maximum size. Unless that count is capped by this size, they total 13 MB,
-/// which gradually becomes resident.
+/// The most bytes that the kernel coalesces into one buffer (GRO). quinn allocates many receive buffers, each with room
+/// for `max_receive_segments` packets of the maximum size. That count is therefore capped to what fits into this size.
+/// Otherwise the buffers would total 13 MB, which gradually becomes resident.
 const COALESCED_BYTES_MAX: usize = 64 << 10;
 
 /// How long sending pauses after the kernel has refused a packet.
@@ -69,7 +69,7 @@ pub struct DatagramCount {
 }
 
 impl Traffic {
-    /// Returns the totals sent, including packets that an emulated network then dropped.
+    /// Returns the totals sent, including packets that an emulated network or an injected fault then dropped.
     pub(super) fn sent(&self) -> DatagramCount {
         DatagramCount {
             datagrams: self.sent_datagrams.load(Ordering::Relaxed),

@@ -27,8 +27,8 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(7);
 /// The ping interval of an idle link. A ping and its answer are about 130 bytes, so an idle link costs 50 bytes per
 /// second, headers included.
 const KEEP_ALIVE: Duration = Duration::from_millis(2500);
-/// How many of a node's links use `IDLE_TIMEOUT` and `KEEP_ALIVE` unscaled. Ping traffic grows with the square of the
-/// cluster's size.
+/// How many of a node's links use `IDLE_TIMEOUT` and `KEEP_ALIVE` unscaled. Further links are pinged less often,
+/// because ping traffic grows with the square of the cluster's size.
 const LINKS_PINGED_OFTEN: usize = 16;
 /// Further links multiply both times by this factor. The failure detector has its own probes, so it is not slowed down.
 const FURTHER_LINKS_FACTOR: u32 = 4;
@@ -50,9 +50,9 @@ const LINK_WINDOW_BYTES: u32 = (STREAMS_MAX + 1) * STREAM_WINDOW_BYTES;
 /// Peers acknowledge after this many packets, or after [`ACK_DELAY_MAX`]. Compared with QUIC's default of every second
 /// packet or 25 ms, this saves a quarter of the work, and detects the loss of a burst's last packet sooner.
 const ACK_EVERY_PACKETS: u32 = 8;
-/// The size of a link's datagram buffer in each direction. It holds a dozen of the largest datagrams, or a few hundred
-/// failure detector probes, which a healthy peer never accumulates. A late datagram is useless, so the oldest are
-/// dropped first.
+/// The size of a link's datagram buffer in each direction. It has room for a dozen datagrams of Ethernet size, or a few
+/// hundred failure detector probes, which a healthy peer never accumulates. A full receive buffer drops its oldest
+/// datagram, and `Link::send` refuses one that does not fit into the send buffer.
 const DATAGRAM_BUFFER_BYTES: usize = 16 << 10;
 /// The maximum number of connection attempts waiting to be accepted. Further ones are refused.
 const INCOMING_MAX: usize = 256;

@@ -1,8 +1,9 @@
 //! Carries the packets of a QUIC connection through a third node, the *relay*; `relay.rs` decides when.
 //!
-//! A *tunnel* is such a route with an *alias*: a made-up address in 0.0.0.0/8, which no peer has. quinn sends to the
-//! alias and receives from it as with any address, while the socket diverts those packets to this module. So a relayed
-//! link has the same handshake, encryption and streams as a direct one.
+//! A *route* is the way to a node through one relay. A *tunnel* is a route with an *alias*: a made-up address in
+//! 0.0.0.0/8, which no peer has. quinn sends to the alias and receives from it as with any address, while the socket
+//! diverts those packets to this module. So a relayed link has the same handshake, encryption and streams as a direct
+//! one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::IoSliceMut;
@@ -24,7 +25,8 @@ use crate::protocol::id::NodeId;
 const TUNNELS_MAX: usize = 1024;
 /// The maximum number of packets that wait for quinn. Further ones are dropped, as by a socket.
 const INBOX_MAX: usize = 2048;
-/// How long a tunnel is kept after its last received packet: longer than any idle timeout.
+/// How long a tunnel is kept at least after it was last active: longer than any connection's idle timeout. Idle tunnels
+/// are removed when a new one opens.
 const TUNNEL_IDLE_MAX: Duration = Duration::from_secs(60);
 /// The highest alias, 0.255.255.255. Aliases count up from 1 to this, and then wrap around.
 const ALIAS_MAX: u32 = 0x00ff_ffff;
@@ -63,7 +65,8 @@ pub(super) struct Tunnels {
 
 #[derive(Default)]
 struct Table {
-    /// The routes by alias, each with the time of its last use.
+    /// The routes by alias, each with the time when its tunnel was last *active*: opened for a dial, or given a
+    /// received packet. Sending does not count.
     tunnels_by_alias: BTreeMap<Ipv4Addr, (Route, Instant)>,
     last_alias: u32,
 }

@@ -160,7 +160,7 @@ impl Net {
     }
 
     /// Diagnoses in the background why `address` did not answer, and reports the result. Reports nothing if the address
-    /// has a recent entry, too many diagnoses are running, or an injected fault or the emulated network explains the
+    /// has a recent entry, too many diagnoses are running, or an injected fault or the emulated network may explain the
     /// silence.
     pub(super) fn report_silence(&self, address: SocketAddr, node: Option<NodeId>) {
         let last_seen =

@@ -1,10 +1,11 @@
 //! Moves the QUIC event loop (`driver.rs`) to a new thread while the old one is busy with long work, so that links stay
 //! alive.
 //!
-//! A peer's message is handled on the thread that has read it, because a hand-off costs more than most messages do. But
-//! any message may start a long command, and no list of such messages would stay complete. So the event loop runs all
-//! such *work* through `Watchdog::run`, and a second thread, the watchdog, times it. If the work takes too long, the
-//! watchdog starts a new thread for the event loop. The replaced thread finishes its work and ends.
+//! Most messages from peers are handled on the thread that has read them, because a hand-off to another thread costs
+//! more than handling them. But some start a long command, and a list of those message types would be hard to keep
+//! complete. So the event loop runs all of its jobs through `Watchdog::run`, and a second thread, the watchdog, times
+//! each call. The jobs of one call are its *work*. If the work takes too long, the watchdog starts a new thread for the
+//! event loop. The replaced thread finishes its current job and ends.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

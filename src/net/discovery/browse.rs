@@ -14,13 +14,13 @@ use super::{FOUND_MAX, best_address, interfaces, is_own_address};
 use crate::net::socket::pause;
 use crate::task;
 
-/// How long to wait for answers after each query. The queries together span more than the 1 s for which a node stays
-/// silent after an answer.
+/// How long to wait for answers after each query. A node ignores queries for 1 s after it has answered one, so the
+/// first and the last query are more than 1 s apart.
 const QUERY_INTERVAL: Duration = Duration::from_millis(600);
 const QUERIES: usize = 3;
 
-/// Returns the addresses that a node listening at `listen` would discover. Each maps to whether the node there
-/// announces one of the cluster `tags`.
+/// Returns the addresses of the other nodes that a node listening at `listen` can see on the LAN, whichever cluster
+/// they belong to. Each maps to whether the node there announces one of `tags`, the hashes that identify our cluster.
 pub(in crate::net) async fn browse(listen: SocketAddr, tags: &[Tag]) -> BTreeMap<SocketAddr, bool> {
     let mut local_interfaces = interfaces().unwrap_or_default();
     local_interfaces.retain(|interface| {

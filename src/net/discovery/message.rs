@@ -17,7 +17,7 @@ use crate::protocol::id::NodeId;
 
 /// The service name, as DNS labels.
 const SERVICE: [&str; 3] = ["_quorumor", "_udp", "local"];
-/// The maximum number of addresses in a sent or received response. A machine with more lists only the first ones.
+/// The maximum number of addresses per node in a sent or received response. Further ones are left out.
 pub(super) const ADDRESSES_MAX: usize = 16;
 /// The maximum number of records parsed per packet. A node sends at most 19, and a busy printer fewer than 40.
 const RECORDS_MAX: usize = 64;

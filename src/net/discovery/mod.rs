@@ -1,19 +1,18 @@
 //! Discovers members on the LAN through multicast DNS (mDNS), so that no address has to be configured.
 //!
-//! Every node announces its addresses on each network interface and queries for other nodes. A discovered address is
-//! only a hint to dial: the handshake decides whether the node belongs to the cluster. Announcements carry a *tag*
-//! derived from the secret and the cluster name. It keeps the clusters on one LAN from dialling each other, without
-//! revealing which cluster it stands for.
+//! A node announces its addresses on each network interface and queries for other nodes. It has one *channel*, an mDNS
+//! socket, per interface and IP version. A discovered address is only a hint to dial: the handshake decides whether the
+//! node belongs to the cluster. Announcements carry a *tag* derived from the secret and the cluster name. It keeps the
+//! clusters on one LAN from dialling each other, without revealing which cluster it stands for.
 //!
-//! Discovery is part of `net` rather than of the server because it deals only with addresses and sockets, and needs the
-//! secret, which does not leave `net`.
+//! Discovery is part of `net` rather than of the server because it deals only with addresses and sockets.
 //!
 //! Invariants:
 //! - No failure here stops a node. A failing interface is retried, and the others keep working.
-//! - Incoming traffic has a bounded cost. The packets read per second and interface are limited (the kernel drops the
+//! - Incoming traffic has a bounded cost. The packets read per second and channel are limited (the kernel drops the
 //!   rest, at no cost to this process), as are the nodes remembered. The table in `candidates.rs` limits how many
 //!   discovered addresses are dialled, and how often.
-//! - Outgoing traffic is bounded too: one answer per second and interface, and queries with exponential backoff.
+//! - Outgoing traffic is bounded too: one answer per second, channel and tag, and queries with exponential backoff.
 //!
 //! Why not a library: mdns-sd 0.21, the well-maintained one, caches answers without a bound, scans all of them for each
 //! new answer, and drains a socket before it checks for shutdown. One machine could permanently consume a node's memory
@@ -59,17 +58,17 @@ const QUERY_INTERVAL_INITIAL: Duration = Duration::from_secs(1);
 /// The maximum interval between queries while the node has no peer.
 const QUERY_INTERVAL_ALONE: Duration = Duration::from_secs(10);
 /// The maximum interval while the node has a peer. Members report each other's addresses, so these queries only heal
-/// long partitions. In a cluster of 100 nodes they cause at most 83 answers per second.
+/// long partitions. In a cluster of 100 nodes they cause about 83 answers per second.
 const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(120);
 /// How many of the first queries are accompanied by an unsolicited announcement, in case one is lost.
 const QUERIES_WITH_ANNOUNCEMENT: u32 = 3;
 /// The range of an answer's random delay, so that not all nodes answer at once (RFC 6762, section 6).
 const ANSWER_DELAY_MS: std::ops::Range<u64> = 20..120;
-/// The minimum interval between two answers on an interface (RFC 6762, section 6).
+/// The minimum interval between two answers on a channel (RFC 6762, section 6).
 const ANSWER_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of packets read per second and interface. A busy LAN has a few dozen.
+/// The maximum number of packets read per second and channel. A busy LAN has a few dozen.
 const PACKETS_PER_SECOND: u32 = 256;
-/// The maximum number of discovered nodes that are remembered for the status count.
+/// The maximum number of nodes in `State::found`, and of addresses that `browse` collects per socket.
 const FOUND_MAX: usize = 256;
 /// How long a node counts as found after its last announcement: a few times the maximum query interval.
 const FOUND_LIFETIME: Duration = Duration::from_secs(600);
@@ -97,7 +96,8 @@ pub struct DiscoveryStatus {
     pub state: DiscoveryState,
     /// The network interfaces in use, counted once per IP version.
     pub channels: usize,
-    /// The addresses being dialled that were discovered on the LAN or reported by a member.
+    /// The addresses being dialled that the operator did not configure: those discovered on the LAN, reported by a
+    /// member or remembered in the data directory.
     pub candidates: usize,
     /// The nodes that announced this cluster's tag in the last 10 minutes.
     pub found: usize,
@@ -177,7 +177,7 @@ impl QuerySchedule {
         }
         self.is_alone = is_alone;
         let interval_max = if is_alone { QUERY_INTERVAL_ALONE } else { QUERY_INTERVAL_MAX };
-        // Never wait longer than the maximum interval plus its jitter of 25%. That maximum is shorter without a peer.
+        // Never wait longer than the maximum interval plus its jitter of 25%.
         self.next_query_at = self.next_query_at.min(now + interval_max.mul_f64(1.25));
         if self.next_query_at > now {
             return None;
@@ -373,8 +373,8 @@ impl Net {
         state.channels = receivers.iter().map(|(channel, _)| Arc::clone(channel)).collect();
         let interfaces_changed = state.interfaces != current_interfaces;
         state.interfaces = current_interfaces;
-        // Discovery fails only if no LAN interface can send, because every Mac has some interfaces that refuse
-        // multicast.
+        // Discovery counts as failing only if no LAN interface can send. One that cannot is normal: every Mac has some
+        // interfaces that refuse multicast.
         let on_lan = || state.channels.iter().filter(|it| lans.contains(&it.index));
         let is_failing = on_lan().all(|it| it.send_failure().is_some());
         let failure = on_lan().find_map(|it| it.send_failure()).or(failure);
@@ -455,7 +455,8 @@ impl Net {
             .unreported_foreign
             .extract_if(|_, (_, first_seen)| *first_seen + BOTH_TAGS_WITHIN <= now)
             .collect();
-        // Skip a node that announced one of our tags at about the same time, or later.
+        // A node that rotates its secret announces two tags, of which we may know only one. So skip a node that
+        // announced one of our tags at about the same time, or later.
         foreign.retain(|(node, (_, first_seen))| {
             state.found.get(node).is_none_or(|found_at| *found_at + BOTH_TAGS_WITHIN < *first_seen)
         });
@@ -559,7 +560,7 @@ impl Channel {
 
     /// Returns an error message if sending has failed several times in a row.
     fn send_failure(&self) -> Option<String> {
-        /// An address that has just been assigned may be unusable for a moment.
+        /// A few failures are tolerated, because an address that has just been assigned may be unusable for a moment.
         const FAILURES_MIN: u32 = 6;
         let failures = self.failures.lock();
         let (_, error) = failures.as_ref().filter(|(count, _)| *count >= FAILURES_MIN)?;
@@ -646,8 +647,8 @@ mod tests {
         async_std::task::block_on(Net::bind(config, Arc::new(|_: &Net, _| {}))).unwrap()
     }
 
-    /// The tag differs between secrets and between the clusters of one secret, and is the same for
-    /// all nodes of a cluster.
+    /// The tag differs between secrets and between the clusters of one secret, and is the same for all nodes of a
+    /// cluster.
     #[test]
     fn a_tag_belongs_to_one_cluster() {
         let (secret, other) = (Secret::generate().unwrap(), Secret::generate().unwrap());

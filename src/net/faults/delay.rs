@@ -11,7 +11,7 @@ use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 
 use crate::net::driver::Alarm;
 
-/// The memory that one queue may hold: a link's whole send window. Further packets are dropped.
+/// The memory that one queue may use: about a link's whole send window. Further packets are dropped.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 /// One UDP packet, in either direction.

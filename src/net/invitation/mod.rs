@@ -62,8 +62,8 @@ const MESSAGE_BYTES_MAX: usize = 4096;
 /// How long a guest waits for a connection, and then for message 2.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The timeout for the messages on one connection. It includes the time in which the guest waits for its other
-/// addresses before it sends its proof.
+/// The timeout for the messages on one connection. It exceeds twice `CONNECT_TIMEOUT`, because a guest sends its proof
+/// only after all of its addresses have answered or failed, and the inviter must wait that long.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause after a failed `accept`, such as with too many open files.
@@ -106,7 +106,7 @@ pub(crate) type JoinAttempt = (Option<String>, SocketAddr);
 /// Why a guest failed to redeem its code.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum RedeemError {
-    /// No address has an invitation with the code's public part.
+    /// No inviter accepted or rejected the code. Usually no address has an invitation with the code's public part.
     NoInviter(InviterFailures),
     WrongCode,
 }
@@ -167,7 +167,7 @@ impl Invitation {
         future::or(verify, expiry).await
     }
 
-    /// Accepts guests, and forwards each one's session and proof to `proofs`. Never completes.
+    /// Accepts guests, and forwards each one's connection and proof to `proofs`. Never completes.
     async fn accept_guests(&self, proofs: Sender<(Session, Vec<u8>)>) {
         let (inviter_id, permits) = (fastrand::u64(..), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
         loop {
@@ -197,7 +197,7 @@ pub(crate) async fn redeem(
     addresses: &[SocketAddr],
 ) -> Result<(SocketAddr, Vec<u8>), RedeemError> {
     let spawn = |address: &SocketAddr| (*address, task::spawn(exchange_keys(*address, code)));
-    // Sessions are keyed by the inviter's id, so that an inviter with several addresses gets only one proof.
+    // Connections are stored by the inviter's id, so that an inviter with several addresses gets only one proof.
     let (mut inviters, mut failures) = (BTreeMap::new(), InviterFailures::default());
     for (address, key_exchange) in addresses.iter().map(spawn).collect::<Vec<_>>() {
         match key_exchange.await {
@@ -224,12 +224,13 @@ pub(crate) async fn redeem(
 
 /// Returns the addresses of all nodes, of any cluster, that a node at `listen` would discover on the LAN.
 pub(crate) async fn browse(mut listen: SocketAddr) -> Vec<SocketAddr> {
-    // With port 0, no address is left out as our own. The inviter may run on this machine, at our port.
+    // Discovery leaves out our own address, but the inviter may run on this machine, at our port. With port 0, no
+    // address counts as our own.
     listen.set_port(0);
     super::discovery::browse(listen, &[]).await.into_keys().collect()
 }
 
-/// The guest's part of messages 1 and 2. Returns the inviter's id and the session.
+/// The guest's part of messages 1 and 2. Returns the inviter's id and the connection.
 async fn exchange_keys(
     address: SocketAddr,
     code: Code,
@@ -252,7 +253,7 @@ async fn exchange_keys(
     Ok((*inviter_id, Session::new(stream, address, spake2, their_message).map_err(to_failure)?))
 }
 
-/// The inviter's part of messages 1 to 3. Returns the session and the guest's unchecked proof.
+/// The inviter's part of messages 1 to 3. Returns the connection and the guest's unchecked proof.
 async fn answer_guest(
     mut stream: TcpStream,
     address: SocketAddr,
@@ -306,7 +307,7 @@ impl Session {
         bytes
     }
 
-    /// Returns `None` if the message was not encrypted with this session's key.
+    /// Returns `None` if the message was not encrypted with this connection's key.
     fn decrypt(&self, from: Side, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
         self.key.open_in_place(from.nonce(), Aad::empty(), &mut bytes).ok().map(|it| it.to_vec())
     }

@@ -74,6 +74,8 @@ fn other_invitations_and_noise_cost_no_guess() {
         join(other_code, &[address]),
         Err(RedeemError::NoInviter(InviterFailures([(address, InviterFailure::OtherCode)].into())))
     );
+    // This is the only wrong guess. It counts once although the address is listed twice, and not at all at the other
+    // invitation.
     assert_eq!(join(guess(1), &[address, other, address]), Err(RedeemError::WrongCode));
     assert_eq!(join(code(), &[other, address]).as_deref(), Ok(PAYLOAD));
     assert_eq!(join(other_code, &[other]).as_deref(), Ok(PAYLOAD));
