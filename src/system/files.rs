@@ -1,7 +1,7 @@
 //! Shares the process's limit on open files between clients and the node's own needs, so that a flood of connections
 //! cannot leave the node without file descriptors.
 //!
-//! A fixed *reserve* is set aside for the node. Clients get the rest, minus any `ExtraFiles`.
+//! A *reserve* is set aside for the node. Clients get the rest, minus any `ExtraFiles`.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -100,7 +100,7 @@ pub(crate) fn process_nanos(process: u32) -> Option<u64> {
 }
 
 /// Returns the busy time and the total time of all cores, in nanoseconds. Busy time includes that stolen by the
-/// hypervisor. `None` outside Linux.
+/// hypervisor, but not that spent in interrupts. `None` outside Linux.
 pub(crate) fn machine_nanos() -> Option<[u64; 2]> {
     let text = fs::read_to_string("/proc/stat").ok()?;
     let ticks = Vec::from_iter(text.split_whitespace().skip(1).take(8).flat_map(str::parse::<u64>));
@@ -183,8 +183,8 @@ pub(crate) fn is_clutter(name: &str) -> bool {
         || NAMES.iter().any(|it| it.eq_ignore_ascii_case(name))
 }
 
-/// If a directory is absent, empty, or has only files that are [clutter](is_clutter), returns those files. Otherwise
-/// returns `None`.
+/// If a directory is absent, empty, or has only files that are [clutter](is_clutter), returns those files. Returns
+/// `None` if it has any other file, or any subdirectory.
 pub(crate) fn only_clutter(directory: &Path) -> io::Result<Option<Vec<PathBuf>>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Some(Vec::new())),

@@ -90,8 +90,8 @@ pub(crate) fn exposed_mode(file: &File) -> io::Result<Option<u32>> {
     Ok(Some(file.metadata()?.permissions().mode() & 0o777).filter(|mode| mode & 0o077 != 0))
 }
 
-/// Detects that this process is root and would lock another account out, by creating root's files in the directory of
-/// `file`. Returns the affected directory and that account's name.
+/// Detects that this process is root, and that creating `file` or others beside it would lock out the account that
+/// normally uses them. Returns the affected directory and that account's name.
 ///
 /// The account is the owner of `file`. If `file` does not exist, it is the owner of the nearest existing ancestor, but
 /// only if that is a service account.
@@ -147,8 +147,8 @@ pub(crate) fn sync_data(file: &File) -> io::Result<()> {
 }
 
 /// Retries with plain `fsync` if the sync was unsupported. On macOS, Rust syncs with `F_FULLFSYNC`, which some file
-/// systems lack, such as SMB. Any other error is returned, because a second sync could succeed although the data is
-/// lost.
+/// systems lack, such as SMB. Any other error is returned: after a failed sync the kernel may have dropped the data,
+/// and a second sync would then report success.
 fn fall_back_to_fsync(file: &File, error: io::Error) -> io::Result<()> {
     let unsupported = [Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOTTY, Errno::INVAL];
     if Errno::from_io_error(&error).is_some_and(|it| unsupported.contains(&it)) {
