@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
 
-/// The size limit of a configuration, secret or password file, all of which are a few lines long.
+/// The size limit of a short text file, such as a configuration, a secret, a password or a TLS certificate.
 pub(crate) const SMALL_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads and decodes a text file of at most `bytes_max` bytes.
@@ -164,7 +164,8 @@ fn parse_port(text: &str) -> Result<u16, String> {
     text.parse().map_err(|_| format!("{text:?} is not a port: expected 0 to 65535"))
 }
 
-/// Returns the prefix of an id that is displayed. It suffices to name a member in a command.
+/// Returns the first 8 characters of an id, which is the form that is displayed. Commands accept such a prefix as a
+/// member's name if it is unique.
 pub(crate) fn short_id(id: impl fmt::Display) -> String {
     format!("{:.8}", id.to_string())
 }
