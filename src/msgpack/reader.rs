@@ -88,12 +88,12 @@ impl<'de> Reader<'de> {
     #[inline(never)]
     fn enter_array(&mut self) -> Result<Items<'_, 'de>> {
         let length = parse::read_array_len(&mut self.rest).map_err(fail)?;
-        self.enter(length)
+        self.enter_items(length)
     }
 
     /// Enters an array or map of `length` items, after checking the depth limit. Each item takes at least a byte, so a
     /// `length` beyond the remaining input is refused before a visitor allocates for it.
-    fn enter(&mut self, length: u32) -> Result<Items<'_, 'de>> {
+    fn enter_items(&mut self, length: u32) -> Result<Items<'_, 'de>> {
         if self.depth_left <= 1 {
             return Err(fail(Cause::DepthLimitExceeded));
         } else if length as usize > self.rest.len() {
@@ -201,7 +201,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         let length = parse::read_map_len(&mut self.rest).map_err(fail)?;
-        let mut items = self.enter(length)?;
+        let mut items = self.enter_items(length)?;
         let value = visitor.visit_map(&mut items)?;
         items.leave()?;
         Ok(value)
