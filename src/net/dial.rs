@@ -93,7 +93,7 @@ struct DialTask<'a> {
     members_only: bool,
     /// The peer that was last found at the address.
     known_peer: Option<NodeId>,
-    was_dialled: bool,
+    dialled_current_link: bool,
     backoff: DialBackoff,
 }
 
@@ -106,7 +106,7 @@ impl<'a> DialTask<'a> {
             task_id,
             members_only: known_peer.is_some(),
             known_peer,
-            was_dialled: false,
+            dialled_current_link: false,
             backoff: DialBackoff::new(),
         }
     }
@@ -149,12 +149,12 @@ impl<'a> DialTask<'a> {
     /// Pauses after the loss of a link that lasted for `lifetime`.
     async fn back_off_after_link(&mut self, lifetime: Duration) {
         // Reset the backoff, unless this task dialled the link and it broke right away.
-        if lifetime > BACKOFF_MAX || !self.was_dialled {
+        if lifetime > BACKOFF_MAX || !self.dialled_current_link {
             self.backoff = DialBackoff::new();
         }
         let refused = false;
         self.net.pause(self.backoff.next_pause(refused)).await;
-        self.was_dialled = false;
+        self.dialled_current_link = false;
     }
 
     /// Dials once, and backs off if that brings no new link. Returns `Break` if the task should end.
@@ -178,7 +178,7 @@ impl<'a> DialTask<'a> {
                 net.inner.unlinked.clear(address, None);
                 self.known_peer = Some(peer);
                 if matches!(outcome, ConnectOutcome::Linked(_)) && net.is_linked(peer) {
-                    self.was_dialled = true;
+                    self.dialled_current_link = true;
                     return ControlFlow::Continue(());
                 }
                 self.confirm_peer();

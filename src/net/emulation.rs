@@ -214,7 +214,7 @@ impl Emulation {
         let mut state = self.0.state.lock();
         let first_due_before = state.first_due();
         for contents in transmit.contents.chunks(packet_size) {
-            state.offer(&self.0, now, transmit, contents);
+            state.decide_fate(&self.0, now, transmit, contents);
         }
         // The delivery task has to reset its timer only if the earliest due time has become earlier.
         let delivery_waker = match (first_due_before, state.first_due()) {
@@ -292,7 +292,13 @@ impl State {
     }
 
     /// Lets the link decide whether one packet is dropped, and queues it for delivery if not.
-    fn offer(&mut self, shared: &Shared, now: Instant, transmit: &Transmit<'_>, contents: &[u8]) {
+    fn decide_fate(
+        &mut self,
+        shared: &Shared,
+        now: Instant,
+        transmit: &Transmit<'_>,
+        contents: &[u8],
+    ) {
         let schedule_time = now.saturating_duration_since(self.schedule_start);
         let address = canonical(transmit.destination);
         let has_own_link = self.links.len() < LINKS_MAX || self.links.contains_key(&address);
@@ -398,7 +404,12 @@ mod tests {
     }
 
     /// Sends `contents` through the emulation, in packets of `segment` bytes. Returns how many packets left at once.
-    fn offer(emulation: &Emulation, to: &str, contents: &[u8], segment: Option<usize>) -> usize {
+    fn send_packets(
+        emulation: &Emulation,
+        to: &str,
+        contents: &[u8],
+        segment: Option<usize>,
+    ) -> usize {
         let sent = std::cell::Cell::new(0);
         let transmit = Transmit {
             destination: to.parse().unwrap(),
@@ -418,7 +429,7 @@ mod tests {
     #[test]
     fn loss_applies_to_each_packet_of_a_batch() {
         let lossy = emulation("[default]\nloss = '50%'");
-        let sent = offer(&lossy, "127.0.0.1:1", &[0; 100 * 1000 + 1], Some(1000));
+        let sent = send_packets(&lossy, "127.0.0.1:1", &[0; 100 * 1000 + 1], Some(1000));
         let count = lossy.count();
         assert_eq!(count.offered, 101);
         assert_eq!(sent as u64 + count.lost, 101);
@@ -430,7 +441,7 @@ mod tests {
         let slow = emulation("[default]\nlatency = '10s'\n[[link]]\nfrom=0\nto=1\nlatency='5s'");
         slow.place("127.0.0.1:1".parse().unwrap(), 1);
         for (to, byte) in [("127.0.0.1:2", 2), ("127.0.0.1:1", 1), ("127.0.0.1:1", 11)] {
-            assert_eq!(offer(&slow, to, &[byte], None), 0);
+            assert_eq!(send_packets(&slow, to, &[byte], None), 0);
         }
         let mut state = slow.0.state.lock();
         assert!(state.take_due(Instant::now()).is_empty());
@@ -445,7 +456,7 @@ mod tests {
     #[test]
     fn a_late_timer_shows_in_the_delays() {
         let (slow, minute) = (emulation("[default]\nlatency = '60s'"), Duration::from_secs(60));
-        offer(&slow, "127.0.0.1:1", &[0; DELAY_SAMPLES_MAX + 1], Some(1));
+        send_packets(&slow, "127.0.0.1:1", &[0; DELAY_SAMPLES_MAX + 1], Some(1));
         let (due, _) = *slow.0.state.lock().delayed.keys().next().unwrap();
         slow.0.state.lock().take_due(due + 3 * minute);
         assert_eq!(slow.delays(), [(minute, 4 * minute); DELAY_SAMPLES_MAX]);
@@ -457,11 +468,11 @@ mod tests {
     fn the_partition_schedule_starts_at_begin() {
         let split = emulation("[[partition]]\nfrom = 0\nto = 1\nstart = '2s'\nfor = '1h'");
         split.place("[::ffff:127.0.0.1]:1".parse().unwrap(), 1);
-        assert_eq!(offer(&split, "127.0.0.1:1", &[1], None), 1);
+        assert_eq!(send_packets(&split, "127.0.0.1:1", &[1], None), 1);
         split.begin(Instant::now().checked_sub(Duration::from_secs(3)).unwrap());
-        assert_eq!(offer(&split, "127.0.0.1:1", &[1], None), 0);
+        assert_eq!(send_packets(&split, "127.0.0.1:1", &[1], None), 0);
         assert_eq!(split.count().cut, 1);
-        assert_eq!(offer(&split, "127.0.0.1:2", &[1], None), 1, "others are not cut off");
+        assert_eq!(send_packets(&split, "127.0.0.1:2", &[1], None), 1, "others are not cut off");
     }
 
     #[test]
@@ -469,8 +480,8 @@ mod tests {
         let cut = "[addresses]\n0 = '127.0.0.1:9'\n1 = '127.0.0.1:1'\n[[partition]]\nfrom = 0\nto = 1\n\
                    start = '0s'\nfor = '1h'";
         let cut = emulation(cut);
-        assert_eq!(offer(&cut, "127.0.0.1:1", &[1], None), 0);
-        assert_eq!(offer(&cut, "127.0.0.1:2", &[1], None), 1, "others are not cut off");
+        assert_eq!(send_packets(&cut, "127.0.0.1:1", &[1], None), 0);
+        assert_eq!(send_packets(&cut, "127.0.0.1:2", &[1], None), 1, "others are not cut off");
     }
 
     #[test]
@@ -478,7 +489,7 @@ mod tests {
         let slow = emulation("[default]\nlatency = '60s'");
         let packet = vec![0; 60_000];
         for _ in 0..DELAYED_BYTES_MAX / packet.len() + 10 {
-            offer(&slow, "127.0.0.1:1", &packet, None);
+            send_packets(&slow, "127.0.0.1:1", &packet, None);
         }
         assert_eq!(slow.count().queue_full, 10);
         assert!(slow.0.state.lock().delayed_bytes <= DELAYED_BYTES_MAX);

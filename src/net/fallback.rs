@@ -39,7 +39,7 @@ struct State {
 
 /// Whether `link` should send a relayed packet of this size in its sideband. Starts a check in the background, unless
 /// one is running or a recent one used probes that were large enough.
-pub(super) fn sideband_carries(link: &Arc<Link>, bytes: usize) -> bool {
+pub(super) fn should_use_sideband(link: &Arc<Link>, bytes: usize) -> bool {
     // A link that is itself relayed has no UDP path to its peer, and one below wire level 24 has no sideband.
     if link.hops() > 1 || !link.has_sideband() {
         return false;
@@ -75,7 +75,7 @@ async fn check_sideband(link: Arc<Link>, probe_bytes: usize, was_blocked: bool) 
                 received_before = packets_received();
                 elicit_ack(&link);
             }
-            link.send_sideband(link.addresses, probe.packet());
+            link.send_sideband(link.sideband_addresses, probe.packet());
             pause(OUTAGE_POLL_INTERVAL).await;
         }
         pause(2 * link.round_trip()).await;

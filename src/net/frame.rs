@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_of_four_gigabytes_is_refused_before_it_costs_memory() {
+    fn a_frame_of_two_gigabytes_is_refused_before_it_costs_memory() {
         let mut reader = FrameReader::new(1 << 20);
         reader.feed(Bytes::from_static(&[0xff, 0xff]));
         assert_eq!(reader.next().unwrap(), None);

@@ -43,7 +43,7 @@ use super::probes::Probes;
 use super::sideband::{Addresses, Keys, Packet};
 use super::socket::Socket;
 use super::tuning::{EXCHANGES_MAX, LONG_LIVED_EXCHANGE_COUNT};
-use super::tunnels::Route;
+use super::tunnels::RelayRoute;
 use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
@@ -105,9 +105,9 @@ pub(super) struct Link {
     /// The peer's own address, even if the link is relayed.
     pub(super) address: SocketAddr,
     /// The route through a relay; `None` for a direct link.
-    pub(super) route: Option<Route>,
+    pub(super) route: Option<RelayRoute>,
     /// The connection's remote and local address, as the socket reports them.
-    pub(super) addresses: Addresses,
+    pub(super) sideband_addresses: Addresses,
     /// The keys that authenticate sideband packets; `None` below wire level 24.
     sideband_keys: Option<Keys>,
     /// The sideband probes that await their echo.
@@ -253,7 +253,7 @@ impl Link {
             uptime,
             address: net.real_address(connection.remote_address()),
             route: net.inner.tunnels.route(connection.remote_address()),
-            addresses: Addresses {
+            sideband_addresses: Addresses {
                 remote: connection.remote_address(),
                 local: connection.local_ip(),
             },
@@ -316,7 +316,7 @@ impl Link {
     }
 
     /// Sends a sideband packet to the peer through a relay.
-    pub(super) fn send_sideband_via(&self, route: &Route, packet: Packet<'_>) {
+    pub(super) fn send_sideband_via(&self, route: &RelayRoute, packet: Packet<'_>) {
         if let (Some(keys), Some(carrier)) = (&self.sideband_keys, route.carrier.upgrade()) {
             carrier.carry(self.peer, &keys.seal(packet));
         }

@@ -645,7 +645,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_of_four_gigabytes_ends_the_link() {
+    fn a_frame_of_two_gigabytes_ends_the_link() {
         let (secret, node) = first_node();
         let rogue = Rogue::connect_and_link(&secret, &node, &[0xff; 100]);
         let reason = node.wait_down(node.wait_up("rogue"));

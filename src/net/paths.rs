@@ -106,7 +106,7 @@ impl Net {
         let link = self.link(peer).filter(|it| it.route.is_none())?;
         Some(async move {
             let (probe, sent_at) = (link.probes.new_probe(0), Instant::now());
-            link.send_sideband(link.addresses, probe.packet());
+            link.send_sideband(link.sideband_addresses, probe.packet());
             probe.echoed().await;
             sent_at.elapsed()
         })

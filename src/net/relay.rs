@@ -24,14 +24,14 @@ use std::time::{Duration, Instant};
 use futures_lite::future;
 use serde::{Deserialize, Serialize};
 
-use super::fallback::sideband_carries;
+use super::fallback::should_use_sideband;
 use super::hello::{CloseCode, CloseReason};
 use super::link::Link;
 use super::listener::{ConnectOutcome, hello_timeout};
 use super::paths::{PROBE_INTERVAL, PathCost};
 use super::sideband::{Kind, Packet};
 use super::tuning::{IDLE_TIMEOUT, LOOPBACK_PACKET_BYTES};
-use super::tunnels::{Carrier, Remote, Route, Tunnels};
+use super::tunnels::{Carrier, RelayRoute, Remote, Tunnels};
 use super::wait::cancel_on;
 use super::{Net, driver};
 use crate::lock::Mutex;
@@ -53,7 +53,7 @@ const HOPS_MAX: u8 = 8;
 const CONCURRENT_TASKS_MAX: usize = 64;
 /// How many series of probes a route gets each time that its relay's peer list offers it. There are several, because
 /// probing then resumes only with the relay's next list, and that query waits behind those of all other peers.
-const SERIES_PER_ANSWER: usize = 3;
+const PROBE_SERIES_PER_PEER_LIST: usize = 3;
 /// A sum of ids that matches no node's, which forces an answer to a `Frame::Ask`.
 const FORCE_ANSWER_SUM: u128 = 0;
 /// The bit of a packet's first byte that marks a QUIC long header. Handshake packets and sideband packets have it.
@@ -191,7 +191,8 @@ impl Net {
 
     /// Closes the relayed links that ran over the link `ended`.
     pub(super) fn close_links_relayed_over(&self, ended: &Arc<Link>) {
-        let is_carried = |it: &Route| std::ptr::addr_eq(it.carrier.as_ptr(), Arc::as_ptr(ended));
+        let is_carried =
+            |it: &RelayRoute| std::ptr::addr_eq(it.carrier.as_ptr(), Arc::as_ptr(ended));
         for link in self.links().iter().filter(|link| link.route.as_ref().is_some_and(is_carried)) {
             link.close(&CloseReason::new(CloseCode::Unanswered, "the link to its relay has ended"));
             self.inner.relays.recently_cut_off.lock().insert(link.peer, self.now());
@@ -200,7 +201,7 @@ impl Net {
 
     /// Handles a packet that came by `route`, in the relay exchange. A QUIC packet goes to the route's tunnel, which is
     /// opened if necessary. A probe or an echo is handled without opening a tunnel.
-    fn receive_via(&self, route: Route, bytes: &[u8]) {
+    fn receive_via(&self, route: RelayRoute, bytes: &[u8]) {
         let Some(packet) = Packet::parse(bytes) else {
             return self.inner.tunnels.deliver(route, bytes);
         };
@@ -267,7 +268,7 @@ impl Net {
 
     /// Probes `route` if it could beat `link`, and dials it if it does. As long as the route could win, its relay is
     /// queried again, which repeats the comparison.
-    fn compare_route(&self, link: Arc<Link>, relay: &Arc<Link>, route: Route) {
+    fn compare_route(&self, link: Arc<Link>, relay: &Arc<Link>, route: RelayRoute) {
         let (key, hops) = ((link.peer, relay.peer), route.to.hops);
         let is_other_relay = can_change_relay(&link) && link.relay() != Some(relay.peer);
         if !is_other_relay || !best_case_path(relay, hops).beats(link.path_cost()) {
@@ -295,7 +296,7 @@ impl Net {
     }
 
     /// Whether `route` beats `link` in one of a few series of probes.
-    async fn route_wins(&self, route: &Route, link: &Link) -> bool {
+    async fn route_wins(&self, route: &RelayRoute, link: &Link) -> bool {
         if route.to.hops == link.hops() {
             // Wait until the link is older than the handshake's timeout. Before that, `admit_unless_linked` does not
             // compare round trips, and would refuse the new link.
@@ -303,7 +304,7 @@ impl Net {
         }
         // Start at a random time. If all links moved at once, their handshakes would slow down each other's probes.
         self.pause(PROBE_INTERVAL.mul_f64(fastrand::f64())).await;
-        for _ in 0..SERIES_PER_ANSWER {
+        for _ in 0..PROBE_SERIES_PER_PEER_LIST {
             if self
                 .is_better_path(link, route.to.hops, |probe| link.send_sideband_via(route, probe))
                 .await
@@ -317,7 +318,7 @@ impl Net {
 
     /// Spawns an attempt to link to a node over `route`. The relay is queried again after each attempt, until the node
     /// is reached.
-    fn spawn_attempt(&self, route: Route) {
+    fn spawn_attempt(&self, route: RelayRoute) {
         let Remote { node, hops, .. } = route.to;
         if node == self.node_id() || hops > HOPS_MAX {
             return;
@@ -344,7 +345,7 @@ impl Net {
 
     /// Dials a node through its relay, after trying its direct address if it `is_new`. Returns the pause before the
     /// next attempt.
-    async fn dial_via_relay(&self, route: &Route, is_new: bool) -> Duration {
+    async fn dial_via_relay(&self, route: &RelayRoute, is_new: bool) -> Duration {
         let alias = self.open_tunnel(route);
         let direct = is_new.then_some(route.to.address);
         for address in direct.into_iter().chain(alias) {
@@ -370,7 +371,7 @@ impl Net {
     }
 
     /// Opens a tunnel for `route`, and returns its *alias*: the made-up address at which QUIC dials through it.
-    fn open_tunnel(&self, route: &Route) -> Option<SocketAddr> {
+    fn open_tunnel(&self, route: &RelayRoute) -> Option<SocketAddr> {
         self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into())
     }
 
@@ -413,8 +414,8 @@ fn send_frame(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
 /// and hops, which the receiver needs to build the route back.
 fn send_packet(link: &Arc<Link>, packet: Packet<'_>, frame: &Frame<'_>) {
     let has_short_header = packet.body.first().is_some_and(|byte| *byte < LONG_HEADER_BIT);
-    if sideband_carries(link, packet.body.len()) && has_short_header {
-        link.send_sideband(link.addresses, packet);
+    if should_use_sideband(link, packet.body.len()) && has_short_header {
+        link.send_sideband(link.sideband_addresses, packet);
     } else {
         send_frame(link, frame);
     }
@@ -425,11 +426,11 @@ fn describe_peer(link: &Link) -> Remote {
 }
 
 /// Builds the route through `relay` to a node that the relay has described.
-fn route_through(relay: &Arc<Link>, mut to: Remote) -> Route {
+fn route_through(relay: &Arc<Link>, mut to: Remote) -> RelayRoute {
     to.hops = to.hops.saturating_add(relay.hops());
     // A node that the relay reaches on loopback runs on the relay's machine.
     if to.address.ip().is_loopback() && !relay.address.ip().is_loopback() {
         to.address.set_ip(relay.address.ip());
     }
-    Route { relay: relay.peer, to, carrier: Arc::<Link>::downgrade(relay) }
+    RelayRoute { relay: relay.peer, to, carrier: Arc::<Link>::downgrade(relay) }
 }

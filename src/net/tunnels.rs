@@ -48,7 +48,7 @@ pub(super) trait Carrier: Send + Sync {
 
 /// The route to a node through a relay.
 #[derive(Clone, Debug)]
-pub(super) struct Route {
+pub(super) struct RelayRoute {
     pub(super) relay: NodeId,
     pub(super) to: Remote,
     pub(super) carrier: Weak<dyn Carrier>,
@@ -67,7 +67,7 @@ pub(super) struct Tunnels {
 struct Table {
     /// The routes by alias, each with the time when its tunnel was last *active*: opened for a dial, or given a
     /// received packet. Sending does not count.
-    tunnels_by_alias: BTreeMap<Ipv4Addr, (Route, Instant)>,
+    tunnels_by_alias: BTreeMap<Ipv4Addr, (RelayRoute, Instant)>,
     last_alias: u32,
 }
 
@@ -85,16 +85,17 @@ impl Tunnels {
 
     /// Returns the alias of a route, and opens a tunnel for it if necessary. Returns `None` if there are too many
     /// tunnels.
-    pub(super) fn open(&self, route: Route) -> Option<Ipv4Addr> {
+    pub(super) fn open(&self, route: RelayRoute) -> Option<Ipv4Addr> {
         let (Table { tunnels_by_alias: tunnels, last_alias }, now) =
             (&mut *self.table.lock(), Instant::now());
-        let is_same =
-            |other: &Route| other.to.node == route.to.node && other.carrier.ptr_eq(&route.carrier);
+        let is_same = |other: &RelayRoute| {
+            other.to.node == route.to.node && other.carrier.ptr_eq(&route.carrier)
+        };
         if let Some((alias, tunnel)) = tunnels.iter_mut().find(|(_, (other, _))| is_same(other)) {
             *tunnel = (route, now);
             return Some(*alias);
         }
-        tunnels.retain(|_, (_, last_used)| now.duration_since(*last_used) < TUNNEL_IDLE_MAX);
+        tunnels.retain(|_, (_, last_active)| now.duration_since(*last_active) < TUNNEL_IDLE_MAX);
         *last_alias = *last_alias % ALIAS_MAX + 1;
         let alias = Some(Ipv4Addr::from(*last_alias)).filter(|_| tunnels.len() < TUNNELS_MAX)?;
         tunnels.insert(alias, (route, now));
@@ -102,7 +103,7 @@ impl Tunnels {
     }
 
     /// Returns the route behind `address`, if that is the alias of an open tunnel.
-    pub(super) fn route(&self, address: SocketAddr) -> Option<Route> {
+    pub(super) fn route(&self, address: SocketAddr) -> Option<RelayRoute> {
         let alias = alias_of(address)?;
         self.table.lock().tunnels_by_alias.get(&alias).map(|(route, _)| route.clone())
     }
@@ -118,14 +119,18 @@ impl Tunnels {
     }
 
     /// Returns the route to `node` through `carrier`, if it has an open tunnel.
-    pub(super) fn route_via(&self, carrier: &Weak<dyn Carrier>, node: NodeId) -> Option<Route> {
+    pub(super) fn route_via(
+        &self,
+        carrier: &Weak<dyn Carrier>,
+        node: NodeId,
+    ) -> Option<RelayRoute> {
         let table = self.table.lock();
         let mut routes = table.tunnels_by_alias.values().map(|(route, _)| route);
         routes.find(|it| it.to.node == node && it.carrier.ptr_eq(carrier)).cloned()
     }
 
     /// Queues a packet that has come by `route` for quinn, and opens a tunnel for the route if necessary.
-    pub(super) fn deliver(&self, route: Route, packet: &[u8]) {
+    pub(super) fn deliver(&self, route: RelayRoute, packet: &[u8]) {
         let Some(alias) = self.open(route) else { return };
         let mut inbox = self.inbox.lock();
         if inbox.len() < INBOX_MAX {

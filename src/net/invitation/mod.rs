@@ -77,7 +77,7 @@ enum Side {
 }
 
 /// A connection whose ends have the same key if they have the same code.
-struct Session {
+struct KeyedConnection {
     stream: TcpStream,
     address: SocketAddr,
     key: LessSafeKey,
@@ -129,29 +129,29 @@ impl Invitation {
         guests_max: usize,
         mut report: impl FnMut(JoinAttempt),
     ) -> InvitationEnd {
-        let (sender, proofs) = channel::bounded::<(Session, Vec<u8>)>(CONNECTIONS_MAX);
+        let (sender, proofs) = channel::bounded::<(KeyedConnection, Vec<u8>)>(CONNECTIONS_MAX);
         let verify = async {
             let (mut admitted, mut wrong_guesses) = (0, 0);
             while admitted < guests_max
                 && wrong_guesses < GUESSES_MAX
-                && let Ok((mut session, proof)) = proofs.recv().await
+                && let Ok((mut connection, proof)) = proofs.recv().await
             {
                 if self.deadline.has_passed() {
                     return InvitationEnd::Expired;
                 }
-                let name = session.decrypt(Side::Guest, proof);
+                let name = connection.decrypt(Side::Guest, proof);
                 let reply = if name.is_some() {
                     admitted += 1;
-                    session.encrypt(Side::Inviter, payload)
+                    connection.encrypt(Side::Inviter, payload)
                 } else {
                     wrong_guesses += 1;
                     Vec::new()
                 };
                 // The attempt counts even if sending fails, because the guest may have read the reply.
-                let _ = timeout(EXCHANGE_TIMEOUT, send(&mut session.stream, &reply)).await;
+                let _ = timeout(EXCHANGE_TIMEOUT, send(&mut connection.stream, &reply)).await;
                 report((
                     name.map(|name| String::from_utf8_lossy(&name).into_owned()),
-                    session.address,
+                    connection.address,
                 ));
             }
             if admitted == guests_max {
@@ -168,7 +168,7 @@ impl Invitation {
     }
 
     /// Accepts guests, and forwards each one's connection and proof to `proofs`. Never completes.
-    async fn accept_guests(&self, proofs: Sender<(Session, Vec<u8>)>) {
+    async fn accept_guests(&self, proofs: Sender<(KeyedConnection, Vec<u8>)>) {
         let (inviter_id, permits) = (fastrand::u64(..), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
         loop {
             let permit = permits.acquire_arc().await;
@@ -201,22 +201,22 @@ pub(crate) async fn redeem(
     let (mut inviters, mut failures) = (BTreeMap::new(), InviterFailures::default());
     for (address, key_exchange) in addresses.iter().map(spawn).collect::<Vec<_>>() {
         match key_exchange.await {
-            Ok((inviter_id, session)) => _ = inviters.entry(inviter_id).or_insert(session),
+            Ok((inviter_id, connection)) => _ = inviters.entry(inviter_id).or_insert(connection),
             Err(failure) => _ = failures.0.insert(address, failure),
         }
     }
     let mut is_code_wrong = false;
-    for mut session in inviters.into_values().take(INVITERS_MAX) {
-        let proof = session.encrypt(Side::Guest, name.as_bytes());
+    for mut connection in inviters.into_values().take(INVITERS_MAX) {
+        let proof = connection.encrypt(Side::Guest, name.as_bytes());
         let exchange = async {
-            send(&mut session.stream, &proof).await?;
-            receive(&mut session.stream).await
+            send(&mut connection.stream, &proof).await?;
+            receive(&mut connection.stream).await
         };
         let reply = timeout(EXCHANGE_TIMEOUT, exchange).await;
-        match reply.map(|reply| session.decrypt(Side::Inviter, reply)) {
-            Ok(Some(payload)) => return Ok((session.address, payload)),
+        match reply.map(|reply| connection.decrypt(Side::Inviter, reply)) {
+            Ok(Some(payload)) => return Ok((connection.address, payload)),
             Ok(None) => is_code_wrong = true,
-            Err(_) => _ = failures.0.insert(session.address, InviterFailure::Interrupted),
+            Err(_) => _ = failures.0.insert(connection.address, InviterFailure::Interrupted),
         }
     }
     Err(if is_code_wrong { RedeemError::WrongCode } else { RedeemError::NoInviter(failures) })
@@ -234,7 +234,7 @@ pub(crate) async fn browse(mut listen: SocketAddr) -> Vec<SocketAddr> {
 async fn exchange_keys(
     address: SocketAddr,
     code: Code,
-) -> Result<([u8; 8], Session), InviterFailure> {
+) -> Result<([u8; 8], KeyedConnection), InviterFailure> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     let mut stream =
         connected.map_err(|error| InviterFailure::from_connect_error(&error, address))?;
@@ -250,7 +250,10 @@ async fn exchange_keys(
     }
     let (inviter_id, their_message) =
         reply.split_first_chunk().ok_or(InviterFailure::OtherProgram)?;
-    Ok((*inviter_id, Session::new(stream, address, spake2, their_message).map_err(to_failure)?))
+    Ok((
+        *inviter_id,
+        KeyedConnection::new(stream, address, spake2, their_message).map_err(to_failure)?,
+    ))
 }
 
 /// The inviter's part of messages 1 to 3. Returns the connection and the guest's unchecked proof.
@@ -259,7 +262,7 @@ async fn answer_guest(
     address: SocketAddr,
     code: Code,
     inviter_id: u64,
-) -> io::Result<(Session, Vec<u8>)> {
+) -> io::Result<(KeyedConnection, Vec<u8>)> {
     let request = receive(&mut stream).await?;
     let rest = request.strip_prefix(MAGIC).ok_or(ErrorKind::InvalidData)?;
     let Some(their_message) = rest.strip_prefix(&code.public_part()) else {
@@ -267,10 +270,10 @@ async fn answer_guest(
         return Err(ErrorKind::InvalidData.into());
     };
     let (spake2, our_message) = start_spake2(Side::Inviter, code);
-    let mut session = Session::new(stream, address, spake2, their_message)?;
-    send(&mut session.stream, &[&inviter_id.to_be_bytes()[..], &our_message].concat()).await?;
-    let proof = receive(&mut session.stream).await?;
-    Ok((session, proof))
+    let mut connection = KeyedConnection::new(stream, address, spake2, their_message)?;
+    send(&mut connection.stream, &[&inviter_id.to_be_bytes()[..], &our_message].concat()).await?;
+    let proof = receive(&mut connection.stream).await?;
+    Ok((connection, proof))
 }
 
 /// Starts the key exchange with `code` as the password. Returns its state, and the message for the other side.
@@ -283,7 +286,7 @@ fn start_spake2(side: Side, code: Code) -> (Spake2<Ed25519Group>, Vec<u8>) {
     }
 }
 
-impl Session {
+impl KeyedConnection {
     /// Finishes the key exchange. Fails only if the other side's message is malformed; a wrong code just gives another
     /// key.
     fn new(
