@@ -25,7 +25,7 @@ use crate::protocol::shard::Shard;
 use crate::protocol::strong::mode::LEAVE_OUT_AFTER;
 use crate::protocol::wire::member::State;
 
-/// The minimum interval between passes. It applies while a request waits for a replica.
+/// The minimum interval between passes. It applies while a request waits for a replica or is about to be hedged.
 pub(crate) const PASS_INTERVAL_MIN: Duration = Duration::from_millis(5);
 
 /// The intervals between passes while a move or switch is in progress, and while none is.
@@ -39,8 +39,8 @@ const SETTLE_TIME: Duration = Duration::from_millis(500);
 /// How long a *resting* node, one that shut down cleanly, keeps its replicas: long enough for a reboot.
 const REPLACE_RESTING_AFTER: Duration = Duration::from_secs(60);
 
-/// How long a node that joins a formed cluster counts as new. A new node may be only temporary, so the planner gives
-/// new nodes no shard's majority.
+/// How long a node that joins a formed cluster counts as new. A new node may be only temporary, so the planner avoids
+/// giving new nodes a shard's majority.
 const NEWCOMER_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a committed proposal proves that the table is current.
@@ -108,7 +108,7 @@ pub(crate) struct NodeAgent {
     is_proposing: bool,
     /// The earliest time of the next proposal. While `is_proposing`, the time at which that proposal was made.
     propose_at: Time,
-    /// The last version that this node committed, and when it proposed it.
+    /// The last table version that this node committed, and when it proposed it.
     committed: Option<(u64, Time)>,
     rng: fastrand::Rng,
 }
@@ -229,8 +229,9 @@ impl NodeAgent {
 
     fn new_draft(&self, now: Time) -> Draft {
         let table = self.stored.table.clone();
-        // The proof also covers any later version, which was the latest even more recently. Otherwise two nodes would
-        // keep invalidating each other's proofs.
+        // A proof of one table version also covers later versions, since those were the latest even more recently.
+        // Otherwise two nodes that both need a proof would never get one: each commit raises the version, and would
+        // invalidate the other node's proof.
         let is_current = self.committed.is_some_and(|(version, proposed_at)| {
             version <= table.version && now.since(proposed_at) < PROOF_LIFETIME
         });
@@ -308,7 +309,8 @@ impl NodeAgent {
         }
     }
 
-    /// Returns the time until the next pass. `is_searching` says whether a request is waiting for a replica.
+    /// Returns the time until the next pass. `is_searching` says whether a request is waiting for a replica or is about
+    /// to be hedged.
     pub(crate) fn interval(&self, is_searching: bool) -> Duration {
         match (is_searching, self.stored.table.is_at_rest()) {
             (true, _) => PASS_INTERVAL_MIN,

@@ -13,8 +13,8 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::shard::Shard;
 
-/// How long a check runs before it restarts. The new check no longer waits for writes that a resync or a mode switch
-/// has discarded meanwhile.
+/// How long a check runs before it restarts. A resync or a mode switch may discard writes that the check lists, and
+/// then nobody can confirm it. The new check lists the writes that the replica holds now.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often an unconfirmed check is sent again.

@@ -123,7 +123,8 @@ pub(crate) fn update_routes(
     }
 }
 
-/// Retries and times out requests. Returns whether any request is still waiting for a replica.
+/// Retries, hedges and times out requests. Returns whether any request is still waiting for a replica or is about to be
+/// hedged.
 pub(crate) fn tick_routes(host: &mut impl Host) -> bool {
     let (now, mut is_searching) = (host.now(), false);
     for shard in host.routed() {

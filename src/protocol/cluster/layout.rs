@@ -42,7 +42,7 @@ impl Layout {
     /// The maximum number of shards: one for each node of the largest cluster.
     pub const SHARDS_MAX: usize = 256;
 
-    /// The maximum number of replicas of a shard. A write is pushed directly to all of them.
+    /// The maximum number of replicas of a shard. With the default fan-out, a write is pushed directly to all of them.
     pub const REPLICAS_MAX: usize = 16;
 
     /// The number of copies unless another is chosen: the fewest whose majority survives a failure.

@@ -30,7 +30,8 @@ const CALL_OVERHEAD_BYTES: usize = 16;
 /// A message about one shard. It may be lost when a link breaks, and the network layer never resends it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// Requests for a replica. If no answer comes, the sender reports their outcome as unknown.
+    /// Requests for a replica. If no answer comes, the sender repeats those that are safe to repeat, or reports their
+    /// outcome as unknown; see `route`.
     Batch(Batch),
     /// Answers to some calls of a batch, each with its index.
     Replies { batch: u64, replies: Vec<(u32, Reply)> },
@@ -54,7 +55,8 @@ pub(crate) struct Batch {
     /// The sender's term. From wire level 28.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) term: Option<Term>,
-    /// How long ago the calls reached the sender, unless this is their first attempt. From wire level 29.
+    /// How long ago the calls reached the sender, plus the round trip to the replica. `None` if they were sent at once.
+    /// From wire level 29.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) age: Option<Duration>,
 }
@@ -69,7 +71,7 @@ pub(crate) struct Call {
     /// In strong mode, an id that makes it safe to retry the call at another replica. From wire level 24.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ticket: Option<Box<Ticket>>,
-    /// Identifies the calls of one client, by the index of that client's first call. Used only at the sender.
+    /// Identifies the call's run (the calls of one client) by the index of its first call. Used only at the sender.
     #[serde(skip)]
     pub(crate) run: u32,
 }
@@ -90,9 +92,10 @@ pub(crate) enum CallKind {
 pub(crate) enum Decline {
     /// It does not serve the shard, yet or any more.
     Moved,
-    /// It is catching up.
+    /// It cannot answer now: it is catching up, has halted, does not know the mode or has no handshake with a voter, or
+    /// its node is shutting down.
     Loading,
-    /// It lacks the writes in [`Batch::after`].
+    /// It lacks earlier writes of the sender, such as those in [`Batch::after`].
     Behind,
     /// The batch contains writes, and the replica's node cannot store them, for this reason. From wire level 22.
     Unwritable(String),

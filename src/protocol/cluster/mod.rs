@@ -20,8 +20,9 @@
 //! - `message`: the messages between nodes for routing and moves. `reply`: the reply to one routed call.
 //!
 //! # Invariants
-//! - A replica is deleted only after every serving replica has confirmed a durable copy of its writes.
-//! - A replica serves only after it has caught up, or if its shard never had data.
+//! - A move deletes a replica only after every serving replica has confirmed a durable copy of its writes.
+//! - A replica serves only after it has caught up, or if its shard starts empty. The exception is a recovery that finds
+//!   no complete copy (`recovery`).
 //! - A request is sent again only if it was declined, cannot change anything, or has a *ticket*: an id with which the
 //!   log applies it at most once.
 

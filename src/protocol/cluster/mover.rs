@@ -83,9 +83,9 @@ impl Mover {
                 && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)
         };
         self.stage = match self.stage {
-            // Wait for the handshakes, because a handshake may start a resync that changes this replica's data. Also
-            // hand over the vote first: peers accept no writes from a former member, so the next voter could not catch
-            // up.
+            // Two things come before leaving the roster. The vote must be handed over, because the next voter may have
+            // to catch up from this replica, and peers accept no writes from a former member. And the handshakes must
+            // be complete, because a handshake may start a resync that changes this replica's data.
             Stage::Member
                 if !step.shard.has_vote()
                     && placement.serving().all(|node| step.shard.is_open_to(node))
@@ -167,8 +167,8 @@ impl Mover {
     }
 }
 
-/// Returns the replicas that should not vote: leaving ones, and all but the preferred primary if the shard has only one
-/// voter.
+/// Returns the replicas that should not vote: leaving ones, and all but the preferred primary if the shard is
+/// configured for only one voter.
 pub(super) fn abstaining(placement: &Placement, voters: usize) -> BTreeSet<NodeId> {
     let preferred = placement.serving().next();
     let abstains = |(node, role): &&(NodeId, Role)| {
@@ -200,6 +200,7 @@ mod tests {
     use crate::protocol::shard::Shard;
     use crate::protocol::wire::boundary::{Input, Output};
 
+    /// `left_out` makes a resync due. Without it, the leaving replica sends a `Check` at once.
     #[test]
     fn a_replica_that_a_switch_left_out_asks_for_no_confirmation_before_its_resync() {
         for left_out in [false, true] {

@@ -11,7 +11,8 @@ use crate::protocol::command::task::Task;
 use crate::protocol::model::id::ShardId;
 use crate::protocol::wire::outcome::{Outcome, Token};
 
-/// Tasks on their way to shards. Each shard executes its tasks in the order in which they were added.
+/// Tasks on their way to shards. If a client's tasks are added consecutively, those for one shard go into one batch, in
+/// which they keep their order.
 #[derive(Default)]
 pub(crate) struct Outbound {
     /// The batch that is being filled for each shard.

@@ -133,7 +133,8 @@ impl Overview {
         placement.nodes().all(|node| self.up.contains(&node))
     }
 
-    /// Returns the table as it would be after the planner's next step, if exactly the nodes in `up` were up.
+    /// Returns the table as it would be after the planner's next step, if exactly the nodes in `up` were up. It leaves
+    /// out the planner's `leave_out`, `remove_resting` and `keep_copies`.
     pub(crate) fn planned_table(&self, up: &BTreeSet<NodeId>) -> Table {
         let mut table = self.table().clone();
         planner::remove_departed(&mut table, &self.gone, self.level);

@@ -24,8 +24,10 @@ use crate::protocol::model::majority::Tally;
 /// How many replicas a node catches up at once, so that its clients are still served.
 const JOINS_PER_NODE_MAX: usize = 2;
 
-/// Removes the nodes that have left or were retired. If they held all serving replicas of a shard, those that are on
-/// disk stay in the placement, because their nodes may return. From wire `level` 22, a shard that is left without any
+/// Removes the nodes that have left or were retired.
+///
+/// If they held all serving replicas of a shard, those replicas stay in the placement, because their nodes may return.
+/// From wire `level` 22, replicas that were only in memory are removed even then, and a shard that is left without any
 /// replica restarts empty.
 pub(crate) fn remove_departed(table: &mut Table, gone: &BTreeSet<NodeId>, level: u8) {
     let may_restart_empty = level >= LEVEL_22;
@@ -61,7 +63,7 @@ pub(crate) fn leave_out(table: &mut Table, absent: &BTreeSet<NodeId>, up: &BTree
 /// is `up`.
 ///
 /// A node that is about to stop passes itself as `stopping`. Then only the shards that cannot serve without that node
-/// are changed, so that the stopping node gets no new replica itself.
+/// are changed. It already has a replica of each of them, so the planner cannot choose it for a replacement.
 pub(crate) fn remove_resting(
     table: &mut Table,
     layout: Layout,
@@ -129,9 +131,10 @@ pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
 
 /// Records a registered node's `--consistency` flag.
 ///
-/// `follow_flags` ignores the flag that the cluster applied last, so that a later `quorumor mode` command wins. If a
-/// node restarts with that flag while most nodes run without it, the table forgets the applied flag, so that the flag
-/// counts as a new request.
+/// `follow_flags` ignores the flag that the cluster applied last (`Table::flag`), so that a later `quorumor mode`
+/// command wins over it. But suppose that the nodes have since been restarted without that flag, and are now restarted
+/// with it again. That is a new request. So if a node's flag changes to the applied one while too few nodes run with it
+/// for a switch, the table forgets that it was applied.
 pub(crate) fn record_flag(
     table: &mut Table,
     node: NodeId,
@@ -150,7 +153,8 @@ pub(crate) fn record_flag(
     table.nodes.entry(node).and_modify(|entry| entry.flag = flag);
 }
 
-/// Assigns new shards, begins the moves that are due and spreads the primaries, using only the nodes that are `up`.
+/// Assigns new shards and begins the moves that are due, placing replicas only on nodes that are `up`. If no shard is
+/// moving, also spreads the primaries.
 pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
     table.is_durable |=
         table.nodes.values().filter(|it| !it.is_volatile).count() >= layout.replicas();
@@ -166,7 +170,8 @@ pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
             has_waiting_repairs |= !planner.repair_or_drain(index, placement);
         }
     }
-    // Repairs come first: a balancing move would take the join slot that a waiting repair needs.
+    // Repairs come first. A repair waits if its target has `JOINS_PER_NODE_MAX` joins, and balancing moves would add
+    // more joins.
     while !has_waiting_repairs && planner.balance(&mut table.shards) {}
     if table.shards.iter().all(|placement| !placement.is_moving()) {
         while spread_primaries(&mut table.shards) {}

@@ -74,7 +74,7 @@ pub(crate) fn cluster_starting(overview: &Overview, control: &Shard) -> Option<S
 }
 
 /// Names a shard with a replica that does not vote yet, if any. Replicas on other nodes count too: if this node
-/// replaces another, the old node's replicas may have been recreated there.
+/// replaces a lost one, the lost node's replicas may have been recreated on other nodes.
 pub(crate) fn voters_starting(overview: &Overview, reports: &Reports) -> Option<String> {
     let waiting = reports.awaiting_voters(overview);
     waiting.first().map(|shard| format!("a replica of shard {} does not vote yet", shard.0))
@@ -96,8 +96,8 @@ pub(crate) fn replica(replica: &Shard) -> Readiness {
 
 /// Whether the control shard needs this node's vote to survive a failure, and lacks it.
 ///
-/// After its start-up, a non-voter is not notified that a voter change is complete. So for a non-voter, this checks
-/// whether the shard has enough voters.
+/// After its start-up, a non-voter is not notified that a voter change is complete, so its `Shard::owes_vote` may stay
+/// true. A non-voter therefore waits only while the shard has too few voters to survive a failure.
 fn owes_control_vote(control: &Shard, overview: &Overview) -> bool {
     let lacks_voters = overview.up.len().min(control.config().voters) >= VOTERS_TOLERANT_MIN
         && control.strong_status().voters.len() < VOTERS_TOLERANT_MIN;

@@ -40,7 +40,7 @@ pub(crate) struct Survey {
 pub(crate) enum Action {
     /// It has lost its majority, and continues with the surviving replicas.
     Recover,
-    /// No serving replica is left, and one that was being handed over serves again.
+    /// No serving replica is left. One that was being handed over, or that has no role in the table, serves instead.
     Promote,
     /// Only a replica that had not caught up is left, and serves what it has.
     KeepPartial,
@@ -75,7 +75,7 @@ impl ReplicaState {
 }
 
 impl Action {
-    /// Whether the action loses keys that every serving replica had applied. The operator must accept such a loss.
+    /// Whether the action may lose keys that every serving replica had applied. The operator must accept such a loss.
     pub(crate) fn loses_keys(self) -> bool {
         matches!(self, Self::KeepPartial | Self::Reset)
     }
@@ -201,6 +201,7 @@ mod tests {
         assert_eq!(outcome(&[]), Some((Action::Reset, vec![])));
     }
 
+    /// First a replica cannot tell whether its shard has a majority. Then the placement has changed since the survey.
     #[test]
     fn nothing_is_decided_on_answers_that_may_be_out_of_date() {
         let (survey, table) = cluster(&[(Some(Role::Serving), Majority::Unknown("busy".into()))]);

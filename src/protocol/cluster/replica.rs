@@ -81,8 +81,8 @@ pub(crate) fn configure(config: &mut Config, layout: Layout, shard: ShardId) {
     // itself.
     config.starts_strong = shard == CONTROL;
     if shard != CONTROL {
-        // Use the largest odd number of voters up to the replica count. Otherwise a move could leave two voters, which
-        // tolerate no failure.
+        // Limit the voters to the largest odd number up to the replica count. Otherwise a move could leave two voters,
+        // which tolerate no failure.
         config.voters = config.voters.min((layout.replicas() - 1) | 1);
         config.alone_after = None;
         // After a start, hold requests briefly until a peer has reported the mode.
@@ -171,7 +171,8 @@ impl ReplicaAgent {
     ) -> ReplicaDisposition {
         let me = step.shard.config().node;
         step.shard.raise_level(draft.level);
-        // Require one voter fewer than configured. The count is odd, so a majority still has the same size.
+        // Let the shard serve with one voter fewer than configured. For example, a majority of 2 voters is as large as
+        // a majority of 3, so each write still gets the same number of copies.
         let voters = step.shard.config().voters.saturating_sub(1).min(draft.voter_candidates);
         step.shard.run_strong(step.now, StrongInput::RequireVoters(voters), step.output);
         let placement = draft.table.placement(step.shard.config().shard);
@@ -274,8 +275,8 @@ impl ReplicaAgent {
 /// Returns the state that the node's route needs about its local replica, or `None` if the replica holds no usable
 /// writes.
 fn own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
-    // The node's table may be stale too. So a replica that does not serve knows that it has missed no mode switch only
-    // after a handshake with a serving one.
+    // This replica may have missed a mode switch while it was away, and the node's table may be too old to show that.
+    // So a replica that does not serve trusts its epoch only after a handshake with a serving one.
     let has_handshake = |node| {
         shard
             .gossip()
@@ -305,15 +306,15 @@ fn wanted_peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) ->
     let others = placement.members.iter().filter(|(node, _)| *node != me);
     match placement.role(me) {
         None => BTreeSet::new(),
-        // Link only to the driver until the copy has begun, or every peer would send its first chunk. A voter is
-        // exempt, because it needs its majority.
+        // Replicate only with the driver until the copy has begun. Otherwise every peer would start a delta of all
+        // data, and send its first chunk. A voter is exempt, because it must reach a majority.
         Some(Role::Joining { .. })
             if !has_copy_begun && !shard.votes(me) && !is_damaged && driver.is_some() =>
         {
             driver.into_iter().collect()
         }
-        // A damaged replica resyncs from a peer. A joining replica may be empty, so do not link to one while a serving
-        // replica exists.
+        // A damaged replica resyncs from a peer, and a joining replica may be empty. So leave out the joining replicas
+        // while another replica serves.
         Some(_) if is_damaged && placement.serving().any(|node| node != me) => others
             .filter(|(_, role)| !matches!(role, Role::Joining { .. }))
             .map(|(node, _)| *node)

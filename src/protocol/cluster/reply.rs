@@ -31,9 +31,9 @@ pub(crate) enum Reply {
     Waited(Refusal, Wait),
     /// The replica cannot propose the write in its ticket's epoch, and so has not used the ticket.
     TicketUnused,
-    /// The ticket's epoch has ended, and no replica has applied the write. Wire level 25.
+    /// The ticket's epoch has ended, and no replica has applied the write. From wire level 25.
     TicketExpired,
-    /// The batch's term has ended, and no replica has applied the call. Carries the current term. Wire level 28.
+    /// The batch's term has ended, and no replica has applied the call. Carries the current term. From wire level 28.
     Void(Term),
 }
 

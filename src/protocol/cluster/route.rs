@@ -66,7 +66,7 @@ const AVOID_TIME: Duration = Duration::from_secs(5);
 const RECENT_TIME: Duration = Duration::from_secs(10);
 const RECENT_MAX: usize = 8;
 
-/// The maximum size of all requests in flight.
+/// New requests are refused while more than this many bytes of requests are in flight.
 const PENDING_BYTES_MAX: usize = 256 << 20;
 
 /// Calls for one shard, each with the requester that waits for its reply.
@@ -92,8 +92,8 @@ pub(crate) struct Routed<T> {
 pub(crate) struct OwnReplica {
     /// The replica's epoch; `None` while it does not know the cluster's epoch, or withholds late writes.
     pub(super) epoch: Option<Epoch>,
-    /// The late writes that the replica has just released for gossip. Other replicas must hold them before they serve
-    /// this node's clients.
+    /// The last dots of the late writes that the replica has just begun to gossip again. Other replicas must hold them
+    /// before they serve this node's clients.
     pub(super) released: Vec<Dot>,
 }
 
@@ -126,10 +126,10 @@ pub(crate) struct Route<T> {
     pending: BTreeMap<u64, Pending<T>>,
     pending_bytes: usize,
     next_id: u64,
-    /// The incarnation in this route's tickets; `None` below level 24.
+    /// The incarnation in this route's tickets; `None` below wire level 24, which has no tickets.
     incarnation: Option<u64>,
     tickets: Issuer,
-    /// This node's term in the shard; `None` below level 28.
+    /// This node's term in the shard; `None` below wire level 28, which has no terms.
     term: Option<Term>,
     /// The cluster's wire level.
     level: u8,
@@ -183,7 +183,8 @@ struct Pending<T> {
     read_progress: BTreeMap<u32, (NodeId, u32)>,
     /// The replicas that have refused the whole batch for lack of a quorum or of space, or cannot tell its outcome.
     refused_by: Vec<NodeId>,
-    /// Whether a replica has declined the batch because it is still catching up.
+    /// Whether a replica has declined the batch as `Loading` or `Behind`, so that the batch may be waiting for data to
+    /// reach that replica.
     awaits_copy: bool,
     /// When the work that the batch waits for last made progress. Progress extends the batch's timeouts.
     progress_at: Option<Time>,
@@ -375,7 +376,8 @@ impl<T> Route<T> {
         let (me, placement) = (self.me, placement.filter(|placement| placement.is_open));
         self.epoch = placement.map_or(self.epoch, |it| it.epoch);
         self.is_switching = placement.is_some_and(|it| !it.is_settled);
-        // A former replica has handed over its writes, so no batch needs to wait for them.
+        // Forget the writes whose holder has left the placement. It has handed them over, or else they are lost, so no
+        // batch should wait for them.
         self.recent_writes
             .retain(|write| placement.is_some_and(|it| it.role(write.holder).is_some()));
         let serving = placement.into_iter().flat_map(Placement::serving);
@@ -424,8 +426,8 @@ impl<T> Route<T> {
         self.send(now, pending, out);
     }
 
-    /// Issues a batch's tickets when it is first sent to another node. Issuing them at submission would be too early,
-    /// because the placement table may still have had an old epoch.
+    /// Issues a batch's tickets when it is first sent to another node. A ticket is valid in only one epoch, and at
+    /// submission this node's table may still have had an older one.
     fn issue_tickets(&mut self, pending: &mut Pending<T>) {
         let is_useful = self.epoch.is_strong() && self.replicas.len() > 1;
         let Some(incarnation) = self.incarnation.filter(|_| is_useful) else { return };
@@ -555,8 +557,9 @@ impl<T> Route<T> {
                 self.pinned.take_if(|pinned| *pinned == from);
                 pending.refused_by.push(from);
                 let needs_space = pending.calls.iter().any(|it| Task::needs_space(&it.operation));
-                // A replica that has declined other batches may only be short of space, and then still accepts deletes.
-                // So a batch that needs no space tries every replica itself.
+                // A replica in `unwritable_at` may only be short of space, and then still accepts deletes. So a batch
+                // that needs no space ignores that list, and gives up only once every replica has refused this very
+                // batch.
                 let has_no_replica_left = if needs_space {
                     self.writable_replicas().next().is_none()
                 } else {
@@ -613,8 +616,9 @@ impl<T> Route<T> {
                 self.transfers.is_overdue(sent_at + REPLY_TIMEOUT, pending.progress_at, now)
             })
         };
-        // Remove one batch at a time. A new ticket invalidates all tickets that are older than the oldest one in
-        // `pending`, so the other batches must stay there while this one is sent.
+        // Remove one batch at a time. Sending a batch may issue tickets, and each of them tells the log to reject all
+        // tickets that are older than the oldest one in `pending`. So the other batches must stay in `pending`
+        // meanwhile.
         for id in Vec::from_iter(self.pending.iter().filter(is_due).map(|(id, _)| *id)) {
             let Some(pending) = self.pending.remove(&id) else { continue };
             match pending.target {
@@ -700,8 +704,8 @@ impl<T> Route<T> {
         let (mut repeated, first_reply) = (Calls::default(), out.replies.len());
         for ((index, call), requester) in (0..).zip(pending.calls.iter()).zip(pending.requesters) {
             match requester {
-                // A retry would see a newer state than a later read of the same client has already seen, so fail the
-                // call.
+                // A later read of the same client is already answered. A retry of this call could see a newer state
+                // than that read did, so fail it.
                 Some(requester)
                     if pending
                         .read_progress

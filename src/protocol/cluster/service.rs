@@ -1,8 +1,8 @@
 //! Executes the batches of requests that a `Route` sends to a replica, and returns their replies.
 //!
 //! A batch consists of *calls*, each an encoded task. The replica executes all of them or *declines* the batch, which
-//! the route then sends elsewhere. A batch lists its sender's recent writes at other replicas. If this replica lacks
-//! any of them, the batch waits briefly, so that clients read their own writes.
+//! the route then sends elsewhere. A batch lists its sender's recent writes at other replicas. If a read here could
+//! miss any of them, the batch waits briefly, so that clients read their own writes.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -56,9 +56,9 @@ pub(super) struct Service {
     waiting: VecDeque<(Time, NodeId, Batch)>,
     /// Calls that the shard answers later.
     open_calls: BTreeMap<Token, Caller>,
-    /// For each node, its last write that this replica forwarded to a voter that had already switched to eventual mode,
-    /// and when. That node assumes that this replica holds the write, so its next batches wait until the write arrives
-    /// here.
+    /// For each sending node, its last write that this replica has answered but does not hold, and the time of that
+    /// answer. This happens if the replica forwards a write to a voter that has already switched to eventual mode. The
+    /// sender assumes that this replica holds the write, so its next batches wait until the write arrives here.
     forwarded: BTreeMap<NodeId, (Dot, Time)>,
     /// When the senders were last notified that their batches are still in progress.
     reported_at: Time,
@@ -141,7 +141,7 @@ impl Service {
         }
     }
 
-    /// Executes or declines a batch that arrived at `since`, or lets it wait for its sender's earlier writes.
+    /// Executes or declines a batch, or lets it wait for its sender's earlier writes.
     fn admit(
         &mut self,
         step: &mut Step<'_>,
@@ -239,7 +239,6 @@ impl Service {
         batch: &Batch,
     ) -> Option<Outcome> {
         let (kind, ticket) = (call.kind, call.ticket.as_deref().copied());
-        // `dice` seeds the task's random choices.
         let moment = Moment { wall: step.wall, dice: self.rng.u64(..) };
         let shortage = || step.shortage.filter(|_| task.step.needs_space());
         if let Some(why) = step.unwritable.filter(|_| task.step.is_write()).or_else(shortage) {
@@ -312,8 +311,8 @@ fn decline_if_unwritable(step: &Step<'_>, sender: NodeId, batch: &Batch) -> Opti
     (step.shard.wire_level() >= LEVEL_22).then(|| Decline::Unwritable(why.to_owned()))
 }
 
-/// Whether this replica would forward to a voter that has not completed a handshake with it, and so would get no
-/// answer.
+/// Whether this replica forwards requests and has links to voters, but has completed a handshake with none of them. It
+/// would then get no answer.
 fn is_unknown_to_voters(shard: &Shard) -> bool {
     let voters = || shard.peers().filter(|peer| shard.votes(*peer));
     shard.service() == ServiceState::Forward

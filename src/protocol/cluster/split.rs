@@ -58,7 +58,8 @@ fn cursor_shard(cursor: u64) -> ShardId {
     ShardId((cursor % (1 << CURSOR_SHARD_BITS)) as u16)
 }
 
-/// Restricts a task to a shard's hash slots, so that its scripts and commands can access only that shard's keys.
+/// Restricts a task to a shard's hash slots, so that its scripts and commands can access only that shard's keys. A
+/// plain operation is left unchanged.
 #[inline]
 pub(crate) fn confine_to_shard<'t, 'a>(
     layout: Layout,

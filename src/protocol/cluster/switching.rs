@@ -72,8 +72,8 @@ pub(crate) fn begin(table: &mut Table, order: &SwitchOrder, level: u8) -> Option
     None
 }
 
-/// Whether the switch is complete: all live nodes follow at least table version `settled_in`, in which all shards had
-/// switched, and this node's replicas are in the new mode.
+/// Whether the switch is complete. `settled_in` is the table version in which all shards had switched. All nodes that
+/// have reported must follow at least that version, and this node's serving replicas must be in the new mode.
 pub(crate) fn is_complete(overview: &Overview, reports: &Reports, settled_in: u64) -> bool {
     let table = overview.table();
     let has_switched = |(shard, placement)| {

@@ -22,7 +22,7 @@ const KEY: &[u8] = b"placement";
 /// Where every shard should be, and in which mode. Fields are encoded by name.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Table {
-    /// Incremented by every change.
+    /// Incremented by every committed proposal, even one that changes nothing else.
     pub(crate) version: u64,
     /// The mode that all shards are in or are switching to.
     pub(crate) mode: Mode,
@@ -46,7 +46,7 @@ pub(crate) struct NodeEntry {
     pub(crate) is_draining: bool,
     /// Whether the node has no data directory.
     pub(crate) is_volatile: bool,
-    /// Until when the node counts as new, by its own clock. The node clears this itself. Wire level 23.
+    /// Until when the node counts as new, by its own clock. The node clears this itself. Present from wire level 23.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) new_until: Option<WallTime>,
 }
@@ -129,7 +129,8 @@ impl Table {
     }
 
     /// Asks all shards to switch. Returns false, and changes nothing, if a switch to eventual mode must finish first.
-    /// Otherwise a shard's report from before that switch could be mistaken for the completion of the new one.
+    /// During that switch a shard may still be in strong mode, and would wrongly count as having completed the new
+    /// switch.
     pub(crate) fn switch_to(&mut self, mode: Mode) -> bool {
         if mode != self.mode {
             if mode == Mode::Strong && self.settled_mode().is_none() {

@@ -51,7 +51,8 @@ impl Template {
     }
 }
 
-/// Creates an empty shard, with its initial records if the node has a journal. `random` chooses its incarnation.
+/// Creates an empty shard. If the node has a journal, also returns the initial records, and `random` chooses the
+/// incarnation.
 pub(crate) fn empty_shard(config: Config, has_journal: bool, random: u32) -> (Shard, Output) {
     if !has_journal {
         return (Shard::new(config), Output::default());

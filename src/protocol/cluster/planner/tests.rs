@@ -165,6 +165,8 @@ fn a_changed_flag_switches_once_and_only_with_a_majority() {
     assert_eq!(restart(1, strong), Mode::Strong, "the previous starts did not have the flag");
 }
 
+/// Node `b` hands its replica to `c`, in a late and in an early stage of that move. Then node `lost` departs, so the
+/// shard needs both `b` and `c`.
 #[test]
 fn a_move_deletes_no_replica_of_a_shard_that_has_lost_one() {
     let [a, b, c, lost] = [1, 2, 3, 4].map(NodeId);
@@ -207,6 +209,7 @@ fn resting_nodes_lose_replicas_only_where_that_is_safe() {
         (0..3).for_each(|_| remove_resting(&mut table, layout, &resting, &up, None));
         for (old, new) in before.shards.iter().zip(&table.shards) {
             let staying: Vec<_> = old.nodes().filter(|node| up.contains(node)).collect();
+            // With three nodes there is no spare one. In strong mode, one live replica is no quorum.
             if nodes == 3 || mode == Mode::Strong && staying.len() == 1 {
                 assert_eq!(old, new)
             } else {

@@ -138,7 +138,7 @@ impl<T> Route<T> {
     }
 }
 
-/// Whether the call waits for a key, like `BLPOP`. Silence is then normal, so the call is not hedged.
+/// Whether the call parks a blocked client, as for `BLPOP`. Silence is then normal, so the call is not hedged.
 fn is_blocking(call: &Call) -> bool {
     Task::decode(&call.operation).is_ok_and(|it| matches!(it.step, Step::Wait(_)))
 }

@@ -84,6 +84,8 @@ fn after_a_lost_link_only_independent_reads_are_repeated() {
     assert_eq!((to, batch.calls.len()), (B, 1));
 }
 
+/// A write is made at `A`, and then `B` becomes the preferred replica. The next batch lists that write. `B` declines
+/// the batch as `Behind`, so the route stays with `A`.
 #[test]
 fn a_new_replica_waits_for_recent_writes_or_the_old_one_is_kept() {
     let mut harness = RouteHarness::new();
@@ -244,6 +246,8 @@ fn a_read_is_not_repeated_after_a_later_one_of_its_client_was_answered() {
     }
 }
 
+/// The batch is hedged, so both replicas answer it. `B` is first to answer one of client 1's reads (calls 0 and 1). So
+/// `A`'s answer to call 1 is not used, while its answer to client 2 is.
 #[test]
 fn two_replicas_never_share_the_reads_of_one_client() {
     let mut harness = RouteHarness::new();
@@ -313,6 +317,8 @@ fn a_delete_is_refused_only_when_every_replica_has_declined_it() {
     );
 }
 
+/// A `SET` and a delete are in doubt after the loss of `A`, and `B` has no space. Repeating only the delete could apply
+/// it before the `SET`, so both fail with `UNKNOWN`.
 #[test]
 fn a_delete_does_not_overtake_a_write_in_doubt() {
     let mut harness = RouteHarness::new();
