@@ -7,7 +7,7 @@
 //!
 //! 1. A chunk marks only the dots that it carries, and every cell has its own dot.
 //! 2. The sender captures its vector when the exchange begins. The receiver merges that vector only after every chunk
-//!    has arrived, and every cell that it refused has come through the log.
+//!    has arrived. If it has refused cells because it accepts them only from the log, it also waits for those.
 //! 3. For every cell that was live at the capture, the exchange carries that cell or its replacement.
 //!    `Outgoing::on_displaced` is called for every cell that is overwritten during the exchange, and queues the
 //!    replacements to be sent last.
@@ -31,9 +31,9 @@
 //!
 //! # One sender at a time
 //! If a node is far behind, every peer would send it the same large delta. So while a multi-chunk delta is arriving,
-//! the node requests no others, and *declines* any other at its first chunk. Senders wait for credit after that chunk.
-//! When the delta is complete, the node requests the small remainder from the postponed peers. If the sender is silent
-//! for [`STALL`], the node requests deltas from other peers too.
+//! the node requests no others, and *declines* any other multi-chunk delta at its first chunk. A sender waits for
+//! credit after its first chunk, so little is wasted. When the delta is complete, the node requests the small remainder
+//! from the postponed peers. If the sender is silent for [`STALL`], the node requests deltas from other peers too.
 //!
 //! Several senders would not be faster. A full sync is limited by its receiver, for which out-of-order cells are more
 //! work, and each sender would scan all keys to find its share.
@@ -453,8 +453,9 @@ impl Outgoing {
         let mut expiry_dots = BTreeSet::new();
         let mut bytes = 0;
         while let Some(dot) = self.next_dot(store) {
-            // The counts that a fold has merged share a stamp but are not one write, so they may be split across
-            // chunks. Their origins are no longer in the vector.
+            // The counts that a fold has merged share a stamp but are not one write, so a chunk may end between them.
+            // They are recognized by an origin that is no longer in the vector of a replica that has folded (`floor`
+            // above 0).
             let is_folded = || {
                 self.captured.as_ref().is_some_and(|captured| {
                     captured.vector.origin(dot.origin).is_none()
@@ -469,8 +470,9 @@ impl Outgoing {
             }
             let Some((stamp, cell)) = store.cell(dot) else { break };
             self.advance_past(dot);
-            // Include the cell that records the key's expiry. The rest of that cell's write may come later, because an
-            // expired key is invisible anyway.
+            // If this tombstone comes from the key's expiry, include the end marker that records the expiry. The marker
+            // is sent without the other cells of its write. Those may come later, because an expired key is invisible
+            // anyway.
             if cell.content == Content::Tombstone
                 && let Some(end_marker) = store.covering_end_marker(dot)
                 && let Some((expiry_stamp, cell)) =
@@ -634,8 +636,8 @@ mod tests {
         Dot { origin, seq }
     }
 
-    /// A write whose third cell was overwritten arrives as two pieces, with dots 1-2 and 4-5. Only the first piece
-    /// replaces an unsent cell, but the second is sent in the same chunk.
+    /// A write whose third cell was overwritten reaches this node as two fragments, with dots 1-2 and 4-5. Only the
+    /// first fragment replaces an unsent cell, but the second is sent in the same chunk.
     #[test]
     fn surviving_cells_of_a_write_share_a_chunk() {
         let mut store = Store::new(7);

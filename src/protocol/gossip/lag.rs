@@ -4,7 +4,8 @@
 //! The target is fixed at the handshake, so a node reaches it however fast clients keep writing.
 //!
 //! A node *returns* when it gets a link after it had none, as after a start. It then begins a *catch-up* with each peer
-//! that is ahead. The node is *far behind* while a catch-up has a large target, or needs a multi-chunk delta.
+//! that is ahead. A catch-up makes the node *far behind* if its target is large, or once a multi-chunk delta arrives.
+//! That lasts until the catch-up ends.
 //!
 //! Lag in steady operation never counts. If two nodes both lack writes, only the one that lacks more is behind, so that
 //! the other keeps serving when a partition heals.
@@ -18,18 +19,18 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 
-/// The number of missing dots from which a node is far behind. Fewer cells arrive within a round trip, unless they are
-/// large.
+/// A target of at least this many dots makes a node far behind. A smaller target takes only about a round trip to
+/// fetch, unless its cells are large.
 const FAR_BEHIND_DOTS: u64 = 1_000;
 
-/// A small replica is far from its target once it lacks more than one dot for this many that it holds, even if that is
-/// fewer than `FAR_BEHIND_DOTS`.
+/// For `far_ahead`, a small replica has a lower threshold than `FAR_BEHIND_DOTS`: it is far from a target while it
+/// lacks more than one dot for every this many that it holds.
 const HELD_PER_MISSING: u64 = 10;
 
 /// How long after its first link a node counts as returning: long enough to meet the other members.
 const RETURN_WINDOW: Duration = Duration::from_secs(5);
 
-/// How long a node stays far behind a peer that sends nothing. After that, the node serves the data that it has.
+/// How long a catch-up lasts while no multi-chunk delta is arriving. After that, the node serves the data that it has.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// The target of each linked peer, and the catch-ups in progress.
@@ -92,7 +93,7 @@ impl Lag {
         });
     }
 
-    /// Whether this node has returned and still lacks much of a linked peer's target.
+    /// Whether any running catch-up has had a large target or a multi-chunk delta.
     pub(crate) fn is_far_behind(&self) -> bool {
         self.catch_ups.values().any(|catch_up| catch_up.is_far_behind)
     }
@@ -177,6 +178,7 @@ mod tests {
         silent.advance(Time::START + STALL_MAX, &dots(1, 1), || false);
         assert!(!lost.is_far_behind() && !silent.is_far_behind());
         for lag in [lost, silent] {
+            // The target has about 5,000 dots. Holding 4,000 is still far from it, and holding 4,990 is not.
             let ahead = [1, 4_000, 4_990].map(|held| lag.far_ahead(&dots(1, held)).count());
             assert_eq!(ahead, [1, 1, 0], "the copy is incomplete until nearly all has come");
         }

@@ -20,18 +20,20 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Event, ProtocolViolation};
 use crate::protocol::wire::member::{Clearance, Handshake};
 
-/// The maximum number of uncleared peers from which a handshake is requested in one interval. It matches the fan-out of
-/// a push.
+/// The maximum number of peers with a closed direction from which a handshake is requested in one interval. It matches
+/// the default fan-out of a push.
 const HANDSHAKE_REQUESTS_MAX: usize = 16;
 
-/// How often the backoff between handshake requests to one peer doubles. It reaches about a minute if rounds run every
-/// second.
+/// How many times the backoff between handshake requests to one peer doubles. It reaches about a minute if rounds run
+/// every second.
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 
-/// How often this node rewrites its roster entry for a peer that does not know the entry, although the peer's Lamport
-/// counter equals the entry's. On such a tie the entry may have lost to another node's write. A rewritten entry may
-/// lose too, if a member retires this node meanwhile. Retries are limited because a peer with a full roster accepts
-/// none of them.
+/// How many times this node rewrites its roster entry for one peer after a *tie*: the peer does not know the entry, and
+/// its Lamport counter equals the entry's.
+///
+/// On a tie, the entry may have lost to another node's write with the same counter. The rewritten entry may lose too,
+/// if a member retires this node meanwhile, so one retry is not enough. The retries are limited because a peer with a
+/// full roster accepts none of them.
 const COUNTER_TIES_MAX: u8 = 4;
 
 /// What a handshake has changed on a link.
@@ -39,7 +41,8 @@ const COUNTER_TIES_MAX: u8 = 4;
 pub(crate) struct HandshakeEffect {
     /// Whether the peer has yet to be sent its current clearance.
     pub(crate) must_send_clearance: bool,
-    /// Whether the link is open both ways, and was not before.
+    /// Whether the link is open both ways, and either was not before or the peer has just stopped withholding its
+    /// writes.
     pub(crate) is_newly_open: bool,
 }
 

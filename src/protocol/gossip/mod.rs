@@ -1,6 +1,6 @@
 //! Gossip: spreads writes by eager push, and makes up for lost pushes by anti-entropy rounds.
 //!
-//! [`Gossip`] owns the links and their deltas. It reads the replicated state and leaves merging to the shard.
+//! [`Gossip`] owns the links and their deltas. Except in a repair, it leaves the merging of writes to the shard.
 //!
 //! - `peers`, `link`: which peers are up, and which directions of each link are open.
 //! - `push`: eager pushes, their batching and relays.
@@ -160,7 +160,7 @@ impl Gossip {
         self.exchanges.abort_with_unsent(dots)
     }
 
-    /// Drops all deltas in flight, because the store that they refer to has been replaced.
+    /// Drops all deltas in flight, without a message or an event. A join and a new epoch both make them obsolete.
     pub(crate) fn drop_exchanges(&mut self) {
         self.exchanges = Exchanges::default();
     }

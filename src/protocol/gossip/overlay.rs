@@ -166,8 +166,8 @@ impl Gossip {
     /// Saves the data that [`Self::after_merge`] needs after the merge. The caller sets `may_forward` if these writes
     /// may travel on.
     ///
-    /// In a graph, the writes of a single-chunk delta are forwarded too. Their push may arrive later, and would then
-    /// count as a duplicate and go no further.
+    /// In a graph, the writes of a single-chunk delta are forwarded too. Otherwise a write that a round delivers before
+    /// its push would stop here: the push would count as a duplicate, and duplicates are not forwarded.
     pub(crate) fn before_merge(
         &self,
         state: &Replicated,

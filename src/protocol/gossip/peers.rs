@@ -11,9 +11,10 @@
 //! live peers compute the same spans. While views differ, a node may get a write twice, or miss it until a round
 //! delivers it.
 //!
-//! A hub batches the writes that arrive within the *relay window* into one message. The default window is about the
-//! time of one hop. It adds half a hop of delay on average and one at most, and reduces n messages per write to about
-//! 2√n.
+//! So a writer sends about √n messages per write instead of n, or about 2√n if it is a hub itself.
+//!
+//! A hub batches the writes that arrive within the *relay window* into one message per receiver. The default window is
+//! about the time of one hop. It adds half a hop of delay on average, and one at most.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -65,7 +66,7 @@ pub(crate) struct Peer {
     pub(crate) handshake_requested_at: Option<Time>,
     /// The number of handshake requests since the link was last open both ways.
     pub(crate) handshake_requests: u32,
-    /// How often the peer did not know this node's roster entry although its Lamport counter equalled the entry's.
+    /// How many times the peer did not know this node's roster entry although its Lamport counter equalled the entry's.
     pub(crate) counter_ties: u8,
     /// The mode in which the cluster is to start, according to the peer's last handshake.
     pub(crate) start: Start,
@@ -78,7 +79,7 @@ pub(crate) struct Peer {
     pub(crate) is_stale: bool,
     /// The hash of the vector that was last reported to the peer for tombstone collection.
     pub(crate) reported: Option<DigestHash>,
-    /// How many writes the peer lacked at its last digest, and when that was.
+    /// How many of this node's dots the peer lacked at its last digest, and when that was.
     pub(crate) lacked: Option<(u64, Time)>,
     /// How many of this node's dots the peer held at that time.
     pub(crate) shared_dots: u64,

@@ -6,8 +6,8 @@
 //! A large value skips the hubs if its receivers can forward parts of it to each other (`transfer::stripes`).
 //!
 //! Every message costs processor time, so pushes are rate-limited. A write is pushed at once, unless pushes already
-//! leave at their highest sustained rate. The write is then *held back* until the *pause* after the last push ends, or
-//! until 256 KiB are waiting.
+//! leave at their highest sustained rate. The write is then *held back* until the *pause* after the last push ends, 256
+//! KiB are waiting, or a message of another kind is sent.
 //!
 //! A push of a large value may queue on a slow link. While such pushes are queued, a periodic check withdraws those
 //! whose values were overwritten.
@@ -124,8 +124,8 @@ impl Pushes {
             let peers: usize =
                 output.send.iter().filter(|it| is_push(it)).map(|it| it.to.len()).sum();
             let pause = PAUSE_PER_PEER * peers.min(PAUSE_PEERS_MAX) as u32;
-            // The pause counts from the end of the previous pause, so after a quiet time two pushes may follow each
-            // other.
+            // The pause counts from the end of the previous pause. After a quiet time it has therefore already passed,
+            // and a second push may follow this one at once.
             self.pause_until = (self.pause_until.min(now) + pause).max(now);
         }
         if bytes >= VALUE_BYTES_MIN && output.send.iter().any(pushes_large_value) {
@@ -219,8 +219,8 @@ impl Gossip {
         if let Some(bytes) = self.bytes_to_stripe(write) {
             let receivers: Arc<[_]> = self.peers.receivers().collect();
             let striped = state.transfers().forwarders(now, &receivers, bytes).len();
-            // Stripes cost this node one copy, and each other receiver costs one more. Skip the hubs unless they
-            // would need fewer copies.
+            // With stripes, this node sends one copy for all `striped` receivers together, and one for each other
+            // receiver. Through the hubs it sends one copy per hub. Skip the hubs unless they need fewer copies.
             if striped > 0
                 && receivers.len() - striped < Peers::hubs(receivers.len(), state.config().fanout)
             {
@@ -338,11 +338,12 @@ mod tests {
         let request = Request::Operate { operation: &operation, moment };
         shard.handle(time, Input::Request(Token::default(), request), &mut output);
         output.comes_back = true;
-        // `speaks_at` is when the held-back pushes are due.
         shard.finish(time, &mut output);
         (output.send, shard.speaks_at())
     }
 
+    /// With one peer the pause is 250 µs. After a quiet time two pushes leave at once, and further ones wait for the
+    /// pause to end.
     #[test]
     fn a_write_waits_only_while_pushes_leave_at_their_highest_rate() {
         let mut shard = shard(1);

@@ -199,7 +199,7 @@ mod tests {
     use crate::protocol::model::id::Origin;
     use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 
-    /// A large repair is recorded in pieces that are small enough for the journal.
+    /// Repairs 20 cells of 1 MiB each in one output.
     #[test]
     fn large_repair_is_journaled_in_small_pieces() {
         let durability = Durability::Always;

@@ -1,8 +1,8 @@
 //! Anti-entropy rounds, which deliver every write that a push did not.
 //!
 //! Every interval a node opens a round with one peer. It sends the hash of its version vector, and the vector itself if
-//! that is short. If the hashes are equal, the peer does not reply. Otherwise the round continues in the directions
-//! that the opener's strategy asks for:
+//! that is short. If the hashes are equal, the peer does not reply, unless the opener is waiting for a full copy.
+//! Otherwise the round continues in the directions that the opener's strategy asks for:
 //!
 //! | strategy | short vector | long vector |
 //! |---|---|---|
@@ -167,7 +167,7 @@ impl Gossip {
         false
     }
 
-    /// Records that `peer` lacks this many of this node's writes.
+    /// Records that `peer` lacks this many of this node's dots.
     fn record_lag(&mut self, state: &Replicated, now: Time, peer: NodeId, writes: u64) {
         if let Some(link) = self.peers.live_mut(peer) {
             link.lacked = Some((writes, now));
@@ -175,13 +175,13 @@ impl Gossip {
         }
     }
 
-    /// Returns how many of this node's writes a live peer lacked at its last digest, and when that was. Returns `None`
+    /// Returns how many of this node's dots a live peer lacked at its last digest, and when that was. Returns `None`
     /// before its first digest.
     pub(crate) fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
         self.peers.live(peer)?.lacked
     }
 
-    /// Returns an upper bound on the writes that `peer` lacks: those from [`Self::lag`], plus all that this node has
+    /// Returns an upper bound on the dots that `peer` lacks: those from [`Self::lag`], plus all that this node has
     /// gained since.
     pub(crate) fn lag_max(&self, state: &Replicated, peer: NodeId) -> u64 {
         let link = self.peers.live(peer);
@@ -386,7 +386,7 @@ impl Gossip {
         }
     }
 
-    /// Opens rounds with the peers that were postponed while a multi-chunk delta was arriving.
+    /// Opens rounds with the postponed peers, unless a multi-chunk delta is still arriving.
     fn open_postponed_rounds(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
         if self.exchanges.is_receiving_bulk(now) {
             return;
@@ -496,8 +496,6 @@ impl Gossip {
         captured: &Captured,
         output: &mut Output,
     ) -> bool {
-        // The greatest stamp has arrived by now, so a sequence number above the sender's Lamport counter is a
-        // violation.
         let vector_check = state.validate_peer_vector(&captured.vector);
         let result = vector_check.and_then(|()| state.validate_capture(captured));
         result.map_err(|why| self.on_violation(state, peer, why, output)).is_ok()

@@ -96,7 +96,8 @@ impl Gossip {
         let (rate, faster) = rates
             .max_by(|(one, _), (other, _)| one.total_cmp(other))
             .filter(|(rate, _)| is_worth_moving(*rate, source_rate))?;
-        // Measure the source too: only if its padding is about as slow as its data is the link the bottleneck.
+        // Measure the source too. If its padding arrives much faster than its data, the link is not the bottleneck, and
+        // another peer would not help.
         let source_padding_rate = measure(source)?;
         let is_link_the_bottleneck = source_padding_rate < SPARE_RATE_MAX * source_rate;
         if !(is_link_the_bottleneck && is_worth_moving(rate, source_padding_rate)) {
