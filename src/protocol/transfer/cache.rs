@@ -21,7 +21,7 @@ const IDLE_BYTES_MAX: usize = 48 << 20;
 
 /// The share of the node's memory limit that idle parts may use.
 const IDLE_SHARE: Share = Share { divisor: 16, bytes_min: 4 << 20 };
-/// The share is raised if necessary, so that this many parts the size of the largest idle part fit.
+/// The share is raised, up to `IDLE_BYTES_MAX`, so that this many parts the size of the largest idle part fit.
 const IDLE_PARTS_MIN: usize = 3;
 
 /// A sweep is due once the parts added since the last sweep exceed the limit on idle parts divided by this.
@@ -223,6 +223,7 @@ mod tests {
     #[test]
     fn the_cache_follows_the_memory_limit_and_keeps_three_large_parts() {
         const MIB: usize = 1 << 20;
+        // The final size is the limit on idle parts. The peak also includes the parts added between two sweeps.
         assert_eq!(peak_and_final_bytes(None, MIB), (60 * MIB, 48 * MIB));
         assert_eq!(peak_and_final_bytes(Some(128 * MIB), MIB), (10 * MIB, 8 * MIB));
         assert_eq!(peak_and_final_bytes(Some(MIB), MIB), (5 * MIB, 4 * MIB));

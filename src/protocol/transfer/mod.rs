@@ -78,8 +78,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest that anything waits for a transfer: a full request queue takes over 3 minutes at 20 Mbit/s.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// For how many ticks a sender with long queues pauses after it loses a peer. That peer may have been a primary.
-/// Replacing a primary takes over 100 round trips, which behind those queues would outlast the clients' timeout.
+/// For how many ticks a sender with long queues sends no pieces after it loses a peer. That peer may have been a
+/// primary, and replacing a primary takes over 100 round trips. If each of them waited in those queues, clients would
+/// time out.
 const FAILOVER_TICKS: u8 = 3;
 
 /// A shard's transfers count as continuing if they were seen within this many ticks.

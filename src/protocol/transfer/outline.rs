@@ -101,7 +101,7 @@ impl<'a> MessageSplitter<'a> {
         bytes >= ENTRY_BYTES_MIN
     }
 
-    /// Splits a log slot's batch. Consecutive small entries form one part.
+    /// Splits a log slot's batch. Consecutive small entries form one part if they reach `ENTRY_BYTES_MIN` together.
     pub(crate) fn split_batch<'b>(
         &mut self,
         batch: &'b [u8],

@@ -34,7 +34,8 @@ const PARKED_MESSAGES_MAX: usize = 4 * OFFERS_MAX;
 /// After this many stall timeouts without a piece of a part, the part is requested again even from an active source.
 const STALLS_BEFORE_REPEAT: u32 = 3;
 
-/// How long to wait for the last pieces of a forwarded stripe before the next tick requests them from the source.
+/// How long a forwarder may send nothing before its stripe can be reassigned to the source, even if little of the
+/// stripe is missing.
 const FORWARDER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A message whose parts have all arrived.
@@ -273,7 +274,8 @@ impl Receiving {
         self.parked.insert(self.last_key, parked);
         self.request_parts(source, &wanted, actions);
         self.request_forwarded_stripes(wanted, actions);
-        // This sender has a part whose source is silent, so switch sources at once.
+        // The message needs a part whose source is silent. Its sender has that part too, so switch sources without
+        // waiting for the next tick.
         if has_silent_source {
             self.tick(now, actions);
         }

@@ -9,9 +9,9 @@
 //! gain too little *fall back* to whole copies; see `trial`.
 //!
 //! A push whose cells have all been overwritten is withdrawn, and a gossip round delivers its dots. A push that has
-//! started sending is always finished, because otherwise a key that is overwritten faster than the link can carry it
+//! started sending is never withdrawn, because otherwise a key that is overwritten faster than the link can carry it
 //! would never arrive. Once a striped push has started for one receiver, it counts as started for all receivers that
-//! keep up, so that they skip the same versions.
+//! keep up. They then all skip the same values, and can forward stripes of the others to each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -39,11 +39,11 @@ use crate::protocol::model::share::Share;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 
-/// An offer may include this many bytes of parts even if pieces fill the window, so that small writes overtake large
-/// ones.
+/// An offer may carry this many bytes of parts even if pieces fill the window, so that small writes overtake large
+/// ones. It carries none once twice the window is in flight.
 const CARRIED_BYTES_MIN: usize = 16 << 10;
 
-/// If the window has room, an offer may include this many bytes of parts, even if that exceeds `quick_bytes`.
+/// An offer carries at most this many bytes of parts, or `quick_bytes` if that is more.
 const CARRIED_BYTES_MAX: usize = 256 << 10;
 
 /// Once this many bytes wait for a peer, messages that the protocol would retry are dropped.
@@ -179,7 +179,8 @@ impl Sending {
         self.level >= LEVEL_28
     }
 
-    /// Whether striping may be faster for this peer, and the trial could detect if it is not.
+    /// Whether to try stripes with this peer: the link is direct, the peer has not fallen back to whole copies, and it
+    /// reports arrivals, which the trial needs.
     pub(super) fn should_stripe(&self, now: Time) -> bool {
         self.supports_measurement() && self.is_direct && !self.trial_stats.has_fallen_back(now)
     }
@@ -349,7 +350,8 @@ impl Sending {
     }
 
     /// Returns how many bytes of parts an offer may carry: about the free space in the window, and none if twice the
-    /// window is in flight. A long offer would delay this node's requests to other senders.
+    /// window is in flight. The limit exists because this node's own requests for parts from other peers would wait
+    /// behind a long offer.
     fn carried_bytes_max(&self) -> usize {
         let (window, used) = (self.window.bytes(), self.window.in_flight());
         let bytes_max = self.quick_bytes().max(CARRIED_BYTES_MAX);

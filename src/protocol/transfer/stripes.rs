@@ -5,9 +5,9 @@
 //! each other stripe from that stripe's receiver, its *forwarder*, which passes on every piece as it arrives. No byte
 //! takes more than two hops.
 //!
-//! When a receiver has nothing left to fetch from the source, it reassigns the stripe that lags most to the source. So
-//! a forwarder that is slow, busy, unreachable or dead costs the source about one more copy in total, and no node waits
-//! for a slow receiver.
+//! When a receiver has nothing left to fetch from the source, it reassigns the stripe that lags most to the source, so
+//! no node waits for a slow receiver. If one of n forwarders is slow, busy, unreachable or dead, the other receivers
+//! each fetch its stripe, 1/n of the part, from the source. That costs the source about one more copy in total.
 //!
 //! The routes are those of Mutualcast (Li, Chou and Zhang, 2005), with equal shares.
 
@@ -33,9 +33,11 @@ pub(crate) const STRIPES_MAX: usize = 64;
 /// A stripe lags if more than its length divided by this is missing when the source has nothing left to send.
 const LAG_DIVISOR: usize = 4;
 
-/// While the source probes its rate (see `trial`), receivers fetch only from it, which gives it a head start.
-/// Forwarders then get twice the head start to catch up, before their stripes count as lagging. This much of the head
-/// start is ignored: so short a probe means a fast source, which sends the rest sooner than new forwarders would.
+/// While the source probes its rate (see `trial`), receivers fetch only from it. That time is the source's *head
+/// start*. Afterwards the forwarders get twice the head start to catch up, before their stripes count as lagging.
+///
+/// This much is subtracted from the head start. A probe that short means that the source is fast, and will send the
+/// rest sooner than forwarders that have only just begun.
 const HEAD_START_IGNORED: Duration = Duration::from_millis(20);
 
 /// Assigns a forwarder to each stripe of a message's large parts.
@@ -75,7 +77,7 @@ pub(super) struct Assembly {
 #[derive(Debug)]
 pub(super) struct Stripe {
     start: usize,
-    /// The end of the stripe that has yet to arrive.
+    /// The rest of the stripe, which has yet to arrive.
     pub(super) missing: Range<usize>,
     /// The peer that the stripe is being fetched from, or `None` for the part's source.
     pub(super) forwarder: Option<NodeId>,

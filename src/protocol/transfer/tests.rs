@@ -262,7 +262,7 @@ fn an_entry_is_in_transit_only_while_its_own_parts_are_being_sent() {
     shard.stage(at(1), peer, &own).unwrap();
     let want = Transfers::default().receive(at(1), NodeId(0), &shard.take_packets()[0].bytes);
     node.receive(at(1), peer, &want.unwrap().send[0].bytes).unwrap();
-    // After 9 s without an acknowledgement, the link no longer counts as active.
+    // The peer never acknowledges anything, so at 9 s the link no longer counts as active.
     let is_sending = [(&own, 1), (&other, 1), (&own, 9)]
         .map(|(it, now)| shard.is_sending_parts(it, peer, at(now)));
     assert_eq!(is_sending, [true, false, false]);
@@ -337,6 +337,8 @@ fn only_awaited_work_and_long_commands_extend_a_deadline() {
     assert!(!shard.is_overdue(at(390), None, at(408)) && shard.is_overdue(at(390), None, at(409)));
 }
 
+/// `voter` reports requests 7, 8 and 10 as pending, and later that it is busy, which covers all requests to it. `old`
+/// is at wire level 25, which has no such reports, so any progress of the shard counts for it.
 #[test]
 fn a_forwarded_request_counts_as_pending_if_reported_or_its_peer_is_busy() {
     let [(requester, old), (voter, other)] = [(NodeId(0), NodeId(3)), (NodeId(1), NodeId(2))];

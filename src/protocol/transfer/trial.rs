@@ -2,9 +2,8 @@
 //! striping, each receiver fetches one range of a large value and forwards it to the others; see `stripes`.
 //!
 //! 1. During a *probe*, the receivers fetch everything from the sender until their total rate stops growing. The probe
-//!    measures that rate in short *rounds*, which have nothing to do with gossip. The mean per receiver becomes each
-//!    link's rate for whole copies, because their individual shares of the sender's network port are random over so
-//!    short a time.
+//!    measures that rate in short *intervals*. The mean per receiver becomes each link's rate for whole copies, because
+//!    their individual shares of the sender's network port are random over so short a time.
 //! 2. Then the receivers exchange stripes, and their acknowledgements report how much has arrived from all nodes.
 //! 3. If the receivers that are still fetching are not clearly faster than with whole copies, they *fall back*: they
 //!    fetch the rest from the sender, and get whole copies until that decision expires.
@@ -21,13 +20,13 @@ use crate::protocol::model::estimate::RATE_LIFETIME;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
-/// The duration of a probe round. A round ends sooner after `ROUND_BYTES_MAX`, but always takes at least two round
-/// trips and `ROUND_BYTES_MIN`. The first round is ignored, because it only measures a burst.
+/// The duration of a probe's interval. An interval ends sooner after `INTERVAL_BYTES_MAX`, but always takes at least
+/// two round trips and `INTERVAL_BYTES_MIN`. The first interval is ignored, because it only measures a burst.
 const ROUND_TIME: Duration = Duration::from_millis(20);
 const ROUND_BYTES_MIN: u64 = 32 << 10;
 const ROUND_BYTES_MAX: u64 = 256 << 10;
 
-/// The rate is steady if the ratio of a round's rate to the previous round's is in this range.
+/// The rate is steady if the ratio of an interval's rate to the previous interval's is in this range.
 const STEADY_GROWTH: std::ops::Range<f32> = 0.5..1.25;
 
 /// At or above this total rate, in bytes per second, a probe takes longer than sending a value in stripes.
@@ -54,7 +53,7 @@ const LIFETIME_VALUES: u8 = 8;
 /// A sender's trial state that is common to all receivers.
 #[derive(Debug, Default)]
 pub(super) struct StripeTrial {
-    /// The start times of the running probe's last rounds, or `None` if no probe is running.
+    /// The start times of the running probe's last intervals, or `None` if no probe is running.
     probe: Option<Vec<Time>>,
     /// When the receivers should have switched to stripes after the last probe.
     settled_at: Time,
@@ -70,7 +69,7 @@ pub(super) struct TrialStats {
     /// How many of those bytes came directly from this node. A probe cannot use `arrived`, whose first report for a
     /// value includes the forwarded end of the previous value.
     fetched: u64,
-    /// The value of `fetched` at the start of each of the last two probe rounds.
+    /// The value of `fetched` at the start of each of the probe's last two intervals.
     fetched_at_round_start: [u64; 2],
     /// Set while the receiver is fetching.
     fetching: Option<FetchPeriod>,
@@ -271,8 +270,8 @@ impl StripeTrial {
         fall_back_if_too_slow(now, links);
     }
 
-    /// Records that a receiver has everything that it was offered. During a probe, this sets its rate and restarts the
-    /// rounds, because the other receivers then get its share of the sender's port.
+    /// Records that a receiver has everything that it was offered. During a probe, this sets its rate and discards the
+    /// intervals so far, because the other receivers now get its share of the sender's port.
     pub(super) fn on_receiver_done(&mut self, now: Time, trial_stats: &mut TrialStats) {
         let Some(FetchPeriod { began, fetched_before, last_report }) = trial_stats.fetching.take()
         else {
@@ -288,10 +287,10 @@ impl StripeTrial {
         }
     }
 
-    /// Once the current round is over, ends the probe if the rate is steady, and otherwise starts another round.
+    /// Once the current interval is over, ends the probe if the rate is steady, and otherwise starts another interval.
     fn advance_probe(&mut self, now: Time, links: &mut BTreeMap<NodeId, Sending>) {
         let Some(round_starts) = &mut self.probe else { return };
-        // The bytes that all receivers have fetched in the last two rounds, and in the last round alone.
+        // The bytes that all receivers have fetched in the last two intervals, and in the last interval alone.
         let [two_rounds_bytes, last_round_bytes] = [0, 1].map(|index| {
             participants(links, now)
                 .map(|it| it.trial_stats.fetched - it.trial_stats.fetched_at_round_start[index])
@@ -305,17 +304,17 @@ impl StripeTrial {
         let round_duration =
             (if last_round_bytes < ROUND_BYTES_MAX { ROUND_TIME } else { Duration::ZERO })
                 .max(2 * round_trip);
-        // The last round's rate, as a multiple of the rate of the round before it.
+        // The last interval's rate, as a multiple of the rate of the interval before it.
         let rate_growth = |previous_began: Time, began: Time| {
             let bytes_growth =
                 last_round_bytes as f32 / (two_rounds_bytes - last_round_bytes) as f32;
             bytes_growth * began.since(previous_began).div_duration_f32(now.since(began))
         };
         match round_starts[..] {
-            // The current round is not over yet.
+            // The current interval is not over yet.
             [.., began]
                 if now.since(began) < round_duration || last_round_bytes < ROUND_BYTES_MIN => {}
-            // The last two rounds had about the same rate, and an ignored round came before them.
+            // The last two intervals had about the same rate, and an ignored interval came before them.
             [_, previous_began, began]
                 if STEADY_GROWTH.contains(&rate_growth(previous_began, began)) =>
             {

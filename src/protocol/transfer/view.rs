@@ -61,8 +61,8 @@ impl ShardTransfers {
                 || last_progress.max(own_busy_at()).is_none_or(|at| at + GRACE <= now))
     }
 
-    /// Returns when any transfer of the shard last made progress, here or between other nodes. Used for waits that
-    /// block the whole shard.
+    /// Returns when any transfer of the shard last made progress, here or between other nodes. Used for waits that may
+    /// depend on any of them, as during a mode switch.
     pub(crate) fn progressed_at(&self) -> Option<Time> {
         self.with_state(|state, shard| state.activity.last_progress.get(&shard).copied())
     }
@@ -128,7 +128,7 @@ impl ShardTransfers {
         has_withdrawable
     }
 
-    /// Whether a large request that was sent at `sent` is probably still on its way to the voters.
+    /// Whether a large request that was sent at `sent` is probably still in transit.
     pub(crate) fn is_likely_in_transit(&self, sent: Time, now: Time) -> bool {
         now < sent.max(self.progressed_at().unwrap_or(sent)) + PROGRESS_TIMEOUT
     }

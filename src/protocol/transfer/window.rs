@@ -65,8 +65,9 @@ pub(super) struct QueueDelay {
     until: Time,
     /// When this node last sent or received a piece.
     last_piece: Option<Time>,
-    /// The shortest acknowledgement time on any link since the node was last idle. The first piece met no queue, so a
-    /// high value reveals a rise in round trips before the estimates do.
+    /// The shortest acknowledgement time on any link since the node was last idle. The first piece after an idle time
+    /// meets no queue. So if even this time is long, the round trips themselves have risen, which the estimates show
+    /// only later.
     shortest_ack_time: Option<Duration>,
 }
 
