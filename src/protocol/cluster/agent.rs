@@ -204,7 +204,7 @@ impl NodeAgent {
             let before = std::mem::replace(&mut self.stored, Arc::new(closed));
             return before.table != self.stored.table;
         }
-        if self.stored.is_in(control) {
+        if self.stored.is_unchanged_in(control) {
             return false;
         }
         let Some(stored) = StoredTable::read(control) else { return false };

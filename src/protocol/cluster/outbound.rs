@@ -16,9 +16,9 @@ use crate::protocol::wire::outcome::{Outcome, Token};
 #[derive(Default)]
 pub(crate) struct Outbound {
     /// The batch that is being filled for each shard.
-    open: BTreeMap<ShardId, Calls<CallWaiter>>,
+    open_batches: BTreeMap<ShardId, Calls<CallWaiter>>,
     /// The earlier batches, which have reached their size limit.
-    full: Vec<(ShardId, Calls<CallWaiter>)>,
+    full_batches: Vec<(ShardId, Calls<CallWaiter>)>,
 }
 
 /// Identifies the request that waits for one call's outcome.
@@ -77,14 +77,14 @@ impl Outbound {
 
     /// Returns the batches, in the order in which they must be submitted to their routes.
     pub(crate) fn into_batches(self) -> impl Iterator<Item = (ShardId, Calls<CallWaiter>)> {
-        self.full.into_iter().chain(self.open)
+        self.full_batches.into_iter().chain(self.open_batches)
     }
 
     #[inline]
     fn push(&mut self, client: u64, shard: ShardId, call: Call, waiter: CallWaiter) {
-        let calls = self.open.entry(shard).or_default();
+        let calls = self.open_batches.entry(shard).or_default();
         if calls.is_full_for(client, &call) {
-            self.full.push((shard, std::mem::take(calls)));
+            self.full_batches.push((shard, std::mem::take(calls)));
         }
         calls.push(client, call, waiter);
     }

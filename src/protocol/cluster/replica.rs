@@ -293,7 +293,7 @@ fn own_replica_state(shard: &mut Shard, placement: &Placement) -> Option<OwnRepl
     let has_writes = shard.store().has_data() && !shard.is_superseded();
     has_writes.then(|| OwnReplica {
         epoch: (!is_epoch_uncertain).then(|| shard.state().epoch()),
-        released: shard.take_released(),
+        resumed_late_dots: shard.take_released(),
     })
 }
 

@@ -87,7 +87,7 @@ mod tests {
     use crate::msgpack;
 
     #[test]
-    fn level_23_gets_the_released_form_and_level_24_the_reason() {
+    fn replies_keep_the_old_encoding_until_level_24_adds_the_wait_reason() {
         let (refusal, wait, shard) = (Refusal::Switching, Wait::LateWrites, ShardId(3));
         let waited = Outcome::failed(Failure::Waited(refusal, wait));
         for outcome in [waited.clone(), Outcome::answered(Answer::Integer(7))] {

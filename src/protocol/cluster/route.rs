@@ -94,7 +94,7 @@ pub(crate) struct OwnReplica {
     pub(super) epoch: Option<Epoch>,
     /// The last dots of the late writes that the replica has just begun to gossip again. Other replicas must hold them
     /// before they serve this node's clients.
-    pub(super) released: Vec<Dot>,
+    pub(super) resumed_late_dots: Vec<Dot>,
 }
 
 /// Routes one node's requests to one shard.
@@ -113,13 +113,13 @@ pub(crate) struct Route<T> {
     replicas: Vec<NodeId>,
     replicas_since: Time,
     /// The replicas whose round trip is clearly longer than the shortest. Other replicas are preferred to them.
-    far: Vec<NodeId>,
+    far_replicas: Vec<NodeId>,
     /// The replicas that get no requests for a while, because they have declined or refused a batch or were silent.
     paused_until: BTreeMap<NodeId, Time>,
     /// The replicas that recently could not store writes, and when. Other replicas are preferred to them.
     unwritable_at: BTreeMap<NodeId, Time>,
     /// The replica to stay with because the preferred one lacks recent writes.
-    pinned: Option<NodeId>,
+    pinned_replica: Option<NodeId>,
     recent_writes: Vec<RecentWrite>,
     /// The unfinished batches by id, and their total size. A batch gets a new id whenever it is sent again, except as a
     /// hedge.
@@ -160,7 +160,7 @@ struct Pending<T> {
     /// When the batch was last sent. Once it is in doubt, this keeps the time of the attempt that caused the doubt.
     maybe_executed_since: Time,
     /// When the batch began to look for a replica.
-    began: Time,
+    search_began: Time,
     /// The replica that has the batch, and when it was sent there. `None` while no replica is usable.
     target: Option<(NodeId, Time)>,
     /// The recent writes that the target must hold before it executes the batch.
@@ -257,7 +257,7 @@ impl<T> Pending<T> {
             bytes,
             received_at: now,
             maybe_executed_since: now,
-            began: now,
+            search_began: now,
             target: None,
             after: Vec::new(),
             was_forwarded: false,
@@ -302,8 +302,8 @@ impl<T> Route<T> {
             replicas_since: Time::START,
             paused_until: BTreeMap::new(),
             unwritable_at: BTreeMap::new(),
-            far: Vec::new(),
-            pinned: None,
+            far_replicas: Vec::new(),
+            pinned_replica: None,
             recent_writes: Vec::new(),
             pending: BTreeMap::new(),
             pending_bytes: 0,
@@ -344,8 +344,8 @@ impl<T> Route<T> {
             (*node == self.me || !may_have_late_writes)
                 && self.paused_until.get(node).is_none_or(|until| *until <= now)
         };
-        let near = self.writable_replicas().filter(|it| !self.far.contains(it));
-        self.pinned
+        let near = self.writable_replicas().filter(|it| !self.far_replicas.contains(it));
+        self.pinned_replica
             .iter()
             .chain(near)
             .chain(self.writable_replicas())
@@ -387,7 +387,7 @@ impl<T> Route<T> {
         if replicas != self.replicas || placement.is_some() != self.is_open {
             (self.replicas, self.replicas_since, self.is_open) =
                 (replicas, now, placement.is_some());
-            self.pinned = None;
+            self.pinned_replica = None;
             self.paused_until.clear();
         }
         self.tick(now, out);
@@ -395,8 +395,8 @@ impl<T> Route<T> {
 
     /// Updates the route's view of the node's own replica.
     pub(super) fn update_own_replica(&mut self, now: Time, own_replica: Option<OwnReplica>) {
-        if let Some(OwnReplica { epoch: Some(epoch), released }) = &own_replica {
-            released.iter().for_each(|dot| self.record_write(now, self.me, *epoch, *dot));
+        if let Some(OwnReplica { epoch: Some(epoch), resumed_late_dots }) = &own_replica {
+            resumed_late_dots.iter().for_each(|dot| self.record_write(now, self.me, *epoch, *dot));
         }
         self.own_replica = own_replica;
     }
@@ -550,11 +550,12 @@ impl<T> Route<T> {
             Decline::Behind => {
                 // The replica lacks recent writes, so stay with one that holds them.
                 let mut holders = self.recent_writes.iter().rev().map(|write| write.holder);
-                self.pinned = holders.find(|node| *node != from && self.replicas.contains(node));
+                self.pinned_replica =
+                    holders.find(|node| *node != from && self.replicas.contains(node));
             }
             Decline::Unwritable(why) => {
                 self.unwritable_at.insert(from, now);
-                self.pinned.take_if(|pinned| *pinned == from);
+                self.pinned_replica.take_if(|pinned_replica| *pinned_replica == from);
                 pending.refused_by.push(from);
                 let needs_space = pending.calls.iter().any(|it| Task::needs_space(&it.operation));
                 // A replica in `unwritable_at` may only be short of space, and then still accepts deletes. So a batch
@@ -598,7 +599,7 @@ impl<T> Route<T> {
     /// Retries, hedges and times out pending batches.
     pub(crate) fn tick(&mut self, now: Time, out: &mut Routed<T>) {
         self.recent_writes.retain(|write| now.since(write.at) < RECENT_TIME);
-        self.pinned.take_if(|_| self.recent_writes.is_empty());
+        self.pinned_replica.take_if(|_| self.recent_writes.is_empty());
         self.unwritable_at.retain(|_, at| now.since(*at) < AVOID_TIME);
         let round_trips = self
             .replicas
@@ -606,8 +607,9 @@ impl<T> Route<T> {
             .filter_map(|node| Some((self.transfers.round_trip(*node)?, *node)));
         let shortest =
             round_trips.clone().min().map(|(round_trip, _)| round_trip).unwrap_or_default();
-        let far = round_trips.filter(|(round_trip, _)| is_clearly_longer(*round_trip, shortest));
-        self.far = far.map(|(_, node)| node).collect();
+        let far_replicas =
+            round_trips.filter(|(round_trip, _)| is_clearly_longer(*round_trip, shortest));
+        self.far_replicas = far_replicas.map(|(_, node)| node).collect();
         self.record_progress(now);
         self.fail_overdue_writes(now, out);
         // A batch needs attention if it has no replica yet, or if its replica's answer is overdue.
@@ -817,7 +819,7 @@ impl<T> Route<T> {
         let failure =
             if self.is_open { Failure::ShardBusy(self.shard) } else { Failure::NotFormed };
         self.transfers
-            .is_overdue(pending.began + SEARCH_TIMEOUT, pending.progress_at, now)
+            .is_overdue(pending.search_began + SEARCH_TIMEOUT, pending.progress_at, now)
             .then_some(failure)
     }
 

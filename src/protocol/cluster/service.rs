@@ -53,13 +53,13 @@ pub(super) struct Service {
     /// Whether the placement table lets this replica take requests.
     pub(super) is_serving: bool,
     /// The batches that wait for their senders' earlier writes, each with its arrival time and its sender.
-    waiting: VecDeque<(Time, NodeId, Batch)>,
+    waiting_batches: VecDeque<(Time, NodeId, Batch)>,
     /// Calls that the shard answers later.
     open_calls: BTreeMap<Token, Caller>,
     /// For each sending node, its last write that this replica has answered but does not hold, and the time of that
     /// answer. This happens if the replica forwards a write to a voter that has already switched to eventual mode. The
     /// sender assumes that this replica holds the write, so its next batches wait until the write arrives here.
-    forwarded: BTreeMap<NodeId, (Dot, Time)>,
+    forwarded_writes: BTreeMap<NodeId, (Dot, Time)>,
     /// When the senders were last notified that their batches are still in progress.
     reported_at: Time,
     last_token: u64,
@@ -79,14 +79,14 @@ struct Caller {
 
 impl Service {
     pub(super) fn new(layout: Layout, seed: u64) -> Self {
-        let (waiting, open_calls, rng) =
+        let (waiting_batches, open_calls, rng) =
             (VecDeque::new(), BTreeMap::new(), fastrand::Rng::with_seed(seed));
         Self {
             layout,
             is_serving: false,
-            waiting,
+            waiting_batches,
             open_calls,
-            forwarded: BTreeMap::new(),
+            forwarded_writes: BTreeMap::new(),
             reported_at: Time::START,
             last_token: 0,
             message_bytes: 0,
@@ -112,10 +112,10 @@ impl Service {
 
     /// Retries the waiting batches.
     pub(super) fn resume(&mut self, step: &mut Step<'_>, outbox: &mut Vec<Outgoing>) {
-        self.forwarded
+        self.forwarded_writes
             .retain(|_, (dot, at)| !step.shard.holds(*dot) && step.now.since(*at) < FORWARDED_TIME);
-        for (since, node, batch) in std::mem::take(&mut self.waiting) {
-            self.admit(step, since, node, batch, outbox);
+        for (arrived_at, node, batch) in std::mem::take(&mut self.waiting_batches) {
+            self.admit(step, arrived_at, node, batch, outbox);
         }
     }
 
@@ -124,12 +124,12 @@ impl Service {
         let finished = shard.answered().extract_if(.., |(token, _)| token.0 & TOKEN_MARK != 0);
         for (token, outcome) in finished.collect::<Vec<_>>() {
             if let Some(caller) = self.open_calls.remove(&token) {
-                // The write was made at another replica, in eventual mode; see `forwarded`.
+                // The write was made at another replica, in eventual mode; see `forwarded_writes`.
                 if let Some((stamp, dot)) = outcome.last_write()
                     && !stamp.epoch.is_strong()
                     && !shard.holds(dot)
                 {
-                    self.forwarded.insert(caller.node, (dot, shard.state().now()));
+                    self.forwarded_writes.insert(caller.node, (dot, shard.state().now()));
                 }
                 self.reply(shard, caller, outcome, outbox);
             }
@@ -145,7 +145,7 @@ impl Service {
     fn admit(
         &mut self,
         step: &mut Step<'_>,
-        since: Time,
+        arrived_at: Time,
         node: NodeId,
         batch: Batch,
         outbox: &mut Vec<Outgoing>,
@@ -156,9 +156,10 @@ impl Service {
         {
             None => self.execute(step, node, &batch, outbox),
             Some(Decline::Behind)
-                if step.now.since(since) < WAIT_TIME && self.waiting.len() < WAITING_MAX =>
+                if step.now.since(arrived_at) < WAIT_TIME
+                    && self.waiting_batches.len() < WAITING_MAX =>
             {
-                self.waiting.push_back((since, node, batch));
+                self.waiting_batches.push_back((arrived_at, node, batch));
             }
             Some(why) => outbox
                 .push(Outgoing { to: node, message: Message::Declined { batch: batch.id, why } }),
@@ -188,7 +189,7 @@ impl Service {
             }
             _ if is_unknown_to_voters(shard) => Some(Decline::Loading),
             _ if batch.is_some_and(|it| lacks_earlier_writes(shard, it)) => Some(Decline::Behind),
-            _ if self.forwarded.get(&from).is_some_and(|(dot, _)| !shard.holds(*dot)) => {
+            _ if self.forwarded_writes.get(&from).is_some_and(|(dot, _)| !shard.holds(*dot)) => {
                 Some(Decline::Behind)
             }
             _ => None,

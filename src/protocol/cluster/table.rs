@@ -239,7 +239,7 @@ impl StoredTable {
     }
 
     /// Whether the control shard still has this table.
-    pub(crate) fn is_in(&self, control: &Shard) -> bool {
+    pub(crate) fn is_unchanged_in(&self, control: &Shard) -> bool {
         control.store().reader().version(KEY, WallTime(0)) == self.key_version
     }
 

@@ -60,7 +60,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_join_evens_the_load_and_copies_only_to_the_new_nodes(
+    fn adding_nodes_evens_the_load_and_copies_only_to_the_new_nodes(
         shards in 1..40usize, replicas in 1..5usize, spare in 0..6usize, joins in 1..4usize,
     ) {
         let (layout, nodes) = (Layout::new(shards, replicas).unwrap(), replicas + spare);
