@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_behind_until_it_has_the_first_target_and_not_again_under_load() {
+    fn later_writes_neither_move_the_target_nor_begin_another_catch_up() {
         let mut lag = lag_after_return(&dots(1, 5_000), &dots(1, 1));
         let later = Time::START + 10 * STALL_MAX;
         lag.observe(PEER, &dots(1, 900_000), &dots(1, 4_999));
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn few_writes_count_only_if_they_are_large() {
+    fn a_small_target_makes_a_node_far_behind_only_if_it_needs_a_multi_chunk_delta() {
         let mut lag = lag_after_return(&dots(1, 50), &dots(1, 1));
         assert!(!lag.is_far_behind());
         lag.advance(Time::START, &dots(1, 2), || true);

@@ -105,10 +105,10 @@ impl Overlay {
     /// empty if there are none. Returns `None` if the default routing applies.
     pub(super) fn push_targets(&self, me: NodeId, peers: &Peers) -> Option<Vec<Leg>> {
         let (graph, me) = (self.graph.as_ref()?, self.graph_index(me)?);
-        let (mut seen, mut to_visit, mut live_neighbours) =
+        let (mut visited, mut to_visit, mut live_neighbours) =
             (BTreeSet::from([me]), vec![me], Vec::new());
         while let Some(node) = to_visit.pop() {
-            for next in graph.neighbours(node).iter().filter(|next| seen.insert(**next)) {
+            for next in graph.neighbours(node).iter().filter(|next| visited.insert(**next)) {
                 let is_live = |id: &&NodeId| peers.live(**id).is_some_and(|peer| peer.sends_writes);
                 match self.ids.get(*next).filter(is_live) {
                     Some(id) => live_neighbours.push(*id),

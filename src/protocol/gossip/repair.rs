@@ -201,7 +201,7 @@ mod tests {
 
     /// Repairs 20 cells of 1 MiB each in one output.
     #[test]
-    fn large_repair_is_journaled_in_small_pieces() {
+    fn a_large_repair_is_split_into_small_journal_appends() {
         let durability = Durability::Always;
         let (mut state, mut gossip) = (
             Replicated::empty(Config { durability, ..Config::new(NodeId(1), Origin(1), 1) }),

@@ -168,10 +168,10 @@ impl Gossip {
     }
 
     /// Records that `peer` lacks this many of this node's dots.
-    fn record_lag(&mut self, state: &Replicated, now: Time, peer: NodeId, writes: u64) {
+    fn record_lag(&mut self, state: &Replicated, now: Time, peer: NodeId, lacked_dots: u64) {
         if let Some(link) = self.peers.live_mut(peer) {
-            link.lacked = Some((writes, now));
-            link.shared_dots = state.vector().dots().saturating_sub(writes);
+            link.lacked = Some((lacked_dots, now));
+            link.shared_dots = state.vector().dots().saturating_sub(lacked_dots);
         }
     }
 
