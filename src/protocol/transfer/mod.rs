@@ -175,8 +175,8 @@ impl Transfers {
     pub(crate) fn outline(&self, splitter: MessageSplitter<'_>) -> Outline {
         splitter.finish(|bytes, to_owned| {
             let lookup_key = PartName::lookup_key(bytes);
-            let known = self.0.lock().cache.find_by_checksum(lookup_key);
-            known
+            let cached_part = self.0.lock().cache.find_by_checksum(lookup_key);
+            cached_part
                 .filter(|it| it.bytes == bytes)
                 .unwrap_or_else(|| Part::new(lookup_key, to_owned()))
         })

@@ -22,9 +22,9 @@ use crate::protocol::model::time::Time;
 
 /// The duration of a probe's interval. An interval ends sooner after `INTERVAL_BYTES_MAX`, but always takes at least
 /// two round trips and `INTERVAL_BYTES_MIN`. The first interval is ignored, because it only measures a burst.
-const ROUND_TIME: Duration = Duration::from_millis(20);
-const ROUND_BYTES_MIN: u64 = 32 << 10;
-const ROUND_BYTES_MAX: u64 = 256 << 10;
+const INTERVAL_TIME: Duration = Duration::from_millis(20);
+const INTERVAL_BYTES_MIN: u64 = 32 << 10;
+const INTERVAL_BYTES_MAX: u64 = 256 << 10;
 
 /// The rate is steady if the ratio of an interval's rate to the previous interval's is in this range.
 const STEADY_GROWTH: std::ops::Range<f32> = 0.5..1.25;
@@ -70,7 +70,7 @@ pub(super) struct TrialStats {
     /// value includes the forwarded end of the previous value.
     fetched: u64,
     /// The value of `fetched` at the start of each of the probe's last two intervals.
-    fetched_at_round_start: [u64; 2],
+    fetched_at_interval_start: [u64; 2],
     /// Set while the receiver is fetching.
     fetching: Option<FetchPeriod>,
     /// The receiver's rate in the last probe, in bytes per second.
@@ -190,7 +190,7 @@ impl TrialStats {
 impl StripeTrial {
     /// Records a piece of another node's part. Its transfer slows the stripes, but would slow whole copies too.
     pub(super) fn record_other_traffic(&mut self, now: Time) {
-        self.shared_until = now + ROUND_TIME;
+        self.shared_until = now + INTERVAL_TIME;
     }
 
     pub(super) fn is_probing(&self) -> bool {
@@ -277,8 +277,8 @@ impl StripeTrial {
         else {
             return;
         };
-        if let Some(round_starts) = &mut self.probe {
-            round_starts.clear();
+        if let Some(interval_starts) = &mut self.probe {
+            interval_starts.clear();
             trial_stats.set_rate(
                 now,
                 trial_stats.fetched - fetched_before,
@@ -289,11 +289,11 @@ impl StripeTrial {
 
     /// Once the current interval is over, ends the probe if the rate is steady, and otherwise starts another interval.
     fn advance_probe(&mut self, now: Time, links: &mut BTreeMap<NodeId, Sending>) {
-        let Some(round_starts) = &mut self.probe else { return };
+        let Some(interval_starts) = &mut self.probe else { return };
         // The bytes that all receivers have fetched in the last two intervals, and in the last interval alone.
-        let [two_rounds_bytes, last_round_bytes] = [0, 1].map(|index| {
+        let [two_intervals_bytes, last_interval_bytes] = [0, 1].map(|index| {
             participants(links, now)
-                .map(|it| it.trial_stats.fetched - it.trial_stats.fetched_at_round_start[index])
+                .map(|it| it.trial_stats.fetched - it.trial_stats.fetched_at_interval_start[index])
                 .fold(0, u64::saturating_add)
         });
         let mut round_trips =
@@ -301,19 +301,20 @@ impl StripeTrial {
         round_trips.sort_unstable();
         // The median.
         let round_trip = round_trips.get(round_trips.len() / 2).copied().unwrap_or_default();
-        let round_duration =
-            (if last_round_bytes < ROUND_BYTES_MAX { ROUND_TIME } else { Duration::ZERO })
+        let interval_duration =
+            (if last_interval_bytes < INTERVAL_BYTES_MAX { INTERVAL_TIME } else { Duration::ZERO })
                 .max(2 * round_trip);
         // The last interval's rate, as a multiple of the rate of the interval before it.
         let rate_growth = |previous_began: Time, began: Time| {
             let bytes_growth =
-                last_round_bytes as f32 / (two_rounds_bytes - last_round_bytes) as f32;
+                last_interval_bytes as f32 / (two_intervals_bytes - last_interval_bytes) as f32;
             bytes_growth * began.since(previous_began).div_duration_f32(now.since(began))
         };
-        match round_starts[..] {
+        match interval_starts[..] {
             // The current interval is not over yet.
             [.., began]
-                if now.since(began) < round_duration || last_round_bytes < ROUND_BYTES_MIN => {}
+                if now.since(began) < interval_duration
+                    || last_interval_bytes < INTERVAL_BYTES_MIN => {}
             // The last two intervals had about the same rate, and an ignored interval came before them.
             [_, previous_began, began]
                 if STEADY_GROWTH.contains(&rate_growth(previous_began, began)) =>
@@ -323,18 +324,18 @@ impl StripeTrial {
                 for Sending { trial_stats, .. } in participants(links, now) {
                     trial_stats.set_rate(
                         now,
-                        two_rounds_bytes / round_trips.len() as u64,
+                        two_intervals_bytes / round_trips.len() as u64,
                         now.since(previous_began),
                     );
                     trial_stats.fetching = Some(FetchPeriod::new(now, trial_stats.fetched));
                 }
             }
             _ => {
-                round_starts.drain(..round_starts.len().saturating_sub(2));
-                round_starts.push(now);
+                interval_starts.drain(..interval_starts.len().saturating_sub(2));
+                interval_starts.push(now);
                 for Sending { trial_stats, .. } in links.values_mut() {
-                    let [_, at_last_start] = trial_stats.fetched_at_round_start;
-                    trial_stats.fetched_at_round_start = [at_last_start, trial_stats.fetched];
+                    let [_, at_last_start] = trial_stats.fetched_at_interval_start;
+                    trial_stats.fetched_at_interval_start = [at_last_start, trial_stats.fetched];
                 }
             }
         }
