@@ -7,8 +7,9 @@
 //! | status: the dashboard's files, events, timeline and report | yes | all |
 //! | admin: every other route, so a new one is closed by default | yes | this machine |
 //!
-//! The right password (Basic, RFC 7617, or Bearer, RFC 6750) passes every check. If no password is set and protected
-//! mode is off, admin routes are open to all.
+//! The right password (Basic, RFC 7617, or Bearer, RFC 6750) passes every check. With `authenticates_local`, this
+//! machine needs it for admin routes too. If no password is set and protected mode is off, admin routes are open to
+//! all.
 //!
 //! The `Host` check accepts only an IP address or `localhost`. It defeats DNS rebinding, in which a web page points its
 //! own domain at the node. Probes skip the check because monitors use host names, and probes reveal no keys or values.
@@ -27,7 +28,7 @@ use crate::net::discovery::interfaces;
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct HttpAccess {
-    /// The rules that apply when there is no password.
+    /// The rules that apply when no password is set.
     pub settings: HttpSettings,
     /// The password that other machines must send to admin routes.
     pub password: Option<Password>,

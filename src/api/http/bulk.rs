@@ -1,7 +1,7 @@
 //! The routes that stream large bodies in bounded memory: `/backup`, `/restore`, `/orphans` and `/orphans/apply`.
 //!
-//! A response produces its next chunk only after the previous one has been written to the socket. A restore reads its
-//! request only as fast as the cells are restored. A slow client therefore delays only its own transfer.
+//! A response produces its next chunk only when the connection has room for it. A restore reads its request only as
+//! fast as the cells are restored. A slow client therefore delays only its own transfer.
 
 use std::io;
 use std::iter;
@@ -68,14 +68,15 @@ impl HttpBody for StreamingBody {
     }
 }
 
-/// Streams a backup. With `?local`, it covers this node's replicas, even if they are damaged or stale. Aborts the
-/// connection if the backup cannot be completed.
+/// Streams a backup of all shards. With `?local`, it covers only this node's replicas, even if they are damaged or
+/// stale. Aborts the connection if the backup cannot be completed.
 pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
     let is_local = query.is_some_and(|query| query.split('&').any(|part| part == "local"));
     let Some(permit) = caller.shared.download_permit() else { return too_many_downloads() };
     match node.begin_backup(is_local) {
         Ok(backup) => {
-            // Fail with a status code while that is still possible, if a shard is already known to be unreadable.
+            // Once the body has begun, the status code cannot change. So check now whether a shard is known to be
+            // unreadable.
             if let Err(error) = backup.check_shards() {
                 return text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"));
             }

@@ -22,7 +22,7 @@ use crate::server::{Conflict, ConflictWrite, Exact, Node, Omitted, PeerError};
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Selection {
-    /// The key whose records are listed or cleared; `None` for all keys.
+    /// The key whose records are listed or cleared, as text or as an object with base64; `None` for all keys.
     key: Option<Exact>,
     database: i64,
     /// Whether to return only the start of each value.
@@ -58,7 +58,7 @@ pub(super) async fn answer(
     let Some(permit) = caller.shared.download_permit() else { return Ok(too_many_downloads()) };
     let found =
         cluster.conflicts(&RecordsQuery { key, shortens: shorten, ..RecordsQuery::ALL }).await;
-    // `dropped` counts older records that a member has discarded for lack of room.
+    // `dropped` is the highest number of older records that any member has discarded for lack of room.
     let (dropped, unanswered) = (found.dropped, unanswered_to_json(found.unanswered));
     let begin = format!(r#"{{"dropped":{dropped},"unanswered":{unanswered},"conflicts":["#);
     let lines = found.list.into_iter().enumerate();
@@ -78,6 +78,7 @@ fn unanswered_to_json(members: Vec<(String, PeerError)>) -> Value {
         .collect()
 }
 
+/// Converts a conflict to JSON. `seen_at` is the name of a member that recorded it, and `ago_ms` the time since then.
 fn conflict_to_json(Conflict { database, key, winner, loser, seen_at, age }: Conflict) -> Value {
     json!({
         "database": database,

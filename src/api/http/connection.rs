@@ -44,14 +44,14 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// The pause after a failed `accept`.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// HTTP's share of the file descriptors that are withheld from Redis clients is one in this many.
+/// HTTP gets this fraction (1/n) of the file descriptors that are withheld from Redis clients.
 const RESERVED_FILES_DIVISOR: usize = 4;
 
-/// HTTP may borrow one in this many of the file descriptors that are meant for Redis clients.
+/// HTTP may borrow this fraction (1/n) of the file descriptors that are meant for Redis clients.
 const BORROWED_FILES_DIVISOR: usize = 8;
 
-/// At most one connection is being refused for this many that may be open, because a refusal takes a file descriptor
-/// too.
+/// Sending a 503 takes a file descriptor too, so concurrent refusals are limited to the connection limit divided by
+/// this.
 const CONNECTIONS_PER_REFUSAL: usize = 4;
 
 /// Accepts connections until the listener closes.
@@ -150,7 +150,8 @@ async fn serve(
         async move {
             caller.shared.unmark_idle(&caller.lease);
             let response = routes::answer(&node, &caller, request).await;
-            // A streamed body keeps the connection busy. After any other response it counts as idle.
+            // After a complete response the connection counts as idle. After a streamed one it does not, so that it
+            // cannot be evicted in mid-stream.
             if matches!(response.body(), Either::Left(_)) {
                 caller.shared.mark_idle(&caller.lease);
             }

@@ -14,7 +14,7 @@
 //! | `/conflicts`, POST `/conflicts/list`, `/conflicts/clear` | the members' records of writes that lost a conflict |
 //! | `/agreement?within=5s` | whether all live peers hold the same data, waiting up to the given time |
 //! | `/metrics` | Prometheus text or OpenMetrics, by `Accept` |
-//! | `/backup` | all of the node's data, as a stream |
+//! | `/backup` | the data of all shards, as a stream |
 //! | POST `/inspect` | each replica's copy of a key |
 //! | POST `/restore` | restores a backup stream |
 //! | POST `/retire?node=…` | retires a member that is down |
@@ -32,9 +32,9 @@
 //! session, nothing is shared across origins and a POST needs a custom header, which forces a CORS preflight.
 //!
 //! # Limits
-//! `connection` limits the number of connections, the time to receive a request's head, and the time without progress.
-//! A slow backup delays only its own connection, because the node copies the next chunk only after it has sent the
-//! previous one.
+//! `connection` limits the number of connections, the time to receive a request's head, and a connection's lifetime. A
+//! slow backup delays only its own connection, because the node copies the next chunk only when the connection has room
+//! for it.
 
 mod access;
 mod action;
@@ -77,7 +77,7 @@ pub use HttpListener as HttpDoor;
 /// The settings of an HTTP listener.
 #[derive(Debug, Clone, Copy)]
 pub struct HttpSettings {
-    /// Whether other machines are limited to the read-only status and monitoring routes.
+    /// Whether other machines are limited to the read-only status and monitoring routes, if no password is set.
     pub protected: bool,
 }
 

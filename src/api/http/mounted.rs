@@ -17,8 +17,8 @@ use crate::server::Cluster;
 pub(crate) struct MountedDashboard(Arc<Shared>);
 
 impl MountedDashboard {
-    /// Creates the dashboard. Any caller may operate a cluster that runs entirely in this process. A cluster with
-    /// members elsewhere keeps the access rules of its HTTP API.
+    /// Creates the dashboard, which has no password. If the cluster runs entirely in this process, any caller may use
+    /// the admin routes. Otherwise only callers on this machine may.
     pub(crate) fn new(cluster: Cluster) -> Self {
         let settings = HttpSettings { protected: !cluster.is_local() };
         Self(Arc::new(Shared::new(HttpAccess { settings, ..HttpAccess::default() }, cluster)))

@@ -158,7 +158,8 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
         "/invitation" if request.method() == Method::POST => {
-            // Asks the invitation of `--create` to end. If it is still open, its task is listening.
+            // The task that serves the invitation of `--create` listens for this signal while the invitation is open.
+            // So the invitation was still open if the signal had a listener.
             let ended = caller.shared.invitation_replaced.notify(usize::MAX) > 0;
             json(StatusCode::OK, &serde_json::json!({ "ended": ended }))
         }
@@ -207,7 +208,6 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
 /// Handles `/ready`. A node that is waiting for more nodes counts as ready, because some deployments start a node only
 /// once the previous one is ready.
 async fn ready(node: &Node) -> Response<Body> {
-    // `unready` is the reason why the node is not ready, if there is one.
     let (unready, diagnosis) = (node.unready().await, diagnosis::of(node.admin()));
     match unready {
         None if node.waits_to_begin().is_none() => text(StatusCode::OK, "ok\n"),
@@ -226,9 +226,10 @@ struct Retired {
     member: MemberStatus,
     /// A warning about the voters or the redundancy of shards.
     warning: Option<String>,
-    /// Whether the member's vote is still missed: strong mode cannot serve any request without members that are gone.
+    /// Whether strong mode is stuck, because a departed member still counts as a voter and too few voters are up to
+    /// remove it.
     is_missed: bool,
-    /// Set if this node was in a minority, which can now become a separate cluster.
+    /// Set if this node was in a minority. If that minority now switches to strong mode, it becomes a separate cluster.
     caution: Option<&'static str>,
 }
 

@@ -49,7 +49,8 @@ pub(super) async fn leave(
     shards: &Partitioned,
     query: Option<&str>,
 ) -> Response<Body> {
-    // `begun` has the version of the placement table that marks this node as draining. 0 waits for no version.
+    // This is the version of the placement table that marks this node as draining. The wait needs it to tell a
+    // cancelled drain from a table that has yet to arrive. With 0, any version will do.
     let begun = match query.unwrap_or_default() {
         "" => shards.begin_leave().await,
         "wait" => Ok(0),

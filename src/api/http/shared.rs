@@ -128,7 +128,7 @@ impl Shared {
         HttpPermit::try_acquire(&self.downloads, DOWNLOADS_MAX)
     }
 
-    /// Acquires a permit for a dashboard's event stream.
+    /// Acquires a permit for a dashboard's event stream or timeline request.
     pub(super) fn viewer_permit(&self) -> Option<HttpPermit> {
         HttpPermit::try_acquire(&self.viewers, VIEWERS_MAX)
     }
@@ -178,7 +178,8 @@ pub(super) const CONNECTION_TIME_MAX: Duration = Duration::from_secs(300);
 /// long.
 pub(super) const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// The maximum number of concurrent bulk downloads (backups, lists of orphans). Each holds one chunk in memory.
+/// The maximum number of concurrent bulk downloads: backups, lists of orphans or conflicts, and applying orphans. Each
+/// holds one chunk in memory, except that a list of conflicts is collected whole.
 pub(super) const DOWNLOADS_MAX: usize = 8;
 
 /// How many dashboards may be open: enough for a classroom, while leaving connections for other requests.

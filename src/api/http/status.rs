@@ -30,7 +30,8 @@ struct FullStatus {
     /// The reasons for which requests are being held.
     holding: Vec<Holding>,
     conflict_records: usize,
-    /// Set if this node is in a minority that would become a separate cluster by continuing without the others.
+    /// Set if this node is in a minority, which would become a separate cluster by switching to strong mode without the
+    /// others.
     caution: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     layout: Option<Layout>,

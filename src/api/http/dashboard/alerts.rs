@@ -19,8 +19,8 @@ use crate::server::admin::absence::MemberOrphans;
 use crate::server::admin::diagnosis;
 use crate::server::rpc::member::Snapshot;
 
-/// How long a difference must last to be reported. Snapshots are not simultaneous, and members purge
-/// expired keys at slightly different times.
+/// How long a divergence must last to be reported. Brief ones are normal, because the snapshots are not simultaneous,
+/// and members purge expired keys at slightly different times.
 const DIVERGENCE_TIME: Duration = Duration::from_secs(3);
 
 /// The most members or shards that an alert names.
@@ -35,15 +35,16 @@ pub(super) struct Alert {
     pub(super) remedy: String,
 }
 
-/// Tracks members that hold the same writes but different data.
+/// Tracks *divergence*: members that hold the same writes but different data.
 #[derive(Debug, Default)]
 pub(super) struct Divergence {
-    /// Since when some members have diverged without interruption, as this node's uptime.
+    /// This node's uptime at the first of the consecutive updates that have found a divergence.
     since: Option<Duration>,
 }
 
 impl Divergence {
-    /// Updates the tracker, and returns the members that have diverged for at least [`DIVERGENCE_TIME`].
+    /// Updates the tracker. Once there has been a divergence for `DIVERGENCE_TIME`, returns all members of each group
+    /// that has one digest but several fingerprints.
     pub(super) fn update(&mut self, members: &[ObservedMember], now: Duration) -> BTreeSet<NodeId> {
         // Members with the same digest of a shard hold the same writes, so their fingerprints must be equal too.
         let mut by_digest = BTreeMap::<_, Vec<_>>::new();
@@ -62,7 +63,7 @@ impl Divergence {
     }
 }
 
-/// Returns the current alerts, the most serious first. `is_local` means that all members run in this process.
+/// Returns the current alerts, the most serious first. `is_in_process` says whether all members run in this process.
 pub(super) fn collect(
     members: &[ObservedMember],
     is_local: bool,
@@ -139,8 +140,8 @@ pub(super) fn diagnosis(node: &Node) -> Option<Alert> {
     Some(Alert { kind: "verdict", text, remedy: diagnosis.advice })
 }
 
-/// Returns the alert for orphans, if any member has some. `set_aside` has the counts that this node knows of. Members
-/// below wire level 23 report their orphans only in their snapshots, so both sources are used.
+/// Returns the alert for orphans, if any member has some. `known_counts` has this node's own count, and the others'
+/// counts from the roster. Roster entries carry that count only from wire level 23, so the snapshots are checked too.
 pub(super) fn orphans(members: &[ObservedMember], set_aside: Vec<MemberOrphans>) -> Option<Alert> {
     let has_orphans =
         |member: &&ObservedMember| member.live().is_some_and(|snapshot| snapshot.orphans > 0);
@@ -237,6 +238,7 @@ mod tests {
         Snapshot { sent: to.iter().map(|id| (NodeId(*id), 0)).collect(), ..Snapshot::default() }
     }
 
+    /// If node 1 is cut off only from node 2, node 3 still connects the two. Cutting both of its links isolates it.
     #[test]
     fn a_cut_link_is_a_partition_only_without_an_indirect_path() {
         let cut = LinkFault { cut: true, ..LinkFault::default() };
@@ -249,6 +251,7 @@ mod tests {
         assert_eq!(names_outside_largest_group(&cutting(&[2, 3])).as_deref(), Some("n1"));
     }
 
+    /// The divergence at 0 s has ended at 2 s, and is never reported. The one that begins at 4 s is reported at 7 s.
     #[test]
     fn only_lasting_divergence_is_reported() {
         let mut other = linked(&[1]);

@@ -15,8 +15,8 @@ use crate::api::http::response::{Body, text, with_content_type};
 use crate::api::http::shared::Caller;
 use crate::server::Node;
 
-/// The lifetime of one stream, short enough that a server with a response time limit does not cut it off. The page then
-/// reconnects.
+/// The lifetime of one stream, after which the page reconnects. FaceTwit's listener also serves the dashboard, and may
+/// cut off a response after 120 s.
 const STREAM_TIME_MAX: Duration = Duration::from_secs(110);
 
 /// Responds with the event stream, or with 503 if too many dashboards are open.

@@ -61,7 +61,7 @@ pub(super) struct SpreadView {
     holders: Vec<String>,
     elapsed_ms: f64,
     arrived_ms: BTreeMap<String, f64>,
-    /// Whether the write was refused, or its outcome is unknown.
+    /// Whether the write cannot be tracked: it was refused, or its outcome or its dot is unknown.
     failed: bool,
 }
 
@@ -181,7 +181,7 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
         let reason = "the write was applied but cannot be followed";
         return Err(track_failure(Failure::new(StatusCode::CONFLICT, reason)));
     };
-    // `served` is the period from the member's receipt of the write to its reply.
+    // Both times are measured from the moment at which the member received the write.
     let spread = begin_tracking(served.start, Some(dot));
     let acknowledged = millis(served.end - served.start);
     let body = json!({
@@ -242,7 +242,8 @@ pub(in crate::api::http) async fn inspect(cluster: &Cluster, body: Incoming) -> 
             "losers": inspection.iter().flat_map(|it| &it.losers).map(version_to_json).collect::<Value>(),
         })
     });
-    // In strong mode, a `Trailing` copy is behind only because the key keeps changing, so it counts as agreeing.
+    // `Trailing` occurs in strong mode, for a copy that is behind only because the key keeps changing. It counts as
+    // agreeing.
     let agrees = |copy: &KeyCopy| matches!(copy.likeness, Likeness::Same | Likeness::Trailing);
     let agree = !copies.is_empty() && copies.iter().all(agrees);
     let (shard, peers) = (cluster.shard_of(&key).map(|shard| shard.0), rows.collect::<Value>());
@@ -276,8 +277,8 @@ pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
     json(StatusCode::OK, &rows.collect::<Value>())
 }
 
-/// Converts a version to JSON. The Lamport counter is a string, because a hybrid clock's value does not fit a
-/// JavaScript number.
+/// Converts a write's stamp and writer to JSON. The Lamport counter is a string, because a hybrid clock's value does
+/// not fit a JavaScript number.
 fn version_to_json(version @ Version { stamp, writer }: &Version) -> Value {
     json!({
         "stamp": stamp.to_string(),

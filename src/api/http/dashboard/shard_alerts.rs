@@ -6,7 +6,7 @@ use super::alerts::{Alert, join_names, names, start_peers_remedy};
 use super::shards::{Health, ReplicaState, ReplicaView, ShardMap, ShardView};
 use super::view::ObservedMember;
 
-/// Returns the current alerts, the most serious first. `is_local` means that all members run in this process.
+/// Returns the current alerts, the most serious first. `is_in_process` says whether all members run in this process.
 pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool) -> Vec<Alert> {
     let (copies, start_remedy) = (map.copies, start_peers_remedy(is_local));
     let heal_remedy = format!("{start_remedy} and heal the links.");
@@ -137,6 +137,7 @@ mod tests {
         assert!(alert.contains("forming") && alert.contains("start 1 more"), "{alert}");
     }
 
+    /// With nodes 1 and 2 stopped, shard 0 has lost both of its replicas, and shard 1 only one.
     #[test]
     fn shard_health_depends_only_on_its_own_replicas() {
         let (_, table) = two_shards();

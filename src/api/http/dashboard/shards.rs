@@ -54,7 +54,9 @@ pub(super) enum Health {
     Forming,
     /// No serving replica is up.
     Unavailable,
+    /// In strong mode, none of the serving replicas that are up reaches a quorum.
     NoQuorum,
+    /// Fewer serving replicas are up than the layout asks for.
     UnderReplicated,
     Healthy,
 }
@@ -67,7 +69,8 @@ pub(super) struct ReplicaView {
     primary: bool,
     /// Whether this replica lacks writes that a live replica holds, or has diverged from a live replica.
     differs: bool,
-    /// The number of cell writes that this replica lacks, including writes held only by replicas that are down.
+    /// The number of cell writes that other serving replicas hold and this one lacks, counting replicas that are down.
+    /// It is 0 for a joining or leaving replica.
     lag: u64,
     /// How much of a long transfer to this replica has arrived, while there is one.
     copied_percent: Option<u8>,
@@ -92,7 +95,7 @@ struct Sources<'a> {
     layout: Layout,
     table: &'a Table,
     peers: BTreeMap<NodeId, &'a ObservedMember>,
-    /// The members whose fingerprints have differed under equal digests for some time.
+    /// The members that take part in a lasting divergence: their digests are equal, but their fingerprints are not.
     diverged: &'a BTreeSet<NodeId>,
 }
 
@@ -247,6 +250,8 @@ pub(super) mod tests {
         (Layout::new(2, 2).unwrap(), Table { nodes, shards, ..Table::default() })
     }
 
+    /// Node 3 is far behind in shard 0, which does not count because it is joining. Node 2 lacks two writes of shard 1
+    /// that node 3 has. Once node 3 stops, node 2 still lags, but differs from no live replica.
     #[test]
     fn only_serving_replicas_of_the_same_shard_are_compared() {
         let (layout, mut table) = two_shards();

@@ -53,6 +53,7 @@ pub(super) struct View {
     peers: Vec<PeerView>,
     links: Vec<LinkView>,
     shards: Option<ShardMap>,
+    /// The convergence times of recently sampled writes: how long they took to reach the replicas.
     convergence: Option<Percentiles>,
     /// The number of conflicts that the members have counted, added up.
     conflicts: u64,
@@ -75,7 +76,8 @@ struct PeerView {
     id: String,
     name: String,
     state: Presence,
-    /// Equal at members that hold the same data.
+    /// The hash of the version vector, with a suffix if the member has diverged. It is equal at members that hold the
+    /// same data.
     digest: Option<String>,
     seen_ms_ago: Option<f64>,
     keys: usize,
@@ -294,8 +296,8 @@ fn peer_views(
 ) -> Vec<PeerView> {
     let mut all_writes = VersionVector::default();
     members.iter().filter_map(|it| it.last.as_ref()).for_each(|it| all_writes.join(&it.vector));
-    // The page takes equal digests for agreement, but diverged members share a digest. Theirs therefore get a suffix:
-    // the index of the first member with the same fingerprint.
+    // The page shows members with equal digests as agreeing. Diverged members have equal digests but different data, so
+    // their digests get a suffix: the index of the first member with the same digest and fingerprint.
     let displayed_digest = |id: NodeId, Snapshot { summary, .. }: &Snapshot| {
         let (digest, _) = summary;
         let has_same_summary =
@@ -403,6 +405,7 @@ pub(super) mod tests {
         assert_eq!(percentiles(0, 1), Some([None; 3]));
     }
 
+    /// Nodes 1 and 2 each have writes that the other lacks, so both are concurrent. Node 3 is merely behind node 1.
     #[test]
     fn both_sides_of_a_partition_lag() {
         let snapshot_with_writes = |first, second| {
@@ -433,6 +436,7 @@ pub(super) mod tests {
         assert_eq!(views[0].digest, views[2].digest);
     }
 
+    /// The second case has a new link, whose byte count starts over. The third has a restart, which resets the uptime.
     #[test]
     fn traffic_is_a_rate_and_is_zero_after_a_new_link_or_a_restart() {
         let sent = |ms, bytes| Snapshot {

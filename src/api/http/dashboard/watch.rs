@@ -20,8 +20,8 @@ use crate::server::rpc::member::Snapshot;
 use crate::server::{Cluster, Node, Peer, Presence};
 use crate::task;
 
-/// The time between views: this much for each member, within the two bounds. A view's size grows with
-/// the square of the members.
+/// The time between views is this much for each member, but at least `INTERVAL_MIN` and at most `INTERVAL_MAX`. Larger
+/// clusters get fewer views, because a view has an entry for each pair of members.
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ struct Samples {
     /// The last snapshot, and when it was requested.
     last: Option<(Instant, Arc<Snapshot>)>,
     previous: Option<Arc<Snapshot>>,
-    /// When the oldest poll that the member has not answered was sent.
+    /// When the first poll since the member's last answer was sent.
     silent_since: Option<Instant>,
 }
 

@@ -12,7 +12,8 @@ pub(super) enum Format {
     OpenMetrics,
 }
 
-/// How closely a media range names a format, from `*/*` over `text/*` and `text/plain` to `text/plain; version=0.0.4`.
+/// How closely a media range names a format. In ascending order: `*/*`, `text/*`, `text/plain`, `text/plain;
+/// version=0.0.4`.
 #[derive(Clone, Copy, Default, PartialEq, PartialOrd)]
 enum Specificity {
     #[default]
