@@ -128,7 +128,8 @@ impl Room {
         }
     }
 
-    /// Whether the room has been idle for too long. A visible page sends several requests per second.
+    /// Whether the room has had no request for too long. A visible page keeps its room open, because it sends several
+    /// requests per second.
     pub(super) fn has_expired(&self) -> bool {
         self.idle_deadline.lock().has_passed()
     }
