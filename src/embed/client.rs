@@ -25,7 +25,7 @@ use crate::server::{Cluster, PeerError};
 
 /// How many attempts compare-and-set makes. It starts over if the key was written after the comparison.
 const COMPARE_ATTEMPTS_MAX: usize = 32;
-/// The bound on a TTL in ms. The expiry time, in ms since 1970, must fit 63 bits too.
+/// A TTL in ms must be below this, so that adding the current time cannot overflow an `i64`.
 const TTL_MS_LIMIT: i64 = 1 << 62;
 
 /// Reads and writes data at one member. A [`Db`](super::Db) dereferences to its client.
@@ -83,7 +83,8 @@ impl Client {
     /// Returns the value that [`set_typed`](Self::set_typed) wrote, up to 128 levels deep, or 384 if
     /// enum variants are counted.
     ///
-    /// Use [`counter`](Self::counter) for counters: in MessagePack, the text `5` is the number 53.
+    /// Use [`counter`](Self::counter) for counters. A counter is stored as text, and MessagePack would decode the text
+    /// `5` as the number 53, its ASCII code.
     ///
     /// # Errors
     /// [`Error::Decode`], with the key, if the string is not a `T`.
@@ -315,7 +316,7 @@ impl Client {
         Ok(into_integer(self.execute(&operation).await?)? > 0)
     }
 
-    /// Reads a string and its version at one instant.
+    /// Reads a string together with the hash that `WATCH` compares, at one instant.
     async fn get_with_version(
         &self,
         key: Argument<'_>,

@@ -39,7 +39,6 @@ const AGREEMENT_TIME: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Db {
     client: Client,
-    /// Requests the node's shutdown, and signals its end.
     lifetime: Lifetime,
     inviter: Arc<Inviter>,
     redis: Option<SocketAddr>,
@@ -288,8 +287,7 @@ impl Db {
         db
     }
 
-    /// Returns why the node is not ready. Unlike the readiness probe, this does not accept a strong cluster that still
-    /// waits for members.
+    /// Returns why the node is not ready. Unlike for `/ready`, a new cluster that still waits for members is not ready.
     async fn not_ready_reason(&self) -> Option<String> {
         let (node, layout) = (self.node(), self.node().layout());
         if let Some(layout) = layout.filter(|_| !node.router().table().table.is_formed()) {

@@ -24,7 +24,7 @@ use crate::text::{self, SMALL_FILE_BYTES_MAX};
 /// The maximum lifetime of a code: the length of a lesson.
 pub(crate) const CODE_LIFETIME_MAX: Duration = Duration::from_secs(2 * 3600);
 
-/// How many times the LAN is searched for the inviter. Each search takes 2 s.
+/// How many times the LAN is searched for the inviter. Each search takes about 2 s.
 const SEARCHES: usize = 3;
 
 /// The payload of an invitation, encoded as MessagePack with field names.

@@ -6,7 +6,8 @@
 //! - `builder`: settings and start-up. `joined`, `inviter`: creating, joining and inviting with a code.
 //! - `db`: the running node: waiting, the mode switch, closing.
 //! - `client`: typed commands. `batch`: several sets and deletes as one write. `value`: whole values, and serde types.
-//! - `replica`: sends an operation to a member, and holds it while that member loads.
+//! - `replica`: the handle that sends operations to one member, and makes them wait while that member is loading its
+//!   data.
 //! - `scan`, `watch`: the streams of keys and of changes, built on `items`.
 //! - `error`: the error type, and how the server's refusals map to it.
 

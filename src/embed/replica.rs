@@ -1,7 +1,7 @@
-//! Sends a `Client`'s operations to one member, and holds them while that member *loads*: while it is still fetching
-//! data from its peers, so that a read could miss keys.
+//! Sends a `Client`'s operations to one member.
 //!
-//! `Replica` here is a handle to a whole member, not the server's replica of one shard.
+//! A member is *loading* while a read could miss keys: it does not know the mode yet, is far behind its peers, or has
+//! not caught up since its start. At a loading member in this process, all operations but a plain `SET` wait.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -31,13 +31,13 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The member that a [`Client`](super::Client) talks to.
 #[derive(Debug)]
 pub(super) struct Replica {
-    /// The member, or for a remote one the node whose links reach it.
+    /// The member's own node. For a remote member, the node in this process that forwards to it.
     pub(super) node: Node,
     route: Route,
     /// Set once the node has caught up after its start. From then on, `is_catching_up` takes no lock.
     has_caught_up: AtomicBool,
-    /// Whether the node started without keys. If such a node expects peers, it must not answer reads before it has
-    /// linked with one, even if it has keys from its own writes.
+    /// Whether the node had no keys when this handle was created. If such a node expects peers, reads wait for its
+    /// first link even if it has keys by now, because those can only be its own writes.
     began_empty: bool,
     /// The writes made through this handle, for `Db::wait_replicated`.
     pub(super) writes: Mutex<Writes>,
@@ -46,11 +46,11 @@ pub(super) struct Replica {
 /// Where the member runs.
 #[derive(Debug)]
 pub(super) enum Route {
-    /// The node of a [`Db`](super::Db).
+    /// In this process, as the node of a [`Db`](super::Db), which shuts it down.
     Owned(Lifetime),
-    /// A member of a [`Cluster`] in this process.
+    /// In this process, as a member of a [`Cluster`].
     Local,
-    /// A member of a `Cluster` in another process.
+    /// In another process, as a member of a `Cluster`.
     Remote(Cluster, NodeId),
 }
 
@@ -86,13 +86,13 @@ impl Replica {
         }
     }
 
-    /// Executes an operation as the cluster's mode demands.
+    /// Executes an operation in this process or at the remote member.
     pub(super) async fn execute(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
         let result = match &self.route {
             Route::Remote(cluster, peer) => match cluster.execute_at(*peer, operation).await {
                 Ok(outcome) => Ok((outcome.answer, outcome.written)),
-                // A write that needs a total order, such as a pop, can return a large value. The size limit may then
-                // have refused the reply rather than the request, so the write may have happened.
+                // `Invalid` can mean that the reply was too large, in which case the operation did run. That matters
+                // for the writes that need strong mode, such as a pop, because they can return a large value.
                 Err(PeerError::Invalid(why)) if operation.needs_order().is_some() => {
                     Err(Error::OutcomeUnknown(why))
                 }
@@ -118,7 +118,7 @@ impl Replica {
         }
     }
 
-    /// Executes an operation at the node in this process, after holding it for up to `HOLD_MAX` while the node loads.
+    /// Executes an operation at the node in this process. If the node is loading, first waits up to `LOADING_WAIT_MAX`.
     async fn execute_here(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
         let mut held_since = None;
         loop {
@@ -143,7 +143,8 @@ impl Replica {
             if operation.may_grow() {
                 node.home().disk_caught_up().await;
             }
-            // `explain` replaces the fixed text of a refusal by the node's diagnosis.
+            // If the request fails because of an outage, the error gets the node's diagnosis in place of its generic
+            // text.
             let outcome =
                 diagnosis::explain(node.admin(), node.requests().execute(operation.clone()).await);
             self.writes.lock().record(&outcome);
@@ -170,7 +171,8 @@ impl Replica {
     pub(super) fn is_loaded(&self) -> bool {
         match self.node.router().state().admit(Need::Value) {
             ServiceState::Wait(Wait::UnknownMode | Wait::CatchUp) => false,
-            // `is_local` means that the replica answers from its own copy. Only then can a small lag hide keys.
+            // A small lag can hide keys only if the home replica answers reads from its own copy, as in eventual mode
+            // without shards.
             _ => !self.node.home().is_local() || !self.is_catching_up(),
         }
     }
@@ -183,8 +185,8 @@ impl Replica {
         }
         let (now, expects_peers) = (self.node.now(), self.node.config().expects_peers);
         let guard = self.node.enter();
-        // `Alone`: the node has met no peer yet. `Linking`: it is connecting to the other members. `Behind`: it is
-        // catching up on their writes.
+        // While the node is still looking for the peers that it expects, it counts as behind unless it has data to
+        // serve.
         match guard.shard().unready(now) {
             Some(Unready::Behind) => true,
             Some(Unready::Alone) if self.began_empty => expects_peers,

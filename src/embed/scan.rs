@@ -101,7 +101,8 @@ async fn fetch_page(
         if !page.keys.is_empty() {
             return Ok(Some(page.keys));
         }
-        // A local page is ready at once, so a rare prefix would make this loop block the caller's executor. Yield.
+        // A page from this node's own copy is ready at once. With a rare prefix, this loop could walk all keys without
+        // suspending, and block the caller's executor. So yield after each empty page.
         future::yield_now().await;
     }
     Ok(None)

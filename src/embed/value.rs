@@ -10,7 +10,8 @@ use crate::msgpack;
 use crate::protocol::operation::{Answer, Refused};
 use crate::protocol::store::Kind;
 
-/// The deepest nesting that is decoded. Any client can write a key, and must not overflow a reader's stack.
+/// The deepest nesting that is decoded. Any client can write a key, and a deeply nested value must not overflow the
+/// reader's stack.
 const DEPTH_MAX: usize = 128;
 
 /// The nesting limit with enum variants counted too. It allows two variants around each struct or sequence.
@@ -59,7 +60,8 @@ impl Entry {
             let mut reader = rmp_serde::Deserializer::new(&mut rest);
             reader.set_max_depth(DEPTH_MAX);
             let value = T::deserialize(&mut reader)?;
-            // Reject trailing bytes. Otherwise any ASCII text would decode as a number.
+            // Reject trailing bytes. Each ASCII byte is a whole MessagePack integer, so any text would otherwise decode
+            // as its first byte.
             if rest.is_empty() { Ok(value) } else { Err("it is not one MessagePack value".into()) }
         };
         decode().map_err(|source| Error::Decode { key: self.key.clone(), source })

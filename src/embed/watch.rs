@@ -77,9 +77,9 @@ impl Watch {
 impl Mirror {
     pub(super) fn start(replica: &Arc<Replica>, lifetime: &Lifetime, prefix: &[u8]) -> Self {
         let events = watch::start(replica.node.admin(), Query::new(prefix, Detail::Mirror));
-        // Hold the replica weakly, because a strong reference would keep the node running.
+        // Keep only a weak reference to the handle, because a strong one would keep the node running.
         let replica = Arc::downgrade(replica);
-        // Delay the first event until the node has loaded its data, by starting with an empty batch of events.
+        // To delay all events until the node has loaded its data, put an empty batch first that arrives only then.
         let loaded = async move {
             while replica.upgrade().is_some_and(|it| !it.is_loaded()) {
                 task::sleep(POLL_INTERVAL).await;

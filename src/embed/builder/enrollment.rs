@@ -116,15 +116,15 @@ impl Builder {
     fn resume(&mut self, data: &Path) -> Result<Secret, Error> {
         let file = JoinFiles::JOINED.settings_file(data);
         let text = text::read(&file, SMALL_FILE_BYTES_MAX).map_err(|why| why.to_string());
-        // The stored settings name the inviter as a peer. It is needed only until the first link: before that the node
-        // knows no other member, and would start a cluster of its own.
+        // The stored settings name the inviter as a peer. Use that only while the node knows no other member: without a
+        // peer to dial, it would start a cluster of its own.
         let adopted =
             text.and_then(|text| self.adopt_settings(&text, !joined::knows_members(data)));
         adopted.map_err(|why| Error::start(format!("{}: {why}", file.display())))?;
         Secret::read(&JoinFiles::JOINED.secret_file(data)).map_err(Error::start)
     }
 
-    /// Opens the data directory, and checks that a new secret may be stored in it. `joins` is false when the node
+    /// Opens the data directory, and checks that a new secret may be stored in it. `is_joining` is false when the node
     /// creates a cluster.
     fn open_for_new_secret(&self, data: &Path, joins: bool) -> Result<Directory, Error> {
         let directory = Directory::open(data).map_err(Error::start)?;
