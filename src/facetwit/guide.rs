@@ -102,8 +102,8 @@ impl Guide {
         receiver
     }
 
-    /// Answers the prompt whose id is `turn`, so that the step continues. Does nothing if another viewer has answered
-    /// it. `permit` acquires the permit to change the cluster, which is passed to the step.
+    /// Answers a prompt, so that the step continues. Does nothing if another viewer has answered it. Otherwise acquires
+    /// the permit to change the cluster, and passes it to the step.
     pub(super) fn answer(
         &self,
         turn: u32,
@@ -138,6 +138,7 @@ impl Guide {
         }
     }
 
+    /// Whether the page marks the step as done. `Reset` is never marked.
     pub(super) fn has_finished(&self, step: Step) -> bool {
         step != Step::Reset && self.0.lock().finished.contains(&step)
     }

@@ -91,7 +91,7 @@ async fn serve<F: Future<Output = Response>>(
     stream: TcpStream,
     respond: impl Fn(Request<Incoming>) -> F,
 ) {
-    // Events are small, and would otherwise wait for the acknowledgement of the previous one.
+    // Disable Nagle's algorithm. It would hold back each small event until TCP has acknowledged the previous one.
     let _ = stream.set_nodelay(true);
     let respond = &respond;
     let service = service_fn(|request| async move {

@@ -42,7 +42,8 @@ struct Viewer {
     app: Arc<App>,
     profile: String,
     events: Sender<Bytes>,
-    /// The latest link states. A separate task polls them, because on a LAN the query waits for peers behind a new cut.
+    /// The latest link faults. On a LAN, the query for them waits for any peer that has just been cut off. A separate
+    /// task therefore polls them, so that the overviews are not delayed.
     links: Mutex<Vec<Link>>,
 }
 

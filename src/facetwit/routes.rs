@@ -142,7 +142,8 @@ async fn route(app: Arc<App>, request: Request<Incoming>) -> Result<Response, Er
     Ok(found.unwrap_or_else(|| message(StatusCode::NOT_FOUND, "Not found. The page is at /.")))
 }
 
-/// Reads a body. A body that is large enough to hold a picture takes an upload permit, which bounds the memory.
+/// Reads a body. If it is longer than `COMMAND_BYTES_MAX`, or its length is unknown, it first waits for an upload
+/// permit. That bounds the memory that pictures take.
 async fn receive(app: &App, body: Incoming) -> Result<(Bytes, Option<Permit>), Error> {
     let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= COMMAND_BYTES_MAX as u64);
     let permit = if is_small { None } else { Some(app.uploads.acquire().await) };

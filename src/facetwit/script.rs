@@ -121,7 +121,7 @@ impl Script {
         Ok(choice)
     }
 
-    /// Removes all faults and starts all stopped peers.
+    /// Starts all stopped peers, and removes all link faults if the cluster allows changing them.
     pub(super) async fn remove_faults(&self) -> Result<(), Error> {
         let cluster = self.cluster();
         for peer in cluster.peers().iter().filter(|peer| peer.presence == Presence::Stopped) {
@@ -155,7 +155,7 @@ impl Script {
         self.switch(mode).await
     }
 
-    /// Switches the mode and waits until every replica serves in it.
+    /// Switches the mode, and waits until every replica in this process serves in it.
     pub(super) async fn switch(&self, mode: Mode) -> Result<(), Error> {
         control::switch(self.cluster(), mode, Vec::new()).await?;
         // In a local strong cluster every node is a voter, so also wait until it follows the log.

@@ -453,7 +453,7 @@ async fn reset(script: &Script) -> Result<(), Error> {
     Ok(())
 }
 
-/// Prepares strong mode and returns the replicas, the primary first.
+/// Prepares strong mode and returns three replicas. The primary comes first, if it is among them.
 async fn prepare_strong(script: &Script) -> Result<[Peer; 3], Error> {
     script.prepare(Mode::Strong).await?;
     let mut peers = script.pick_three_peers()?;

@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Error, picture, text};
 
-/// How much of a post is read to get its JSON line. It is enough even if every byte of the note is escaped.
+/// How much of a value `read` fetches: enough for a post's line of JSON or for a comment, even if every character is
+/// escaped.
 const POST_LINE_BYTES_MAX: i64 = 2 * text::MESSAGE_BYTES_MAX as i64 + 256;
 
 /// A post without its picture's bytes.
@@ -135,8 +136,8 @@ pub(crate) async fn read_picture(
 }
 
 /// Returns the stamps of the comments that the replicas hold, by comment id. A read returns no stamp, so this inspects
-/// the replicas. The comment may change between a read and the inspection, so the id says which comment a stamp belongs
-/// to.
+/// the replicas. The comment may change between a caller's read and this inspection, so the caller matches the two by
+/// id.
 pub(crate) async fn stamps(cluster: &Cluster, profile: &str) -> BTreeMap<u32, Version> {
     let Ok(key) = key("comment", profile) else { return BTreeMap::new() };
     let inspections = cluster.inspect(&key, None).await.into_iter();
