@@ -1,4 +1,4 @@
-//! The backup format: a shard's records as one stream whose integrity and completeness can be verified.
+//! The backup format: records as one stream whose integrity and completeness can be verified.
 //!
 //! A backup passes through pipes and is kept in users' files, so it must be self-contained. It is a header of 64 bytes
 //! followed by *frames*, the checksummed blocks that snapshots use too (see `frame`):
@@ -6,15 +6,15 @@
 //! | part | frame kind | payload |
 //! |---|---|---|
 //! | metadata | about | human-readable JSON: cluster, node, version, time |
-//! | pieces | data | concatenated records |
+//! | pieces | data | concatenated records; one *piece* is one such frame |
 //! | end | footer | the numbers of pieces, cells and bytes before it |
 //!
 //! Where a snapshot's header has the data directory's id, a backup's has a random id. Every frame's checksum covers
 //! that id and the frame's offset, so a frame from another backup or offset is invalid. A stream that ends before its
 //! footer is reported as truncated. Error messages call a frame a "chunk", and the footer the "trailer".
 //!
-//! [`BackupWriter`] encodes the stream, and [`BackupReader`] parses it from chunks of any size. Neither does I/O or
-//! buffers more than one frame.
+//! [`BackupWriter`] encodes the stream, and [`BackupReader`] parses it from chunks of any size. Neither does I/O, and
+//! the reader keeps only the bytes that it has not parsed yet.
 
 use crc32c::crc32c;
 
@@ -158,7 +158,7 @@ pub struct BackupReader {
     /// Ties the frames' checksums to this backup's id. `None` until the header has been read.
     salt: Option<Salt>,
     has_about: bool,
-    /// Counts the pieces so far, to check the footer.
+    /// Only its `pieces` is counted, to check the footer.
     seen: BackupSummary,
     ended: bool,
 }

@@ -5,8 +5,8 @@
 //! records, or an error with the location.
 //!
 //! Each record is stored in a *frame*, whose header says up to which offset the file was synced when the frame was
-//! written. A frame thereby *vouches* for the earlier records: if one of them is unreadable, that is damage, and not a
-//! write that a power failure has torn.
+//! written. A frame thereby *vouches* for the records before that offset: if one of them is unreadable, that is damage,
+//! and not a write that a power failure has torn.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -267,7 +267,7 @@ fn a_missing_file_is_detected() {
         }
         let (_, recovery) = read(&sample.directory, NORMAL_START);
         assert!(matches!(recovery, Err(StorageError::Incomplete { .. })));
-        // Even with all other files gone, the directory is not taken for a new one, which would have `journal.blob`.
+        // Now leave only `format`. The directory must not be taken for a new one, because a new one has `journal.blob`.
         for path in sample.files.keys().filter(|path| path.exists()) {
             fs::remove_file(path).unwrap();
         }
@@ -400,7 +400,8 @@ fn any_subset_of_unsynced_sectors_may_be_lost() {
     }
 }
 
-/// A record may contain a copy of a segment, even of its own. The frames in that copy must vouch for nothing.
+/// The last record contains a copy of its own segment, and is torn. The frames in that copy are invalid at their new
+/// offsets, so recovery must neither read them nor take them as evidence of damage.
 #[test]
 fn frames_inside_a_record_vouch_for_nothing() {
     let (_folder, directory) = temp_directory();

@@ -11,8 +11,9 @@
 //! partial copy is refused instead. It can be told from a crash because it has files without those that precede them in
 //! this order.
 //!
-//! What must stay true: a foreign, incomplete or newer directory is refused before anything in it is changed, unless it
-//! is to be salvaged; see `salvage`. A blob is replaced atomically, even across a crash.
+//! What must stay true: a foreign, incomplete or newer directory is refused before any of its data is changed, unless
+//! it is to be salvaged; see `salvage`. Only its lock file and leftover temporary files may have been touched by then.
+//! A blob is replaced atomically, even across a crash.
 //!
 //! Left out: network file systems, whose locks depend on the server.
 
@@ -76,7 +77,7 @@ impl Directory {
     /// Opens a data directory. If it does not exist, creates it with access only for this user.
     ///
     /// # Errors
-    /// When it is in use, foreign, newer, incomplete, damaged or not writable. It is unchanged then.
+    /// When it is in use, foreign, newer, incomplete, damaged or not writable. Its data is unchanged then.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StorageError> {
         let path = path.as_ref();
         create_if_absent(path)?;
@@ -134,7 +135,8 @@ impl Directory {
     /// or the new content.
     ///
     /// # Errors
-    /// When the name or the length is invalid, or the write fails. The old content then remains.
+    /// When the name or the length is invalid, or the write fails. The old content then remains, unless only the final
+    /// sync of the directory has failed.
     pub fn write_blob(&self, name: &str, bytes: &[u8]) -> Result<(), StorageError> {
         self.write_blob_up_to(name, bytes, BLOB_BYTES_MAX)
     }
@@ -181,7 +183,8 @@ impl Directory {
         blob_path(&self.inner.path, name)
     }
 
-    /// Whether the journal has or may have been started. If so, the blobs that were written before it must exist.
+    /// Whether the journal has or may have been started. If so, a blob that is written before the journal's start, such
+    /// as the identity, must exist: its absence means that it was lost.
     ///
     /// # Errors
     /// When the directory cannot be read.
@@ -315,7 +318,7 @@ pub(super) fn read_required_segment(path: &Path) -> Result<Option<u64>, StorageE
     })
 }
 
-/// Records the number of a segment that must exist from now on.
+/// Records that segment `number`, or a later one, must exist from now on.
 pub(super) fn write_required_segment(path: &Path, number: u64) -> Result<(), StorageError> {
     write_blob(path, JOURNAL_BLOB, &number.to_le_bytes(), BLOB_BYTES_MAX)
 }
@@ -376,7 +379,7 @@ pub(crate) fn lock_holder(path: &Path) -> Option<Option<u32>> {
     matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)).then(|| read_holder_pid(lock))
 }
 
-/// Removes the temporary files of an earlier run.
+/// Removes the temporary files that an earlier process has left.
 pub(super) fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
     for name in file_names(path)? {
         let unfinished = name.strip_suffix(NEW_SUFFIX);

@@ -59,7 +59,7 @@ pub enum StorageError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// A newer version of this program has written the directory. Nothing was changed.
+    /// A newer version of this program has written the directory. No data was changed.
     #[error(
         "{} has format {found}, this program knows formats up to {known}: run the newer program \
          that wrote it", path.display()

@@ -24,8 +24,8 @@ pub enum Examined {
     Begun,
 }
 
-/// Checks that [`Directory::open`](super::Directory::open) would accept a directory, that the journal's files exist,
-/// and that each file is writable.
+/// Checks that [`Directory::open`](super::Directory::open) would accept a directory, that the segment which
+/// `journal.blob` requires (or a later one) exists, and that each file is writable.
 ///
 /// # Errors
 /// The error with which a start would fail.
@@ -37,10 +37,10 @@ pub fn examine(path: &Path) -> Result<Examined, StorageError> {
     let names = file_names(path)?;
     for name in names.iter().filter(|name| is_known(name)) {
         let path = path.join(name);
-        // Open each file for writing, to check the permissions. A file that has vanished is no error.
         if path.is_dir() {
             continue;
         }
+        // Open each file for writing, to check the permissions. A file that has vanished is no error.
         match OpenOptions::new().read(true).write(true).open(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(StorageError::io("open", &path, error));

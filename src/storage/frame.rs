@@ -7,10 +7,11 @@
 //! |---|---|
 //! | 4 | kind (upper 4 bits) and length of the payload (lower 28) |
 //! | 4 | CRC-32C of the payload |
-//! | 4 | the offset up to which this file was known to be synced when the frame was written |
+//! | 4 | in a segment, the offset up to which it was known to be synced when the frame was written; otherwise 0 |
 //! | 4 | CRC-32C of the directory's id, the file's number and kind, the frame's offset, and the fields above |
 //!
-//! Numbers are little-endian. A kind of zero ends the file, because files are preallocated with zeros.
+//! Numbers are little-endian. A frame header of zeros ends a segment's records, because segments are preallocated with
+//! zeros.
 //!
 //! The frame header has its own checksum, so the search for the next frame after a bad one takes constant time per
 //! byte, whatever lengths the bytes suggest. That checksum covers the frame's location. A frame from another file,
@@ -30,7 +31,7 @@ pub(super) const FRAME_HEADER_BYTES: usize = 16;
 pub const PAYLOAD_BYTES_MAX: usize = 72 << 20;
 /// The length of the header of a file.
 pub(super) const FILE_HEADER_BYTES: usize = 64;
-/// The version of the format of segments and snapshots.
+/// The version of the format of segments, snapshots and backups.
 pub(super) const FILE_VERSION: u32 = 1;
 
 const LENGTH_BITS: u32 = 28;
@@ -44,9 +45,10 @@ pub(super) enum Kind {
     Data = 1,
     /// Ends a segment at a rotation. The segment was synced first, and the next one exists.
     Rotated = 2,
-    /// Ends a segment at a graceful shutdown, or where recovery truncated it.
+    /// Ends a segment that need not have a successor: at a graceful shutdown, on a full disk, or where recovery
+    /// truncated it.
     Closed = 3,
-    /// Ends a snapshot, with its frame count, or a backup, with its totals.
+    /// Ends a snapshot or a backup, with its totals.
     Footer = 4,
     /// A backup's metadata.
     About = 5,
@@ -144,7 +146,7 @@ pub(super) fn finish_header(frame: &mut [u8], salt: Salt, offset: u64, synced: u
     crc.copy_from_slice(&salt.header_crc(offset, *fields).to_le_bytes());
 }
 
-/// Encodes a complete frame for a known offset. It copies the payload, so it is meant for short ones.
+/// Encodes a complete frame for a known offset, in a new buffer.
 pub(super) fn encode_frame(
     kind: Kind,
     payload: &[u8],
@@ -244,7 +246,8 @@ pub(super) struct FileHeader {
     /// The id of the data directory, or a backup's random id.
     pub(super) directory: [u8; 16],
     pub(super) number: u64,
-    /// Whether records were discarded before this segment. It is then useless until a later snapshot is complete.
+    /// Whether records were discarded just before this segment. Recovery ignores it and all later segments until a
+    /// snapshot covers that gap.
     pub(super) after_gap: bool,
     /// The file's preallocated length, or 0 if not recorded.
     pub(super) length: u64,

@@ -19,12 +19,14 @@
 //!   any of these ──▶ Closed   by the last handle or Journal::close
 //! ```
 //!
-//! In `Full`, `Failed` and `Closed`, appended records are discarded and counted. A run of discarded records is a *gap*,
-//! and recovery cannot use the records after it. So in `CatchingUp` records are written, but none counts as durable
-//! until a snapshot covers the gap. Then all do, including the discarded ones, because the snapshot contains their
-//! effects. A journal that was opened on a full disk and has discarded nothing goes from `Full` straight to `Open`.
+//! In `Full`, `Failed` and `Closed`, appended records are discarded and counted. Consecutive discarded records are a
+//! *gap*, and recovery cannot use the records after it. So in `CatchingUp` records are written, but none counts as
+//! durable until a snapshot covers the gap. Then all do, including the discarded ones, because the snapshot contains
+//! their effects. A journal that was opened on a full disk and has discarded nothing goes from `Full` straight to
+//! `Open`.
 //!
-//! A snapshot notes the *gap count* at its start. If the count has changed by its end, it does not cover the last gap.
+//! The *gap count* rises whenever a journal that was writing records starts to discard them. A snapshot notes it at its
+//! start. If the count has changed by its end, the snapshot does not cover the last gap.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -49,8 +51,8 @@ use super::segment::SEGMENT_BYTES;
 /// The number of pending bytes at which callers should apply backpressure, so that a slow disk cannot exhaust the
 /// memory (see `Journal::is_crowded`). A caller's current batch may exceed it.
 pub const PENDING_BYTES_CROWDED: usize = 64 << 20;
-/// Records up to this length share a *chunk*, a buffer in the queue. A longer record is copied into a chunk of its own,
-/// outside the lock.
+/// Borrowed records up to this length share a *chunk*, a buffer in the queue. A longer or owned record gets a chunk of
+/// its own, which is built outside the lock.
 const SHARED_RECORD_BYTES_MAX: usize = 64 << 10;
 /// A shared chunk takes more records up to this length.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -71,14 +73,15 @@ pub enum Sync {
     Interval(Duration),
 }
 
-/// A callback that gets the durable position after every sync.
+/// A callback that gets the durable position whenever it advances.
 pub type OnDurable = Box<dyn Fn(Position) + Send>;
 
 /// The settings of a journal.
 pub struct JournalOptions {
     /// When records are made durable.
     pub sync: Sync,
-    /// The length of a segment, unless a record needs more. It is [`SEGMENT_BYTES`] except in tests.
+    /// The usual length of a segment. It is [`SEGMENT_BYTES`] except in tests. A segment is longer if a record needs
+    /// that, and shorter after a start or on a nearly full disk.
     pub segment_bytes: usize,
     /// Whether to recover all readable records and skip the rest. The journal then starts in [`State::CatchingUp`]. Its
     /// old files stay until a snapshot is complete, and are then moved to a folder `damaged-<n>`.
@@ -139,7 +142,7 @@ impl State {
 #[derive(Clone)]
 pub struct Journal {
     pub(super) shared: Arc<Shared>,
-    /// Closes the journal when the last owning handle is dropped. A snapshot's handle has no guard.
+    /// Closes the journal when the last owning handle is dropped. It is `None` in a handle from `unguarded`.
     guard: Option<Arc<Guard>>,
 }
 
@@ -153,9 +156,9 @@ pub(super) struct Shared {
     pub(super) changed: Event,
     /// Notified when the state may have changed, which is far rarer than a sync.
     pub(super) state_changed: Event,
-    /// Notified when a new segment starts, and when the journal closes.
+    /// Notified when the journal rotates to a new segment, and when it closes.
     pub(super) segment_begun: Event,
-    /// [`Journal::durable`].
+    /// The position up to which records are durable.
     pub(super) durable: AtomicU64,
     /// The position up to which records are synced. Unlike `durable`, it also advances after a gap.
     pub(super) synced: AtomicU64,
@@ -174,15 +177,14 @@ pub(super) struct Queue {
     pub(super) spare: Vec<u8>,
     pub(super) waiting: Waiting,
     pub(super) state: State,
-    /// The number of gaps: how often the journal started to discard records.
+    /// How often the journal has gone from writing records to discarding them.
     pub(super) gaps: u64,
     /// Whether a caller has requested a sync ahead of the interval.
     pub(super) sync_now: bool,
-    /// Whether the journal is to be closed.
     pub(super) stop: bool,
     /// Whether a snapshot has requested a new segment.
     pub(super) rotate: bool,
-    /// The response to `rotate`: the new segment's number, and the gap count at that time.
+    /// The response to `must_rotate`: the new segment's number, and the gap count at that time.
     pub(super) rotated: Option<Result<(u64, u64), Stopped>>,
     /// Set when a snapshot is complete, to the gap count at its start. The syncing thread clears it.
     pub(super) snapshot_done_at_gap_count: Option<u64>,
@@ -425,7 +427,8 @@ impl Journal {
         }
     }
 
-    /// Waits until the journal rotates to a new segment, and so has grown by up to [`SEGMENT_BYTES`], or is closed.
+    /// Waits until the journal rotates to a new segment, which usually adds [`SEGMENT_BYTES`] to its size, or is
+    /// closed.
     pub async fn segment_begun(&self) {
         let begun = self.shared.segment_begun.listen();
         if self.state() != State::Closed {
@@ -484,7 +487,8 @@ impl Journal {
         &self.shared.directory
     }
 
-    /// Syncs all appended records and closes the journal. Blocks. Records appended later are discarded.
+    /// Syncs all appended records and closes the journal. Blocks. Records appended later are discarded. It does nothing
+    /// on a handle from `unguarded`.
     pub fn close(&self) {
         if let Some(guard) = &self.guard {
             guard.close();

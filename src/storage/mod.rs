@@ -18,20 +18,21 @@
 //! and possibly some later ones, but never a hole. The last segment can end in three ways:
 //! - *Zeros*: the process was killed.
 //! - A *torn tail* of invalid bytes: the power failed while they were written. They were never reported as durable, and
-//!   are truncated.
+//!   are truncated. Corruption of the last synced batch looks the same, unless a later record follows it.
 //! - *Damage*: a record is unreadable, although a later record says that it had been synced. Durable data is then lost.
 //!   Nothing is truncated, and the error names the file and the offset. An operator decides whether to restore, salvage
 //!   ([`JournalOptions::salvage`]), or start empty and sync from the peers.
 //!
 //! # When the disk is full
 //!
-//! Segments are preallocated with zeros, so a full disk is detected when the next one is created, never in the middle
-//! of a record. From then on records are discarded and counted, and the [`State`] says so. When space is free again, no
-//! record is durable until a new snapshot is complete. `journal` has the state diagram.
+//! Segments are preallocated with zeros, so a full disk is detected when the next one is created. Only on a
+//! copy-on-write file system can it happen in the middle of a record. From then on records are discarded and counted,
+//! and the [`State`] says so. When space is free again, no record is durable until a new snapshot is complete.
+//! `journal` has the state diagram.
 //!
-//! The journal treats the disk as full while the disk still has space for a snapshot, by the caller's estimate
-//! ([`Directory::reserve`]), because only a snapshot can free the journal's space. `reserve` defines these limits, and
-//! the earlier one at which the caller should stop adding data.
+//! Only a snapshot can free the journal's space, and it needs space of its own first. The journal therefore treats the
+//! disk as full while it still has room for a snapshot, by the caller's estimate ([`Directory::reserve`]). `reserve`
+//! defines this limit, and the earlier one at which the caller should stop adding data.
 //!
 //! # The modules
 //!
@@ -45,7 +46,8 @@
 //! - `corruption_tests`: exhaustive tests of flipped bits, truncation and lost sectors. `tests`: scripted tests.
 //!
 //! What must stay true: every record that was reported durable is recovered, in order and unchanged, or an error says
-//! where it is missing. No file content, whoever wrote it, causes a panic or an unbounded allocation.
+//! where it is missing. The exception is corruption that looks like a torn tail. No file content, whoever wrote it,
+//! causes a panic or an unbounded allocation.
 //!
 //! Left out: compression and encryption (left to the disk and the caller), asynchronous I/O (the one syncing thread is
 //! limited by the disk), and network file systems.

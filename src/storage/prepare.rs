@@ -124,7 +124,7 @@ impl Drop for Preparer {
 }
 
 /// Returns the length of a new segment: at least `bytes_min`, and `usual` while space is ample. Fails, as on a full
-/// disk, if the segment would take the space of the next snapshot.
+/// disk, if the segment would take the space of the next snapshot, unless it is for that snapshot's own rotation.
 pub(super) fn segment_length(
     directory: &Directory,
     number: u64,

@@ -107,7 +107,8 @@ pub struct Recovery {
     pub segments_after_gap: u64,
     /// The first thousand locations that a salvage skipped.
     pub skipped: Vec<Skipped>,
-    /// The folder to which damaged snapshots were moved, because the files that they replaced were still complete.
+    /// The folder to which damaged snapshots were moved. This happens if the older files that they were to replace
+    /// still exist, so that recovery could use those instead.
     pub set_aside: Option<PathBuf>,
 }
 
@@ -115,7 +116,7 @@ pub struct Recovery {
 #[derive(Debug, Default)]
 pub(super) struct RepairPlan {
     pub(super) recovery: Recovery,
-    /// The number of the segment to begin with.
+    /// The number of the segment in which the journal continues.
     pub(super) next: u64,
     /// The number of a segment that lacks an end marker, and the offset where its records end.
     end: Option<(u64, usize)>,
@@ -169,7 +170,7 @@ fn file_lengths(
     numbers.iter().map(length).collect()
 }
 
-/// Checks that the segment with which the last run started, or a later one, exists.
+/// Checks that the required segment of `journal.blob`, or a later one, exists.
 pub(super) fn check_required_segment(
     path: &Path,
     segments: &BTreeSet<u64>,
@@ -228,7 +229,8 @@ impl Reader<'_> {
         if !segments.is_empty() || snapshot.is_some() {
             match first_hole(segments, first_segment) {
                 None => {}
-                // Without segment 1, the missing file is the snapshot that precedes the remaining segments.
+                // The segments do not start at 1, so a snapshot must have replaced the earlier ones. Report that
+                // snapshot as missing.
                 Some(1) if snapshot.is_none() => {
                     let oldest = segments.first().copied().unwrap_or(1);
                     return Err(StorageError::Incomplete { path: snapshot_path(&path, oldest) });
@@ -269,7 +271,7 @@ impl Reader<'_> {
             let has_fallback =
                 older_starts.any(|start| start < *number && first_hole(segments, start).is_none());
             if !has_fallback {
-                // There is no fallback, so skip the check. The replay will find any damage.
+                // Without a fallback it is pointless to verify this snapshot first. The replay will find any damage.
                 return match damage {
                     Some(error) if first_hole(segments, *number).is_some() => Err(error),
                     _ => Ok(Some(*number)),
@@ -342,7 +344,7 @@ impl Reader<'_> {
             let kind = FileKind::Segment;
             let header = FileHeader::decode(&file, kind, self.directory.id(), number)
                 .map_err(|bad| header_error(&segment, bad))?;
-            // The gap before the first segment is covered by the snapshot. Any later gap ends the replay.
+            // A gap before segment `first` is covered by the snapshot. Any later gap ends the replay.
             if header.after_gap && number != first {
                 self.plan.recovery.segments_after_gap = last - number + 1;
                 last_before_gap = number - 1;
@@ -580,7 +582,8 @@ fn load_segment(path: &Path, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
 }
 
 impl RepairPlan {
-    /// Performs the repairs that [`read`] planned: writes the last segment's end marker, and removes leftovers.
+    /// Performs the repairs that [`read`] planned: writes the missing end marker, moves damaged snapshots aside, and
+    /// removes leftovers.
     pub(super) fn apply(&mut self, directory: &Directory) -> Result<(), StorageError> {
         let path = directory.path();
         if let Some((number, records_end)) = self.end {

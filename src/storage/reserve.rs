@@ -8,7 +8,7 @@
 //! |---|---|
 //! | Below the reserve plus 2 margins | [`Reserve::shortfall`] is positive, and the caller stops adding data |
 //! | Below the reserve plus 1 margin | The journal stops until a snapshot has replaced it |
-//! | Below the reserve | No snapshot fits anyway, so the journal goes on, and records the deletes that shrink the snapshot |
+//! | Below the reserve | A snapshot may not fit, so the journal goes on, and records the deletes that shrink it |
 //! | Below 1 margin | The journal stops. The margin has room for the snapshot of an emptied store. |
 //!
 //! The journal grows by whole preallocated files, its *segments*. They are short near these limits, so that the journal
@@ -61,7 +61,8 @@ pub(super) struct Reserve {
     is_running: AtomicBool,
     /// The bytes of all appended records.
     appended: AtomicU64,
-    /// The limit on the sum of `appended` and the reserve, by the last measurement.
+    /// The limit on the sum of `appended` and the reserve. It is the free space at the last measurement, plus the
+    /// appended bytes that were on disk by then, minus two margins.
     budget: Budget,
 }
 
@@ -124,21 +125,22 @@ impl Reserve {
         self.appended.load(Relaxed)
     }
 
-    /// Updates the budget from a measurement. `stored` is how many of the appended bytes were on disk before it.
+    /// Updates the budget from a measurement. `appended_on_disk` counts the appended bytes that were written before it.
     pub(super) fn update_budget(&self, space: Space, stored: u64) {
         let budget = signed(self.free_for_snapshot(space).saturating_add(stored));
         self.budget.0.store(budget - signed(2 * space.margin), Relaxed);
     }
 
-    /// Returns how many more bytes must be free before data may be added. It needs no system call and is never stale,
-    /// because it counts the bytes appended since the last measurement.
+    /// Returns how many more bytes must be free before data may be added. It needs no system call, because it counts
+    /// the bytes appended since the last measurement. Other uses of the disk show only at the next measurement.
     #[inline]
     pub(super) fn shortfall(&self) -> u64 {
         let needed = signed(self.reserved_bytes().saturating_add(self.appended()));
         u64::try_from(needed.saturating_sub(self.budget.0.load(Relaxed))).unwrap_or(0)
     }
 
-    /// The length of the next segment: at least `bytes_min`, and `usual` while space is ample.
+    /// Returns the length of the next segment: at least `bytes_min`, and `usual` while space is ample. Fails if not
+    /// even a short segment is admitted.
     pub(super) fn segment_bytes(
         &self,
         space: Option<Space>,
@@ -176,8 +178,9 @@ impl Reserve {
             // The reserve is lost already, so protect only the last margin.
             free >= bytes_with_margin
         } else if self.is_running.load(Relaxed) {
-            // Segments created now outlive the running snapshot, so the next snapshot has to fit as well, unless it
-            // would not fit anyway.
+            // The segment must leave the running snapshot its reserve. It also outlives that snapshot, so it must leave
+            // a reserve and a margin for the next one. That second condition is waived if the next reserve would be
+            // lost even without the segment.
             let free_after_snapshot =
                 (free - reserved_bytes).saturating_add(self.replaced.load(Relaxed));
             free - reserved_bytes >= bytes
@@ -228,6 +231,8 @@ mod tests {
         free
     }
 
+    /// The journal normally leaves 410 bytes: the reserve and a margin. If the reserve is lost already, it leaves only
+    /// the margin. While catching up, it leaves the bare estimate of 320, and cannot grow if less is free.
     #[test]
     fn the_journal_leaves_a_margin_and_the_space_of_a_snapshot_that_fits() {
         let left = |purpose, free| left_by_journal(&reserve(), purpose, free);
@@ -262,12 +267,14 @@ mod tests {
             [Some(160), Some(10), Some(10), None]
         );
         assert_eq!(bytes(Purpose::Snapshot, 419), Some(10));
+        // While catching up, a usual segment needs 1,100 bytes: the estimate, the reserve, 2 margins and two segments.
         assert_eq!([1_100, 1_099].map(|it| bytes(Purpose::CatchingUp, it)), [Some(160), Some(10)]);
     }
 
     proptest! {
-        /// Records are appended while there is no shortfall, some of them as new data. However rarely the disk is
-        /// measured, the journal can then still take a margin, less the last record and its space in the snapshot.
+        /// Appends records until there is a shortfall. Some are new data, which raises the estimate, and the disk is
+        /// measured only rarely. The journal must then still have room for almost one margin, which is what deletes can
+        /// use.
         #[test]
         fn a_shortfall_comes_a_margin_before_the_journal_stops(
             steps in prop::collection::vec((1..100_u64, any::<bool>(), prop::bool::weighted(0.05)), 1..50),

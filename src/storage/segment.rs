@@ -5,9 +5,9 @@
 //! allocated but unwritten space.
 //!
 //! A segment ends in one of four ways:
-//! - With an *end marker*. [`Kind::Rotated`] means that the next segment exists, and [`Kind::Closed`] that the writer
-//!   shut down gracefully or that recovery truncated the segment there.
-//! - With zeros: its writer was killed.
+//! - With an *end marker*. [`Kind::Rotated`] means that the next segment exists. [`Kind::Closed`] means that the writer
+//!   shut down gracefully or found the disk full, or that recovery truncated the segment there.
+//! - With zeros: its writer was killed, or it was preallocated and never used.
 //! - With a *torn tail*: invalid bytes that were written after the last sync.
 //! - With *damage*: an unreadable record, although a later one says that it was synced.
 //!
@@ -28,8 +28,8 @@ use crate::system;
 
 /// The size of each write of zeros.
 const ZERO_BLOCK_BYTES: usize = 256 << 10;
-/// Preallocation syncs a segment in about this many steps, so a concurrent fsync of another file on that disk waits for
-/// at most one.
+/// Preallocation syncs a segment in about this many steps. A concurrent sync of another file on that disk then waits
+/// only for one step's zeros, rather than for the whole segment.
 const PREALLOCATION_SYNCS: usize = 32;
 /// If a step's sync takes this long, the step size doubles: on such a disk every sync is expensive, however little it
 /// writes.

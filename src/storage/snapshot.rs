@@ -1,10 +1,13 @@
 //! Snapshots: the whole state in one file, so that the journal's earlier segments can be deleted.
 //!
 //! [`Journal::begin_snapshot`] rotates to a new segment k and returns a [`SnapshotWriter`]. The caller writes the state
-//! piece by piece, while new records go to segment k and later. A piece may already include the effect of a record in
-//! segment k, so replaying a record must be idempotent. [`SnapshotWriter::finish`] first waits until every record that
-//! a piece may include is durable. Otherwise a crash could leave a state that has a later record but lacks an earlier
-//! one. It then writes the footer, syncs and renames the file, and removes the files that it replaces.
+//! in *pieces*, each of which is one record of the snapshot, while new records go to segment k and later. A piece may
+//! already include the effect of a record in segment k, so replaying a record must be idempotent.
+//!
+//! [`SnapshotWriter::finish`] first waits until every record that a piece may include is synced. Suppose that records A
+//! and B are appended during the snapshot, and only B's effect gets into a piece. If a crash then lost both from the
+//! journal, recovery would yield B without A. After that wait, `finish` writes the footer, syncs and renames the file,
+//! and removes the files that it replaces.
 //!
 //! A crash at any moment leaves the old state usable: the file has a temporary name until it is complete, and the old
 //! files are removed only after the rename is durable.
@@ -45,7 +48,7 @@ pub struct SnapshotWriter {
     file: File,
     number: u64,
     salt: Salt,
-    /// The journal's *gap count* when the snapshot began: how often it had started to discard records.
+    /// How often the journal had started to discard records when the snapshot began.
     gaps: u64,
     buffer: Vec<u8>,
     /// The file offset of the buffer's start.
@@ -53,7 +56,6 @@ pub struct SnapshotWriter {
     /// The file offset up to which the file is synced.
     synced: u64,
     frames: u64,
-    /// Whether the file has its final name.
     finished: bool,
 }
 
@@ -109,7 +111,7 @@ impl SnapshotWriter {
         if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
-    /// Completes the snapshot: waits until all records appended so far are durable, makes the file durable under its
+    /// Completes the snapshot: waits until all records appended so far are synced, makes the file durable under its
     /// final name, and removes the segments and snapshots that it replaces. Blocks.
     ///
     /// # Errors
@@ -192,8 +194,8 @@ impl Journal {
         begun
     }
 
-    /// Syncs all records up to `position`, and waits for that. Fails if any record was discarded since the gap count
-    /// was `gaps`.
+    /// Syncs all records up to `position`, and waits for that. Fails if a record was discarded since the journal had
+    /// this `gap_count`.
     fn sync_without_new_gap(&self, position: Position, gaps: u64) -> Result<(), StorageError> {
         self.sync_now();
         match self.wait_until_synced(position) {

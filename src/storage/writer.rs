@@ -4,13 +4,15 @@
 //! a timer. With [`Sync::Interval`] it waits briefly after the first record and after each write, so that a stream of
 //! records costs a hundred writes per second rather than one each.
 //!
-//! A *segment* is a preallocated file of the journal, and is finished by an *end marker*. A *gap* is a run of records
-//! that were discarded, as on a full disk. No record after a gap is durable until a snapshot covers the gap.
+//! A *segment* is a preallocated file of the journal, and is finished by an *end marker*. A *gap* consists of
+//! consecutive records that were discarded, as on a full disk. No record after a gap is durable until a snapshot covers
+//! the gap.
 //!
 //! What must stay true:
 //! - Every record up to [`Journal::durable`](super::Journal::durable) is synced, and recovery will find it.
-//! - A segment is synced and gets its end marker before any record goes into the next one, and the next one exists
-//!   before that marker is written. Recovery can therefore tell whether each segment is complete.
+//! - At a rotation, a segment is synced and gets its end marker before any record goes into the next one, and the next
+//!   one exists before that marker is written. Recovery can therefore tell whether each segment is complete. A segment
+//!   that ran out of space in the middle of a write gets no marker, and the next one starts after a gap.
 //! - A failed sync is never retried: the operating system may have dropped the pages that it could not write, and
 //!   report success for the next sync.
 
@@ -79,7 +81,8 @@ struct Writer {
     segment: Option<Segment>,
     /// The number of the segment to create while `segment` is `None`.
     next: u64,
-    /// Whether `journal.blob`, which names a segment that must exist, has yet to be updated for this run.
+    /// Whether `journal.blob`, which names a segment that must exist, has yet to be updated since the journal was
+    /// opened.
     must_update_journal_blob: bool,
     /// Whether records have been discarded that no snapshot covers.
     has_gap: bool,
@@ -454,8 +457,10 @@ impl Writer {
         self.shared.notify_state();
     }
 
-    /// Tries to create a segment on a disk that was full, if a snapshot fits too. Falls back to a short segment: the
-    /// journal itself may be what fills the disk, and with any segment a snapshot can start and replace the journal.
+    /// Tries to create a segment on a disk that was full, provided that a snapshot fits too.
+    ///
+    /// If the file system refuses the segment, tries a short one. The journal itself may be what fills the disk, and a
+    /// snapshot, which would replace it, can start only once there is an open segment.
     fn retry_after_full(&mut self) {
         let shared = Arc::clone(&self.shared);
         let has_discarded_since = |written: u64| shared.queue.lock().appended != written;
