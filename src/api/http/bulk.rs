@@ -71,9 +71,9 @@ impl HttpBody for StreamingBody {
 /// Streams a backup of all shards. With `?local`, it covers only this node's replicas, even if they are damaged or
 /// stale. Aborts the connection if the backup cannot be completed.
 pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
-    let is_local = query.is_some_and(|query| query.split('&').any(|part| part == "local"));
+    let only_own_replicas = query.is_some_and(|query| query.split('&').any(|part| part == "local"));
     let Some(permit) = caller.shared.download_permit() else { return too_many_downloads() };
-    match node.begin_backup(is_local) {
+    match node.begin_backup(only_own_replicas) {
         Ok(backup) => {
             // Once the body has begun, the status code cannot change. So check now whether a shard is known to be
             // unreadable.

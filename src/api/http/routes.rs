@@ -208,8 +208,8 @@ async fn route(node: &Node, caller: &Caller, request: Request<Incoming>) -> Resp
 /// Handles `/ready`. A node that is waiting for more nodes counts as ready, because some deployments start a node only
 /// once the previous one is ready.
 async fn ready(node: &Node) -> Response<Body> {
-    let (unready, diagnosis) = (node.unready().await, diagnosis::of(node.admin()));
-    match unready {
+    let (unready_reason, diagnosis) = (node.unready().await, diagnosis::of(node.admin()));
+    match unready_reason {
         None if node.waits_to_begin().is_none() => text(StatusCode::OK, "ok\n"),
         None => text(StatusCode::OK, format!("ok, but not serving clients yet\n{diagnosis}\n")),
         Some(reason) if diagnosis.is_serving() => {

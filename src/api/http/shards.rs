@@ -51,7 +51,7 @@ pub(super) async fn leave(
 ) -> Response<Body> {
     // This is the version of the placement table that marks this node as draining. The wait needs it to tell a
     // cancelled drain from a table that has yet to arrive. With 0, any version will do.
-    let begun = match query.unwrap_or_default() {
+    let draining_version = match query.unwrap_or_default() {
         "" => shards.begin_leave().await,
         "wait" => Ok(0),
         other => {
@@ -59,7 +59,7 @@ pub(super) async fn leave(
             return text(StatusCode::BAD_REQUEST, reason);
         }
     };
-    let outcome = match begun {
+    let outcome = match draining_version {
         Ok(version) => shards.await_leave(version, LEAVE_TIME).await,
         Err(error) => Err(error),
     };

@@ -66,14 +66,14 @@ impl Divergence {
 /// Returns the current alerts, the most serious first. `is_in_process` says whether all members run in this process.
 pub(super) fn collect(
     members: &[ObservedMember],
-    is_local: bool,
+    is_in_process: bool,
     diverged: BTreeSet<NodeId>,
 ) -> Vec<Alert> {
     let live = || members.iter().filter_map(ObservedMember::live);
     let names_where = |predicate: &dyn Fn(&Snapshot) -> bool| {
         names(members, |it| it.live().is_some_and(predicate))
     };
-    let start_remedy = start_peers_remedy(is_local);
+    let start_remedy = start_peers_remedy(is_in_process);
     let mut alerts = Vec::new();
     let mut add = |kind, text: String, remedy: String| alerts.push(Alert { kind, text, remedy });
 
@@ -142,12 +142,15 @@ pub(super) fn diagnosis(node: &Node) -> Option<Alert> {
 
 /// Returns the alert for orphans, if any member has some. `known_counts` has this node's own count, and the others'
 /// counts from the roster. Roster entries carry that count only from wire level 23, so the snapshots are checked too.
-pub(super) fn orphans(members: &[ObservedMember], set_aside: Vec<MemberOrphans>) -> Option<Alert> {
+pub(super) fn orphans(
+    members: &[ObservedMember],
+    known_counts: Vec<MemberOrphans>,
+) -> Option<Alert> {
     let has_orphans =
         |member: &&ObservedMember| member.live().is_some_and(|snapshot| snapshot.orphans > 0);
     let from_snapshots = members.iter().filter(has_orphans).map(|member| member.peer.name.clone());
     let member_names: BTreeSet<_> =
-        from_snapshots.chain(set_aside.into_iter().map(|it| it.name)).collect();
+        from_snapshots.chain(known_counts.into_iter().map(|it| it.name)).collect();
     let member_names = join_names(&Vec::from_iter(member_names))?;
     Some(Alert {
         kind: "orphans",
@@ -173,8 +176,8 @@ pub(super) fn unlinked(peers: Vec<UnlinkedPeer>) -> impl Iterator<Item = Alert> 
 }
 
 /// Returns the remedy for peers that are down.
-pub(super) fn start_peers_remedy(is_local: bool) -> &'static str {
-    if is_local { "Start the stopped peers" } else { "Start the peers that are down" }
+pub(super) fn start_peers_remedy(is_in_process: bool) -> &'static str {
+    if is_in_process { "Start the stopped peers" } else { "Start the peers that are down" }
 }
 
 /// Names the members that are up but outside the largest group that working links connect.

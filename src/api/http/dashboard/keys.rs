@@ -25,7 +25,7 @@ use crate::server::{Cluster, ConflictWrite, Exact, KeyCopy, Likeness, Omitted, V
 use crate::task;
 
 /// How long the dashboard waits for a write to reach a member.
-const FOLLOW_TIME_MAX: Duration = Duration::from_secs(600);
+const TRACKING_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// How long one long poll waits at a member for the write to arrive.
 const LONG_POLL_TIME: Duration = Duration::from_secs(5);
@@ -135,7 +135,7 @@ impl SpreadTracker {
                 let time =
                     arrival.map(|arrived_at| arrived_at.saturating_duration_since(spread.issued));
                 spread.arrived.extend(time.map(|time| (peer, time)));
-                if time.is_some() || spread.issued.elapsed() > FOLLOW_TIME_MAX {
+                if time.is_some() || spread.issued.elapsed() > TRACKING_TIME_MAX {
                     return;
                 }
             }
@@ -171,7 +171,7 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
         failure
     };
     let executed = cluster.execute_timed(peer, &Operation::Text(set)).await;
-    let (outcome, served) = executed.map_err(|error| track_failure(error.into()))?;
+    let (outcome, receipt_to_reply) = executed.map_err(|error| track_failure(error.into()))?;
     // `Misread` is an error reply, as the text that Redis clients get.
     if let Answer::Misread(error) = &outcome.answer {
         let reason = String::from_utf8_lossy(error);
@@ -182,8 +182,8 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
         return Err(track_failure(Failure::new(StatusCode::CONFLICT, reason)));
     };
     // Both times are measured from the moment at which the member received the write.
-    let spread = begin_tracking(served.start, Some(dot));
-    let acknowledged = millis(served.end - served.start);
+    let spread = begin_tracking(receipt_to_reply.start, Some(dot));
+    let acknowledged = millis(receipt_to_reply.end - receipt_to_reply.start);
     let body = json!({
         "spread": spread,
         "stamp": stamp.to_string(),

@@ -7,8 +7,12 @@ use super::shards::{Health, ReplicaState, ReplicaView, ShardMap, ShardView};
 use super::view::ObservedMember;
 
 /// Returns the current alerts, the most serious first. `is_in_process` says whether all members run in this process.
-pub(super) fn collect(map: &ShardMap, members: &[ObservedMember], is_local: bool) -> Vec<Alert> {
-    let (copies, start_remedy) = (map.copies, start_peers_remedy(is_local));
+pub(super) fn collect(
+    map: &ShardMap,
+    members: &[ObservedMember],
+    is_in_process: bool,
+) -> Vec<Alert> {
+    let (copies, start_remedy) = (map.copies, start_peers_remedy(is_in_process));
     let heal_remedy = format!("{start_remedy} and heal the links.");
     let is_down = |replica: &ReplicaView| replica.state == ReplicaState::Down;
     // Returns two lists as text, for example "shards 0, 1" and "ada, bob": the shards that pass the first filter, and

@@ -213,7 +213,7 @@ impl View {
         mut self,
         shards: ShardMap,
         members: &[ObservedMember],
-        is_local: bool,
+        is_in_process: bool,
     ) -> Self {
         self.mode = shards.mode.map_or("mixed".to_owned(), |mode| mode.to_string());
         self.switching = shards.mode.is_none();
@@ -221,7 +221,7 @@ impl View {
             (view.digest, view.concurrent) = (None, false);
             view.lag = last.as_ref().map(|_| shards.lag(peer.id));
         }
-        self.alerts.splice(..0, shard_alerts::collect(&shards, members, is_local));
+        self.alerts.splice(..0, shard_alerts::collect(&shards, members, is_in_process));
         Self { shards: Some(shards), ..self }
     }
 }
